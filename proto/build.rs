@@ -16,8 +16,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = std::env::var_os("OUT_DIR").ok_or("cargo names a directory for what is built")?;
     std::fs::write(Path::new(&out).join("etcd.bin"), protox::compile(etcd, ["."])?.encode_to_vec())?;
     let ours = ["kontiki/raft.proto", "kontiki/objects.proto"];
-    let kubernetes = ["cri/runtime.proto", "csi/v1.proto", "kms/v2.proto", "kubelet/registration.proto"];
-    let descriptors = protox::compile(etcd.into_iter().chain(ours).chain(kubernetes), ["."])?;
+    let kubernetes = ["cri/runtime.proto", "csi/v1.proto", "kms/v2.proto"];
+    let kubelet = [
+        "kubelet/registration.proto",
+        "kubelet/device_plugin.proto",
+        "kubelet/dra.proto",
+        "kubelet/pod_resources.proto",
+    ];
+    let descriptors = protox::compile(etcd.into_iter().chain(ours).chain(kubernetes).chain(kubelet), ["."])?;
     services().compile_fds(descriptors)?;
     // By itself, because a package named as an external one is not generated in the same run.
     let mut descriptors = protox::compile(["kontiki/store.proto"], ["."])?;

@@ -9,6 +9,9 @@
 //! | [`cri`] | Kubernetes CRI v1 | the node agent and a container runtime |
 //! | [`csi`] | Container Storage Interface v1 | the node agent and storage drivers |
 //! | [`registration`] | the kubelet's pluginregistration v1 | the node agent and plugins of its node |
+//! | [`device_plugin`] | the kubelet's deviceplugin v1beta1 | the node agent and device plugins |
+//! | [`dra`] | the kubelet's dra v1 | the node agent and drivers of dynamic resource allocation |
+//! | [`pod_resources`] | the kubelet's podresources v1 | the node agent and programs that ask who has which device |
 //! | [`kms`] | Kubernetes KMS v2 | the API server and a key service |
 //!
 //! [`codec`] is how the messages of all of them become bytes.
@@ -76,6 +79,21 @@ pub mod csi {
 /// How plugins of a node make themselves known.
 pub mod registration {
     tonic::include_proto!("pluginregistration");
+}
+
+/// How device plugins offer the devices of a node.
+pub mod device_plugin {
+    tonic::include_proto!("v1beta1");
+}
+
+/// How drivers prepare the devices of a ResourceClaim.
+pub mod dra {
+    tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1");
+}
+
+/// Which devices and CPUs the containers of a node have.
+pub mod pod_resources {
+    tonic::include_proto!("v1");
 }
 
 /// The key management service of Kubernetes, version 2.
