@@ -69,6 +69,10 @@ pub trait Cached: DeserializeOwned + Send + Sync + 'static {
     fn meta(&self) -> &ObjectMeta;
     /// Its metadata, to strip what is not needed.
     fn meta_mut(&mut self) -> &mut ObjectMeta;
+    /// The same in no more memory than it needs.
+    fn compacted(self) -> Self {
+        self
+    }
 }
 
 impl<K: Object> Cached for K {
@@ -78,6 +82,11 @@ impl<K: Object> Cached for K {
 
     fn meta_mut(&mut self) -> &mut ObjectMeta {
         self.metadata_mut()
+    }
+
+    /// A list that was decoded has room for at least four items, and a volume or a container takes kilobytes. Those of a clone have no spare room.
+    fn compacted(self) -> Self {
+        self.clone()
     }
 }
 

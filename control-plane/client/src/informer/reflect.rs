@@ -128,7 +128,7 @@ impl<K: Cached> Reflector<K> {
         match serde_json::from_slice::<K>(body) {
             Ok(mut object) => {
                 object.meta_mut().managed_fields = None;
-                Some(object)
+                Some(object.compacted())
             }
             Err(failure) => {
                 error!(resource = %self.scope.resource.group_resource(), %failure, "an object cannot be decoded");

@@ -92,3 +92,13 @@ async fn informers_of_a_resource_are_shared_and_indexed() {
     assert!(again.in_namespace("n").is_empty());
     assert!(again.owned_by("nobody").is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_lists_of_a_cached_object_have_no_spare_room() {
+    let rig = rig().await;
+    let (mut changes, mut held) = (rig.informer.changes(), config("b"));
+    held.metadata.finalizers = Some(vec!["example.com/held".into()]);
+    rig.client.create(&held).await.unwrap();
+    wait_until(&mut changes, &rig.informer, &["a", "b"]).await;
+    assert_eq!(rig.informer.find("ns", "b").unwrap().metadata.finalizers.as_ref().unwrap().capacity(), 1);
+}
