@@ -81,6 +81,12 @@ pub struct Options {
     pub authentication_config: Option<PathBuf>,
     /// Bearer tokens with their users, as kube-apiserver's `--token-auth-file`; it is read once.
     pub token_auth_file: Option<PathBuf>,
+    /// A token webhook, and proxies that name the user in headers; none.
+    pub delegated_authentication: apiserver::authn::delegated::Options,
+    /// Who is asked what somebody may do, such as a webhook: an `AuthorizationConfiguration`. The rules for nodes and RBAC when not set.
+    pub authorization_config: Option<PathBuf>,
+    /// Seats that the priority levels of this server share; 600.
+    pub concurrency_limit: usize,
     /// What is recorded of requests, and where; by default in `audit/audit.log` in `data_dir`.
     pub audit: apiserver::audit::Options,
     /// Whether this server stands for election as scheduler.
@@ -120,6 +126,9 @@ impl Default for Options {
             encryption_provider_config: None,
             authentication_config: None,
             token_auth_file: None,
+            delegated_authentication: apiserver::authn::delegated::Options::default(),
+            authorization_config: None,
+            concurrency_limit: apiserver::limits::CONCURRENCY_LIMIT,
             audit: apiserver::audit::Options::default(),
             scheduler: true,
             controllers: true,
@@ -487,6 +496,9 @@ fn api_options(options: &Options, pki: &Pki) -> Result<apiserver::Options, Error
         }),
         authentication_config: options.authentication_config.clone(),
         token_auth_file: options.token_auth_file.clone(),
+        delegated_authentication: options.delegated_authentication.clone(),
+        authorization_config: options.authorization_config.clone(),
+        concurrency_limit: options.concurrency_limit,
         audit,
         ..apiserver::Options::default()
     })

@@ -53,7 +53,50 @@ pub struct Server {
     #[arg(long, value_name = "FILE")]
     token_auth_file: Option<PathBuf>,
     #[command(flatten)]
+    access: Access,
+    #[command(flatten)]
     audit: Audit,
+}
+
+/// Who gets in, and how many at once. The names are those of kube-apiserver, but for the last.
+#[derive(Args)]
+struct Access {
+    /// A kubeconfig that names a service which is asked about tokens that the server does not know
+    #[arg(long, value_name = "FILE")]
+    authentication_token_webhook_config_file: Option<PathBuf>,
+    /// The version of the TokenReviews that it is sent, v1 or v1beta1 [default: v1beta1]
+    #[arg(long, value_name = "VERSION")]
+    authentication_token_webhook_version: Option<String>,
+    /// The authority of proxies that may name the user in X-Remote-User and X-Remote-Group
+    #[arg(long, value_name = "FILE")]
+    requestheader_client_ca_file: Option<PathBuf>,
+    /// The common names that the certificates of these proxies may have [default: any]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    requestheader_allowed_names: Option<Vec<String>>,
+    /// Who is asked what somebody may do, an AuthorizationConfiguration of Kubernetes [default: Node and RBAC]
+    #[arg(long, value_name = "FILE")]
+    authorization_config: Option<PathBuf>,
+    /// Seats that the priority levels share; most requests take one [default: 600]
+    #[arg(long, value_name = "SEATS")]
+    concurrency_limit: Option<usize>,
+}
+
+impl Access {
+    fn apply(self, options: &mut Options) {
+        options.authorization_config = self.authorization_config.or(options.authorization_config.take());
+        options.concurrency_limit = self.concurrency_limit.unwrap_or(options.concurrency_limit);
+        let to = &mut options.delegated_authentication;
+        to.token_webhook_config_file =
+            self.authentication_token_webhook_config_file.or(to.token_webhook_config_file.take());
+        to.requestheader_client_ca_file =
+            self.requestheader_client_ca_file.or(to.requestheader_client_ca_file.take());
+        if let Some(version) = self.authentication_token_webhook_version {
+            to.token_webhook_version = version;
+        }
+        if let Some(names) = self.requestheader_allowed_names {
+            to.requestheader_allowed_names = names;
+        }
+    }
 }
 
 /// Flags of kube-apiserver, with its names.
@@ -112,6 +155,7 @@ impl Server {
             self.encryption_provider_config.or(options.encryption_provider_config);
         options.authentication_config = self.authentication_config.or(options.authentication_config);
         options.token_auth_file = self.token_auth_file.or(options.token_auth_file);
+        self.access.apply(&mut options);
         let (audit, flags) = (&mut options.audit, self.audit);
         audit.policy_file = flags.audit_policy_file.or(audit.policy_file.take());
         audit.log_path = flags.audit_log_path.or(audit.log_path.take());

@@ -17,7 +17,9 @@ use crate::{
     authn::{Authenticator, Identity, unauthorized},
     authz::{Authorizer, impersonate, policy},
     connect::node::NodeClient,
-    discovery, grpc,
+    discovery,
+    flow_control::{Classification, FlowControl},
+    grpc,
     inflight::Inflight,
     limits,
     metrics::Metrics,
@@ -56,7 +58,9 @@ pub struct Gateway {
     pub closing: CancellationToken,
     /// The time to drain is over.
     pub closed: CancellationToken,
-    /// Places of short requests.
+    /// Seats of requests.
+    pub flow_control: FlowControl,
+    /// Places of gRPC messages that are being read.
     pub inflight: Inflight,
     /// Events of watches that are the same for many.
     pub frames: rest::Frames,
@@ -106,12 +110,13 @@ impl Gateway {
             nodes: NodeClient::new(node_tls, tasks.clone()),
             usage: resource_metrics::Samples::default(),
             tasks,
+            flow_control: FlowControl::new(options.concurrency_limit, metrics.flow_control.clone()),
             metrics,
             documents: discovery::openapi::Documents::default(),
             rules_filled: watch::Sender::new(0),
             closing: CancellationToken::new(),
             closed: CancellationToken::new(),
-            inflight: Inflight::new(options.reads_max, options.writes_max),
+            inflight: Inflight::default(),
             frames: rest::Frames::default(),
             auditor: Arc::new(auditor),
         })
@@ -159,10 +164,12 @@ impl Gateway {
         };
         from.belongs_to(&sender);
         let is_acting = !sender.is_anonymous() && impersonate::is_asked(&headers);
-        let acting = match is_acting.then(|| impersonate::apply(&self.authorizer, sender.clone(), &headers)) {
-            None => None,
-            Some(Ok(acting)) => Some(acting),
-            Some(Err(status)) => return refused(&sender, &status),
+        let acting = match is_acting {
+            false => None,
+            true => match Box::pin(impersonate::apply(&self.authorizer, sender.clone(), &headers)).await {
+                Ok(acting) => Some(acting),
+                Err(status) => return refused(&sender, &status),
+            },
         };
         let who = acting.as_ref().unwrap_or(&sender);
         if is_grpc(&headers) {
@@ -183,8 +190,9 @@ impl Gateway {
         let (gateway, who, audit) = (self.clone(), who.clone(), entry.objects());
         let remote = from.remote.map(|remote| remote.ip());
         let context = Context { gateway, who, what: what.clone(), query, headers, remote, audit };
-        let answer = self.guarded(&context, request).await;
-        let (response, code, took) = match answer {
+        let class = self.flow_control.classify(&context.who, &what);
+        let answer = self.guarded(&context, &class, request).await;
+        let (mut response, code, took) = match answer {
             Ok(response)
                 if what.is_long_running() || response.status() == StatusCode::SWITCHING_PROTOCOLS =>
             {
@@ -203,21 +211,30 @@ impl Gateway {
             }
         };
         self.metrics.request(&self.registry, &context.what, code, took);
+        class.tell(response.headers_mut());
         response
     }
 
-    async fn guarded(&self, context: &Context, request: Request<Incoming>) -> Result<Response, Status> {
+    async fn guarded(
+        &self,
+        context: &Context,
+        class: &Classification,
+        request: Request<Incoming>,
+    ) -> Result<Response, Status> {
         let what = &context.what;
-        if request::is_open_to_all(what) {
-            return Ok(present(context, Box::pin(discovery::serve(context)).await?));
-        }
-        if context.who.is_anonymous() {
+        let is_open = request::is_open_to_all(what);
+        if context.who.is_anonymous() && !is_open {
             return Err(unauthorized());
         }
+        let seats = self.flow_control.enter(&self.registry, class, &context.who, what).await?;
+        if is_open {
+            return Ok(present(context, Box::pin(discovery::serve(context)).await?));
+        }
+        self.authorizer.require(&context.who, what).await?;
         let long = what.is_long_running();
-        let slot = if long { None } else { self.inflight.enter(&context.who, what.is_read_only())? };
-        self.authorizer.require(&context.who, what)?;
         let elsewhere = aggregation::elsewhere(&self.registry, &what.path);
+        // A watch has its seat until it begins. Nobody knows when another server lets it begin.
+        let seats = seats.filter(|_| !(long && elsewhere.is_some()));
         let work = async {
             if let Some(backend) = elsewhere {
                 // The server behind has seen what the client likes to read.
@@ -234,7 +251,7 @@ impl Gateway {
         }
         let deadline = tokio::time::Instant::now() + limits::REQUEST_TIMEOUT;
         match tokio::time::timeout_at(deadline, work).await {
-            Ok(answer) => answer.map(|answer| reply::until(deadline, slot, answer)),
+            Ok(answer) => answer.map(|answer| reply::until(deadline, seats, answer)),
             Err(_) => Err(Status::timeout("request did not complete within the allotted timeout")),
         }
     }

@@ -1,5 +1,5 @@
-//! How many short requests are under way at once: one pool for reads, one for writes, and one for nodes and the
-//! control plane's own parts. A full pool answers 429 at once; nobody waits here.
+//! How many gRPC messages are being read at once. What a message asks for is known only when it is complete, so [`crate::flow_control`] cannot
+//! count it before. A full pool answers 429 at once; nobody waits here.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -61,40 +61,19 @@ impl Drop for Slot {
     }
 }
 
-/// The pools.
+/// The messages that are being read.
 #[derive(Debug)]
 pub struct Inflight {
-    reads: Arc<Pool>,
-    writes: Arc<Pool>,
-    system: Arc<Pool>,
     messages: Arc<Pool>,
 }
 
+impl Default for Inflight {
+    fn default() -> Self {
+        Self { messages: Pool::new(limits::GRPC_MESSAGES_MAX) }
+    }
+}
+
 impl Inflight {
-    /// Pools of these sizes for people and workloads.
-    pub fn new(reads_max: usize, writes_max: usize) -> Self {
-        Self {
-            reads: Pool::new(reads_max),
-            writes: Pool::new(writes_max),
-            system: Pool::new(limits::SYSTEM_MAX),
-            messages: Pool::new(limits::GRPC_MESSAGES_MAX),
-        }
-    }
-
-    /// Takes a place for a request, or refuses with 429. Masters are never refused.
-    pub fn enter(&self, who: &Identity, read_only: bool) -> Result<Option<Slot>, Status> {
-        if who.is_in(MASTERS) {
-            return Ok(None);
-        }
-        let user = who.caller.user.as_str();
-        let pool = match read_only {
-            _ if is_system(user) => &self.system,
-            true => &self.reads,
-            false => &self.writes,
-        };
-        pool.enter(user).map(Some).ok_or_else(refused)
-    }
-
     /// Takes a place for a message while it is read: what it asks for is known only then.
     pub fn enter_message(&self, who: &Identity) -> Result<Option<Slot>, Status> {
         if is_trusted(who) {
@@ -102,15 +81,10 @@ impl Inflight {
         }
         self.messages.enter(&who.caller.user).map(Some).ok_or_else(refused)
     }
-
-    /// Reads and writes under way, those of the system counted as writes.
-    pub fn occupancy(&self) -> (usize, usize) {
-        let total = |pool: &Pool| pool.state.lock().total;
-        (total(&self.reads), total(&self.writes) + total(&self.system))
-    }
 }
 
-fn refused() -> Status {
+/// 429, with the time after which the client may try again.
+pub fn refused() -> Status {
     Status::too_many_requests("too many requests, please try again later", limits::RETRY_AFTER_S)
 }
 
@@ -122,43 +96,18 @@ pub fn is_trusted(who: &Identity) -> bool {
     who.is_in(MASTERS) || CONTROL_PLANE.contains(&who.caller.user.as_str())
 }
 
-fn is_system(user: &str) -> bool {
-    user.starts_with("system:node:") || CONTROL_PLANE.contains(&user)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn one_user_cannot_take_the_whole_pool() {
-        let inflight = Inflight::new(4, 4);
-        let (ann, bob) = (Identity::new("ann", &[]), Identity::new("bob", &[]));
-        let held: Vec<_> = (0..2).map(|_| inflight.enter(&ann, true).unwrap()).collect();
-        assert_eq!(inflight.enter(&ann, true).unwrap_err().code, 429);
-        assert!(inflight.enter(&ann, false).is_ok(), "writes have their own pool");
-        assert!(inflight.enter(&bob, true).is_ok());
-        drop(held);
-        assert!(inflight.enter(&ann, true).is_ok());
-    }
-
-    #[test]
     fn messages_that_are_never_complete_are_bounded() {
-        let inflight = Inflight::new(1, 1);
+        let inflight = Inflight::default();
         let node = Identity::new("system:node:n1", &["system:nodes"]);
         let held: Vec<_> =
             (0..limits::GRPC_MESSAGES_MAX).map_while(|_| inflight.enter_message(&node).ok()).collect();
         assert_eq!(held.len(), limits::GRPC_MESSAGES_MAX / limits::USER_SHARE);
         assert!(inflight.enter_message(&Identity::new("ann", &[])).is_ok());
         assert!(inflight.enter_message(&Identity::new("system:kube-scheduler", &[])).is_ok());
-    }
-
-    #[test]
-    fn a_flood_leaves_nodes_and_masters_alone() {
-        let inflight = Inflight::new(1, 1);
-        let _held = inflight.enter(&Identity::new("ann", &[]), false).unwrap();
-        assert!(inflight.enter(&Identity::new("bob", &[]), false).is_err());
-        assert!(inflight.enter(&Identity::new("system:node:n1", &["system:nodes"]), false).is_ok());
-        assert!(inflight.enter(&Identity::new("root", &[MASTERS]), false).is_ok());
     }
 }

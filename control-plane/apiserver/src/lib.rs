@@ -13,7 +13,7 @@
 //!
 //! [`server`] accepts a connection and learns what it says about its peer. [`gateway`] does for every request what
 //! must be done exactly once: [`authn`] finds the identity, [`request`] reads method and path into one canonical
-//! value, [`authz`] decides about that value, a slot of [`inflight`] is taken, the answer is counted and, if
+//! value, [`flow_control`] gives it seats, [`authz`] decides about that value, the answer is counted and, if
 //! the policy says so, recorded by [`audit`]. Then [`rest`], [`grpc`], [`connect`] or [`discovery`] execute the same
 //! value that was authorized. [`presentation`] gives the answer its last touch.
 //!
@@ -41,6 +41,7 @@ pub mod authz;
 pub mod connect;
 mod deadline;
 pub mod discovery;
+pub mod flow_control;
 pub mod gateway;
 pub mod grpc;
 pub mod inflight;
@@ -51,6 +52,7 @@ pub mod options;
 pub mod pki;
 pub mod presentation;
 pub mod query;
+mod reconcile;
 pub mod reply;
 pub mod request;
 pub mod resource_metrics;
@@ -58,6 +60,7 @@ pub mod rest;
 pub mod served;
 pub mod server;
 pub mod tables;
+mod type_checking;
 pub mod webhook;
 pub mod websocket;
 

@@ -88,15 +88,33 @@ pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for requests to end that are cut off. They only have to be dropped.
 pub const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Short reads under way at once for people and workloads.
-pub const READS_MAX: usize = 400;
+/// Seats of a server, which its priority levels share: the sum of upstream's two limits of requests in flight.
+pub const CONCURRENCY_LIMIT: usize = 600;
 
-/// Short writes under way at once for people and workloads.
-pub const WRITES_MAX: usize = 200;
+/// The most that it can be set to: far more than a machine can serve, and no sum of seats overflows.
+pub const CONCURRENCY_LIMIT_MAX: usize = 1_000_000;
 
-/// Short requests under way at once for nodes and the control plane's own parts, apart from the others so
-/// that a flood cannot starve heartbeats.
-pub const SYSTEM_MAX: usize = 2000;
+/// How long a request waits for seats: a quarter of its time, as upstream.
+pub const QUEUE_WAIT_MAX: Duration = Duration::from_secs(15);
+
+/// Requests that a queue takes of nodes and the control plane, even if its level says less. They send in batches what upstream's clients
+/// spread over time: a hand of six queues holds the thousand streams of a connection.
+pub const SYSTEM_QUEUE_LENGTH_MIN: usize = 256;
+
+/// Bytes of a list for which it takes a seat; upstream's figure.
+pub const LIST_BYTES_PER_SEAT: usize = 100_000;
+
+/// Seats of one list; upstream's figure for lists that are streamed from the cache.
+pub const LIST_SEATS_MAX: usize = 10;
+
+/// Pause between two looks at the objects that the server looks after itself: changes that come together are seen together.
+pub const RECONCILE_PAUSE: Duration = Duration::from_millis(50);
+
+/// The longest pause before they are read again.
+pub const RECONCILE_READ_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// The longest pause before a write of such an object is tried again.
+pub const RECONCILE_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// Share of a pool one user may hold, as a divisor.
 pub const USER_SHARE: usize = 2;
@@ -137,8 +155,8 @@ pub const TOKEN_TTL_S_MAX: i64 = 24 * 3600;
 /// Bytes of a bearer token that are looked at.
 pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
-/// How often the configuration of authentication is looked at for changes, as upstream.
-pub const AUTHENTICATION_CONFIG_PERIOD: Duration = Duration::from_secs(60);
+/// How often the configurations of authentication and authorization are looked at for changes, as upstream.
+pub const CONFIG_RELOAD_PERIOD: Duration = Duration::from_secs(60);
 
 /// Time an issuer of tokens has to say what its keys are.
 pub const ISSUER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -151,6 +169,27 @@ pub const ISSUER_ANSWER_BYTES_MAX: usize = 1024 * 1024;
 
 /// Tokens that are known to be valid: one for each pod of a large cluster that talks to the API, about 2 KB each.
 pub const CHECKED_TOKENS_MAX: usize = 8192;
+
+/// Time that the token webhook has for one token, further attempts included.
+pub const TOKEN_WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long its answer holds unless the options say otherwise, seconds; upstream's two minutes.
+pub const TOKEN_WEBHOOK_TTL_S: u64 = 120;
+
+/// The longest that an answer of a token or authorization webhook may be set to hold: what was revoked must end some day.
+pub const REVIEW_TTL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// Answers of one token or authorization webhook that are kept; upstream's figure for authorization.
+pub const REVIEWS_KEPT_MAX: usize = 8192;
+
+/// Bytes of one such answer: a user with a few thousand groups.
+pub const REVIEW_ANSWER_BYTES_MAX: usize = 256 * 1024;
+
+/// How often such a webhook is asked before its failure counts.
+pub const REVIEW_ATTEMPTS_MAX: u32 = 3;
+
+/// Pause before the second attempt; twice as long before the third.
+pub const REVIEW_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Warnings returned with one answer, as upstream.
 pub const WARNINGS_MAX: usize = 50;
@@ -207,8 +246,8 @@ pub const WEBHOOK_ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Clients of webhooks that are kept, as upstream; each has the connections to one place.
 pub const WEBHOOK_CLIENTS_MAX: usize = 200;
 
-/// Calls of one webhook under way at once: as many as there are writes, so that only a webhook that hangs makes others wait.
-pub const WEBHOOK_CALLS_MAX: usize = WRITES_MAX;
+/// Calls of one webhook under way at once: a third of the server's seats, so that only a webhook that hangs makes others wait.
+pub const WEBHOOK_CALLS_MAX: usize = CONCURRENCY_LIMIT / 3;
 
 /// Unused connections kept for one webhook; upstream's figure.
 pub const WEBHOOK_IDLE_CONNECTIONS_MAX: usize = 25;

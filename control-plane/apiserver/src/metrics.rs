@@ -9,7 +9,7 @@ use prometheus_client::{
 };
 use registry::Registry;
 
-use crate::request::Attributes;
+use crate::{flow_control, request::Attributes};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RequestLabels {
@@ -30,11 +30,6 @@ struct LatencyLabels {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct KindLabels {
-    request_kind: &'static str,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct PluginLabels {
     plugin: &'static str,
 }
@@ -44,7 +39,8 @@ pub struct Metrics {
     registry: Metered,
     requests: Family<RequestLabels, Counter>,
     latency: Family<LatencyLabels, Histogram, fn() -> Histogram>,
-    inflight: Family<KindLabels, Gauge>,
+    /// Seats and queues.
+    pub flow_control: flow_control::Metrics,
     /// Watches that are open.
     pub watches: Gauge,
     /// Handlers that panicked.
@@ -74,12 +70,7 @@ impl Metrics {
             Family::new_with_constructor(buckets);
         let help = "Time from the request to the begin of its answer";
         registry.register_with_unit("apiserver_request_duration", help, Unit::Seconds, latency.clone());
-        let inflight = Family::default();
-        registry.register(
-            "apiserver_current_inflight_requests",
-            "Short requests under way",
-            inflight.clone(),
-        );
+        let flow_control = flow_control::Metrics::new(&mut registry);
         let watches = Gauge::default();
         registry.register("apiserver_longrunning_requests", "Open watches", watches.clone());
         let panics = Counter::default();
@@ -89,7 +80,7 @@ impl Metrics {
         let audit_lost = Family::default();
         let help = "Audit records that were lost, by what could not take them";
         registry.register("apiserver_audit_error", help, audit_lost.clone());
-        Self { registry, requests, latency, inflight, watches, panics, audit_events, audit_lost }
+        Self { registry, requests, latency, flow_control, watches, panics, audit_events, audit_lost }
     }
 
     /// Counts the audit records that `plugin` could not take.
@@ -124,14 +115,7 @@ impl Metrics {
     }
 
     /// The text of `/metrics`.
-    pub fn text(&self, (reads, writes): (usize, usize)) -> String {
-        let set = |request_kind, value: usize| {
-            self.inflight
-                .get_or_create(&KindLabels { request_kind })
-                .set(i64::try_from(value).unwrap_or(i64::MAX));
-        };
-        set("readOnly", reads);
-        set("mutating", writes);
+    pub fn text(&self) -> String {
         let mut out = String::new();
         text::encode(&mut out, &self.registry).expect("writing to a String does not fail");
         out

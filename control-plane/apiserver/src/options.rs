@@ -4,7 +4,11 @@ use std::{fmt, net::SocketAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{audit, authn::Identity, limits};
+use crate::{
+    audit,
+    authn::{Identity, delegated},
+    limits,
+};
 
 /// PEM text, given as such or by path. Paths are read again when certificates are reloaded.
 #[derive(Clone, Serialize, Deserialize)]
@@ -118,14 +122,17 @@ pub struct Options {
     pub authentication_config: Option<PathBuf>,
     /// A file with more of them, as kube-apiserver's `--token-auth-file`; it is read once.
     pub token_auth_file: Option<PathBuf>,
+    /// Others that say who somebody is: a token webhook, and proxies.
+    pub delegated_authentication: delegated::Options,
+    /// Who is asked what somebody may do: a file with an `AuthorizationConfiguration`, as upstream's `--authorization-config`. It is read again
+    /// when it changes. Without it, the rules for nodes and RBAC.
+    pub authorization_config: Option<PathBuf>,
     /// Who did what: where it is recorded, and how much.
     pub audit: audit::Options,
     /// Connections open at once of clients that have not said who they are.
     pub strangers_max: usize,
-    /// Short reads under way at once.
-    pub reads_max: usize,
-    /// Short writes under way at once.
-    pub writes_max: usize,
+    /// Seats that the priority levels share; default 600.
+    pub concurrency_limit: usize,
 }
 
 impl Default for Options {
@@ -142,10 +149,11 @@ impl Default for Options {
             tokens: Vec::new(),
             authentication_config: None,
             token_auth_file: None,
+            delegated_authentication: delegated::Options::default(),
+            authorization_config: None,
             audit: audit::Options::default(),
             strangers_max: limits::STRANGERS_MAX,
-            reads_max: limits::READS_MAX,
-            writes_max: limits::WRITES_MAX,
+            concurrency_limit: limits::CONCURRENCY_LIMIT,
         }
     }
 }
@@ -153,8 +161,8 @@ impl Default for Options {
 impl Options {
     /// Checks what can be checked without reading files.
     pub fn validate(&self) -> Result<(), String> {
-        if self.reads_max == 0 || self.writes_max == 0 {
-            return Err("readsMax and writesMax must be at least 1".into());
+        if !(1..=limits::CONCURRENCY_LIMIT_MAX).contains(&self.concurrency_limit) {
+            return Err(format!("concurrencyLimit must be from 1 to {}", limits::CONCURRENCY_LIMIT_MAX));
         }
         if self.strangers_max == 0 || self.strangers_max >= limits::CONNECTIONS_MAX {
             return Err(format!("strangersMax must be at least 1 and below {}", limits::CONNECTIONS_MAX));

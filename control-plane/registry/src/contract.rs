@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::Stream;
 use serde_json::Value;
 
-use crate::strategy::Selectable;
+use crate::{AuditAnnotations, strategy::Selectable};
 
 /// Who asks, after authentication. Authorization has already happened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -101,6 +101,8 @@ pub struct WriteOptions {
     pub field_validation: FieldValidation,
     /// Refuse unless the writer still leads (invariant C4).
     pub fence: Option<Fence>,
+    /// Takes what webhooks and policies have to say to the audit log.
+    pub audit: AuditAnnotations,
 }
 
 /// A patch, already parsed.

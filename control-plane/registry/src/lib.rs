@@ -44,12 +44,14 @@
 //! controller (endpoints, tokens, the contents of a namespace that goes) are made by controllers.
 
 mod admission;
+mod audit;
 pub mod bootstrap;
 pub mod catalog;
 mod clock;
 mod conditions;
 pub mod contract;
 mod custom;
+pub mod flow_control;
 pub mod limits;
 mod options;
 pub mod outbound;
@@ -62,11 +64,13 @@ mod tree;
 mod verbs;
 
 pub use admission::pod_security;
+pub use audit::AuditAnnotations;
 pub use catalog::{Catalog, Conversion, Resource, Schema, Subresource};
 pub use contract::{
     Caller, Deleted, Deletion, Encoded, Event, EventKind, FieldValidation, Fields, ListOptions, Listed,
     PatchBody, WatchOptions, WatchStream, WriteOptions, Written,
 };
 pub use options::{AdmissionPlugin, Options};
+pub use policy::type_warnings;
 pub use registry::{Registry, WeakRegistry};
 pub use storage::{Snapshot, encryption};

@@ -125,3 +125,9 @@ pub const REWRITE_MAX: usize = 1_000;
 pub const REWRITE_PARALLEL: usize = 32;
 /// Objects that a new cluster gets at the same time: enough to share a group commit.
 pub const BOOTSTRAP_PARALLEL: usize = 32;
+
+/// Annotations that admission adds to one audit record: a few for each of a few dozen webhooks and policies.
+pub const AUDIT_ANNOTATIONS_MAX: usize = 256;
+
+/// Bytes of the value of one; upstream's figure for those of policies.
+pub const AUDIT_ANNOTATION_BYTES_MAX: usize = 10 * 1024;

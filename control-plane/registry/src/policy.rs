@@ -1,8 +1,8 @@
 //! The expressions of an admission policy, compiled: for who validates policies, and for who evaluates them.
 
-use api::Reason;
+use api::{GroupVersionKind, Reason};
 use expressions::{Environment, Expression, Type};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::strategy::rules::{items, text};
 
@@ -46,30 +46,40 @@ pub(crate) struct Expressions {
     /// In order: each sees those before it.
     pub(crate) variables: Vec<(String, Compiled)>,
     pub(crate) validations: Vec<Validation>,
+    /// Keys, and what makes their values.
+    pub(crate) audit_annotations: Vec<(String, Compiled)>,
     pub(crate) changes: Vec<Change>,
 }
 
 /// What every expression of a policy can name.
-fn environment(has_parameters: bool) -> Environment {
+fn environment(object: &Type, parameters: Option<&Type>) -> Environment {
     let environment = Environment::new()
-        .variable("object", Type::Dyn)
-        .variable("oldObject", Type::Dyn)
+        .variable("object", object.clone())
+        .variable("oldObject", object.clone())
         .variable("request", Type::Dyn)
         .variable("namespaceObject", Type::Dyn)
         .variable("authorizer", Type::AUTHORIZER)
         .variable("authorizer.requestResource", Type::RESOURCE_CHECK);
-    if has_parameters { environment.variable("params", Type::Dyn) } else { environment }
+    match parameters {
+        Some(of) => environment.variable("params", of.clone()),
+        None => environment,
+    }
 }
 
 impl Expressions {
     /// Compiles the `spec` of a policy of either kind.
     pub(crate) fn compile(spec: &Value) -> Self {
+        Self::typed(spec, &Type::Dyn, &Type::Dyn)
+    }
+
+    /// The same for objects and parameters of known types.
+    fn typed(spec: &Value, object: &Type, parameters: &Type) -> Self {
         // Conditions are evaluated before variables are.
-        let before = environment(spec["paramKind"].is_object());
+        let before = environment(object, spec["paramKind"].is_object().then_some(parameters));
         let conditions = items(spec.get("matchConditions"))
             .map(|condition| Compiled::new(text(condition, "/expression"), &before, &Type::Bool));
         let (mut variables, mut fields) = (Vec::new(), Vec::new());
-        let mut environment = environment(spec["paramKind"].is_object());
+        let mut environment = before.clone();
         for variable in items(spec.get("variables")) {
             let name = text(variable, "/name").to_owned();
             let compiled = Compiled::new(text(variable, "/expression"), &environment, &Type::Dyn);
@@ -87,6 +97,10 @@ impl Expressions {
                 .map(|text| Compiled::new(text, &environment, &Type::String)),
             reason: serde_json::from_value(validation["reason"].clone()).ok(),
         });
+        let audit_annotations = items(spec.get("auditAnnotations")).map(|annotation| {
+            let value = Compiled::new(text(annotation, "/valueExpression"), &environment, &Type::Dyn);
+            (text(annotation, "/key").to_owned(), value)
+        });
         let mutations = environment.clone().with_mutations();
         let changes = items(spec.get("mutations")).map(|mutation| match text(mutation, "/patchType") {
             "JSONPatch" => Change::Patch(Compiled::new(
@@ -103,6 +117,7 @@ impl Expressions {
         Self {
             conditions: conditions.collect(),
             validations: validations.collect(),
+            audit_annotations: audit_annotations.collect(),
             changes: changes.collect(),
             variables,
         }
@@ -137,6 +152,9 @@ pub(crate) fn faults(spec: &Value) -> Vec<Fault> {
             look(format!("validations[{at}].messageExpression"), message);
         }
     }
+    for (at, (_, value)) in policy.audit_annotations.iter().enumerate() {
+        look(format!("auditAnnotations[{at}].valueExpression"), value);
+    }
     for (at, change) in policy.changes.iter().enumerate() {
         match change {
             Change::Apply(of) => look(format!("mutations[{at}].applyConfiguration.expression"), of),
@@ -144,4 +162,31 @@ pub(crate) fn faults(spec: &Value) -> Vec<Fault> {
         }
     }
     faults
+}
+
+/// The `status.typeChecking.expressionWarnings` of a ValidatingAdmissionPolicy: what is wrong with its validations for objects of these kinds.
+pub fn type_warnings(spec: &Value, kinds: &[(GroupVersionKind, Type)], parameters: &Type) -> Vec<Value> {
+    let compiled: Vec<_> =
+        kinds.iter().map(|(kind, of)| (kind, Expressions::typed(spec, of, parameters))).collect();
+    let mut warnings = Vec::new();
+    for at in 0..items(spec.get("validations")).count() {
+        for field in ["expression", "messageExpression"] {
+            let faults = compiled.iter().filter_map(|(kind, policy)| {
+                let validation = policy.validations.get(at)?;
+                let one = if field == "expression" {
+                    &validation.rule
+                } else {
+                    validation.message_expression.as_ref()?
+                };
+                let why = one.expression.as_ref().err()?.trim_start_matches("compilation failed: ");
+                Some(format!("{}/{}, Kind={}: {why}\n", kind.group, kind.version, kind.kind))
+            });
+            let warning = faults.collect::<Vec<_>>().join("\n");
+            if !warning.is_empty() {
+                warnings
+                    .push(json!({"fieldRef": format!("spec.validations[{at}].{field}"), "warning": warning}));
+            }
+        }
+    }
+    warnings
 }

@@ -13,8 +13,8 @@ use store_client::Kv;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Catalog, Deletion, ListOptions, Listed, Options, PatchBody, Resource, Snapshot, WatchOptions,
-    WatchStream, WriteOptions, Written,
+    AuditAnnotations, Catalog, Deletion, ListOptions, Listed, Options, PatchBody, Resource, Snapshot,
+    WatchOptions, WatchStream, WriteOptions, Written,
     contract::Caller,
     custom, limits,
     outbound::{Authorization, Webhooks},
@@ -223,8 +223,9 @@ impl Registry {
         caller: &Caller,
         target: &Target,
         options: Value,
+        audit: AuditAnnotations,
     ) -> Result<(), Status> {
-        verbs::posted::connect(&self.core, caller, target, options).await
+        verbs::posted::connect(&self.core, caller, target, options, audit).await
     }
 
     /// The watch cache of a resource, without waiting. `None` while it was never filled; the caches of RBAC,

@@ -9,7 +9,7 @@ use registry::{Caller, WriteOptions, bootstrap};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::{Backend, YIELDED, api_services, identity, proxy, read};
+use super::{Asked, Backend, Served, YIELDED, api_services, identity, is_available, openapi, proxy, read};
 use crate::{
     authn::Identity,
     gateway::Gateway,
@@ -23,6 +23,11 @@ fn caller() -> Caller {
         groups: vec!["system:masters".into()],
         ..Caller::default()
     }
+}
+
+/// Who asks extension servers what they serve.
+pub(super) fn aggregator() -> Identity {
+    Identity { caller: caller() }
 }
 
 /// Asks every extension server from time to time, until shutdown. `client_ca`: the authorities whose client certificates this server believes.
@@ -41,12 +46,12 @@ pub async fn follow(gateway: Arc<Gateway>, client_ca: String, shutdown: Cancella
                     Err(why) => tracing::debug!(%why, "no certificate for extension servers yet"),
                 }
             }
-            let seen = version(&gateway);
+            let mut seen = revisions(&gateway);
             restore(&gateway).await;
-            let are_well = look(&gateway).await;
+            let are_well = look(&gateway, &mut seen).await;
             let period = if are_well { limits::AVAILABILITY_PERIOD } else { limits::AVAILABILITY_RETRY };
             // Who registers an extension server waits for the condition.
-            let changed = changed(&gateway, seen);
+            let changed = changed(&gateway, &seen);
             let _elapsed = tokio::time::timeout(period, changed).await;
         }
     };
@@ -61,54 +66,91 @@ async fn restore(gateway: &Gateway) {
     }
 }
 
-/// Number and last change of the APIServices.
-fn version(gateway: &Gateway) -> (usize, i64) {
+/// The revision of each APIService, by its name.
+type Revisions = BTreeMap<String, i64>;
+
+fn revisions(gateway: &Gateway) -> Revisions {
     let all = gateway.registry.cached(&api_services());
-    let all = all.iter().flat_map(|all| all.iter());
-    all.fold((0, 0), |(count, last), one| (count + 1, last.max(one.revision)))
+    all.iter().flat_map(|all| all.iter()).map(|one| (one.name.clone(), one.revision)).collect()
 }
 
-async fn changed(gateway: &Gateway, since: (usize, i64)) {
-    while version(gateway) == since {
+async fn changed(gateway: &Gateway, seen: &Revisions) {
+    loop {
+        let all = gateway.registry.cached(&api_services());
+        let mut now = all.iter().flat_map(|all| all.iter());
+        let is_changed = all.as_ref().map_or(0, registry::Snapshot::len) != seen.len()
+            || now.any(|one| seen.get(&one.name).is_none_or(|seen| *seen < one.revision));
+        if is_changed {
+            return;
+        }
         tokio::time::sleep(limits::AVAILABILITY_LOOK).await;
     }
 }
 
-/// Whether all answer.
-async fn look(gateway: &Gateway) -> bool {
-    let Some(all) = gateway.registry.cached(&api_services()) else { return false };
-    let behind = all.iter().filter_map(|found| {
+/// An APIService that names an extension server.
+struct Registered {
+    api_service: Value,
+    revision: i64,
+    /// Group and version.
+    key: (String, String),
+    backend: Backend,
+}
+
+fn registered(gateway: &Gateway) -> Option<Vec<Registered>> {
+    let all = gateway.registry.cached(&api_services())?;
+    let registered = all.iter().filter_map(|found| {
         let api_service = serde_json::from_slice::<Value>(&found.json).ok()?;
-        read(&api_service).map(|backend| (api_service, backend))
+        let text = |field: &str| api_service["spec"][field].as_str().unwrap_or_default().to_owned();
+        let (key, backend) = ((text("group"), text("version")), read(&api_service)?);
+        Some(Registered { api_service, revision: found.revision, key, backend })
     });
-    let behind: Vec<_> = behind.collect();
-    let asked = stream::iter(behind).map(|(api_service, backend)| look_at(gateway, api_service, backend));
-    let asked: Vec<_> = asked.buffer_unordered(limits::AVAILABILITY_PARALLEL).collect().await;
-    let count = asked.len();
-    let served: BTreeMap<_, _> = asked.into_iter().flatten().collect();
-    let are_well = served.len() == count;
-    gateway.aggregator.served.store(Arc::new(served));
+    Some(registered.collect())
+}
+
+/// Asks all, and says in their APIServices what came of it; these writes count as `seen`. Whether all answer.
+async fn look(gateway: &Gateway, seen: &mut Revisions) -> bool {
+    let Some(all) = registered(gateway) else { return false };
+    gateway.aggregator.asked.lock().retain(|key, _| all.iter().any(|one| one.key == *key));
+    let look_at = |one: Registered| async move {
+        // Discovery has the answer before anybody reads the condition.
+        let learned = learn(gateway, &one).await;
+        let written = match &learned {
+            Ok(()) => tell(gateway, one.api_service, "True", "Passed", "all checks passed").await,
+            Err((reason, why)) => tell(gateway, one.api_service, "False", reason, why).await,
+        };
+        (learned.is_ok(), written)
+    };
+    let outcomes: Vec<_> =
+        stream::iter(all).map(look_at).buffer_unordered(limits::AVAILABILITY_PARALLEL).collect().await;
+    let are_well = outcomes.iter().all(|(is_well, _)| *is_well);
+    seen.extend(outcomes.into_iter().filter_map(|(_, written)| written));
     are_well
 }
 
-/// Asks one and says in its APIService what came of it. Gives its group and version and what it serves, if it answers.
-async fn look_at(
-    gateway: &Gateway,
-    api_service: Value,
-    backend: Backend,
-) -> Option<((String, String), Arc<Value>)> {
-    let text = |field: &str| api_service["spec"][field].as_str().unwrap_or_default().to_owned();
-    let (group, version) = (text("group"), text("version"));
-    match ask(gateway, &backend, &format!("/apis/{group}/{version}")).await {
+/// Asks now those that another server has found available and this one has not asked since: a client that has read the condition expects the
+/// group in discovery, on every server.
+pub async fn catch_up(gateway: &Gateway) {
+    let mut unknown = registered(gateway).unwrap_or_default();
+    unknown.retain(|one| {
+        let is_known = |asked: &Asked| asked.served.is_some() || asked.revision >= one.revision;
+        is_available(&one.api_service) && !gateway.aggregator.asked.lock().get(&one.key).is_some_and(is_known)
+    });
+    let ask = |one: Registered| async move { _ = learn(gateway, &one).await };
+    stream::iter(unknown).for_each_concurrent(limits::AVAILABILITY_PARALLEL, ask).await;
+}
+
+/// Asks one what it serves, and keeps the outcome.
+async fn learn(gateway: &Gateway, one: &Registered) -> Result<(), (&'static str, String)> {
+    let (group, version) = &one.key;
+    let (served, outcome) = match ask(gateway, &one.backend, &format!("/apis/{group}/{version}")).await {
         Ok(resources) => {
-            tell(gateway, api_service, "True", "Passed", "all checks passed").await;
-            Some(((group, version), Arc::new(resources)))
+            let openapi_v3 = openapi::v3_hash(gateway, &one.backend, group, version).await;
+            (Some(Served { resources: Arc::new(resources), openapi_v3 }), Ok(()))
         }
-        Err((reason, why)) => {
-            tell(gateway, api_service, "False", reason, &why).await;
-            None
-        }
-    }
+        Err(why) => (None, Err(why)),
+    };
+    gateway.aggregator.asked.lock().insert(one.key.clone(), Asked { revision: one.revision, served });
+    outcome
 }
 
 /// What an extension server says it serves, or why it cannot be asked.
@@ -127,7 +169,7 @@ async fn ask(gateway: &Gateway, backend: &Backend, path: &str) -> Result<Value, 
             ("FailedDiscoveryCheck", format!("failing or missing response from {url}: {why}"))
         }
     };
-    let who = Identity { caller: caller() };
+    let who = aggregator();
     let work = async {
         // A connection that is still open does not tell that the Service is gone.
         Endpoints::new(gateway.registry.downgrade()).resolve(service).await?;
@@ -143,14 +185,21 @@ async fn ask(gateway: &Gateway, backend: &Backend, path: &str) -> Result<Value, 
     }
 }
 
-async fn tell(gateway: &Gateway, mut api_service: Value, status: &str, reason: &str, message: &str) {
+/// Sets the condition. Gives name and revision of the APIService if it has written it.
+async fn tell(
+    gateway: &Gateway,
+    mut api_service: Value,
+    status: &str,
+    reason: &str,
+    message: &str,
+) -> Option<(String, i64)> {
     let conditions =
         api_service.pointer("/status/conditions").and_then(Value::as_array).cloned().unwrap_or_default();
     let before = conditions.iter().find(|condition| condition["type"] == "Available");
     let is_told =
         before.is_some_and(|c| c["status"] == status && c["reason"] == reason && c["message"] == message);
     if is_told {
-        return;
+        return None;
     }
     let since = match before.filter(|condition| condition["status"] == status) {
         Some(condition) => condition["lastTransitionTime"].clone(),
@@ -165,7 +214,8 @@ async fn tell(gateway: &Gateway, mut api_service: Value, status: &str, reason: &
     let options = WriteOptions { field_manager: "kube-apiserver".into(), ..WriteOptions::default() };
     let written: Result<_, Status> = gateway.registry.update(&caller(), &target, api_service, &options).await;
     // Other servers write the same; who was slower looks again in half a minute.
-    if let Err(why) = written {
-        tracing::debug!(name, %why, "the availability of an APIService was not written");
-    }
+    let written = written
+        .inspect_err(|why| tracing::debug!(name, %why, "the availability of an APIService was not written"));
+    let written: Value = serde_json::from_slice(&written.ok()?.json).ok()?;
+    Some((name, api::meta::resource_version(&written).parse().ok()?))
 }

@@ -32,5 +32,6 @@ pub fn group_versions(registry: &Registry) -> Vec<(String, String)> {
 
 /// The `APIResourceList` of an extension server, as it answered last; `None` when it does not answer.
 pub fn resources(aggregator: &Aggregator, group: &str, version: &str) -> Option<Arc<Value>> {
-    aggregator.served.load().get(&(group.to_owned(), version.to_owned())).cloned()
+    let asked = aggregator.asked.lock();
+    Some(Arc::clone(&asked.get(&(group.to_owned(), version.to_owned()))?.served.as_ref()?.resources))
 }

@@ -13,16 +13,18 @@ mod availability;
 mod clients;
 mod discovery;
 mod identity;
+pub mod openapi;
 mod proxy;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use api::GroupVersionResource;
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use registry::Registry;
 use serde_json::Value;
 
-pub use availability::follow;
+pub use availability::{catch_up, follow};
 pub use discovery::{group_versions, resources};
 pub use proxy::{get, serve};
 
@@ -34,8 +36,24 @@ pub struct Aggregator {
     clients: Clients,
     /// Read or made when the server starts; without it nobody is asked.
     identity: ArcSwap<Option<FrontProxy>>,
-    /// What the servers say they serve, by group and version.
-    served: ArcSwap<BTreeMap<(String, String), Arc<Value>>>,
+    /// What came of the last question to each server, by group and version.
+    asked: Mutex<BTreeMap<(String, String), Asked>>,
+}
+
+/// What came of asking an extension server.
+struct Asked {
+    /// The revision of its APIService at that time.
+    revision: i64,
+    /// None if it did not answer.
+    served: Option<Served>,
+}
+
+/// What an extension server says that it serves.
+struct Served {
+    /// Its `APIResourceList`.
+    resources: Arc<Value>,
+    /// The hash of its OpenAPI v3 document, if it has one.
+    openapi_v3: Option<String>,
 }
 
 /// One group and version that somebody else serves.
@@ -55,7 +73,7 @@ impl Aggregator {
         Self {
             clients: Clients::new(Arc::new(Endpoints::new(registry.downgrade()))),
             identity: ArcSwap::from_pointee(None),
-            served: ArcSwap::default(),
+            asked: Mutex::default(),
         }
     }
 }
@@ -79,7 +97,7 @@ const YIELDED: &str = "metrics.k8s.io";
 pub struct Elsewhere {
     /// Which one.
     pub backend: Backend,
-    /// Not, if it is known that it does not answer: then nobody waits for it.
+    /// Not, until it has answered, and when it no longer does: then nobody waits for it.
     pub is_available: bool,
 }
 
@@ -95,10 +113,9 @@ pub fn elsewhere(registry: &Registry, path: &str) -> Option<Elsewhere> {
     Some(Elsewhere { backend: read(&api_service)?, is_available: is_available(&api_service) })
 }
 
-/// One that was never asked is given a chance.
 fn is_available(api_service: &Value) -> bool {
     let conditions = api_service.pointer("/status/conditions").and_then(Value::as_array);
-    !conditions.into_iter().flatten().any(|told| told["type"] == "Available" && told["status"] == "False")
+    conditions.into_iter().flatten().any(|told| told["type"] == "Available" && told["status"] == "True")
 }
 
 fn read(api_service: &Value) -> Option<Backend> {

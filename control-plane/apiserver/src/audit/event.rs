@@ -60,7 +60,7 @@ pub struct Event {
     pub stage_timestamp: String,
     /// Further facts.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub annotations: BTreeMap<&'static str, String>,
+    pub annotations: BTreeMap<String, String>,
 }
 
 /// Somebody.
@@ -181,7 +181,7 @@ impl Event {
         let mut text = serde_json::to_string(&self).expect("strings, numbers and trees can be written");
         if text.len() > limits::AUDIT_EVENT_BYTES_MAX {
             (self.request_object, self.response_object) = (None, None);
-            self.annotations.insert(TRUNCATED, "true".to_owned());
+            self.annotations.insert(TRUNCATED.to_owned(), "true".to_owned());
             text = serde_json::to_string(&self).expect("strings and numbers can be written");
         }
         printable(text).into()

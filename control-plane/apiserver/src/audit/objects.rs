@@ -5,6 +5,7 @@ use std::sync::Arc;
 use api::meta;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use registry::AuditAnnotations;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -21,6 +22,7 @@ pub struct Objects(Option<Arc<Told>>);
 struct Told {
     level: Level,
     objects: Mutex<Pair>,
+    annotations: AuditAnnotations,
 }
 
 #[derive(Debug, Default)]
@@ -50,8 +52,16 @@ struct Names {
 
 impl Objects {
     pub(super) fn new(level: Level) -> Self {
-        let told = || Arc::new(Told { level, ..Told::default() });
+        let told = || {
+            let annotations = AuditAnnotations::recorded(level >= Level::Request);
+            Arc::new(Told { level, annotations, objects: Mutex::default() })
+        };
         Self((level > Level::None).then(told))
+    }
+
+    /// Takes what admission has to say about the request.
+    pub fn annotations(&self) -> AuditAnnotations {
+        self.0.as_ref().map(|told| told.annotations.clone()).unwrap_or_default()
     }
 
     /// What was sent: an object, or options. From [`Level::Metadata`] on, only its name is kept.
@@ -134,8 +144,9 @@ impl Objects {
         if omit_managed_fields {
             event.request_object.iter_mut().chain(&mut event.response_object).for_each(strip);
         }
+        event.annotations.extend(told.annotations.all());
         if objects.is_cut {
-            event.annotations.insert(TRUNCATED, "true".to_owned());
+            event.annotations.insert(TRUNCATED.to_owned(), "true".to_owned());
         }
     }
 }

@@ -1,13 +1,16 @@
 //! Who asks: turns a connection and its headers into an [`Identity`], or refuses.
 //!
-//! Tried in this order: the identity fixed by the connection (in-memory channels), the client certificate, the
-//! bearer token: a static one, one of another issuer ([`jwt`]), or one of a service account. A token that is not valid is refused even
+//! Tried in this order: the identity fixed by the connection (in-memory channels), the headers of a proxy, the client certificate, the
+//! bearer token: a static one, one of another issuer ([`jwt`]), one of a service account, or one that the token webhook knows. A token that is not valid is refused even
 //! when anonymous requests would be allowed.
 
+pub mod delegated;
 pub mod jwt;
+mod request_header;
 pub mod review;
 pub mod token;
 pub mod token_file;
+mod token_webhook;
 pub mod x509;
 
 use std::{collections::HashMap, sync::Arc};
@@ -86,6 +89,8 @@ pub enum Peer {
     Fixed(Identity),
     /// A verified client certificate.
     Certificate(Identity),
+    /// The verified certificate of a proxy, which may name the user in headers; and the user, if it is a user's certificate too.
+    FrontProxy(Option<Identity>),
     /// Nothing.
     Unknown,
 }
@@ -116,6 +121,8 @@ pub struct Authenticator {
     issuer: Option<token::Issuer>,
     checked: token::checked::Tokens,
     others: ArcSwap<jwt::Issuers>,
+    headers: request_header::Names,
+    webhook: Option<token_webhook::TokenWebhook>,
 }
 
 impl Authenticator {
@@ -127,7 +134,16 @@ impl Authenticator {
             issuer,
             checked: token::checked::Tokens::default(),
             others: ArcSwap::default(),
+            headers: request_header::Names::default(),
+            webhook: None,
         }
+    }
+
+    /// Also believes the token webhook and the proxies of these options.
+    pub fn with(self, options: &delegated::Options) -> Result<Self, String> {
+        let (headers, webhook) =
+            (request_header::Names::new(options)?, token_webhook::TokenWebhook::open(options)?);
+        Ok(Self { headers, webhook, ..self })
     }
 
     /// Takes tokens of these issuers from now on, and of no others but our own.
@@ -145,6 +161,11 @@ impl Authenticator {
         match peer {
             Peer::Fixed(who) => return Ok(who.clone()),
             Peer::Certificate(who) => return Ok(who.clone()),
+            Peer::FrontProxy(itself) => {
+                if let Some(who) = self.headers.identity(headers)?.or_else(|| itself.clone()) {
+                    return Ok(who);
+                }
+            }
             Peer::Unknown => {}
         }
         match bearer(headers)? {
@@ -158,6 +179,21 @@ impl Authenticator {
 
     /// Who a token belongs to, and for which of `audiences` it is valid; none asked for means the API's own.
     pub async fn token(
+        &self,
+        token: &str,
+        audiences: &[String],
+    ) -> Result<(Identity, Vec<String>), token::Refusal> {
+        match (self.known_token(token, audiences).await, &self.webhook) {
+            (Err(_), Some(webhook)) if token.len() <= limits::TOKEN_BYTES_MAX => {
+                let own = self.issuer.as_ref().map_or(&[][..], |issuer| issuer.audiences());
+                Box::pin(webhook.review(token, audiences, own)).await
+            }
+            (known, _) => known,
+        }
+    }
+
+    /// The same for the tokens that this server can check by itself.
+    async fn known_token(
         &self,
         token: &str,
         audiences: &[String],

@@ -33,13 +33,13 @@ fn is_rbac(resource: &str) -> bool {
 }
 
 /// Checks what is about to be created.
-pub fn check_create(
+pub async fn check_create(
     authorizer: &Authorizer,
     who: &Identity,
     target: &Target,
     body: &Value,
 ) -> Result<(), Status> {
-    if concerns(target) { check(authorizer, who, target, None, body) } else { Ok(()) }
+    if concerns(target) { check(authorizer, who, target, None, body).await } else { Ok(()) }
 }
 
 /// Checks what is about to replace an object. A checked body is pinned to the state it was compared with.
@@ -53,7 +53,7 @@ pub async fn check_update(
         return Ok(body);
     }
     let current = current(gateway, target).await?;
-    check(&gateway.authorizer, who, target, current.as_ref(), &body)?;
+    check(&gateway.authorizer, who, target, current.as_ref(), &body).await?;
     if let (Some(current), true) = (&current, meta::resource_version(&body).is_empty()) {
         body["metadata"]["resourceVersion"] = meta::resource_version(current).into();
     }
@@ -81,7 +81,7 @@ pub async fn patch(
         let outcome = match registry.patch(&who.caller, target, pinned.clone(), &trial).await {
             Ok(tried) => {
                 let result: Value = serde_json::from_slice(&tried.json).map_err(Status::internal)?;
-                check(&gateway.authorizer, who, target, current.as_ref(), &result)?;
+                check(&gateway.authorizer, who, target, current.as_ref(), &result).await?;
                 registry.patch(&who.caller, target, pinned, options).await
             }
             Err(status) => Err(status),
@@ -135,7 +135,7 @@ fn pin(mut patch: PatchBody, current: Option<&Value>) -> PatchBody {
     patch
 }
 
-fn check(
+async fn check(
     authorizer: &Authorizer,
     who: &Identity,
     target: &Target,
@@ -146,12 +146,12 @@ fn check(
         return Ok(());
     }
     match target.scope.resource.resource.as_str() {
-        "roles" | "clusterroles" => check_role(authorizer, who, target, before, after),
-        _ => check_binding(authorizer, who, target, before, after),
+        "roles" | "clusterroles" => check_role(authorizer, who, target, before, after).await,
+        _ => check_binding(authorizer, who, target, before, after).await,
     }
 }
 
-fn check_role(
+async fn check_role(
     authorizer: &Authorizer,
     who: &Identity,
     target: &Target,
@@ -168,7 +168,7 @@ fn check_role(
     let name = if target.name.is_empty() { meta::name(after) } else { &target.name };
     let mut ask = Attributes::of("escalate", target);
     ask.name = name.to_owned();
-    if authorizer.authorize(who, &ask).is_allowed() {
+    if authorizer.authorize(who, &ask).await.is_allowed() {
         return Ok(());
     }
     let role: Role = serde_json::from_value(after.clone())
@@ -192,7 +192,7 @@ fn everything() -> Vec<Rule> {
     vec![Rule { verbs: all(), api_groups: all(), resources: all(), ..Rule::default() }]
 }
 
-fn check_binding(
+async fn check_binding(
     authorizer: &Authorizer,
     who: &Identity,
     target: &Target,
@@ -216,7 +216,7 @@ fn check_binding(
         name: reference.name.clone(),
         ..Attributes::default()
     };
-    if authorizer.authorize(who, &ask).is_allowed() {
+    if authorizer.authorize(who, &ask).await.is_allowed() {
         return Ok(());
     }
     let name = if target.name.is_empty() { meta::name(after) } else { &target.name };

@@ -6,7 +6,7 @@ use expressions::{Check, Decision};
 use parking_lot::RwLock;
 use registry::{Caller, outbound::Authorization};
 
-use super::rbac;
+use super::{Decision as Verdict, rbac};
 use crate::{authn::MASTERS, request::Attributes};
 
 /// Decides by roles. It does not hold the registry, which holds this.
@@ -45,8 +45,10 @@ impl Authorization for ByRoles {
             },
         };
         match self.0.read().authorize(&caller, &what) {
-            super::Decision::Allow(reason) => Decision { allowed: true, reason, error: None },
-            super::Decision::NoOpinion(reason) => Decision { allowed: false, reason, error: None },
+            Verdict::Allow(reason) => Decision { allowed: true, reason, error: None },
+            Verdict::NoOpinion(reason) | Verdict::Deny(reason) | Verdict::Failed(reason) => {
+                Decision { allowed: false, reason, error: None }
+            }
         }
     }
 }

@@ -6,7 +6,7 @@ use api::Status;
 use http::{HeaderMap, HeaderValue};
 use registry::Caller;
 
-use super::{Authorizer, forbidden};
+use super::Authorizer;
 use crate::{
     authn::{AUTHENTICATED, Identity, UNAUTHENTICATED},
     query,
@@ -26,12 +26,14 @@ pub fn is_asked(headers: &HeaderMap) -> bool {
 }
 
 /// The identity a request acts under: that of the headers when the sender may use it, else the sender's own.
-pub fn apply(authorizer: &Authorizer, sender: Identity, headers: &HeaderMap) -> Result<Identity, Status> {
+pub async fn apply(
+    authorizer: &Authorizer,
+    sender: Identity,
+    headers: &HeaderMap,
+) -> Result<Identity, Status> {
     let Some(wanted) = wanted(headers)? else { return Ok(sender) };
     for what in permissions(&wanted) {
-        if let Some(why) = authorizer.authorize(&sender, &what).refusal() {
-            return Err(forbidden(&sender, &what, &why));
-        }
+        authorizer.require(&sender, &what).await?;
     }
     Ok(with_implied_groups(wanted))
 }

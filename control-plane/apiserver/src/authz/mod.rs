@@ -1,9 +1,10 @@
 //! May they: decides about [`Attributes`] for an [`Identity`].
 //!
-//! In order: members of `system:masters` may do everything; nodes are asked about by [`node`]; everybody else
-//! lives by the RBAC rules in [`rbac`], which [`policy`] keeps in step with the stored roles and bindings.
-//! Nothing that is not allowed by one of them is allowed.
+//! Members of `system:masters` may do everything. For all others the authorizers of the [`chain`] are asked in turn, until one allows or
+//! denies. By default there are two: nodes are asked about by [`node`]; everybody else lives by the RBAC rules in [`rbac`], which [`policy`] keeps
+//! in step with the stored roles and bindings. Nothing that is not allowed by one of them is allowed.
 
+pub mod chain;
 pub mod escalation;
 pub mod expressions;
 pub mod impersonate;
@@ -12,6 +13,7 @@ pub mod policy;
 pub mod rbac;
 pub mod review;
 pub mod upsert;
+mod webhook;
 
 use std::sync::{
     Arc,
@@ -19,9 +21,11 @@ use std::sync::{
 };
 
 use api::{GroupResource, Reason, Status};
+use arc_swap::ArcSwap;
 use parking_lot::RwLock;
 use registry::Registry;
 
+use self::chain::{Chain, Step};
 use crate::{
     authn::{Identity, MASTERS},
     request::Attributes,
@@ -34,6 +38,10 @@ pub enum Decision {
     Allow(String),
     /// Nobody said yes; why, if there is more to say.
     NoOpinion(String),
+    /// No, whatever later authorizers would say.
+    Deny(String),
+    /// Nobody said yes, and an authorizer could not be asked.
+    Failed(String),
 }
 
 impl Decision {
@@ -41,7 +49,7 @@ impl Decision {
     pub fn refusal(self) -> Option<String> {
         match self {
             Self::Allow(_) => None,
-            Self::NoOpinion(why) => Some(why),
+            Self::NoOpinion(why) | Self::Deny(why) | Self::Failed(why) => Some(why),
         }
     }
 
@@ -56,13 +64,20 @@ impl Decision {
 pub struct Authorizer {
     registry: Registry,
     policy: Arc<RwLock<rbac::Policy>>,
+    chain: Arc<ArcSwap<Chain>>,
     generation: Arc<AtomicU64>,
 }
 
 impl Authorizer {
     /// An authorizer that allows nothing but to `system:masters` until [`policy::follow`] has filled it.
     pub fn new(registry: Registry) -> Self {
-        Self { registry, policy: Arc::default(), generation: Arc::default() }
+        Self { registry, policy: Arc::default(), chain: Arc::default(), generation: Arc::default() }
+    }
+
+    /// Asks these authorizers from now on.
+    pub fn consult(&self, chain: Chain) {
+        self.chain.store(Arc::new(chain));
+        self.generation.fetch_add(1, Ordering::AcqRel);
     }
 
     /// The same roles, for the expressions of admission policies.
@@ -70,35 +85,51 @@ impl Authorizer {
         expressions::ByRoles(Arc::clone(&self.policy))
     }
 
-    /// Decides.
-    pub fn authorize(&self, who: &Identity, what: &Attributes) -> Decision {
+    /// Decides. It waits only if a webhook has to be asked.
+    pub async fn authorize(&self, who: &Identity, what: &Attributes) -> Decision {
         if who.is_in(MASTERS) {
             return Decision::Allow(String::new());
         }
-        let mut why = String::new();
-        if let Some(name) = who.node() {
-            match node::authorize(&self.registry, name, what) {
-                Decision::Allow(reason) => return Decision::Allow(reason),
-                Decision::NoOpinion(reason) if node::governs(what) => return Decision::NoOpinion(reason),
-                Decision::NoOpinion(reason) => why = reason,
+        let chain = self.chain.load_full();
+        let mut outcome = Decision::NoOpinion(String::new());
+        for step in &chain.0 {
+            let decision = match (step, who.node()) {
+                (Step::Node, Some(name)) => node::authorize(&self.registry, name, what),
+                (Step::Node, None) => continue,
+                (Step::Rbac, Some(_)) if node::governs(what) && chain.has_node() => continue,
+                (Step::Rbac, _) => self.policy.read().authorize(&who.caller, what),
+                (Step::AlwaysAllow, _) => Decision::Allow(String::new()),
+                (Step::AlwaysDeny, _) => Decision::NoOpinion("Everything is forbidden.".into()),
+                (Step::Webhook(webhook), _) => match Box::pin(webhook.authorize(who, what)).await {
+                    Ok(decision) => decision,
+                    Err(why) if webhook.denies_on_failure() => return Decision::Failed(why),
+                    Err(why) => Decision::Failed(why),
+                },
+            };
+            match decision {
+                Decision::Allow(_) | Decision::Deny(_) => return decision,
+                Decision::NoOpinion(_) if outcome != Decision::NoOpinion(String::new()) => {}
+                Decision::NoOpinion(_) | Decision::Failed(_) => outcome = decision,
             }
         }
-        match self.policy.read().authorize(&who.caller, what) {
-            Decision::Allow(reason) => Decision::Allow(reason),
-            Decision::NoOpinion(reason) if why.is_empty() => Decision::NoOpinion(reason),
-            Decision::NoOpinion(_) => Decision::NoOpinion(why),
+        outcome
+    }
+
+    /// As [`Authorizer::authorize`], as a result with upstream's 403, or its 500 if an authorizer has failed.
+    pub async fn require(&self, who: &Identity, what: &Attributes) -> Result<(), Status> {
+        match self.authorize(who, what).await {
+            Decision::Allow(_) => Ok(()),
+            Decision::NoOpinion(why) | Decision::Deny(why) => Err(forbidden(who, what, &why)),
+            Decision::Failed(why) => Err(Status::internal(why)),
         }
     }
 
-    /// As [`Authorizer::authorize`], as a result with upstream's 403.
-    pub fn require(&self, who: &Identity, what: &Attributes) -> Result<(), Status> {
-        match self.authorize(who, what).refusal() {
-            None => Ok(()),
-            Some(why) => Err(forbidden(who, what, &why)),
-        }
+    /// Whether roles are all that gives a user who is no node their rights.
+    pub fn is_by_roles_alone(&self) -> bool {
+        self.chain.load().0.iter().all(|step| matches!(step, Step::Node | Step::Rbac))
     }
 
-    /// A counter that moves whenever roles or bindings change.
+    /// A counter that moves whenever roles, bindings or the authorizers change.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
     }

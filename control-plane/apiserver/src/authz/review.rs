@@ -11,12 +11,12 @@ use crate::{
 };
 
 /// Answers a SelfSubjectAccessReview.
-pub fn for_self(authorizer: &Authorizer, who: &Identity, body: Value) -> Result<Value, Status> {
-    decide(authorizer, who, body)
+pub async fn for_self(authorizer: &Authorizer, who: &Identity, body: Value) -> Result<Value, Status> {
+    decide(authorizer, who, body).await
 }
 
 /// Answers a SubjectAccessReview; a local one is about its own namespace only.
-pub fn for_subject(authorizer: &Authorizer, body: Value, local: Option<&str>) -> Result<Value, Status> {
+pub async fn for_subject(authorizer: &Authorizer, body: Value, local: Option<&str>) -> Result<Value, Status> {
     let spec = body.get("spec").cloned().unwrap_or_default();
     let texts = |field: &str| -> Vec<String> {
         spec.get(field)
@@ -48,16 +48,18 @@ pub fn for_subject(authorizer: &Authorizer, body: Value, local: Option<&str>) ->
     let extra = spec.get("extra").cloned().and_then(|extra| serde_json::from_value(extra).ok());
     let caller = Caller { user, uid: text("uid"), groups, extra: extra.unwrap_or_default() };
     let who = Identity { caller };
-    decide(authorizer, &who, body)
+    decide(authorizer, &who, body).await
 }
 
-fn decide(authorizer: &Authorizer, who: &Identity, mut body: Value) -> Result<Value, Status> {
+async fn decide(authorizer: &Authorizer, who: &Identity, mut body: Value) -> Result<Value, Status> {
     let what = attributes(&body)?;
-    body["status"] = match authorizer.authorize(who, &what) {
+    body["status"] = match authorizer.authorize(who, &what).await {
         Decision::Allow(why) if why.is_empty() => json!({"allowed": true}),
         Decision::Allow(why) => json!({"allowed": true, "reason": why}),
         Decision::NoOpinion(why) if why.is_empty() => json!({"allowed": false}),
         Decision::NoOpinion(why) => json!({"allowed": false, "reason": why}),
+        Decision::Deny(why) => json!({"allowed": false, "denied": true, "reason": why}),
+        Decision::Failed(why) => json!({"allowed": false, "evaluationError": why}),
     };
     Ok(body)
 }
@@ -108,7 +110,7 @@ pub fn rules(authorizer: &Authorizer, who: &Identity, mut body: Value) -> Result
     body["status"] = json!({
         "resourceRules": resources,
         "nonResourceRules": paths,
-        "incomplete": who.node().is_some(),
+        "incomplete": who.node().is_some() || !authorizer.is_by_roles_alone(),
     });
     Ok(body)
 }

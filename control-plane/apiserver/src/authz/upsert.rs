@@ -3,7 +3,6 @@
 
 use api::{Reason, Status, objects::Target};
 
-use super::forbidden;
 use crate::{authn::Identity, gateway::Gateway, request::Attributes};
 
 /// Refuses unless the object exists or the caller may create it.
@@ -12,10 +11,10 @@ pub async fn check(gateway: &Gateway, who: &Identity, target: &Target) -> Result
         return Ok(());
     }
     let what = Attributes::of("create", target);
-    let Some(why) = gateway.authorizer.authorize(who, &what).refusal() else { return Ok(()) };
+    let Err(refusal) = gateway.authorizer.require(who, &what).await else { return Ok(()) };
     match gateway.registry.get(target, "").await {
         Ok(_) => Ok(()),
-        Err(status) if status.is(Reason::NotFound) => Err(forbidden(who, &what, &why)),
+        Err(status) if status.is(Reason::NotFound) => Err(refusal),
         Err(status) => Err(status),
     }
 }

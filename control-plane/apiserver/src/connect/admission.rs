@@ -9,7 +9,8 @@ use crate::{gateway::Context, query::Query};
 pub async fn admit(context: &Context) -> Result<(), Status> {
     let what = &context.what;
     let options = options(&what.resource, &what.subresource, &context.query, &what.rest);
-    context.gateway.registry.admit_connect(&context.who.caller, &what.target(), options).await
+    let audit = context.audit.annotations();
+    context.gateway.registry.admit_connect(&context.who.caller, &what.target(), options, audit).await
 }
 
 fn options(resource: &str, subresource: &str, asked: &Query, path: &str) -> Value {

@@ -36,14 +36,14 @@ pub async fn dispatch(context: &Context, request: Request<Incoming>) -> Result<R
     match (what.resource.as_str(), what.subresource.as_str()) {
         ("pods", "log") => pod::log(context, request).await,
         ("pods", "exec" | "attach" | "portforward") => {
-            require_create(context)?;
+            require_create(context).await?;
             admission::admit(context).await?;
             pod::stream(context, request).await
         }
         ("pods" | "services", "proxy") => {
             // Opening a connection to an application is a read when it is asked for by GET, as upstream has it.
             if context.what.verb != "get" && tunnel::is_upgrade(request.headers()) {
-                require_create(context)?;
+                require_create(context).await?;
             }
             admission::admit(context).await?;
             match what.resource.as_str() {
@@ -54,7 +54,7 @@ pub async fn dispatch(context: &Context, request: Request<Incoming>) -> Result<R
         ("nodes", "proxy") => {
             // Metrics are read; commands need a connection.
             if tunnel::is_upgrade(request.headers()) {
-                require_create(context)?;
+                require_create(context).await?;
             }
             admission::admit(context).await?;
             proxy::node(context, request).await
@@ -64,8 +64,8 @@ pub async fn dispatch(context: &Context, request: Request<Incoming>) -> Result<R
 }
 
 /// A WebSocket opens with GET, yet running a command is no read: whatever the method, the right to create is needed.
-fn require_create(context: &Context) -> Result<(), Status> {
+async fn require_create(context: &Context) -> Result<(), Status> {
     let mut what = context.what.clone();
     what.verb = "create".into();
-    context.gateway.authorizer.require(&context.who, &what)
+    context.gateway.authorizer.require(&context.who, &what).await
 }

@@ -11,6 +11,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use crate::{
+    aggregation,
     gateway::Context,
     reply::{self, Response},
 };
@@ -38,7 +39,10 @@ pub async fn serve(context: &Context) -> Result<Response, Status> {
         ["version"] => Ok(reply::json(200, &version())),
         ["metrics"] => Ok(metrics(context)),
         ["api"] => aggregated::or(context, groups::core_versions, true),
-        ["apis"] => aggregated::or(context, groups::group_list, false),
+        ["apis"] => {
+            aggregation::catch_up(&context.gateway).await;
+            aggregated::or(context, groups::group_list, false)
+        }
         ["api", "v1"] => groups::resources(context, "", "v1"),
         ["apis", group] => groups::group(context, group),
         ["apis", group, version] => groups::resources(context, group, version),
@@ -124,7 +128,7 @@ fn platform() -> &'static str {
 }
 
 fn metrics(context: &Context) -> Response {
-    let text = context.gateway.metrics.text(context.gateway.inflight.occupancy());
+    let text = context.gateway.metrics.text();
     reply::bytes(200, "application/openmetrics-text; version=1.0.0; charset=utf-8", text)
 }
 

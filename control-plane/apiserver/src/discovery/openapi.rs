@@ -1,4 +1,4 @@
-//! `/openapi/v2` and `/openapi/v3`, made from the schema table and the catalog.
+//! `/openapi/v2` and `/openapi/v3`, made from the schema table and the catalog, with what extension servers add.
 //!
 //! Documents are large and rarely asked for (kubectl keeps them by their hash), so they are made anew for each
 //! request that needs the bytes; only their hashes are kept, for as long as the catalog stays the same.
@@ -17,6 +17,7 @@ use registry::{Catalog, Resource};
 
 use super::tagged;
 use crate::{
+    aggregation,
     gateway::Context,
     reply::{self, Response},
     rest::negotiate,
@@ -127,7 +128,12 @@ async fn hashes(context: &Context) -> Result<Arc<Vec<(String, String)>>, Status>
 /// `/openapi/v3`.
 pub async fn v3_index(context: &Context) -> Result<Response, Status> {
     let hashes = hashes(context).await?;
-    let index = openapi::v3::index(hashes.iter().map(|(path, hash)| (path.as_str(), hash.as_str())));
+    aggregation::catch_up(&context.gateway).await;
+    let others = aggregation::openapi::v3_index(&context.gateway);
+    // Of two with the same path the last counts, and ours is the one that is served.
+    let index = openapi::v3::index(
+        others.iter().chain(hashes.iter()).map(|(path, hash)| (path.as_str(), hash.as_str())),
+    );
     Ok(reply::json(200, &index))
 }
 
@@ -135,7 +141,12 @@ pub async fn v3_index(context: &Context) -> Result<Response, Status> {
 pub async fn v3(context: &Context, group: &str, version: &str) -> Result<Response, Status> {
     let path = openapi::v3::path(group, version);
     let hashes = hashes(context).await?;
-    let (_, hash) = hashes.iter().find(|(known, _)| *known == path).ok_or_else(Status::no_such_resource)?;
+    let Some((_, hash)) = hashes.iter().find(|(known, _)| *known == path) else {
+        aggregation::catch_up(&context.gateway).await;
+        let document = aggregation::openapi::v3_document(&context.gateway, group, version).await?;
+        let tag = openapi::v3::hash(&document);
+        return Ok(tagged(context, reply::JSON, document, &tag));
+    };
     let asked = context.query.get("hash");
     if let Some(stale) = asked.filter(|h| h != hash && !h.is_empty()) {
         tracing::debug!(stale, "an older OpenAPI document was asked for");
@@ -167,10 +178,13 @@ pub async fn v2(context: &Context) -> Result<Response, Status> {
         })
         .unwrap_or(false);
     let catalog = context.gateway.registry.catalog();
+    aggregation::catch_up(&context.gateway).await;
+    let others = aggregation::openapi::v2_documents(&context.gateway).await;
     let (document, tag) = blocking(move || {
         let rows = catalog.rows().iter().filter(|row| is_described(row));
         let docs: Vec<ResourceDoc<'_>> = rows.map(|row| describe(row)).collect();
-        let document = openapi::v2::document(&docs);
+        let mut document = openapi::v2::document(&docs);
+        others.iter().for_each(|other| other.merge_into(&mut document));
         let bytes = match protobuf {
             true => openapi::gnostic::encode(&document),
             false => serde_json::to_vec(&document).expect("a tree can be written"),

@@ -89,6 +89,7 @@ pub fn options(dry_run: bool, field_manager: String, fence: Option<wire::Fence>,
         field_manager,
         field_validation: FieldValidation::Warn,
         fence: fence.map(self::fence),
+        ..WriteOptions::default()
     }
 }
 

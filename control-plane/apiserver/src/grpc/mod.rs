@@ -17,6 +17,7 @@ use http::Request;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use proto::objects::objects_server::ObjectsServer;
+use registry::AuditAnnotations;
 use tower::ServiceExt;
 
 use crate::{
@@ -24,9 +25,9 @@ use crate::{
     authn::Identity,
     connect,
     deadline::Timed,
+    flow_control::Seats,
     gateway::Gateway,
-    inflight::{self, Slot},
-    limits,
+    inflight, limits,
     reply::{BoxError, Response},
     request::Attributes,
     served,
@@ -89,9 +90,12 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Authorizes an action, looks whether it is served, and takes a place for it.
-    async fn admit(&self, what: &Attributes) -> Result<Option<Slot>, Status> {
-        self.gateway.authorizer.require(&self.who, what)?;
+    /// Takes seats for an action, authorizes it, and looks whether it is served.
+    async fn admit(&self, what: &Attributes) -> Result<Option<Seats>, Status> {
+        let flow_control = &self.gateway.flow_control;
+        let class = flow_control.classify(&self.who, what);
+        let seats = flow_control.enter(&self.gateway.registry, &class, &self.who, what).await?;
+        self.gateway.authorizer.require(&self.who, what).await?;
         if aggregation::elsewhere(&self.gateway.registry, &what.path).is_none() {
             let row = served::find(&self.gateway.registry, what).await?;
             if connect::handles(what) {
@@ -100,7 +104,7 @@ impl Call {
                 return Err(status);
             }
         }
-        self.gateway.inflight.enter(&self.who, what.is_read_only())
+        Ok(seats)
     }
 
     /// Performs a short action that was admitted, within the time limit, and counts and records its outcome.
@@ -129,18 +133,18 @@ impl Call {
         }
     }
 
-    /// The same for one object, which may be recorded: what was sent, if anything, and what is answered.
-    async fn exchange(
+    /// The same for one object, which may be recorded: what was sent, if anything, what admission says, and what is answered.
+    async fn exchange<F: Future<Output = Result<Bytes, Status>>>(
         &self,
         what: &Attributes,
         sent: &Bytes,
-        action: impl Future<Output = Result<Bytes, Status>>,
+        action: impl FnOnce(AuditAnnotations) -> F,
     ) -> Result<Bytes, Status> {
         let entry = self.begin(what).await;
         let objects = entry.objects();
         objects.sent_bytes(sent);
         let action = async {
-            let answer = action.await?;
+            let answer = action(objects.annotations()).await?;
             objects.answered(&answer);
             Ok(answer)
         };
@@ -172,7 +176,7 @@ impl Call {
         what: &Attributes,
         action: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        let _slot = self.admit(what).await?;
+        let _seats = self.admit(what).await?;
         match tokio::time::timeout(limits::REQUEST_TIMEOUT, action).await {
             Ok(outcome) => outcome,
             Err(_) => Err(Status::timeout("request did not complete within the allotted timeout")),

@@ -20,7 +20,7 @@ pub async fn get(call: &Call, request: wire::GetRequest) -> Result<Bytes, Status
     let wire::GetRequest { resource, namespace, name, subresource, resource_version } = request;
     let what = Attributes::of("get", &convert::target(resource, namespace, name, subresource)?);
     let target = what.target();
-    call.exchange(&what, &Bytes::new(), call.gateway.registry.get(&target, &resource_version)).await
+    call.exchange(&what, &Bytes::new(), |_| call.gateway.registry.get(&target, &resource_version)).await
 }
 
 /// Reads what is not stored: metrics, and whatever extension servers serve.
@@ -37,7 +37,7 @@ pub async fn path(call: &Call, sent: &str) -> Result<Bytes, Status> {
             None => Err(Status::bad_request("stored objects are read with get and list")),
         }
     };
-    Box::pin(call.exchange(&what, &Bytes::new(), action)).await
+    Box::pin(call.exchange(&what, &Bytes::new(), |_| action)).await
 }
 
 /// Reads many. The chunks are made as the client takes them; the objects themselves are shared with the cache.

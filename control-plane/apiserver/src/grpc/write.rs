@@ -4,7 +4,7 @@ use api::{Status, objects::Target};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use proto::objects as wire;
-use registry::{Deleted, ListOptions, PatchBody};
+use registry::{Deleted, ListOptions, PatchBody, WriteOptions};
 
 use super::{Call, convert};
 use crate::{
@@ -25,7 +25,8 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
     let target = what.target();
     let options = convert::options(dry_run, field_manager, fence, &call.who.caller.user);
     let gateway = &call.gateway;
-    call.exchange(&what, &body, async {
+    call.exchange(&what, &body, |audit| async {
+        let options = WriteOptions { audit, ..options };
         let body = convert::body(&body)?;
         if what.is_token_request() {
             return token(call, &target, body).await;
@@ -35,7 +36,7 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
             let answer = review::answer(gateway, &call.who, &target.scope.namespace, &row, body).await?;
             return serde_json::to_vec(&answer).map(Bytes::from).map_err(Status::internal);
         }
-        escalation::check_create(&gateway.authorizer, &call.who, &target, &body)?;
+        escalation::check_create(&gateway.authorizer, &call.who, &target, &body).await?;
         Ok(gateway.registry.create(&call.who.caller, &target, body, &options).await?.json)
     })
     .await
@@ -55,7 +56,8 @@ pub async fn update(call: &Call, request: wire::UpdateRequest) -> Result<Bytes, 
     let target = what.target();
     let options = convert::options(dry_run, field_manager, fence, &call.who.caller.user);
     let gateway = &call.gateway;
-    call.exchange(&what, &body, async {
+    call.exchange(&what, &body, |audit| async {
+        let options = WriteOptions { audit, ..options };
         let row = gateway.registry.catalog().get(&target.scope.resource).cloned();
         if row.is_some_and(|row| row.strategy.create_on_update()) {
             upsert::check(gateway, &call.who, &target).await?;
@@ -84,7 +86,8 @@ pub async fn patch(call: &Call, request: wire::PatchRequest) -> Result<Bytes, St
     let target = what.target();
     let options = convert::options(dry_run, field_manager, fence, &call.who.caller.user);
     let gateway = &call.gateway;
-    call.exchange(&what, &body, async {
+    call.exchange(&what, &body, |audit| async {
+        let options = WriteOptions { audit, ..options };
         if matches!(patch, PatchBody::Apply { .. }) {
             upsert::check(gateway, &call.who, &target).await?;
         }
@@ -121,7 +124,8 @@ pub async fn delete(call: &Call, request: wire::DeleteRequest) -> Result<Bytes, 
     let what = Attributes::of("delete", &convert::target(resource, namespace, name, String::new())?);
     let target = what.target();
     let options = convert::options(false, String::new(), fence, &call.who.caller.user);
-    call.exchange(&what, &body, async {
+    call.exchange(&what, &body, |audit| async {
+        let options = WriteOptions { audit, ..options };
         let delete_options = convert::delete_options(&body)?;
         let registry = &call.gateway.registry;
         match registry.delete(&call.who.caller, &target, delete_options, &options).await?.deleted {
@@ -144,7 +148,8 @@ pub async fn delete_collection(call: &Call, request: wire::DeleteCollectionReque
         field_selector: request.field_selector,
         ..ListOptions::default()
     };
-    call.perform(&what, async {
+    call.exchange(&what, &request.options, |audit| async {
+        let options = WriteOptions { audit, ..options };
         let body = convert::delete_options(&request.options)?;
         let registry = &call.gateway.registry;
         registry.delete_collection(&call.who.caller, &scope, &selection, body, &options).await?;

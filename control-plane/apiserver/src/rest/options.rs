@@ -148,7 +148,7 @@ pub fn write(query: &Query, headers: &HeaderMap, kind: &str) -> Result<WriteOpti
         }
         given => given.to_owned(),
     };
-    Ok(WriteOptions { dry_run, field_manager, field_validation, fence: None })
+    Ok(WriteOptions { dry_run, field_manager, field_validation, ..WriteOptions::default() })
 }
 
 fn manager_of_agent(headers: &HeaderMap) -> String {

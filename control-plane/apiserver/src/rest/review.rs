@@ -30,9 +30,11 @@ pub async fn answer(
     match row.kind.as_str() {
         "TokenReview" => Ok(identities::token_review(&gateway.authenticator, body).await),
         "SelfSubjectReview" => Ok(identities::self_subject_review(who, body)),
-        "SelfSubjectAccessReview" => permissions::for_self(&gateway.authorizer, who, body),
-        "SubjectAccessReview" => permissions::for_subject(&gateway.authorizer, body, None),
-        "LocalSubjectAccessReview" => permissions::for_subject(&gateway.authorizer, body, Some(namespace)),
+        "SelfSubjectAccessReview" => permissions::for_self(&gateway.authorizer, who, body).await,
+        "SubjectAccessReview" => permissions::for_subject(&gateway.authorizer, body, None).await,
+        "LocalSubjectAccessReview" => {
+            permissions::for_subject(&gateway.authorizer, body, Some(namespace)).await
+        }
         "SelfSubjectRulesReview" => permissions::rules(&gateway.authorizer, who, body),
         _ => Err(Status::no_such_resource()),
     }

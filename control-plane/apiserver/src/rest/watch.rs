@@ -125,7 +125,7 @@ impl Review {
             let now = self.authorizer.generation();
             if now != seen {
                 seen = now;
-                if !self.authorizer.authorize(&self.who, &self.what).is_allowed() {
+                if !self.authorizer.authorize(&self.who, &self.what).await.is_allowed() {
                     return;
                 }
             }

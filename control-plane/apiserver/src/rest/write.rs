@@ -15,7 +15,7 @@ use crate::{
 /// Creates an object, posts to a subresource, or answers a review.
 pub async fn create(context: &Context, row: &Resource, incoming: Incoming) -> Result<Response, Status> {
     let wanted = object::wanted(context, row)?;
-    let mut options = options::write(&context.query, &context.headers, "CreateOptions")?;
+    let mut options = write_options(context, "CreateOptions")?;
     let decoded = decode(context, row, incoming, &mut options).await?;
     if row.place.is_none() {
         let answer =
@@ -31,7 +31,7 @@ pub async fn create(context: &Context, row: &Resource, incoming: Incoming) -> Re
     }
     let target = context.what.target();
     let authorizer = &context.gateway.authorizer;
-    escalation::check_create(authorizer, &context.who, &target, &decoded.value)?;
+    escalation::check_create(authorizer, &context.who, &target, &decoded.value).await?;
     let registry = &context.gateway.registry;
     let written = registry.create(&context.who.caller, &target, decoded.value, &options).await?;
     finish(context, row, wanted, 201, written, decoded.warnings)
@@ -40,7 +40,7 @@ pub async fn create(context: &Context, row: &Resource, incoming: Incoming) -> Re
 /// Replaces an object or a subresource.
 pub async fn update(context: &Context, row: &Resource, incoming: Incoming) -> Result<Response, Status> {
     let wanted = object::wanted(context, row)?;
-    let mut options = options::write(&context.query, &context.headers, "UpdateOptions")?;
+    let mut options = write_options(context, "UpdateOptions")?;
     let decoded = decode(context, row, incoming, &mut options).await?;
     let target = context.what.target();
     let named = meta::name(&decoded.value);
@@ -62,7 +62,7 @@ pub async fn update(context: &Context, row: &Resource, incoming: Incoming) -> Re
 /// Patches an object or a subresource.
 pub async fn patch(context: &Context, row: &Resource, incoming: Incoming) -> Result<Response, Status> {
     let wanted = object::wanted(context, row)?;
-    let options = options::write(&context.query, &context.headers, "PatchOptions")?;
+    let options = write_options(context, "PatchOptions")?;
     let media = body::media(&context.headers);
     let bytes = body::read(incoming).await?;
     context.audit.patched(&bytes);
@@ -78,6 +78,11 @@ pub async fn patch(context: &Context, row: &Resource, incoming: Incoming) -> Res
     };
     let code = if written.created { 201 } else { 200 };
     finish(context, row, wanted, code, written, warnings)
+}
+
+fn write_options(context: &Context, kind: &str) -> Result<WriteOptions, Status> {
+    let asked = options::write(&context.query, &context.headers, kind)?;
+    Ok(WriteOptions { audit: context.audit.annotations(), ..asked })
 }
 
 fn read_patch(
@@ -168,7 +173,7 @@ pub async fn delete_collection(
 }
 
 async fn delete_options(context: &Context, incoming: Incoming) -> Result<(Value, WriteOptions), Status> {
-    let mut write = options::write(&context.query, &context.headers, "DeleteOptions")?;
+    let mut write = write_options(context, "DeleteOptions")?;
     let bytes = body::read(incoming).await?;
     let body = match bytes.is_empty() {
         true => None,

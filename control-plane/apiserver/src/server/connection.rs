@@ -11,12 +11,11 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
 };
-use tokio_rustls::TlsAcceptor;
 use tokio_util::task::TaskTracker;
 
-use super::connection_limits::Place;
+use super::{connection_limits::Place, tls::Settings};
 use crate::{
-    authn::{Identity, Peer, x509},
+    authn::{Identity, Peer},
     gateway::Gateway,
     limits,
 };
@@ -56,7 +55,7 @@ impl Connection {
 /// Performs the handshake and serves until either side closes, or the place is lost.
 pub async fn serve_tls(
     gateway: Arc<Gateway>,
-    acceptor: TlsAcceptor,
+    tls: Arc<Settings>,
     stream: TcpStream,
     remote: SocketAddr,
     place: Place,
@@ -65,7 +64,7 @@ pub async fn serve_tls(
         tracing::debug!(%remote, %error, "setting TCP_NODELAY");
     }
     let shaken = tokio::select! {
-        shaken = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, acceptor.accept(stream)) => shaken,
+        shaken = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, tls.acceptor.accept(stream)) => shaken,
         () = place.lost() => return,
     };
     let stream = match shaken {
@@ -73,11 +72,7 @@ pub async fn serve_tls(
         Ok(Err(error)) => return tracing::debug!(%remote, %error, "the TLS handshake failed"),
         Err(_) => return tracing::debug!(%remote, "the TLS handshake took too long"),
     };
-    let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let peer = match certificate.and_then(|leaf| x509::identity(leaf)) {
-        Some(who) => Peer::Certificate(who),
-        None => Peer::Unknown,
-    };
+    let peer = tls.peer(stream.get_ref().1.peer_certificates().unwrap_or_default());
     let connection = Connection { peer, remote: Some(remote), place: Some(place) };
     if let Peer::Certificate(who) = &connection.peer {
         connection.belongs_to(who);

@@ -3,6 +3,7 @@
 mod connection;
 mod connection_limits;
 mod local;
+mod reload;
 mod tls;
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
@@ -18,11 +19,12 @@ use self::connection_limits::Connections;
 use crate::{
     aggregation,
     authn::{Authenticator, Identity, StaticTokens, jwt, token, token_file},
-    authz::{Authorizer, policy},
+    authz::{Authorizer, chain, policy},
+    flow_control,
     gateway::Gateway,
     limits,
     options::{Options, PemError},
-    webhook,
+    type_checking, webhook,
 };
 
 /// Why the server cannot start or stopped.
@@ -61,6 +63,14 @@ pub enum Error {
         #[source]
         source: jwt::Fault,
     },
+    /// The configuration of authorization cannot be used.
+    #[error("authorization configuration {path}: {why}", path = .path.display())]
+    Authorization {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        why: String,
+    },
     /// What is done cannot be recorded.
     #[error("audit: {0}")]
     Audit(#[from] crate::audit::Error),
@@ -91,11 +101,17 @@ impl Server {
         options.validate().map_err(Error::Options)?;
         let tls = Arc::new(tls::Reloadable::load(&options)?);
         let authenticator = Authenticator::new(registry.clone(), static_tokens(&options)?, issuer(&options)?);
+        let authenticator = authenticator.with(&options.delegated_authentication).map_err(Error::Options)?;
         if let Some(path) = &options.authentication_config {
             let read = jwt::Issuers::open(path, &options.service_account_issuer);
             authenticator.trust(read.map_err(|source| Error::Authentication { path: path.clone(), source })?);
         }
         let authorizer = Authorizer::new(registry.clone());
+        if let Some(path) = &options.authorization_config {
+            let text = std::fs::read_to_string(path).map_err(|why| why.to_string());
+            let read = text.and_then(|text| chain::read(&text));
+            authorizer.consult(read.map_err(|why| Error::Authorization { path: path.clone(), why })?);
+        }
         registry
             .lend(Arc::new(webhook::Caller::new(Arc::new(webhook::Endpoints::new(registry.downgrade())))));
         registry.lend_authorization(Arc::new(authorizer.for_expressions()));
@@ -136,11 +152,23 @@ impl Server {
             shutdown.clone(),
         );
         handle.gateway.tasks.spawn(rules);
+        handle.gateway.tasks.spawn(flow_control::follow(gateway.clone(), shutdown.clone()));
+        handle.gateway.tasks.spawn(type_checking::follow(gateway.registry.clone(), shutdown.clone()));
         let client_ca = handle.options.client_ca.read()?;
         handle.gateway.tasks.spawn(aggregation::follow(gateway.clone(), client_ca, shutdown.clone()));
         if let Some(path) = handle.options.authentication_config.clone() {
             let own = handle.options.service_account_issuer.clone();
-            handle.gateway.tasks.spawn(jwt::follow(gateway.clone(), path, own, shutdown.clone()));
+            let ours = gateway.clone();
+            handle.gateway.tasks.spawn(reload::follow(path, shutdown.clone(), move |text| {
+                let issuers = jwt::Issuers::read(text, &own).map_err(|why| why.to_string())?;
+                ours.authenticator.trust(issuers);
+                Ok(())
+            }));
+        }
+        if let Some(path) = handle.options.authorization_config.clone() {
+            let authorizer = gateway.authorizer.clone();
+            let apply = move |text: &str| chain::read(text).map(|chain| authorizer.consult(chain));
+            handle.gateway.tasks.spawn(reload::follow(path, shutdown.clone(), apply));
         }
         accept(&listener, &handle, &shutdown).await;
         drop(listener);
@@ -212,10 +240,10 @@ async fn accept(listener: &TcpListener, handle: &Handle, shutdown: &Cancellation
         match accepted {
             Ok((stream, remote)) => {
                 let gateway = handle.gateway.clone();
-                let acceptor = handle.tls.acceptor();
+                let tls = handle.tls.current();
                 let place = connections.enter(remote.ip());
                 handle.gateway.tasks.spawn(async move {
-                    connection::serve_tls(gateway, acceptor, stream, remote, place).await;
+                    connection::serve_tls(gateway, tls, stream, remote, place).await;
                     drop(slot);
                 });
             }

@@ -6,12 +6,15 @@ use arc_swap::ArcSwap;
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     crypto::{CryptoProvider, aws_lc_rs},
-    server::WebPkiClientVerifier,
+    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
 };
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject};
 use tokio_rustls::TlsAcceptor;
 
-use crate::options::Options;
+use crate::{
+    authn::{Peer, x509},
+    options::{Options, Pem},
+};
 
 /// Why TLS cannot be set up.
 #[derive(Debug, thiserror::Error)]
@@ -33,27 +36,66 @@ pub enum Error {
     /// The authorities cannot be used.
     #[error("the client authorities cannot be used: {0}")]
     Authorities(#[from] rustls::server::VerifierBuilderError),
+    /// Every user could speak for every other.
+    #[error(
+        "the authority of proxies also signs the certificates of users: name the proxies that are allowed"
+    )]
+    EverybodyIsProxy,
 }
 
 /// The server's TLS settings; replaced as a whole, so that new connections see certificate and authorities
 /// that belong together.
-pub struct Reloadable(ArcSwap<ServerConfig>);
+pub struct Reloadable(ArcSwap<Settings>);
 
 impl Reloadable {
     /// Reads the settings.
     pub fn load(options: &Options) -> Result<Self, super::Error> {
-        Ok(Self(ArcSwap::new(server_config(options)?)))
+        Ok(Self(ArcSwap::new(settings(options)?)))
     }
 
     /// Reads them again; on failure the old ones stay.
     pub fn reload(&self, options: &Options) -> Result<(), super::Error> {
-        self.0.store(server_config(options)?);
+        self.0.store(settings(options)?);
         Ok(())
     }
 
     /// For the next connection.
-    pub fn acceptor(&self) -> TlsAcceptor {
-        TlsAcceptor::from(self.0.load_full())
+    pub fn current(&self) -> Arc<Settings> {
+        self.0.load_full()
+    }
+}
+
+/// What a connection is accepted with.
+pub struct Settings {
+    /// Performs handshakes.
+    pub acceptor: TlsAcceptor,
+    front_proxy: Option<FrontProxy>,
+}
+
+/// The handshake takes certificates of users and of proxies. This tells them apart afterwards.
+struct FrontProxy {
+    of_users: Arc<dyn ClientCertVerifier>,
+    of_proxies: Arc<dyn ClientCertVerifier>,
+    /// Common names of proxies; empty for all.
+    allowed_names: Vec<String>,
+}
+
+impl Settings {
+    /// Who has shown these certificates in a handshake.
+    pub fn peer(&self, chain: &[CertificateDer<'_>]) -> Peer {
+        let Some((leaf, intermediates)) = chain.split_first() else { return Peer::Unknown };
+        let named = x509::identity(leaf);
+        let Some(proxy) = &self.front_proxy else { return named.map_or(Peer::Unknown, Peer::Certificate) };
+        let is_of = |authority: &dyn ClientCertVerifier| {
+            authority.verify_client_cert(leaf, intermediates, UnixTime::now()).is_ok()
+        };
+        let is_allowed = proxy.allowed_names.is_empty()
+            || named.as_ref().is_some_and(|who| proxy.allowed_names.contains(&who.caller.user));
+        let user = named.filter(|_| is_of(&*proxy.of_users));
+        match is_allowed && is_of(&*proxy.of_proxies) {
+            true => Peer::FrontProxy(user),
+            false => user.map_or(Peer::Unknown, Peer::Certificate),
+        }
     }
 }
 
@@ -61,14 +103,27 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(aws_lc_rs::default_provider())
 }
 
-fn server_config(options: &Options) -> Result<Arc<ServerConfig>, super::Error> {
+fn settings(options: &Options) -> Result<Arc<Settings>, super::Error> {
     let certificates = certificates("server certificate", &options.certificate.read()?)?;
     let key = private_key("server key", &options.key.read()?)?;
-    let roots = roots(&options.client_ca.read()?)?;
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider())
-        .allow_unauthenticated()
-        .build()
-        .map_err(Error::from)?;
+    let (users, delegated) = (options.client_ca.read()?, &options.delegated_authentication);
+    let proxies =
+        delegated.requestheader_client_ca_file.clone().map(|path| Pem::Path(path).read()).transpose()?;
+    let front_proxy = match &proxies {
+        None => None,
+        Some(proxies) => {
+            let allowed_names = delegated.requestheader_allowed_names.clone();
+            let signs_users = self::certificates("client authority", &users)?;
+            let is_shared = self::certificates("authority of proxies", proxies)?
+                .iter()
+                .any(|one| signs_users.contains(one));
+            if is_shared && allowed_names.is_empty() {
+                return Err(Error::EverybodyIsProxy.into());
+            }
+            Some(FrontProxy { of_users: verifier(&users)?, of_proxies: verifier(proxies)?, allowed_names })
+        }
+    };
+    let verifier = verifier(&format!("{users}\n{}", proxies.unwrap_or_default()))?;
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(Error::from)?
@@ -76,7 +131,13 @@ fn server_config(options: &Options) -> Result<Arc<ServerConfig>, super::Error> {
         .with_single_cert(certificates, key)
         .map_err(Error::from)?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(Arc::new(config))
+    Ok(Arc::new(Settings { acceptor: TlsAcceptor::from(Arc::new(config)), front_proxy }))
+}
+
+fn verifier(authorities: &str) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    Ok(WebPkiClientVerifier::builder_with_provider(roots(authorities)?, provider())
+        .allow_unauthenticated()
+        .build()?)
 }
 
 /// TLS towards node agents, whose certificates the cluster's authority has issued; none without a certificate to show them.

@@ -7,10 +7,12 @@
 //! Connections speak HTTP/1.1, as upstream's do: a service with several endpoints would get all calls on one if they shared a connection.
 //! Redirects are not followed. What is asked and what an answer means is the registry's affair.
 
+pub(crate) mod cache;
 mod clients;
 pub(crate) mod connect;
 mod destination;
 pub(crate) mod failure;
+pub(crate) mod kubeconfig;
 pub(crate) mod recent;
 mod service;
 pub(crate) mod trust;

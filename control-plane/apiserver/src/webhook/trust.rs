@@ -37,6 +37,11 @@ pub fn bundle(pem: &[u8]) -> Result<ClientConfig, String> {
     of_bundle(pem).map(Verified::with_no_client_auth)
 }
 
+/// TLS that believes no server, for clients that speak plain HTTP.
+pub fn nobody() -> ClientConfig {
+    builder().with_root_certificates(RootCertStore::empty()).with_no_client_auth()
+}
+
 /// As [`system`], for connections that show a certificate.
 pub fn of_system() -> Verified {
     let found = rustls_native_certs::load_native_certs();

@@ -79,7 +79,20 @@ async fn tell(
     let body = request.into_body().collect().await?.to_bytes();
     let told = json!({"kind": "Told", "headers": headers, "connection": connection, "length": body.len()});
     let answer = Response::builder().header("content-type", "application/json");
+    let thing = json!({"properties": {"size": {"type": "integer"}}});
+    let published = match path.as_str() {
+        "/apis/behind.io/v1" => json!({"resources": [{"name": "things", "kind": "Thing", "verbs": ["get"]}]}),
+        "/openapi/v3" => {
+            let url = json!({"serverRelativeURL": "/openapi/v3/apis/behind.io/v1?hash=ABC"});
+            json!({"paths": {"apis/behind.io/v1": url, "apis/apps/v1": url, "apis/other.io/v1": url}})
+        }
+        "/openapi/v3/apis/behind.io/v1" => json!({"components": {"schemas": {"io.behind.Thing": thing}}}),
+        "/openapi/v2" => json!({"definitions": {"io.behind.Thing": thing},
+            "paths": {THINGS: {"get": {"responses": {"200": {"schema": {"$ref": "#/definitions/io.behind.Thing"}}}}}}}),
+        _ => Value::Null,
+    };
     Ok(match path.rsplit('/').next().unwrap_or_default() {
+        _ if !published.is_null() => answer.body(Full::from(published.to_string())),
         "elsewhere" => answer.status(302).header("location", "https://example.com/").body(Full::default()),
         // It is not what it says, and must come back as it is.
         "packed" => answer.header("content-encoding", "gzip").body(Full::from("{ not gzip }")),
@@ -181,4 +194,30 @@ async fn who_uninstalls_a_metrics_server_gets_ours_back() {
     })
     .await;
     assert_eq!(admin.lock().await.get(&path).await.json()["status"]["conditions"][0]["reason"], "Local");
+}
+
+#[tokio::test]
+async fn a_group_is_in_discovery_and_in_openapi_as_soon_as_it_is_available() {
+    let cluster = Cluster::start().await;
+    behind(&cluster).await;
+    let accept = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+    let groups = cluster.admin().await.with("accept", accept).get("/apis").await.json();
+    let group =
+        groups["items"].as_array().unwrap().iter().find(|group| group["metadata"]["name"] == "behind.io");
+    let version = &group.unwrap()["versions"][0];
+    assert_eq!(
+        (&version["freshness"], &version["resources"][0]["resource"]),
+        (&json!("Current"), &json!("things"))
+    );
+
+    let mut admin = cluster.admin().await;
+    let index = admin.get("/openapi/v3").await.json();
+    let url = |path: &str| index["paths"][path]["serverRelativeURL"].as_str().unwrap_or_default();
+    assert_eq!(url("apis/behind.io/v1"), "/openapi/v3/apis/behind.io/v1?hash=ABC");
+    assert!(url("apis/apps/v1").contains("apps") && url("apis/other.io/v1").is_empty(), "{index}");
+    let document = admin.get(url("apis/behind.io/v1")).await.json();
+    assert!(document["components"]["schemas"]["io.behind.Thing"].is_object(), "{document}");
+    let merged = admin.get("/openapi/v2").await.json();
+    assert!(merged["definitions"]["io.behind.Thing"].is_object() && merged["paths"][THINGS].is_object());
+    assert!(merged["definitions"]["io.k8s.api.core.v1.Pod"].is_object());
 }

@@ -4,6 +4,8 @@
 
 mod aggregation;
 mod connect;
+mod delegation;
+mod flow_control;
 mod grpc;
 mod harness;
 mod kubectl;
@@ -12,4 +14,5 @@ mod protection;
 mod records;
 mod representations;
 mod rest;
+mod type_checking;
 mod webhooks;

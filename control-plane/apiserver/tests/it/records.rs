@@ -170,3 +170,28 @@ async fn a_write_that_is_cut_off_leaves_a_record() {
     assert_eq!(log.about(&watch).len(), 2, "{:?}", log.read());
     assert_eq!(log.about(&format!("{SECRETS}?slow")).len(), 1, "{:?}", log.read());
 }
+
+#[tokio::test]
+async fn what_a_policy_says_is_in_the_record() {
+    let (cluster, log) = recorded().await;
+    let mut admin = cluster.admin().await;
+    let group = "/apis/admissionregistration.k8s.io/v1";
+    let rule =
+        json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["secrets"]});
+    let policy = json!({"metadata": {"name": "p"}, "spec": {"matchConstraints": {"resourceRules": [rule]},
+        "auditAnnotations": [{"key": "type", "valueExpression": "string(object.type)"}]}});
+    let binding =
+        json!({"metadata": {"name": "p"}, "spec": {"policyName": "p", "validationActions": ["Audit"]}});
+    for (plural, object) in
+        [("validatingadmissionpolicies", policy), ("validatingadmissionpolicybindings", binding)]
+    {
+        let made = admin.post(&format!("{group}/{plural}"), &object).await;
+        assert_eq!(made.code, 201, "{:?}", made.body);
+        admin.get(&format!("{group}/{plural}/p")).await;
+    }
+    assert_eq!(admin.post(SECRETS, &json!({"metadata": {"name": "s"}})).await.code, 201);
+    wait_for("the annotation", async || {
+        std::fs::read_to_string(&log.path).unwrap().contains(r#""annotations":{"p/type":"Opaque"}"#)
+    })
+    .await;
+}

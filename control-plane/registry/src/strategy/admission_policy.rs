@@ -165,6 +165,12 @@ fn validations(spec: &Value, causes: &mut Vec<Cause>) {
         }
         one_of(&format!("{path}.reason"), validation.get("reason"), &REASONS, causes);
     }
+    for (at, annotation) in items(spec.get("auditAnnotations")).enumerate() {
+        let path = format!("spec.auditAnnotations[{at}]");
+        super::rules::qualified_name(&format!("{path}.key"), text(annotation, "/key"), causes);
+        let value = annotation.get("valueExpression");
+        required(&format!("{path}.valueExpression"), value, "valueExpression is not specified", causes);
+    }
 }
 
 fn mutations(spec: &Value, causes: &mut Vec<Cause>) {

@@ -21,6 +21,7 @@ mod cronjob;
 pub(crate) mod definition;
 mod endpoints;
 pub(crate) mod event;
+mod flow_control;
 mod job;
 mod label_keys;
 mod misc;
@@ -302,6 +303,8 @@ pub fn of(group: &str, plural: &str) -> &'static dyn Strategy {
         ("storage.k8s.io", "csidrivers") => &storage_driver::CsiDriver,
         ("storage.k8s.io", "csinodes") => &storage_driver::CsiNode,
         ("storage.k8s.io", "volumeattachments") => &storage_driver::VolumeAttachment,
+        ("flowcontrol.apiserver.k8s.io", "flowschemas") => &flow_control::FlowSchema,
+        ("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations") => &flow_control::PriorityLevel,
         ("apiregistration.k8s.io", "apiservices") => &misc::ApiService,
         ("apiextensions.k8s.io", "customresourcedefinitions") => &definition::Definition,
         ("rbac.authorization.k8s.io", "roles" | "clusterroles") => &rbac::Role,

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::Core;
 use crate::{
-    Resource,
+    AuditAnnotations, Resource,
     admission::{self, Operation, Request, Warnings},
     contract::{Caller, WriteOptions, Written},
     storage::codec,
@@ -58,9 +58,10 @@ pub(crate) async fn connect(
     caller: &Caller,
     target: &Target,
     options: Value,
+    audit: AuditAnnotations,
 ) -> Result<(), Status> {
     let row = core.row(&target.scope)?;
-    let write = WriteOptions::default();
+    let write = WriteOptions { audit, ..WriteOptions::default() };
     let admitted =
         admit(core, caller, (&row, target), Operation::Connect, options, &write, &mut Vec::new()).await;
     admitted.map(drop)

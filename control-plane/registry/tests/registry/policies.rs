@@ -154,7 +154,34 @@ async fn policies_judge_what_is_posted_to_an_object() {
     let exec = at("pods", "p").subresource("exec");
     for (tty, is_refused) in [(true, true), (false, false)] {
         let options = json!({"kind": "PodExecOptions", "apiVersion": "v1", "tty": tty});
-        let answer = world.registry.admit_connect(&world.caller, &exec, options).await;
+        let answer = world.registry.admit_connect(&world.caller, &exec, options, Default::default()).await;
         assert_eq!(answer.is_err(), is_refused, "{answer:?}");
     }
+}
+
+#[tokio::test]
+async fn a_policy_annotates_the_audit_record() {
+    let world = world().await;
+    let spec = json!({
+        "validations": [{"expression": "true"}, {"expression": "false", "message": "never"}],
+        "auditAnnotations": [
+            {"key": "name", "valueExpression": "'is ' + string(object.metadata.name)"},
+            {"key": "nothing", "valueExpression": "null"},
+        ],
+    });
+    bind(&world, "validating", "noted", spec, json!({"validationActions": ["Audit"]})).await;
+    let options =
+        registry::WriteOptions { audit: registry::AuditAnnotations::recorded(false), ..World::strict() };
+    world
+        .registry
+        .create(&world.caller, &at("configmaps", ""), config_map("c", json!({})), &options)
+        .await
+        .unwrap();
+    let all = options.audit.all();
+    assert_eq!((all.len(), all["noted/name"].as_str()), (2, "is c"), "{all:?}");
+    let failure: Value =
+        serde_json::from_str(&all["validation.policy.admission.k8s.io/validation_failure"]).unwrap();
+    let expected = json!([{"message": "never", "policy": "noted", "binding": "noted", "expressionIndex": 1,
+        "validationActions": ["Audit"]}]);
+    assert_eq!(failure, expected);
 }

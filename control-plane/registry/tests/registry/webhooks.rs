@@ -236,7 +236,8 @@ async fn what_is_posted_to_an_object_is_judged_as_such() {
     world.create_at(&at("pods", "p").subresource("binding"), binding).await.unwrap();
     let connect = at("pods", "p").subresource("attach");
     let options = json!({"kind": "PodAttachOptions", "apiVersion": "v1", "stdin": true});
-    let refused = world.registry.admit_connect(&world.caller, &connect, options).await.unwrap_err();
+    let refused =
+        world.registry.admit_connect(&world.caller, &connect, options, Default::default()).await.unwrap_err();
     assert_eq!(refused.message, "admission webhook \"v.x.io\" denied the request: not here");
     let eviction = json!({"metadata": {"name": "p"}});
     world.create_at(&at("pods", "p").subresource("eviction"), eviction).await.unwrap();
@@ -354,4 +355,30 @@ async fn what_a_webhook_adds_to_a_custom_resource_is_pruned() {
     assert_eq!(made["spec"], json!({"sail": "gaff", "crew": 2}));
     let asked = fake.requests().remove(0);
     assert_eq!((&asked["kind"]["kind"], &asked["object"]["spec"]["crew"]), (&json!("Boat"), &json!(6)));
+}
+
+#[tokio::test]
+async fn webhooks_annotate_the_audit_record() {
+    let (world, _) = with(|name, _| match name {
+        "add" => patch(&json!([{"op": "add", "path": "/data/one", "value": "1"}])),
+        "say" => Ok(json!({"allowed": true, "auditAnnotations": {"why": "because"}})),
+        _ => Err(CallError::Refused("down".into())),
+    })
+    .await;
+    configure(&world, "mutating", "m", json!([webhook("add", &["configmaps"], json!({}))])).await;
+    let down = webhook("down", &["configmaps"], json!({"failurePolicy": "Ignore"}));
+    configure(&world, "validating", "v", json!([webhook("say", &["configmaps"], json!({})), down])).await;
+    for (name, with_contents) in [("a", false), ("b", true)] {
+        let options =
+            WriteOptions { audit: registry::AuditAnnotations::recorded(with_contents), ..World::strict() };
+        let target = at("configmaps", "");
+        world.registry.create(&world.caller, &target, config_map(name, json!({})), &options).await.unwrap();
+        let all = options.audit.all();
+        assert_eq!(all["say.x.io/why"], "because");
+        assert_eq!(all["failed-open.validating.webhook.admission.k8s.io/round_0_index_1"], "down.x.io");
+        let mutation: Value =
+            serde_json::from_str(&all["mutation.webhook.admission.k8s.io/round_0_index_0"]).unwrap();
+        assert_eq!(mutation, json!({"configuration": "m", "webhook": "add.x.io", "mutated": true}));
+        assert_eq!(all.contains_key("patch.webhook.admission.k8s.io/round_0_index_0"), with_contents);
+    }
 }

@@ -11,18 +11,13 @@ mod config;
 mod keys;
 mod mapping;
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{path::Path, sync::Arc};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde_json::{Map, Value};
-use tokio_util::sync::CancellationToken;
 
 use self::{keys::Keys, mapping::Mapping};
 use super::{Identity, token::Refusal};
-use crate::{gateway::Gateway, limits};
 
 pub use config::Fault;
 
@@ -66,31 +61,6 @@ impl Issuers {
         let issuer = self.0.iter().find(|issuer| issuer.url == url)?;
         Some(issuer.authenticate(token, jiff::Timestamp::now()).await.map_err(Refusal::Invalid))
     }
-}
-
-/// Reads the file again when it changes. One that cannot be used changes nothing.
-pub async fn follow(gateway: Arc<Gateway>, path: PathBuf, own: String, shutdown: CancellationToken) {
-    let mut known = std::fs::read_to_string(&path).ok();
-    let work = async {
-        loop {
-            tokio::time::sleep(limits::AUTHENTICATION_CONFIG_PERIOD).await;
-            let text = std::fs::read_to_string(&path).ok();
-            if text == known {
-                continue;
-            }
-            match Issuers::read(text.as_deref().unwrap_or_default(), &own) {
-                Ok(issuers) => {
-                    gateway.authenticator.trust(issuers);
-                    tracing::info!(path = %path.display(), "the configuration of authentication has changed");
-                }
-                Err(why) => {
-                    tracing::error!(path = %path.display(), %why, "the configuration of authentication has changed and cannot be used")
-                }
-            }
-            known = text;
-        }
-    };
-    shutdown.run_until_cancelled(work).await;
 }
 
 impl Issuer {

@@ -168,7 +168,7 @@ async fn refusal_of_node(
         name: about.serviceaccount.name.clone(),
         ..Attributes::default()
     };
-    if !audience.is_empty() && gateway.authorizer.authorize(who, &permission).is_allowed() {
+    if !audience.is_empty() && gateway.authorizer.authorize(who, &permission).await.is_allowed() {
         return Ok(None);
     }
     Ok(Some(format!(

@@ -138,7 +138,7 @@ impl Client {
         tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.unwrap()
     }
 
-    async fn connect(cluster: &Cluster, client: Option<&pki::Issued>) -> Self {
+    pub async fn connect(cluster: &Cluster, client: Option<&pki::Issued>) -> Self {
         let stream = Self::stream(cluster, client).await;
         let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
         tokio::spawn(connection.with_upgrades());

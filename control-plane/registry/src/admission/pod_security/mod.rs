@@ -81,6 +81,7 @@ pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), S
     };
     let decision = Decision::of(&policy, pod, is_pod);
     if let Some(violation) = &decision.violation {
+        request.write.audit.add("pod-security.kubernetes.io/audit-violations", || violation.clone());
         tracing::info!(
             target: "audit",
             user = ?request.caller.user,

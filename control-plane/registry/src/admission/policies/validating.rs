@@ -1,8 +1,10 @@
 //! What must hold.
 
+use std::collections::BTreeMap;
+
 use api::Status;
 use expressions::Budget;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
     Invocation, Refusal,
@@ -42,20 +44,40 @@ pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value
         }
     };
     let found = invocations(request, &subject, &policies, object, fails).await;
+    // Bindings and parameters of one policy may each give a key another value.
+    let mut annotations: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for invocation in &found {
         let Invocation { policy, binding, .. } = invocation;
-        for refusal in judge(request, &subject, invocation, object).await? {
+        let verdict = judge(request, &subject, invocation, object).await?;
+        for (key, value) in verdict.annotations {
+            let values = annotations.entry(format!("{}/{key}", policy.name)).or_default();
+            if !values.contains(&value) {
+                values.push(value);
+            }
+        }
+        for (at, refusal) in verdict.refusals {
             let by = who(&policy.name, Some(&binding.name));
             if binding.actions.iter().any(|action| action == "Warn") {
                 request.warnings.say(format!("Validation failed for {by}: {}", refusal.message));
             }
             if binding.actions.iter().any(|action| action == "Audit") {
-                tracing::info!(target: "audit", policy = policy.name, binding = binding.name, message = refusal.message, "validation failure");
+                request.write.audit.add("validation.policy.admission.k8s.io/validation_failure", || {
+                    json!([{"message": refusal.message, "policy": policy.name, "binding": binding.name,
+                        "expressionIndex": at, "validationActions": binding.actions}])
+                    .to_string()
+                });
             }
             if binding.actions.iter().any(|action| action == "Deny") {
                 refused.get_or_insert((by, refusal));
             }
         }
+        if let Some(message) = verdict.annotation_fault.filter(|_| !policy.ignores_failure) {
+            refused
+                .get_or_insert((who(&policy.name, Some(&binding.name)), Refusal { message, reason: None }));
+        }
+    }
+    for (key, values) in annotations {
+        request.write.audit.add(&key, || values.join(", "));
     }
     match refused {
         None => Ok(()),
@@ -70,13 +92,23 @@ fn who(policy: &str, binding: Option<&str>) -> String {
     format!("ValidatingAdmissionPolicy '{policy}'{binding}")
 }
 
-/// Everything that a policy has against the request.
+/// What a policy says about a request.
+#[derive(Default)]
+struct Verdict {
+    /// With the index of the validation that failed.
+    refusals: Vec<(usize, Refusal)>,
+    /// Keys and values for the audit log.
+    annotations: Vec<(String, String)>,
+    /// Why one of them has no value.
+    annotation_fault: Option<String>,
+}
+
 async fn judge(
     request: &Request<'_>,
     subject: &Subject<'_>,
     invocation: &Invocation<'_>,
     object: &Value,
-) -> Result<Vec<Refusal>, Status> {
+) -> Result<Verdict, Status> {
     let Invocation { policy, named, parameters, .. } = invocation;
     let seen = subject.seen(*named, object).await?;
     let authorizer = request.authorizer();
@@ -89,19 +121,18 @@ async fn judge(
         authorizer: &authorizer,
         resource: (&request.row.group, &request.row.plural),
     };
-    let failed = |message: String| match policy.ignores_failure {
-        true => Vec::new(),
-        false => vec![Refusal { message, reason: None }],
+    let failed = |at: usize, message: String| {
+        (!policy.ignores_failure).then_some((at, Refusal { message, reason: None }))
     };
+    let mut verdict = Verdict::default();
     match scene.concerns(policy) {
         Ok(true) => {}
-        Ok(false) => return Ok(Vec::new()),
-        Err(why) => return Ok(failed(why)),
+        Ok(false) => return Ok(verdict),
+        Err(why) => return Ok(Verdict { refusals: failed(0, why).into_iter().collect(), ..verdict }),
     }
     let mut budget = Budget::new(Budget::OBJECT);
     let bindings = scene.with_variables(policy, &mut budget);
-    let mut refusals = Vec::new();
-    for validation in &policy.expressions.validations {
+    for (at, validation) in policy.expressions.validations.iter().enumerate() {
         match evaluate(&validation.rule, &bindings, &mut budget) {
             Ok(answer) if answer.as_bool() == Some(true) => {}
             Ok(_) => {
@@ -109,12 +140,25 @@ async fn judge(
                     let answer = evaluate(of, &bindings, &mut budget).ok()?;
                     answer.as_str().map(|text| text.trim().to_owned())
                 });
-                refusals.push(Refusal { message, reason: validation.reason });
+                verdict.refusals.push((at, Refusal { message, reason: validation.reason }));
             }
-            Err(why) => refusals.extend(failed(why)),
+            Err(why) => verdict.refusals.extend(failed(at, why)),
         }
     }
-    Ok(refusals)
+    for (key, expression) in &policy.expressions.audit_annotations {
+        match evaluate(expression, &bindings, &mut budget).map(|answer| answer.to_json()) {
+            Ok(Ok(Value::String(value))) if !value.trim().is_empty() => {
+                verdict.annotations.push((key.clone(), value.trim().to_owned()));
+            }
+            Ok(Ok(Value::String(_) | Value::Null)) => {}
+            Ok(_) => {
+                let why = format!("valueExpression '{}' must result in a string or null", expression.text);
+                verdict.annotation_fault = Some(why);
+            }
+            Err(why) => verdict.annotation_fault = Some(why),
+        }
+    }
+    Ok(verdict)
 }
 
 /// What the author says, or else the expression.

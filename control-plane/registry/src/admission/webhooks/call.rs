@@ -55,6 +55,9 @@ pub(super) async fn ask(
     let answered = answered.map_err(|why| Failure::Call(format!("failed to call webhook: {why}")))?;
     let answer = review::read(version, &uid, half == Half::Mutating, &answered)
         .map_err(|why| Failure::Call(format!("received invalid webhook response: {why}")))?;
+    for (key, value) in &answer.audit {
+        request.write.audit.add(&format!("{}/{key}", webhook.name), || value.clone());
+    }
     for warning in &answer.warnings {
         request.warnings.say(warning.as_str());
     }

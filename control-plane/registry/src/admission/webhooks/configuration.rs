@@ -29,6 +29,8 @@ pub(super) enum SideEffects {
 #[derive(Debug)]
 pub(crate) struct Webhook {
     pub(super) name: String,
+    /// The name of the configuration that it is in.
+    pub(super) configuration: String,
     pub(super) constraints: Constraints,
     pub(super) conditions: Conditions,
     /// Its `clientConfig`.
@@ -44,11 +46,12 @@ pub(crate) struct Webhook {
 }
 
 impl Webhook {
-    fn compile(webhook: &Value) -> Self {
+    fn compile(configuration: &str, webhook: &Value) -> Self {
         let ignores_failure = text(webhook, "/failurePolicy") == "Ignore";
         let timeout = webhook.get("timeoutSeconds").and_then(Value::as_u64).map(Duration::from_secs);
         Self {
             name: text(webhook, "/name").to_owned(),
+            configuration: configuration.to_owned(),
             constraints: Constraints::of_webhook(webhook),
             conditions: Conditions::compile(webhook.get("matchConditions"), ignores_failure),
             client: webhook.get("clientConfig").cloned().unwrap_or_default(),
@@ -117,7 +120,8 @@ impl Compiled {
                 Some((_, webhooks)) => webhooks.clone(),
                 None => {
                     let tree = configuration.tree()?;
-                    items(tree.get("webhooks")).map(|webhook| Arc::new(Webhook::compile(webhook))).collect()
+                    let compile = |webhook| Arc::new(Webhook::compile(&configuration.name, webhook));
+                    items(tree.get("webhooks")).map(compile).collect()
                 }
             };
             configurations.insert(configuration.name.clone(), (configuration.revision, webhooks));

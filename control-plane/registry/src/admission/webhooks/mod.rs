@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, btree_map::Entry};
 
 use api::Status;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 pub(crate) use configuration::{Configured, Webhooks};
 
@@ -75,9 +75,17 @@ impl Mutation {
             if self.rounds.skips(at) {
                 continue;
             }
-            let has_changed = match change(&subject, webhook, named, object).await {
+            let call = self.rounds.call(at);
+            let outcome = change(&subject, webhook, named, &call, object).await;
+            let key = format!("mutation.webhook.admission.k8s.io/{call}");
+            request.write.audit.add(&key, || {
+                let mutated = matches!(outcome, Ok(true));
+                json!({"configuration": webhook.configuration, "webhook": webhook.name, "mutated": mutated})
+                    .to_string()
+            });
+            let has_changed = match outcome {
                 Ok(has_changed) => has_changed,
-                Err(failure) => forgive(subject.request, webhook, failure).map(|()| false)?,
+                Err(failure) => forgive(request, webhook, &key, failure).map(|()| false)?,
             };
             self.rounds.called(at, has_changed, webhook.is_reinvoked);
         }
@@ -95,6 +103,7 @@ async fn change(
     subject: &Subject<'_>,
     webhook: &Webhook,
     named: usize,
+    call: &str,
     object: &mut Value,
 ) -> Result<bool, Failure> {
     let shown = subject.show(named, object).await?;
@@ -108,6 +117,14 @@ async fn change(
         return Err(Status::internal(why).into());
     };
     let after = subject.take_back(named, object, patch::apply(seen, &operations)?).await?;
+    let audit = &subject.request.write.audit;
+    if audit.takes_contents() {
+        audit.add(&format!("patch.webhook.admission.k8s.io/{call}"), || {
+            let patch: Option<Value> = answer.patch.as_deref().and_then(|text| serde_json::from_slice(text).ok());
+            json!({"configuration": webhook.configuration, "webhook": webhook.name, "patch": patch, "patchType": "JSONPatch"})
+                .to_string()
+        });
+    }
     let has_changed = after != *object;
     *object = after;
     Ok(has_changed)
@@ -127,8 +144,9 @@ pub(super) async fn validate(request: &Request<'_>, object: &Value) -> Result<()
         }
         concerned.push((webhook, named));
     }
+    let calls = concerned.iter().enumerate();
     let verdicts: Vec<_> =
-        concerned.iter().map(|(webhook, named)| judge(&subject, webhook, *named, &shown[named])).collect();
+        calls.map(|(at, (webhook, named))| judge(&subject, webhook, at, *named, &shown[named])).collect();
     let verdicts: Vec<Result<(), Status>> =
         stream::iter(verdicts).buffered(limits::WEBHOOKS_PARALLEL).collect().await;
     verdicts.into_iter().collect()
@@ -137,24 +155,29 @@ pub(super) async fn validate(request: &Request<'_>, object: &Value) -> Result<()
 fn judge<'a>(
     subject: &'a Subject<'_>,
     webhook: &'a Webhook,
+    at: usize,
     named: usize,
     shown: &'a Shown,
 ) -> BoxFuture<'a, Result<(), Status>> {
     let verdict = async move {
         let answer = call::ask(subject, webhook, named, shown, Half::Validating).await;
-        answer.map(drop).or_else(|failure| forgive(subject.request, webhook, failure))
+        answer.map(drop).or_else(|failure| {
+            let key = format!("validating.webhook.admission.k8s.io/round_0_index_{at}");
+            forgive(subject.request, webhook, &key, failure)
+        })
     };
     verdict.boxed()
 }
 
-/// What a failure means for the request: a webhook that cannot be asked may be passed over.
-fn forgive(request: &Request<'_>, webhook: &Webhook, failure: Failure) -> Result<(), Status> {
+/// What a failure means for the request: a webhook that cannot be asked may be passed over. `key` names the call in the audit log.
+fn forgive(request: &Request<'_>, webhook: &Webhook, key: &str, failure: Failure) -> Result<(), Status> {
     let status = match failure {
         Failure::Refused(status) => status,
         Failure::Call(why) => {
             let why = format!("failed calling webhook {:?}: {why}", webhook.name);
             if webhook.ignores_failure {
                 tracing::warn!(%why, "a request passes without the webhook");
+                request.write.audit.add(&format!("failed-open.{key}"), || webhook.name.clone());
                 return Ok(());
             }
             Status::internal(why)

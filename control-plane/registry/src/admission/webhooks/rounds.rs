@@ -34,6 +34,11 @@ impl Rounds {
         self.is_second && !self.due.contains(&webhook)
     }
 
+    /// Which call of a request this is, as keys of audit annotations say it.
+    pub(super) fn call(&self, webhook: usize) -> String {
+        format!("round_{}_index_{webhook}", u8::from(self.is_second))
+    }
+
     /// A webhook was called.
     pub(super) fn called(&mut self, webhook: usize, has_changed: bool, again: bool) {
         if has_changed {

@@ -1,0 +1,138 @@
+//! The OpenAPI documents of extension servers. They are read when a client asks, and only what is about the server's own group is taken.
+
+use std::collections::BTreeSet;
+
+use api::Status;
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use serde_json::Value;
+
+use super::{Backend, availability::aggregator, elsewhere, proxy};
+use crate::{gateway::Gateway, limits};
+
+async fn fetch(gateway: &Gateway, backend: &Backend, path: &str) -> Result<Bytes, String> {
+    let who = aggregator();
+    let read = proxy::read(gateway, &who, backend, path, limits::EXTENSION_ANSWER_BYTES_MAX);
+    let answer = tokio::time::timeout(limits::AVAILABILITY_TIMEOUT, read).await;
+    let (code, body) = answer.map_err(|_| "context deadline exceeded")??;
+    if code.is_success() { Ok(body) } else { Err(format!("bad status: {}", code.as_u16())) }
+}
+
+/// The hash by which a server's index names its v3 document of a group and version; none if it has no such document.
+pub(super) async fn v3_hash(
+    gateway: &Gateway,
+    backend: &Backend,
+    group: &str,
+    version: &str,
+) -> Option<String> {
+    let index: Value = serde_json::from_slice(&fetch(gateway, backend, "/openapi/v3").await.ok()?).ok()?;
+    let url = index["paths"][format!("apis/{group}/{version}")]["serverRelativeURL"].as_str()?;
+    let hash = url.split_once("hash=").map_or("", |(_, hash)| hash);
+    Some(hash.chars().take_while(char::is_ascii_alphanumeric).collect())
+}
+
+/// Paths below `/openapi/v3`, and hashes, of the documents of all servers that answer.
+pub fn v3_index(gateway: &Gateway) -> Vec<(String, String)> {
+    let asked = gateway.aggregator.asked.lock();
+    let documents = asked.iter().filter_map(|((group, version), asked)| {
+        Some((format!("apis/{group}/{version}"), asked.served.as_ref()?.openapi_v3.clone()?))
+    });
+    documents.collect()
+}
+
+/// The v3 document of a group and version that an extension server serves.
+pub async fn v3_document(gateway: &Gateway, group: &str, version: &str) -> Result<Bytes, Status> {
+    let path = format!("apis/{group}/{version}");
+    let is_listed = v3_index(gateway).iter().any(|(listed, _)| *listed == path);
+    let to = elsewhere(&gateway.registry, &format!("/{path}")).filter(|_| is_listed);
+    let to = to.ok_or_else(Status::no_such_resource)?;
+    let document = fetch(gateway, &to.backend, &format!("/openapi/v3/{path}")).await;
+    document.map_err(|why| Status::unavailable(format!("error trying to reach service: {why}")))
+}
+
+/// A server's v2 document, and how the paths of the group and version begin for which it was asked.
+pub struct V2Document {
+    prefix: String,
+    json: Bytes,
+}
+
+/// The v2 documents of all servers that answer. One that fails is left out.
+pub async fn v2_documents(gateway: &Gateway) -> Vec<V2Document> {
+    let prefixes: Vec<String> = {
+        let asked = gateway.aggregator.asked.lock();
+        let served = asked.iter().filter(|(_, asked)| asked.served.is_some());
+        served.map(|((group, version), _)| format!("/apis/{group}/{version}/")).collect()
+    };
+    let one = |prefix: String| async move {
+        let to = elsewhere(&gateway.registry, &prefix)?;
+        let json = fetch(gateway, &to.backend, "/openapi/v2").await;
+        let json = json
+            .inspect_err(|why| tracing::debug!(prefix, why, "an extension server gave no OpenAPI v2"))
+            .ok()?;
+        Some(V2Document { prefix, json })
+    };
+    let documents: Vec<_> =
+        stream::iter(prefixes).map(one).buffered(limits::AVAILABILITY_PARALLEL).collect().await;
+    documents.into_iter().flatten().collect()
+}
+
+impl V2Document {
+    /// Adds its paths to a document, with what they refer to. It changes nothing that is there. A document with a reference that leads nowhere
+    /// adds nothing, because clients would refuse the whole.
+    pub fn merge_into(&self, ours: &mut Value) {
+        let Ok(theirs) = serde_json::from_slice::<Value>(&self.json) else { return };
+        let paths = theirs["paths"].as_object().into_iter().flatten();
+        let paths =
+            paths.filter(|(path, _)| path.starts_with(&self.prefix) && ours["paths"].get(path).is_none());
+        let mut added: Vec<(&str, &str, &Value)> =
+            paths.map(|(path, item)| ("paths", path.as_str(), item)).collect();
+        let mut unread: Vec<&Value> = added.iter().map(|(_, _, item)| *item).collect();
+        let mut seen = BTreeSet::new();
+        while let Some(value) = unread.pop() {
+            unread.extend(value.as_array().into_iter().flatten());
+            unread.extend(value.as_object().into_iter().flat_map(|fields| fields.values()));
+            let Some(reference) = value["$ref"].as_str().filter(|reference| seen.insert(*reference)) else {
+                continue;
+            };
+            let place = reference.strip_prefix("#/").and_then(|place| place.split_once('/'));
+            let Some((section @ ("definitions" | "parameters"), name)) = place else { return };
+            if ours[section].get(name).is_none() {
+                let Some(found) = theirs[section].get(name) else { return };
+                added.push((section, name, found));
+                unread.push(found);
+            }
+        }
+        for (section, name, value) in added {
+            ours[section][name] = value.clone();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn merged(definitions: &Value) -> Value {
+        let paths = json!({"/apis/a.io/v1/things": {"$ref": "#/definitions/Thing"}, "/api/v1/pods": {"$ref": "#/definitions/Pod"}});
+        let json = json!({"paths": paths, "definitions": definitions}).to_string().into();
+        let mut ours = json!({"paths": {}, "definitions": {"Meta": "ours"}});
+        V2Document { prefix: "/apis/a.io/v1/".into(), json }.merge_into(&mut ours);
+        ours
+    }
+
+    #[test]
+    fn a_server_adds_its_own_group_and_changes_nothing_else() {
+        let thing = json!({"items": [{"$ref": "#/definitions/Meta"}, {"$ref": "#/definitions/Thing"}]});
+        let ours = merged(&json!({"Thing": thing, "Meta": "theirs", "Pod": {}}));
+        assert_eq!(ours["definitions"], json!({"Meta": "ours", "Thing": thing}));
+        assert_eq!(ours["paths"].as_object().unwrap().keys().collect::<Vec<_>>(), ["/apis/a.io/v1/things"]);
+    }
+
+    #[test]
+    fn a_document_with_a_dangling_reference_adds_nothing() {
+        let ours = merged(&json!({"Thing": {"$ref": "#/definitions/Missing"}}));
+        assert_eq!(ours, json!({"paths": {}, "definitions": {"Meta": "ours"}}));
+    }
+}

@@ -1,0 +1,58 @@
+//! Users that an authenticating proxy names in headers. They are read only on connections that have shown the certificate of a proxy.
+
+use api::Status;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use registry::Caller;
+
+use super::{Identity, delegated::Options, unauthorized};
+use crate::query;
+
+/// The headers that are read.
+#[derive(Debug, Default)]
+pub(super) struct Names {
+    user: Vec<HeaderName>,
+    uid: Vec<HeaderName>,
+    groups: Vec<HeaderName>,
+    extra_prefixes: Vec<HeaderName>,
+}
+
+impl Names {
+    pub(super) fn new(options: &Options) -> Result<Self, String> {
+        let names = |all: &[String]| -> Result<Vec<HeaderName>, String> {
+            all.iter()
+                .map(|name| name.parse().map_err(|_| format!("{name:?} is no name of a header")))
+                .collect()
+        };
+        Ok(Self {
+            user: names(&options.requestheader_username_headers)?,
+            uid: names(&options.requestheader_uid_headers)?,
+            groups: names(&options.requestheader_group_headers)?,
+            extra_prefixes: names(&options.requestheader_extra_headers_prefix)?,
+        })
+    }
+
+    /// Whom the headers name; none if they have no user.
+    pub(super) fn identity(&self, headers: &HeaderMap) -> Result<Option<Identity>, Status> {
+        let text =
+            |value: &HeaderValue| String::from_utf8(value.as_bytes().to_vec()).map_err(|_| unauthorized());
+        let all = |names: &[HeaderName]| -> Result<Vec<String>, Status> {
+            names
+                .iter()
+                .flat_map(|name| headers.get_all(name))
+                .filter(|value| !value.is_empty())
+                .map(text)
+                .collect()
+        };
+        let Some(user) = all(&self.user)?.into_iter().next() else { return Ok(None) };
+        let uid = all(&self.uid)?.into_iter().next().unwrap_or_default();
+        let mut caller = Caller { user, uid, groups: all(&self.groups)?, ..Caller::default() };
+        for (name, value) in headers {
+            if let Some(key) =
+                self.extra_prefixes.iter().find_map(|prefix| name.as_str().strip_prefix(prefix.as_str()))
+            {
+                caller.extra.entry(query::decode(key, false)).or_default().push(text(value)?);
+            }
+        }
+        Ok(Some(Identity { caller }.authenticated()))
+    }
+}

@@ -1,0 +1,126 @@
+//! An authorizer that is a service of the administrator: it is sent a SubjectAccessReview, and its answer is kept for a while.
+
+use std::time::{Duration, Instant};
+
+use api::selector::FieldSelector;
+use bytes::Bytes;
+use expressions::{Bindings, Budget, Expression};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::Decision;
+use crate::{
+    authn::Identity,
+    limits,
+    request::Attributes,
+    webhook::{cache::Cache, kubeconfig::Endpoint},
+};
+
+/// What the configuration says about a webhook.
+pub(super) struct Settings {
+    pub(super) name: String,
+    pub(super) timeout: Duration,
+    pub(super) authorized_ttl: Duration,
+    pub(super) unauthorized_ttl: Duration,
+    /// Whether it reads `v1beta1`.
+    pub(super) is_beta: bool,
+    pub(super) denies_on_failure: bool,
+    /// It is asked only about requests for which all are true.
+    pub(super) conditions: Vec<Expression>,
+}
+
+/// The service.
+pub(super) struct Webhook {
+    settings: Settings,
+    endpoint: Endpoint,
+    answers: Cache<Decision>,
+}
+
+/// The `status` of a SubjectAccessReview.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Answer {
+    allowed: bool,
+    denied: bool,
+    reason: Option<String>,
+}
+
+impl Webhook {
+    pub(super) fn new(settings: Settings, endpoint: Endpoint) -> Self {
+        Self { settings, endpoint, answers: Cache::new(limits::REVIEWS_KEPT_MAX) }
+    }
+
+    /// Whether later authorizers are not asked when this one fails.
+    pub(super) fn denies_on_failure(&self) -> bool {
+        self.settings.denies_on_failure
+    }
+
+    /// Its decision, or why there is none.
+    pub(super) async fn authorize(&self, who: &Identity, what: &Attributes) -> Result<Decision, String> {
+        let Settings { name, timeout, authorized_ttl, unauthorized_ttl, is_beta, conditions, .. } =
+            &self.settings;
+        let failed = |why: String| {
+            tracing::warn!(name, why, "an authorization webhook gave no decision");
+            format!("authorization webhook {name:?}: {why}")
+        };
+        let mut spec = spec(who, what);
+        if !matches(conditions, &spec).map_err(failed)? {
+            return Ok(Decision::NoOpinion(String::new()));
+        }
+        if *is_beta && let Some(groups) = spec.as_object_mut().and_then(|spec| spec.remove("groups")) {
+            spec["group"] = groups;
+        }
+        let version = if *is_beta { "authorization.k8s.io/v1beta1" } else { "authorization.k8s.io/v1" };
+        let review = Bytes::from(
+            json!({"apiVersion": version, "kind": "SubjectAccessReview", "spec": spec}).to_string(),
+        );
+        let ask = async {
+            let Answer { allowed, denied, reason } = self.endpoint.review(review.clone()).await?;
+            let reason = reason.unwrap_or_default();
+            Ok(match (denied, allowed) {
+                (true, _) => (Decision::Deny(reason), *unauthorized_ttl),
+                (false, true) => (Decision::Allow(reason), *authorized_ttl),
+                (false, false) => (Decision::NoOpinion(reason), *unauthorized_ttl),
+            })
+        };
+        self.answers.get(&review, Instant::now(), *timeout, ask).await.map_err(failed)
+    }
+}
+
+/// Whether all are true. One that is false decides, even if others fail.
+fn matches(conditions: &[Expression], spec: &Value) -> Result<bool, String> {
+    let (bindings, mut budget) =
+        (Bindings::new().json("request", spec), Budget::new(Budget::MATCH_CONDITIONS));
+    let mut outcome = Ok(true);
+    for condition in conditions {
+        match condition.evaluate(&bindings, &mut budget) {
+            Ok(answer) if answer.as_bool() == Some(true) => {}
+            Ok(_) => return Ok(false),
+            Err(why) => outcome = Err(format!("a match condition resulted in error: {why}")),
+        }
+    }
+    outcome
+}
+
+/// The question. Empty fields are written too, so that conditions can name them. A label selector is left out: a service that is not told of
+/// it decides about all objects, which is safe.
+fn spec(who: &Identity, what: &Attributes) -> Value {
+    let caller = &who.caller;
+    let mut spec =
+        json!({"user": caller.user, "uid": caller.uid, "groups": caller.groups, "extra": caller.extra});
+    if !what.is_resource() {
+        spec["nonResourceAttributes"] = json!({"path": what.path, "verb": what.verb});
+        return spec;
+    }
+    spec["resourceAttributes"] = json!({"namespace": what.namespace, "verb": what.verb, "group": what.group,
+        "version": what.version, "resource": what.resource, "subresource": what.subresource, "name": what.name});
+    let selector = FieldSelector::parse(&what.field_selector).unwrap_or_default();
+    if !selector.is_empty() {
+        let requirements = selector.terms().iter().map(|term| {
+            json!({"key": term.field, "operator": if term.equal { "In" } else { "NotIn" }, "values": [term.value]})
+        });
+        spec["resourceAttributes"]["fieldSelector"] =
+            json!({"requirements": requirements.collect::<Vec<_>>()});
+    }
+    spec
+}

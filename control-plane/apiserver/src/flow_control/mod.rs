@@ -1,0 +1,197 @@
+//! API priority and fairness: when more is asked than the server does at once, this decides who goes first, who waits and who gets a 429.
+//!
+//! ```text
+//!   request --schema--> FlowSchema, flow --> priority level --dispatcher--> seats --> executed
+//!                                                                '--> a queue of the flow's hand --> seats, or 429
+//!   controller: stored FlowSchemas and PriorityLevelConfigurations --> configuration
+//! ```
+//!
+//! The objects, their defaults, headers and metrics are those of Kubernetes (KEP-1040). A request that finds a free seat takes one lock when it
+//! begins and one when it ends, and allocates nothing.
+
+mod configuration;
+mod controller;
+mod dispatcher;
+mod metrics;
+mod queues;
+mod schema;
+mod seats;
+
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    sync::Arc,
+    time::Instant,
+};
+
+use api::Status;
+use arc_swap::ArcSwap;
+use http::{HeaderMap, HeaderName};
+use parking_lot::Mutex;
+use registry::Registry;
+use serde_json::Value;
+use tokio::sync::oneshot;
+
+pub use controller::follow;
+pub use metrics::Metrics;
+
+use self::{
+    configuration::{Configuration, Route},
+    dispatcher::{Arrival, Dispatcher, Rejection, Request, Ticket},
+};
+use crate::{authn::Identity, inflight, limits, request::Attributes};
+
+const SCHEMA_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
+const LEVEL_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
+
+type Shared = Arc<Mutex<Dispatcher<oneshot::Sender<()>>>>;
+
+/// The seats of one server.
+pub struct FlowControl {
+    concurrency_limit: usize,
+    configuration: ArcSwap<Configuration>,
+    dispatcher: Shared,
+    /// Its key is secret, so nobody can choose a name that gets the queues of somebody else.
+    hasher: RandomState,
+    metrics: Metrics,
+}
+
+/// The FlowSchema and the priority level of a request.
+pub struct Classification(Arc<Route>);
+
+impl Classification {
+    /// Names both in the headers of an answer.
+    pub fn tell(&self, headers: &mut HeaderMap) {
+        if let Some([schema, level]) = &self.0.uids {
+            headers.insert(SCHEMA_HEADER, schema.clone());
+            headers.insert(LEVEL_HEADER, level.clone());
+        }
+    }
+}
+
+impl FlowControl {
+    /// With the default objects, until [`follow`] has read the stored ones.
+    pub fn new(concurrency_limit: usize, metrics: Metrics) -> Self {
+        let dispatcher = Shared::default();
+        let configuration = Configuration::new(&[], &[], concurrency_limit, &dispatcher, &metrics);
+        let configuration = ArcSwap::from_pointee(configuration);
+        Self { concurrency_limit, configuration, dispatcher, hasher: RandomState::new(), metrics }
+    }
+
+    fn configure(&self, schemas: &[Value], levels: &[Value]) {
+        let new = Arc::new(Configuration::new(
+            schemas,
+            levels,
+            self.concurrency_limit,
+            &self.dispatcher,
+            &self.metrics,
+        ));
+        self.configuration.swap(Arc::clone(&new)).forget_metrics(&new, &self.metrics);
+    }
+
+    /// Finds the first FlowSchema that matches.
+    pub fn classify(&self, who: &Identity, what: &Attributes) -> Classification {
+        Classification(Arc::clone(self.configuration.load().route(&who.caller, what)))
+    }
+
+    /// Takes the seats of a request, and waits for them if its level has queues. Logs, shells and proxies take none. Dropping the future gives
+    /// up the place in the queue.
+    pub async fn enter(
+        &self,
+        registry: &Registry,
+        Classification(route): &Classification,
+        who: &Identity,
+        what: &Attributes,
+    ) -> Result<Option<Seats>, Status> {
+        if what.is_long_running() && what.verb != "watch" {
+            return Ok(None);
+        }
+        let mut seats = Seats {
+            route: Arc::clone(route),
+            is_read_only: what.is_read_only(),
+            count: 1,
+            ticket: None,
+            is_queued: false,
+            executes_since: None,
+        };
+        let Some(level) = route.level else { return Ok(Some(seats.execute(None))) };
+        seats.count = seats::estimate(registry, what).min(route.seats_max);
+        let is_system = inflight::is_trusted(who) || who.node().is_some();
+        let request = Request {
+            flow: self.hasher.hash_one((&route.schema_name, route.schema.distinguisher(&who.caller, what))),
+            seats: seats.count,
+            queue_length_min: if is_system { limits::SYSTEM_QUEUE_LENGTH_MIN } else { 0 },
+        };
+        let mut turn = None;
+        let arrival = self.dispatcher.lock().arrive(level, request, || {
+            let (call, called) = oneshot::channel();
+            turn = Some(called);
+            call
+        });
+        let Arrival { ticket, dispatched } = arrival.map_err(|why| rejected(route, why))?;
+        seats.ticket = Some((Arc::clone(&self.dispatcher), ticket));
+        wake(dispatched);
+        let Some(turn) = turn else { return Ok(Some(seats.execute(None))) };
+        let arrived = Instant::now();
+        seats.is_queued = true;
+        route.series.queued.inc();
+        match tokio::time::timeout(limits::QUEUE_WAIT_MAX, turn).await {
+            Ok(_) => Ok(Some(seats.execute(Some(arrived)))),
+            Err(_) => {
+                route.series.waited_in_vain.observe(arrived.elapsed().as_secs_f64());
+                Err(rejected(route, Rejection::TimeOut))
+            }
+        }
+    }
+}
+
+fn rejected(route: &Route, why: Rejection) -> Status {
+    route.series.rejected(why);
+    inflight::refused()
+}
+
+/// Tells requests that it is their turn. One that has left meanwhile gives its seats back by itself.
+fn wake(dispatched: Vec<oneshot::Sender<()>>) {
+    dispatched.into_iter().for_each(|call| _ = call.send(()));
+}
+
+/// The seats of a request, or its place in a queue; given back when dropped.
+pub struct Seats {
+    route: Arc<Route>,
+    is_read_only: bool,
+    count: usize,
+    /// None for requests that are exempt.
+    ticket: Option<(Shared, Ticket)>,
+    is_queued: bool,
+    executes_since: Option<Instant>,
+}
+
+impl Seats {
+    fn execute(mut self, queued_since: Option<Instant>) -> Self {
+        let (now, series) = (Instant::now(), &self.route.series);
+        if std::mem::take(&mut self.is_queued) {
+            series.queued.dec();
+        }
+        series.began(
+            self.count,
+            self.is_read_only,
+            queued_since.map(|since| now - since).unwrap_or_default(),
+        );
+        self.executes_since = Some(now);
+        self
+    }
+}
+
+impl Drop for Seats {
+    fn drop(&mut self) {
+        let took = self.executes_since.map(|since| since.elapsed());
+        if let Some((dispatcher, ticket)) = self.ticket.take() {
+            let dispatched = dispatcher.lock().leave(&ticket, took.unwrap_or_default());
+            wake(dispatched);
+        }
+        match took {
+            Some(took) => self.route.series.ended(self.count, self.is_read_only, took),
+            None if self.is_queued => _ = self.route.series.queued.dec(),
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! `status.typeChecking` of ValidatingAdmissionPolicies: what is wrong with their expressions for the kinds that their rules name.
+//!
+//! It only warns. A policy is evaluated without types, and is checked once for each generation.
+
+use api::{GroupVersionKind, GroupVersionResource};
+use expressions::Type;
+use registry::{Registry, Resource};
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use crate::reconcile;
+
+/// Kinds that one policy is checked for; upstream's figure.
+const KINDS_MAX: usize = 10;
+
+/// Runs until shutdown.
+pub async fn follow(registry: Registry, shutdown: CancellationToken) {
+    let resources =
+        [GroupVersionResource::new("admissionregistration.k8s.io", "v1", "validatingadmissionpolicies")];
+    let (registry, [resource]) = (&registry, &resources);
+    let act = |[policies]: [Vec<Value>; 1]| async move {
+        let mut outcome = Ok(());
+        for mut policy in policies {
+            let generation = policy["metadata"]["generation"].clone();
+            if policy["status"]["observedGeneration"] == generation {
+                continue;
+            }
+            let warnings = check(registry, &policy["spec"]);
+            policy["status"]["observedGeneration"] = generation;
+            policy["status"]["typeChecking"] =
+                if warnings.is_empty() { json!({}) } else { json!({"expressionWarnings": warnings}) };
+            let manager = "validatingadmissionpolicy-status";
+            outcome = outcome.and(reconcile::write_status(registry, resource, manager, policy).await);
+        }
+        outcome
+    };
+    shutdown.run_until_cancelled(Box::pin(reconcile::forever(registry, &resources, act))).await;
+}
+
+/// Rules with wildcards name no kind, and are not checked.
+fn check(registry: &Registry, spec: &Value) -> Vec<Value> {
+    let rules = spec["matchConstraints"]["resourceRules"].as_array().map_or(&[][..], Vec::as_slice);
+    let is_named = |row: &Resource| {
+        let names = [("apiGroups", &row.group), ("apiVersions", &row.version), ("resources", &row.plural)];
+        let has = |list: &Value, name: &str| {
+            list.as_array().is_some_and(|list| list.iter().any(|item| item == name))
+        };
+        rules.iter().any(|rule| names.iter().all(|(field, name)| has(&rule[*field], name)))
+    };
+    let catalog = registry.catalog();
+    let named = catalog.rows().iter().filter(|row| is_named(row)).take(KINDS_MAX);
+    let kinds: Vec<_> = named.filter_map(|row| Some((row.gvk(), type_of(registry, row)?))).collect();
+    let text = |field: &str| spec["paramKind"][field].as_str().unwrap_or_default();
+    let parameters = catalog.by_kind(&GroupVersionKind::from_api_version(text("apiVersion"), text("kind")));
+    registry::type_warnings(
+        spec,
+        &kinds,
+        &parameters.and_then(|row| type_of(registry, row)).unwrap_or(Type::Dyn),
+    )
+}
+
+fn type_of(registry: &Registry, row: &Resource) -> Option<Type> {
+    if !row.is_custom() {
+        return Type::of_kind(&row.gvk());
+    }
+    let definitions = registry.cached(&GroupVersionResource::new(
+        "apiextensions.k8s.io",
+        "v1",
+        "customresourcedefinitions",
+    ))?;
+    let definition = definitions.get("", &format!("{}.{}", row.plural, row.group))?;
+    let definition: Value = serde_json::from_slice(&definition.json).ok()?;
+    let version =
+        definition["spec"]["versions"].as_array()?.iter().find(|version| version["name"] == *row.version)?;
+    Type::of_schema(&version["schema"]["openAPIV3Schema"], true)
+}

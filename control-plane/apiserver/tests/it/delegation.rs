@@ -1,0 +1,175 @@
+//! Others say who somebody is and what they may do: a token webhook, an authenticating proxy, an authorization webhook.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::{BodyExt as _, Full};
+use hyper::{body::Incoming, service::service_fn};
+use hyper_util::rt::TokioIo;
+use kontiki_apiserver::{Options, authn::delegated, pki};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+
+use crate::harness::{Client, Cluster};
+
+type Asked = Arc<Mutex<Vec<Value>>>;
+
+/// Starts a webhook that answers reviews with the status that `judge` gives their spec, or with a 500 for null. Gives its kubeconfig.
+async fn webhook(dir: &Path, judge: fn(&Value) -> Value) -> (PathBuf, Asked) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let config = json!({"current-context": "x", "contexts": [{"name": "x", "context": {"cluster": "c"}}],
+        "clusters": [{"name": "c", "cluster": {"server": format!("http://{}/review", listener.local_addr().unwrap())}}]});
+    let (path, asked) = (dir.join("kubeconfig"), Asked::default());
+    std::fs::write(&path, config.to_string()).unwrap();
+    let seen = asked.clone();
+    let answer = service_fn(move |request: Request<Incoming>| {
+        let seen = seen.clone();
+        async move {
+            let review: Value = serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap();
+            let status = judge(&review["spec"]);
+            seen.lock().push(review);
+            let body = Full::new(Bytes::from(json!({"status": status}).to_string()));
+            Response::builder().status(if status.is_null() { 500 } else { 200 }).body(body)
+        }
+    });
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(
+                hyper::server::conn::http1::Builder::new()
+                    .serve_connection(TokioIo::new(stream), answer.clone()),
+            );
+        }
+    });
+    (path, asked)
+}
+
+/// Whom the server takes a client for, as a refusal says it; empty for nobody.
+async fn who(client: &mut Client) -> String {
+    let answer = client.get("/api/v1/secrets").await;
+    match answer.code.as_u16() {
+        401 => String::new(),
+        _ => answer.message().split('"').nth(1).unwrap_or("somebody with rights").to_owned(),
+    }
+}
+
+#[tokio::test]
+async fn a_token_webhook_is_asked_once_about_each_token_that_the_server_does_not_know() {
+    let dir = tempfile::tempdir().unwrap();
+    let (config, asked) = webhook(dir.path(), |spec| match spec["token"].as_str().unwrap() {
+        "good" => json!({"authenticated": true, "user": {"username": "kim", "groups": ["ops"]}}),
+        "breaks" => Value::Null,
+        _ => json!({"authenticated": false}),
+    })
+    .await;
+    let delegated_authentication =
+        delegated::Options { token_webhook_config_file: Some(config), ..Default::default() };
+    let cluster =
+        Cluster::start_with(Options { delegated_authentication, ..Options::default() }, Default::default())
+            .await;
+    for (token, user, calls) in
+        [("good", "kim", 1), ("bad", "", 1), (crate::harness::ANN, "ann", 0), ("breaks", "", 6)]
+    {
+        let mut client =
+            cluster.without_certificate().await.with("authorization", &format!("Bearer {token}"));
+        assert_eq!([who(&mut client).await, who(&mut client).await], [user, user]);
+        let asked = std::mem::take(&mut *asked.lock());
+        assert_eq!(asked.len(), calls, "{token}");
+        assert!(asked.iter().all(|review| review["apiVersion"] == "authentication.k8s.io/v1beta1"));
+    }
+}
+
+#[tokio::test]
+async fn only_a_proxy_with_the_right_certificate_names_users_in_headers() {
+    let dir = tempfile::tempdir().unwrap();
+    let proxies = pki::Authority::create("proxies").unwrap();
+    std::fs::write(dir.path().join("ca"), proxies.certificate()).unwrap();
+    let delegated_authentication = delegated::Options {
+        requestheader_client_ca_file: Some(dir.path().join("ca")),
+        requestheader_allowed_names: vec!["proxy".into()],
+        ..Default::default()
+    };
+    let cluster =
+        Cluster::start_with(Options { delegated_authentication, ..Options::default() }, Default::default())
+            .await;
+    let masters = ["system:masters"];
+    for (issued, header, expected) in [
+        (proxies.issue_client("proxy", &[]), "kim", "kim"),
+        (proxies.issue_client("proxy", &masters), "", ""),
+        (proxies.issue_client("other", &masters), "kim", ""),
+        (cluster.authority.issue_client("proxy", &[]), "kim", "proxy"),
+    ] {
+        let mut client =
+            Client::connect(&cluster, Some(&issued.unwrap())).await.with("x-remote-user", header);
+        assert_eq!(who(&mut client).await, expected);
+    }
+    assert_eq!(who(&mut cluster.without_certificate().await.with("x-remote-user", "kim")).await, "");
+    let proxy = Client::connect(&cluster, Some(&proxies.issue_client("proxy", &[]).unwrap())).await;
+    let mut root = proxy.with("x-remote-user", "kim").with("x-remote-group", masters[0]);
+    assert_eq!(root.get("/api/v1/secrets").await.code, 200);
+}
+
+/// A server that asks a webhook about resources before its own rules.
+async fn authorized_by_webhook(dir: &Path, failure_policy: &str) -> (Cluster, Asked) {
+    let (config, asked) = webhook(dir, |spec| match spec["user"].as_str().unwrap() {
+        "kim" => json!({"allowed": true}),
+        "system:node:denied" => json!({"allowed": false, "denied": true, "reason": "not today"}),
+        "system:node:breaks" | "breaks" => Value::Null,
+        _ => json!({"allowed": false}),
+    })
+    .await;
+    let webhook = json!({"timeout": "20s", "subjectAccessReviewVersion": "v1", "failurePolicy": failure_policy,
+        "unauthorizedTTL": "10m", "connectionInfo": {"type": "KubeConfigFile", "kubeConfigFile": config},
+        "matchConditionSubjectAccessReviewVersion": "v1", "matchConditions": [{"expression": "has(request.resourceAttributes)"}]});
+    let authorizers = json!([{"type": "Webhook", "name": "w", "webhook": webhook}, {"type": "Node", "name": "node"},
+        {"type": "RBAC", "name": "rbac"}]);
+    let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthorizationConfiguration", "authorizers": authorizers});
+    std::fs::write(dir.join("authorization"), file.to_string()).unwrap();
+    let options = Options { authorization_config: Some(dir.join("authorization")), ..Options::default() };
+    (Cluster::start_with(options, Default::default()).await, asked)
+}
+
+async fn lists_services(cluster: &Cluster, user: &str) -> u16 {
+    cluster.as_user(user, &["system:nodes"]).await.get("/api/v1/services").await.code.as_u16()
+}
+
+#[tokio::test]
+async fn an_authorization_webhook_allows_denies_or_leaves_it_to_the_next() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, asked) = authorized_by_webhook(dir.path(), "NoOpinion").await;
+    for (user, code) in [("kim", 200), ("ann", 403), ("system:node:n", 200), ("system:node:denied", 403)] {
+        assert_eq!(
+            [lists_services(&cluster, user).await, lists_services(&cluster, user).await],
+            [code; 2],
+            "{user}"
+        );
+    }
+    assert_eq!(
+        cluster.as_user("kim", &[]).await.get("/metrics").await.code,
+        403,
+        "its condition leaves paths out"
+    );
+    assert_eq!(cluster.admin().await.get("/api/v1/services").await.code, 200);
+    assert_eq!(asked.lock().len(), 4, "each answer is kept");
+    assert_eq!(asked.lock()[0]["spec"]["resourceAttributes"]["verb"], "list");
+    assert_eq!(
+        [lists_services(&cluster, "system:node:breaks").await, lists_services(&cluster, "breaks").await],
+        [200, 500]
+    );
+
+    let review = json!({"spec": {"user": "system:node:denied", "resourceAttributes": {"verb": "get", "resource": "pods"}}});
+    let answer =
+        cluster.admin().await.post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &review).await;
+    assert_eq!(answer.json()["status"], json!({"allowed": false, "denied": true, "reason": "not today"}));
+}
+
+#[tokio::test]
+async fn a_webhook_that_fails_denies_if_its_policy_says_so() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, _) = authorized_by_webhook(dir.path(), "Deny").await;
+    assert_eq!(lists_services(&cluster, "system:node:breaks").await, 500);
+}

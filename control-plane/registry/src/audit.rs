@@ -1,0 +1,65 @@
+//! What admission has to say to the audit log about one request.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use parking_lot::Mutex;
+
+use crate::limits;
+
+/// The annotations of one request's audit record. The default takes none and costs nothing. Clones share their contents.
+#[derive(Clone, Debug, Default)]
+pub struct AuditAnnotations(Option<Arc<Recorded>>);
+
+#[derive(Debug)]
+struct Recorded {
+    with_contents: bool,
+    annotations: Mutex<BTreeMap<String, String>>,
+}
+
+impl AuditAnnotations {
+    /// For a request that is recorded. `with_contents`: the record may show parts of objects, such as the patch of a webhook.
+    pub fn recorded(with_contents: bool) -> Self {
+        Self(Some(Arc::new(Recorded { with_contents, annotations: Mutex::default() })))
+    }
+
+    /// All that were added.
+    pub fn all(&self) -> BTreeMap<String, String> {
+        self.0.as_ref().map(|recorded| recorded.annotations.lock().clone()).unwrap_or_default()
+    }
+
+    /// Whether annotations may show parts of objects.
+    pub(crate) fn takes_contents(&self) -> bool {
+        self.0.as_ref().is_some_and(|recorded| recorded.with_contents)
+    }
+
+    /// Adds one. The first value of a key stays, and what is no qualified name with a prefix is left out, as upstream has it.
+    pub(crate) fn add(&self, key: &str, value: impl FnOnce() -> String) {
+        let Some(recorded) = &self.0 else { return };
+        let mut annotations = recorded.annotations.lock();
+        let is_key = key.contains('/') && api::selector::is_qualified_name(key);
+        if is_key && annotations.len() < limits::AUDIT_ANNOTATIONS_MAX && !annotations.contains_key(key) {
+            let mut value = value();
+            value.truncate(value.floor_char_boundary(limits::AUDIT_ANNOTATION_BYTES_MAX));
+            annotations.insert(key.to_owned(), value);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn annotations_are_bounded_and_never_replaced() {
+        let audit = AuditAnnotations::recorded(false);
+        audit.add("a.io/first", || "1".into());
+        audit.add("a.io/first", || "2".into());
+        audit.add("a.io/no name", String::new);
+        audit.add("a.io/long", || "x".repeat(2 * limits::AUDIT_ANNOTATION_BYTES_MAX));
+        let all = audit.all();
+        assert_eq!((all.len(), all["a.io/first"].as_str()), (2, "1"));
+        assert_eq!(all["a.io/long"].len(), limits::AUDIT_ANNOTATION_BYTES_MAX);
+        (0..limits::AUDIT_ANNOTATIONS_MAX).for_each(|n| audit.add(&format!("a.io/{n}"), String::new));
+        assert_eq!(audit.all().len(), limits::AUDIT_ANNOTATIONS_MAX);
+    }
+}
