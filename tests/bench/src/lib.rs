@@ -8,9 +8,10 @@
 //!                    start  pod  failover  api  store        one module each
 //!                      |     |      |       |     |
 //!   cluster  (kontiki up / down / status)   |   store::members (kontiki store, etcd)
+//!                    |     |      |   api::servers (kontiki server; kube-apiserver and etcd)
 //!                      \     |      |       |     |
 //!                       wire: one lean HTTP/2 client; grpc: frames on top of it
-//!                       load: closed-loop clients      samples, table: what is printed
+//!                       load: closed-loop clients      samples, figures, table: what is printed
 //! ```
 //!
 //! Rules that all of them keep:
@@ -24,6 +25,7 @@
 pub mod api;
 pub mod cluster;
 pub mod failover;
+pub mod figures;
 pub mod grpc;
 pub mod limits;
 pub mod load;

@@ -7,7 +7,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use anyhow::Context;
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode, header};
+use http::{Method, Request, Response, header};
 use http_body_util::{BodyExt as _, Full};
 use hyper::{body::Incoming, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -126,10 +126,15 @@ impl Connection {
         Ok(body)
     }
 
-    /// Whether the server answers in this media type.
-    pub async fn serves(&self, accept: &str, path: &str) -> anyhow::Result<bool> {
-        let request = self.request(Method::GET, &format!("{path}?limit=1")).header(header::ACCEPT, accept);
-        let status = self.send(request.body(Full::new(Bytes::new()))?).await?.status();
-        Ok(status != StatusCode::NOT_ACCEPTABLE)
+    /// Reads a large answer without keeping it, and says how many bytes it had.
+    pub async fn drain(&self, accept: &str, path: &str) -> anyhow::Result<usize> {
+        let request = self.request(Method::GET, path).header(header::ACCEPT, accept);
+        let response = self.send(request.body(Full::new(Bytes::new()))?).await?;
+        anyhow::ensure!(response.status().is_success(), "{path}: {}", response.status());
+        let (mut body, mut bytes) = (response.into_body(), 0);
+        while let Some(frame) = body.frame().await {
+            bytes += frame.with_context(|| format!("reading {path}"))?.data_ref().map_or(0, Bytes::len);
+        }
+        Ok(bytes)
     }
 }

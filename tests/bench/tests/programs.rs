@@ -38,6 +38,30 @@ fn a_store_is_measured_and_gone_afterwards() {
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "something is left behind");
 }
 
+#[test]
+fn an_api_server_is_measured_and_gone_afterwards() {
+    if bench::process::kontiki().is_err() && !beside().is_file() {
+        eprintln!("skipped: the program kontiki is not built");
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let only = "A1,A3,A4,A5,A7,A8,A10,A11,A12";
+    let output = bench()
+        .args(["api", "--quick", "--pods", "50", "--no-peer", "--no-pin", "--only", only])
+        .env("TMPDIR", dir.path())
+        .output()
+        .unwrap();
+    let (text, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{text}{error}");
+    for row in only.split(',') {
+        assert!(
+            text.lines().any(|line| line.split_whitespace().next() == Some(row)),
+            "no {row:?} in: {text}"
+        );
+    }
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "something is left behind");
+}
+
 fn beside() -> std::path::PathBuf {
     std::path::Path::new(env!("CARGO_BIN_EXE_kontiki-bench")).with_file_name("kontiki")
 }

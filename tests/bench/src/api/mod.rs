@@ -1,36 +1,55 @@
-//! What the API server costs: Pod creates, GETs and LISTs over TLS with a client certificate.
+//! What the API server costs: the targets A1 to A13, ours beside kube-apiserver and etcd where they are installed.
 //!
-//! The server is one process, so its CPU time is that of API and store together. The pods name a scheduler that does
-//! not exist, so that nobody else works on them meanwhile.
+//! ```text
+//!   figures: what is compared, and the goals      work: the requests      servers: the processes
+//! ```
+//!
+//! CPU and memory are always those of API server and store together. Requests come over TLS and HTTP/2 with a client certificate, from a user who
+//! has rights by RBAC.
 
-use anyhow::Context;
-use bytes::Bytes;
-use clap::Args;
-use http::Method;
-use serde_json::json;
-use std::time::Duration;
+mod figures;
+mod servers;
+mod work;
 
-use crate::{
-    cluster::{self, Cluster, HELLO},
-    load::{self, Load, Until},
-    machine, process,
-    samples::{millis, number},
-    table::Table,
-    wire::{Connection, Target},
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
 };
 
-/// Pod creates per second and server CPU per create, per GET and per LIST
+use anyhow::Context;
+use clap::Args;
+
+use self::{
+    figures::{Figure, Figures},
+    servers::{Program, Server},
+    work::{Clients, JSON, Kind, PROTOBUF},
+};
+use crate::{limits::SETTLE, load::Load, machine, process, store::members};
+
+/// The targets A1 to A13 of the API server: ours, those of kube-apiserver with etcd, and ratios
 #[derive(Args)]
 pub struct Options {
-    /// Pods to create; LIST returns them all [default: 10000; 500 with --quick]
+    /// Times that everything is measured, ours and the peer in turns [default: 3; 1 with --quick]
+    #[arg(long)]
+    rounds: Option<usize>,
+    /// Seconds for each figure that is measured for a time [default: 5; 0.3]
+    #[arg(long)]
+    seconds: Option<f64>,
+    /// Pods to create; a LIST returns them all [default: 10000; 500]
     #[arg(long)]
     pods: Option<u64>,
-    /// Connections
-    #[arg(long, default_value_t = 10)]
-    connections: usize,
-    /// Requests under way on each connection
-    #[arg(long, default_value_t = 10)]
-    streams: usize,
+    /// Targets to measure, as in `A1,A6` [default: all]
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<String>,
+    /// The peer's program [default: kube-apiserver on PATH]
+    #[arg(long, env = "KUBE_APISERVER")]
+    peer: Option<PathBuf>,
+    /// The peer's store [default: etcd on PATH]
+    #[arg(long, env = "ETCD")]
+    peer_store: Option<PathBuf>,
+    /// Measure ours alone
+    #[arg(long)]
+    no_peer: bool,
     /// Let servers and generator share all cores
     #[arg(long)]
     no_pin: bool,
@@ -39,134 +58,228 @@ pub struct Options {
     quick: bool,
 }
 
-const PODS: &str = "/api/v1/namespaces/default/pods";
-const JSON: &str = "application/json";
-const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
-/// Lists to measure: enough that 10 ms of CPU, the kernel's resolution, are a few percent of them at most.
-const LISTS: u64 = 20;
-
-struct Bench {
-    target: Target,
-    servers: Vec<u32>,
-    connections: Vec<Connection>,
-    clients: usize,
+/// Sizes and times of a run.
+struct Plan {
+    limit: Duration,
     pods: u64,
+    watchers: usize,
+    /// Writes that watchers and lists wait for.
+    writes: u64,
+    only: Vec<String>,
+    pinned: bool,
 }
+
+impl Plan {
+    /// Whether any of these targets is to be measured.
+    fn wants(&self, targets: &[&str]) -> bool {
+        self.only.is_empty() || self.only.iter().any(|only| targets.contains(&only.as_str()))
+    }
+}
+
+/// Lists at once of A5.
+const LISTS_AT_ONCE: usize = 16;
+const MB: f64 = 1e6;
 
 /// Runs the program.
 pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = process::kontiki()?;
     let pinned = !options.no_pin && process::can_pin();
     machine::introduce("api", &kontiki, pinned)?;
-    let cluster = Cluster::new(&kontiki, pinned)?;
-    cluster.up(&["--servers", "1", "--agents", "0", "--isolated"]).await?;
+    let mut programs = vec![Program::Kontiki { path: kontiki.clone(), with_plugins: false }];
+    let peer = options.peer.or_else(|| process::find("kube-apiserver"));
+    match peer.zip(options.peer_store.or_else(|| process::find("etcd"))).filter(|_| !options.no_peer) {
+        Some((path, etcd)) => {
+            println!("peer: {} ({})", machine::first_line(&path, "--version")?, path.display());
+            programs.push(Program::Upstream { path, etcd: members::Program::etcd(etcd)? });
+        }
+        None => println!("peer: absent (it takes kube-apiserver and etcd on PATH), so there are no ratios\n"),
+    }
     if pinned {
         process::pin_generator()?;
     }
-    let bench = Bench::new(&cluster, &options).await?;
-    let gets = Duration::from_secs(if options.quick { 1 } else { 10 });
-    let streams = format!("{} x {}", options.connections, options.streams);
-    let mut table = Table::new(HEADINGS);
-    table.row(row("create Pod", &streams, &bench.create().await?, None));
-    table.row(row("GET Pod", &streams, &bench.get(gets).await?, None));
-    for (name, accept) in [("JSON", JSON), ("protobuf", PROTOBUF)] {
-        let name = format!("LIST {} Pods, {name}", bench.pods);
-        match bench.list(accept, LISTS).await? {
-            Some((load, bytes)) => table.row(row(&name, "1 x 1", &load, Some(bytes))),
-            None => table.row([name, "not served".to_owned()]),
+    let (rounds, seconds, pods, watchers, writes) =
+        if options.quick { (1, 0.3, 500, 100, 10) } else { (3, 5.0, 10_000, 1000, 100) };
+    let limit = Duration::from_secs_f64(options.seconds.unwrap_or(seconds));
+    let plan = Plan {
+        limit,
+        pods: options.pods.unwrap_or(pods).max(10),
+        watchers,
+        writes,
+        only: options.only,
+        pinned,
+    };
+    let (rounds, mut figures) = (options.rounds.unwrap_or(rounds).max(1), Figures::default());
+    for round in 0..rounds {
+        // In turns, and the peer first in every other round.
+        for at in (0..programs.len()).map(|turn| (turn + round) % programs.len()) {
+            let name = if at == 0 { "kontiki" } else { "the peer" };
+            one_round(&programs[at], at, &plan, &mut figures)
+                .await
+                .with_context(|| format!("measuring {name}"))?;
         }
+        if plan.wants(&["A6"]) {
+            let whole =
+                Server::start(&Program::Kontiki { path: kontiki.clone(), with_plugins: true }, pinned)
+                    .await?;
+            let (_, bytes) = fill(&whole, &Clients::connect(&whole).await?, Kind::Pod, &plan).await?;
+            figures.note(Figure::PodMemoryWithPlugins, 0, bytes / 1e3);
+            if let Some(alone) = figures.last(Figure::PodMemory, 1) {
+                figures.note(Figure::PodMemoryWithPlugins, 1, alone);
+            }
+            whole.stop().await?;
+        }
+        eprintln!("round {} of {rounds} is done", round + 1);
     }
-    println!("{table}");
+    println!("{}", figures::table(&figures, programs.get(1).map(|_| "peer")));
     println!(
-        "CPU: user and system time of the server process (API and store) and of this one, per operation"
+        "  {} Pods, {} watchers, 10 connections with 10 requests each; medians of the rounds",
+        plan.pods, plan.watchers
+    );
+    println!(
+        "  CPU and memory: of API server and store together, without scheduler and controllers unless a row says so"
     );
     Ok(())
 }
 
-const HEADINGS: [&str; 8] =
-    ["one server, TLS, RBAC", "streams", "ops/s", "p50 ms", "p99 ms", "server CPU us", "client CPU us", "MB"];
-
-fn row(name: &str, streams: &str, load: &Load, bytes: Option<usize>) -> [String; 8] {
-    [
-        name.to_owned(),
-        streams.to_owned(),
-        number(load.rate()),
-        millis(load.latencies.quantile(0.5)),
-        millis(load.latencies.quantile(0.99)),
-        number(load.server_us()),
-        number(load.generator_us()),
-        bytes.map(|bytes| number(bytes as f64 / 1e6)).unwrap_or_default(),
-    ]
+fn millis(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
 }
 
-impl Bench {
-    async fn new(cluster: &Cluster, options: &Options) -> anyhow::Result<Self> {
-        let status = cluster.status().await?;
-        let server = status.servers.first().context("a server")?;
-        let target = server.api.clone();
-        let mut connections = Vec::new();
-        for _ in 0..options.connections.max(1) {
-            connections.push(Connection::open(&target).await?);
+/// Everything once, each part on a fresh server.
+async fn one_round(program: &Program, at: usize, plan: &Plan, figures: &mut Figures) -> anyhow::Result<()> {
+    let mut note = |figure, value| figures.note(figure, at, value);
+    if plan.wants(&["A7", "A8", "A9", "A12"]) {
+        let server = Server::start(program, plan.pinned).await?;
+        small_objects(&server, plan, &mut note).await?;
+        server.stop().await?;
+    }
+    if plan.wants(&["A1", "A2", "A3", "A4", "A5", "A6", "A10", "A11", "A13"]) {
+        let mut server = Server::start(program, plan.pinned).await?;
+        let of_pods = pods(&mut server, plan, &mut note).await?;
+        server.stop().await?;
+        if plan.wants(&["A13"]) {
+            let custom = custom_resources(program, plan).await.context("custom resources")?;
+            note(Figure::CustomMemory, custom.memory / of_pods.memory);
+            note(Figure::CustomListCpu, custom.list_cpu / of_pods.list_cpu);
         }
-        cluster::wait_for_default_account(&connections[0]).await?;
-        Ok(Self {
-            target,
-            servers: vec![server.pid.context("the server runs")?],
-            clients: connections.len() * options.streams.max(1),
-            connections,
-            pods: options.pods.unwrap_or(if options.quick { 500 } else { 10_000 }),
-        })
     }
+    Ok(())
+}
 
-    async fn create(&self) -> anyhow::Result<Load> {
-        let bodies: Vec<Bytes> = (0..self.pods).map(pod).collect();
-        let create = |client: usize, number: u64| {
-            let connection = &self.connections[client % self.connections.len()];
-            let body = bodies[number as usize].clone();
-            async move { connection.json(Method::POST, PODS, body).await.map(drop) }
-        };
-        load::run(&self.servers, self.clients, Until::Count(self.pods), create).await
+async fn small_objects(
+    server: &Server,
+    plan: &Plan,
+    note: &mut impl FnMut(Figure, f64),
+) -> anyhow::Result<()> {
+    if plan.wants(&["A9"]) {
+        note(Figure::Start, millis(server.start));
+        tokio::time::sleep(SETTLE).await;
+        note(Figure::IdleMemory, server.memory(|memory| memory.resident)? / MB);
     }
-
-    async fn get(&self, limit: Duration) -> anyhow::Result<Load> {
-        let paths: Vec<String> = (0..self.pods).map(|number| format!("{PODS}/{}", name(number))).collect();
-        let get = |client: usize, number: u64| {
-            let connection = &self.connections[client % self.connections.len()];
-            let path = &paths[(number % self.pods) as usize];
-            async move { connection.json(Method::GET, path, Bytes::new()).await.map(drop) }
-        };
-        load::run(&self.servers, self.clients, Until::Elapsed(limit), get).await
+    let clients = Clients::connect(server).await?;
+    if plan.wants(&["A8"]) {
+        note(Figure::ListWait, millis(clients.list_wait(plan.writes).await.context("lists after writes")?));
     }
+    if plan.wants(&["A7"]) {
+        let (cpu_us, delays) =
+            clients.fan_out(server, plan.watchers, plan.writes).await.context("watches")?;
+        note(Figure::EventCpu, cpu_us);
+        note(Figure::EventDelay, millis(delays.quantile(0.99)));
+    }
+    if plan.wants(&["A12"]) {
+        let load = clients.renew(plan.limit).await.context("leases")?;
+        note(Figure::LeaseRate, load.rate());
+        note(Figure::LeaseCpu, load.server_us());
+    }
+    Ok(())
+}
 
-    /// Lists everything several times; also how large a list is. Nothing if the server does not speak the media type.
-    async fn list(&self, accept: &str, lists: u64) -> anyhow::Result<Option<(Load, usize)>> {
-        let connection = &Connection::open(&self.target).await?;
-        if !connection.serves(accept, PODS).await? {
-            return Ok(None);
+/// What objects cost for each byte of their JSON, so that kinds can be compared.
+struct PerByte {
+    memory: f64,
+    list_cpu: f64,
+}
+
+impl PerByte {
+    fn new(plan: &Plan, memory_per_object: f64, (list, list_bytes): &(Load, usize)) -> Self {
+        let bytes = *list_bytes as f64;
+        Self { memory: memory_per_object * plan.pods as f64 / bytes, list_cpu: list.server_us() / bytes }
+    }
+}
+
+/// Creates all objects. The first fifth warms the server up; of the rest, gives the load and the bytes of memory for each.
+async fn fill(server: &Server, clients: &Clients, kind: Kind, plan: &Plan) -> anyhow::Result<(Load, f64)> {
+    let settled = async || {
+        if plan.wants(&["A6", "A13"]) {
+            tokio::time::sleep(SETTLE).await;
         }
-        let bytes = connection.accepting(accept, Method::GET, PODS, Bytes::new()).await?.len();
-        let list = |_, _| async move {
-            connection.accepting(accept, Method::GET, PODS, Bytes::new()).await.map(drop)
-        };
-        Ok(Some((load::run(&self.servers, 1, Until::Count(lists), list).await?, bytes)))
+        server.memory(|memory| memory.resident)
+    };
+    let first = plan.pods / 5;
+    clients.create(kind, 0..first).await.context("creating")?;
+    let before = settled().await?;
+    let load = clients.create(kind, first..plan.pods).await.context("creating")?;
+    Ok((load, (settled().await? - before) / (plan.pods - first) as f64))
+}
+
+async fn pods(
+    server: &mut Server,
+    plan: &Plan,
+    note: &mut impl FnMut(Figure, f64),
+) -> anyhow::Result<PerByte> {
+    let mut clients = Clients::connect(server).await?;
+    let (created, memory) = fill(server, &clients, Kind::Pod, plan).await?;
+    note(Figure::CreateCpu, created.server_us());
+    note(Figure::CreateRate, created.rate());
+    if plan.wants(&["A6"]) {
+        note(Figure::PodMemory, memory / 1e3);
     }
+    // Before other lists, whose memory the server may keep.
+    if plan.wants(&["A5"]) {
+        server.pids().into_iter().try_for_each(process::forget_peak)?;
+        let before = server.memory(|memory| memory.resident)?;
+        clients.list_at_once(LISTS_AT_ONCE).await.context("lists at once")?;
+        note(Figure::ListMemory, (server.memory(|memory| memory.peak)? - before).max(0.0) / MB);
+    }
+    if plan.wants(&["A3"]) {
+        note(Figure::GetCpu, clients.get(plan.pods, false, plan.limit).await?.server_us());
+        note(
+            Figure::GetAlone,
+            millis(clients.get(plan.pods, true, plan.limit).await?.latencies.quantile(0.5)),
+        );
+    }
+    let listed = clients.list(Kind::Pod, JSON, plan.limit).await?;
+    if plan.wants(&["A4"]) {
+        note(Figure::JsonListCpu, listed.0.server_us() / 1e3);
+        note(
+            Figure::ProtobufListCpu,
+            clients.list(Kind::Pod, PROTOBUF, plan.limit).await?.0.server_us() / 1e3,
+        );
+    }
+    if plan.wants(&["A11"]) {
+        let begin = Instant::now();
+        server.restart().await?;
+        // Both refuse this, or make it wait, until their cache of pods is filled.
+        let from_cache = format!("{}?resourceVersion=0&labelSelector=app%3Dnone", Kind::Pod.collection());
+        server.wait_for(&server.target.clone(), &["/readyz", &from_cache]).await?;
+        note(Figure::Restart, millis(begin.elapsed()));
+        clients = Clients::connect(server).await?;
+    }
+    if plan.wants(&["A10"]) {
+        let deleted = clients.delete_all().await.context("deleting")?;
+        note(Figure::DeleteTime, millis(deleted.elapsed));
+        note(Figure::DeleteCpu, millis(deleted.server_cpu));
+    }
+    Ok(PerByte::new(plan, memory, &listed))
 }
 
-fn name(number: u64) -> String {
-    format!("bench-{number:06}")
-}
-
-fn pod(number: u64) -> Bytes {
-    let pod = json!({
-        "apiVersion": "v1", "kind": "Pod",
-        "metadata": {"name": name(number), "labels": {"app": "bench"}},
-        "spec": {
-            "schedulerName": "nobody",
-            "containers": [{
-                "name": "hello", "image": HELLO,
-                "resources": {"requests": {"cpu": "10m", "memory": "16Mi"}},
-            }],
-        },
-    });
-    Bytes::from(pod.to_string())
+async fn custom_resources(program: &Program, plan: &Plan) -> anyhow::Result<PerByte> {
+    let mut server = Server::start(program, plan.pinned).await?;
+    let clients = Clients::connect(&server).await?;
+    clients.define().await?;
+    server.wait_for(&server.target.clone(), &[Kind::Custom.collection()]).await?;
+    let (_, memory) = fill(&server, &clients, Kind::Custom, plan).await?;
+    let listed = clients.list(Kind::Custom, JSON, plan.limit).await?;
+    server.stop().await?;
+    Ok(PerByte::new(plan, memory, &listed))
 }

@@ -1,9 +1,7 @@
-//! What is compared: each figure of the table, its goal, and how rounds become a row.
-
-use std::collections::BTreeMap;
+//! What is compared: each figure of the table, with its goal and its floor.
 
 use crate::{
-    samples::{median, number},
+    figures::{Goal, Row},
     table::Table,
 };
 
@@ -64,19 +62,6 @@ pub enum Figure {
     ThreePutCpu,
     /// S17: puts per second of 16,000 clients by those of 1,000.
     Crowd,
-}
-
-/// What a figure is held against.
-#[derive(Clone, Copy, Debug)]
-pub enum Goal {
-    /// Ours by the peer's, at most.
-    AtMost(f64),
-    /// Ours by the peer's, at least.
-    AtLeast(f64),
-    /// Ours alone, at most.
-    OwnAtMost(f64),
-    /// Ours alone, at least.
-    OwnAtLeast(f64),
 }
 
 /// The floor a figure is printed beside.
@@ -179,101 +164,25 @@ impl Figure {
     }
 }
 
-/// Figures by program (ours first), one for each round.
-#[derive(Debug, Default)]
-pub struct Figures {
-    measured: BTreeMap<(Figure, usize), Vec<f64>>,
-    /// Why some are missing.
-    absent: BTreeMap<&'static str, String>,
-}
+/// The figures of the store.
+pub type Figures = crate::figures::Figures<Figure>;
 
 impl Figures {
-    /// Notes a figure of a program.
-    pub fn note(&mut self, figure: Figure, program: usize, value: f64) {
-        self.measured.entry((figure, program)).or_default().push(value);
-    }
-
-    /// Notes why the figures of a target are missing.
-    pub fn skip(&mut self, target: &'static str, reason: impl Into<String>) {
-        self.absent.insert(target, reason.into());
-    }
-
-    /// The last figure noted.
-    pub fn last(&self, figure: Figure, program: usize) -> Option<f64> {
-        self.measured.get(&(figure, program))?.last().copied()
-    }
-
-    fn of(&self, figure: Figure, program: usize) -> &[f64] {
-        self.measured.get(&(figure, program)).map_or(&[], Vec::as_slice)
-    }
-
     /// The table, with a peer's column where there is one.
     pub fn table(&self, peer: Option<&str>, floors: Floors) -> Table {
-        let peer_name = peer.unwrap_or("peer");
-        let mut table =
-            Table::new(["target", "kontiki", peer_name, "/floor", "ratio (min-max)", "goal", "met"]);
-        for figure in Figure::ALL {
+        let rows = Figure::ALL.map(|figure| {
             let (target, what, unit, goal, floor) = figure.spec();
-            let (ours, theirs) = (self.of(figure, 0), self.of(figure, 1));
-            if ours.is_empty() && theirs.is_empty() {
-                continue;
-            }
-            let with_unit = |values: &[f64]| match values {
-                [] => String::from("-"),
-                values => format!("{} {unit}", number(median(values))).trim_end().to_owned(),
-            };
             let floor = match floor {
-                Floor::None => f64::NAN,
-                Floor::Call => median(ours) / floors.call_us,
-                Floor::Read => median(ours) / floors.read_us,
-                Floor::KeepAlive => median(ours) / floors.keep_alive_us,
-                Floor::Event => median(ours) / floors.event_us,
-                Floor::Alone => median(ours) / floors.alone_ms,
+                Floor::None => None,
+                Floor::Call => Some(floors.call_us),
+                Floor::Read => Some(floors.read_us),
+                Floor::KeepAlive => Some(floors.keep_alive_us),
+                Floor::Event => Some(floors.event_us),
+                Floor::Alone => Some(floors.alone_ms),
             };
-            let (ratio, ends) = pairs(ours, theirs);
-            let (met, said) = goal.judge(median(ours), ratio);
-            table.row([
-                format!("{target:<4} {what}"),
-                with_unit(ours),
-                with_unit(theirs),
-                if floor.is_nan() { String::new() } else { number(floor) },
-                if ratio.is_nan() { String::new() } else { format!("{ratio:.2} ({ends})") },
-                said,
-                met.map_or("", |met| if met { "yes" } else { "no" }).to_owned(),
-            ]);
-        }
-        table
-    }
-
-    /// Targets without figures, and why.
-    pub fn absent(&self) -> impl Iterator<Item = (&'static str, &str)> {
-        self.absent.iter().map(|(target, reason)| (*target, reason.as_str()))
-    }
-}
-
-/// Median of the ratios of rounds, and its ends; and how many rounds say something, if not all.
-fn pairs(ours: &[f64], theirs: &[f64]) -> (f64, String) {
-    let ratios = ours.iter().zip(theirs).map(|(ours, theirs)| ours / theirs);
-    let mut all: Vec<f64> = ratios.clone().filter(|ratio| !ratio.is_nan()).collect();
-    all.sort_unstable_by(f64::total_cmp);
-    let ends = all.first().zip(all.last()).map(|(min, max)| format!("{min:.2}-{max:.2}"));
-    let mut ends = ends.unwrap_or_default();
-    if all.len() < ratios.len() {
-        ends += &format!(", {} of {}", all.len(), ratios.len());
-    }
-    (median(&all), ends)
-}
-
-impl Goal {
-    /// Whether it is met, where that can be told, and how it is written.
-    fn judge(self, own: f64, ratio: f64) -> (Option<bool>, String) {
-        let told = |value: f64, met: bool| (!value.is_nan()).then_some(met);
-        match self {
-            Self::AtMost(goal) => (told(ratio, ratio <= goal), format!("<= {goal}")),
-            Self::AtLeast(goal) => (told(ratio, ratio >= goal), format!(">= {goal}")),
-            Self::OwnAtMost(goal) => (told(own, own <= goal), format!("own <= {goal}")),
-            Self::OwnAtLeast(goal) => (told(own, own >= goal), format!("own >= {goal}")),
-        }
+            Row { figure, target, what, unit, goal, floor }
+        });
+        self.table_of(peer, &rows)
     }
 }
 
@@ -296,11 +205,6 @@ mod tests {
         for part in ["S1", "30.0 us", "100 us", "3.00", "0.40 (0.30-0.50)", "<= 0.45", "yes"] {
             assert!(row.contains(part), "no {part:?} in {row}");
         }
-    }
-
-    #[test]
-    fn a_round_that_says_nothing_is_told_and_not_counted() {
-        assert_eq!(pairs(&[1.0, f64::NAN, 3.0], &[2.0, 2.0, 2.0]), (1.0, "0.50-1.50, 2 of 3".to_owned()));
     }
 
     #[test]

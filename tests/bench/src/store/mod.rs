@@ -12,7 +12,7 @@ mod figures;
 mod floor;
 mod in_process;
 mod leases;
-mod members;
+pub(crate) mod members;
 mod nothing;
 mod watches;
 mod work;

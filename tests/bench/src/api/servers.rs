@@ -1,0 +1,188 @@
+//! An API server with its store on loopback: `kontiki server`, or kube-apiserver and etcd. Both have the same keys and ask for the same rights.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+    process::Stdio,
+    time::{Duration, Instant},
+};
+
+use anyhow::Context;
+use bytes::Bytes;
+use http::Method;
+use kontiki::pki::Pki;
+use serde_json::json;
+use tokio::process::Child;
+
+use crate::{
+    limits::{ANSWER_MAX, CLUSTER_MAX, READY_POLL},
+    process::{self, Memory},
+    store::members::{self, Members, free_ports},
+    wire::{Connection, Target, Tls},
+};
+
+/// What is started.
+pub(super) enum Program {
+    /// Ours: store and API server, and if asked for, scheduler and controllers too.
+    Kontiki { path: PathBuf, with_plugins: bool },
+    /// The peer.
+    Upstream { path: PathBuf, etcd: members::Program },
+}
+
+/// The processes; killed when dropped.
+pub(super) struct Server {
+    /// As a user who has all rights by a binding, so that authorization and priority and fairness do their work.
+    pub(super) target: Target,
+    /// From the start of the first process until the API was ready.
+    pub(super) start: Duration,
+    command: tokio::process::Command,
+    child: Child,
+    etcd: Option<Members>,
+    // After the processes, so that they are gone before their directory.
+    dir: tempfile::TempDir,
+}
+
+/// Ready, and with the namespace that everything here is in.
+const READY: [&str; 2] = ["/readyz", "/api/v1/namespaces/default"];
+
+impl Server {
+    /// Starts an empty cluster, and waits until pods can be created in it.
+    pub(super) async fn start(program: &Program, pinned: bool) -> anyhow::Result<Self> {
+        let dir = tempfile::Builder::new().prefix("kontiki-bench-").tempdir()?;
+        let pki = Pki::open(&dir.path().join("pki"))?;
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_ports(1)?[0]));
+        let target = |user: &str, groups: &[&str]| {
+            let issued = pki.client(user, groups)?;
+            let tls = Tls::new(pki.ca().as_bytes(), issued.certificate.as_bytes(), issued.key.as_bytes())?;
+            anyhow::Ok(Target { address, tls: Some(tls) })
+        };
+        let (admin, target) = (target("admin", &["system:masters"])?, target("bench", &[])?);
+        let write = |name: &str, text: &str| {
+            let path = dir.path().join(name);
+            std::fs::write(&path, text).map(|()| path.display().to_string())
+        };
+        let begin = Instant::now();
+        let (mut command, etcd) = match program {
+            Program::Kontiki { path, with_plugins } => {
+                // The peer keeps no audit log either.
+                let config = json!({"dataDir": dir.path(), "listen": address, "audit": {"logPath": ""},
+                    "scheduler": with_plugins, "controllers": with_plugins});
+                let mut command = process::command(path, pinned);
+                command.args(["server", "--config", &write("config.json", &config.to_string())?]);
+                (command, None)
+            }
+            Program::Upstream { path, etcd } => {
+                let etcd = Members::start(etcd, 1, pinned).await?;
+                let shown = pki.server("kube-apiserver", &[address.ip()], "cluster.local")?;
+                let signing_key = write("signing.key", &pki.signing_key().read()?)?;
+                let mut command = process::command(path, pinned);
+                command.args([
+                    format!("--etcd-servers=http://{}", etcd.targets[0].address),
+                    format!("--bind-address={}", address.ip()),
+                    format!("--secure-port={}", address.port()),
+                    format!("--tls-cert-file={}", write("server.crt", &shown.certificate)?),
+                    format!("--tls-private-key-file={}", write("server.key", &shown.key)?),
+                    format!("--client-ca-file={}", write("ca.crt", pki.ca())?),
+                    format!("--service-account-key-file={signing_key}"),
+                    format!("--service-account-signing-key-file={signing_key}"),
+                ]);
+                command.args(UPSTREAM_FLAGS);
+                (command, Some(etcd))
+            }
+        };
+        let log = std::fs::File::create(dir.path().join("log"))?;
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        let mut command = tokio::process::Command::from(command);
+        let child = command.kill_on_drop(true).spawn().context("starting the API server")?;
+        let mut server = Self { target, start: Duration::ZERO, command, child, etcd, dir };
+        let connection = server.wait_for(&admin, &READY).await?;
+        server.start = begin.elapsed();
+        server.prepare(&connection).await?;
+        Ok(server)
+    }
+
+    /// Gives the user its rights, and the pods their account.
+    async fn prepare(&mut self, admin: &Connection) -> anyhow::Result<()> {
+        let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
+            "metadata": {"name": "bench"}, "subjects": [{"kind": "User", "name": "bench"}],
+            "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"}});
+        let bindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+        admin.json(Method::POST, bindings, binding.to_string().into()).await?;
+        let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "bench"}});
+        let accounts = "/api/v1/namespaces/default/serviceaccounts";
+        admin.json(Method::POST, accounts, account.to_string().into()).await?;
+        self.wait_for(&self.target.clone(), &[accounts]).await.map(drop)
+    }
+
+    /// Waits until all these paths can be read.
+    pub(super) async fn wait_for(&mut self, target: &Target, paths: &[&str]) -> anyhow::Result<Connection> {
+        let deadline = Instant::now() + CLUSTER_MAX;
+        // One handshake, so that asking does not slow the start down.
+        let mut open = None;
+        loop {
+            let asked = async {
+                let connection = match &open {
+                    Some(connection) => Connection::clone(connection),
+                    None => open.insert(Connection::open(target).await?).clone(),
+                };
+                for path in paths {
+                    connection.json(Method::GET, path, Bytes::new()).await?;
+                }
+                anyhow::Ok(connection)
+            };
+            let error =
+                match tokio::time::timeout(ANSWER_MAX, asked).await.map_err(anyhow::Error::from).flatten() {
+                    Ok(connection) => return Ok(connection),
+                    Err(error) => error,
+                };
+            let ended = self.child.try_wait()?;
+            if ended.is_some() || Instant::now() > deadline {
+                let log = std::fs::read(self.dir.path().join("log")).unwrap_or_default();
+                let log = String::from_utf8_lossy(&log[log.len().saturating_sub(2000)..]).into_owned();
+                return Err(error.context(format!("the API server does not serve (ended: {ended:?}): {log}")));
+            }
+            tokio::time::sleep(READY_POLL * 5).await;
+        }
+    }
+
+    /// Kills the API server as a crash would, and starts it again. Ours has its store in the same process; etcd goes on.
+    pub(super) async fn restart(&mut self) -> anyhow::Result<()> {
+        tokio::time::timeout(ANSWER_MAX, self.child.kill())
+            .await
+            .context("the API server does not end")??;
+        self.child = self.command.spawn()?;
+        Ok(())
+    }
+
+    /// API server and store.
+    pub(super) fn pids(&self) -> Vec<u32> {
+        self.child.id().into_iter().chain(self.etcd.iter().flat_map(Members::pids)).collect()
+    }
+
+    /// Bytes of all of them together.
+    pub(super) fn memory(&self, which: fn(Memory) -> u64) -> anyhow::Result<f64> {
+        self.pids().into_iter().map(|pid| Ok(which(process::memory(pid)?) as f64)).sum()
+    }
+
+    /// Ends all of them, and deletes what they stored.
+    pub(super) async fn stop(mut self) -> anyhow::Result<()> {
+        tokio::time::timeout(ANSWER_MAX, self.child.kill())
+            .await
+            .context("the API server does not end")??;
+        match self.etcd.take() {
+            Some(etcd) => etcd.stop().await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// What kube-apiserver needs to run alone on loopback. Everything else is at its default.
+const UPSTREAM_FLAGS: [&str; 6] = [
+    "--authorization-mode=Node,RBAC",
+    "--service-account-issuer=https://kubernetes.default.svc.cluster.local",
+    "--service-cluster-ip-range=10.96.0.0/16",
+    "--advertise-address=192.0.2.1",
+    "--endpoint-reconciler-type=none",
+    // Deleting all pods takes it longer than the default minute on a slow machine.
+    "--request-timeout=30m",
+];

@@ -1,0 +1,229 @@
+//! The requests that are measured, the same for every server.
+
+use std::{
+    cell::RefCell,
+    time::{Duration, Instant},
+};
+
+use anyhow::Context;
+use bytes::Bytes;
+use futures::future::{try_join, try_join_all};
+use http::Method;
+use serde_json::{Value, json};
+
+use super::servers::Server;
+use crate::{
+    cluster::HELLO,
+    load::{self, Load, Until},
+    process,
+    samples::Samples,
+    watch::Watch,
+    wire::Connection,
+};
+
+pub(super) const JSON: &str = "application/json";
+pub(super) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
+
+/// Connections, and requests under way on each.
+const CONNECTIONS: usize = 10;
+const STREAMS: usize = 10;
+/// Watches on one connection: below the streams that kube-apiserver allows.
+const WATCHES_PER_CONNECTION: usize = 50;
+
+/// What is stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Pod,
+    /// A custom resource with the `spec` of such a pod as it is stored.
+    Custom,
+}
+
+impl Kind {
+    pub(super) fn collection(self) -> &'static str {
+        match self {
+            Self::Pod => "/api/v1/namespaces/default/pods",
+            Self::Custom => "/apis/bench.example.com/v1/namespaces/default/widgets",
+        }
+    }
+}
+
+/// The clients of one server.
+pub(super) struct Clients {
+    pids: Vec<u32>,
+    connections: Vec<Connection>,
+}
+
+fn name(number: u64) -> String {
+    format!("bench-{number:06}")
+}
+
+/// The pods name a scheduler that does not exist, so that nobody works on them.
+fn pod() -> Value {
+    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "template", "labels": {"app": "bench"}},
+        "spec": {"schedulerName": "nobody", "serviceAccountName": "bench",
+            "containers": [{"name": "hello", "image": HELLO, "resources": {"requests": {"cpu": "10m", "memory": "16Mi"}}}]}})
+}
+
+impl Clients {
+    pub(super) async fn connect(server: &Server) -> anyhow::Result<Self> {
+        let connections = try_join_all((0..CONNECTIONS).map(|_| Connection::open(&server.target))).await?;
+        Ok(Self { pids: server.pids(), connections })
+    }
+
+    fn of(&self, client: usize) -> &Connection {
+        &self.connections[client % CONNECTIONS]
+    }
+
+    async fn send(&self, client: usize, method: Method, path: &str, body: &Value) -> anyhow::Result<Value> {
+        Ok(serde_json::from_slice(&self.of(client).json(method, path, body.to_string().into()).await?)?)
+    }
+
+    /// Defines the custom resource. It is served a moment later.
+    pub(super) async fn define(&self) -> anyhow::Result<()> {
+        let schema =
+            json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+        let definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+            "metadata": {"name": "widgets.bench.example.com"},
+            "spec": {"group": "bench.example.com", "scope": "Namespaced", "names": {"plural": "widgets", "kind": "Widget"},
+                "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]}});
+        self.send(0, Method::POST, "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition)
+            .await
+            .map(drop)
+    }
+
+    /// Creates the objects with these numbers.
+    pub(super) async fn create(&self, kind: Kind, numbers: std::ops::Range<u64>) -> anyhow::Result<Load> {
+        let mut object = pod();
+        if kind == Kind::Custom {
+            let stored = self
+                .send(0, Method::POST, &format!("{}?dryRun=All", Kind::Pod.collection()), &object)
+                .await?;
+            object = json!({"apiVersion": "bench.example.com/v1", "kind": "Widget", "metadata": object["metadata"], "spec": stored["spec"]});
+        }
+        let body = |number| {
+            object["metadata"]["name"] = name(number).into();
+            Bytes::from(object.to_string())
+        };
+        let bodies: &Vec<Bytes> = &numbers.map(body).collect();
+        let create = |client: usize, number: u64| async move {
+            self.of(client)
+                .json(Method::POST, kind.collection(), bodies[number as usize].clone())
+                .await
+                .map(drop)
+        };
+        load::run(&self.pids, CONNECTIONS * STREAMS, Until::Count(bodies.len() as u64), create).await
+    }
+
+    /// Reads so many pods in turn, with all clients or with one.
+    pub(super) async fn get(&self, pods: u64, alone: bool, limit: Duration) -> anyhow::Result<Load> {
+        let paths: &Vec<String> =
+            &(0..pods).map(|number| format!("{}/{}", Kind::Pod.collection(), name(number))).collect();
+        let get = |client: usize, number: u64| async move {
+            self.of(client).drain(JSON, &paths[(number % pods) as usize]).await.map(drop)
+        };
+        load::run(&self.pids, if alone { 1 } else { CONNECTIONS * STREAMS }, Until::Elapsed(limit), get).await
+    }
+
+    /// Lists everything, one list after the other; also how many bytes a list has.
+    pub(super) async fn list(
+        &self,
+        kind: Kind,
+        accept: &str,
+        limit: Duration,
+    ) -> anyhow::Result<(Load, usize)> {
+        let bytes = self.of(0).drain(accept, kind.collection()).await?;
+        let list = |_, _| async move { self.of(0).drain(accept, kind.collection()).await.map(drop) };
+        Ok((load::run(&self.pids, 1, Until::Elapsed(limit), list).await?, bytes))
+    }
+
+    /// Lists all pods so many times at once.
+    pub(super) async fn list_at_once(&self, lists: usize) -> anyhow::Result<()> {
+        try_join_all((0..lists).map(|client| self.of(client).drain(JSON, Kind::Pod.collection())))
+            .await
+            .map(drop)
+    }
+
+    /// Deletes all pods with one request.
+    pub(super) async fn delete_all(&self) -> anyhow::Result<Load> {
+        let pods = Kind::Pod.collection();
+        let delete =
+            |_, _| async move { self.of(0).json(Method::DELETE, pods, Bytes::new()).await.map(drop) };
+        let load = load::run(&self.pids, 1, Until::Count(1), delete).await?;
+        let left: Value = serde_json::from_slice(
+            &self.of(0).json(Method::GET, &format!("{pods}?limit=1"), Bytes::new()).await?,
+        )?;
+        anyhow::ensure!(left["items"].get(0).is_none(), "pods are left after all were deleted");
+        Ok(load)
+    }
+
+    /// Creates ConfigMaps one after the other while so many watch. Gives the microseconds of CPU for each delivery, and the times from the answer
+    /// to a write until its last delivery.
+    pub(super) async fn fan_out(
+        &self,
+        server: &Server,
+        watchers: usize,
+        writes: u64,
+    ) -> anyhow::Result<(f64, Samples)> {
+        let mut watches = Vec::new();
+        while watches.len() < watchers {
+            let connection = Connection::open(&server.target).await?;
+            for _ in 0..WATCHES_PER_CONNECTION.min(watchers - watches.len()) {
+                watches.push(Watch::open(&connection, MAPS).await?);
+            }
+        }
+        let (mut delays, before) = (Samples::default(), process::cpu_of(&self.pids)?);
+        for name in (0..writes).map(name) {
+            let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"k": "v".repeat(1000)}});
+            let written = async { self.send(0, Method::POST, MAPS, &map).await.map(|_| Instant::now()) };
+            let name = name.as_str();
+            let seen = watches
+                .iter_mut()
+                .map(|watch| watch.find(move |change| (change.name() == name).then_some(())));
+            let (answered, _) = try_join(written, try_join_all(seen)).await?;
+            delays.push(answered.elapsed());
+        }
+        let cpu = process::cpu_of(&self.pids)? - before;
+        Ok((cpu.as_secs_f64() * 1e6 / (watchers as f64 * writes as f64), delays))
+    }
+
+    /// How much longer a consistent list takes right after a write of another resource than one that may be stale: the 99th percentile of the one
+    /// less the median of the other.
+    pub(super) async fn list_wait(&self, lists: u64) -> anyhow::Result<Duration> {
+        let accounts = "/api/v1/namespaces/default/serviceaccounts";
+        let (mut consistent, mut stale) = (Samples::default(), Samples::default());
+        for number in 0..lists {
+            self.send(0, Method::POST, LEASES, &lease(&format!("wait-{number}"))).await?;
+            for (samples, query) in [(&mut consistent, ""), (&mut stale, "?resourceVersion=0")] {
+                let begin = Instant::now();
+                self.of(0).drain(JSON, &format!("{accounts}{query}")).await?;
+                samples.push(begin.elapsed());
+            }
+        }
+        Ok(consistent.quantile(0.99).saturating_sub(stale.quantile(0.5)))
+    }
+
+    /// Each client renews a Lease of its own, at the resource version that it has read last.
+    pub(super) async fn renew(&self, limit: Duration) -> anyhow::Result<Load> {
+        let made = (0..CONNECTIONS * STREAMS).map(|client| async move {
+            self.send(client, Method::POST, LEASES, &lease(&name(client as u64))).await.map(RefCell::new)
+        });
+        let leases = &try_join_all(made).await?;
+        let renew = |client: usize, number: u64| async move {
+            let mut lease = leases[client].take();
+            lease["metadata"].as_object_mut().context("a Lease has metadata")?.remove("managedFields");
+            lease["spec"]["leaseTransitions"] = (number + 1).into();
+            let path = format!("{LEASES}/{}", name(client as u64));
+            leases[client].replace(self.send(client, Method::PUT, &path, &lease).await?);
+            Ok(())
+        };
+        load::run(&self.pids, leases.len(), Until::Elapsed(limit), renew).await
+    }
+}
+
+fn lease(name: &str) -> Value {
+    json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": name},
+        "spec": {"holderIdentity": name, "leaseDurationSeconds": 40}})
+}
