@@ -4,6 +4,7 @@
 //! to pods, and pods are closed to whom policies do not name.
 
 pub mod address;
+pub mod announce;
 #[cfg(feature = "proxy")]
 mod limits;
 pub mod pod;

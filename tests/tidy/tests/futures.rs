@@ -31,6 +31,7 @@ const ENTRANCES: &[&str] = &[
     "node-agent/src/agent.rs",
     "node-agent/dns/src/server.rs",
     "node-agent/network/src/address.rs",
+    "node-agent/network/src/announce.rs",
     "node-agent/network/src/pod/mod.rs",
     "node-agent/network/src/policy/mod.rs",
     "node-agent/network/src/proxy/mod.rs",
