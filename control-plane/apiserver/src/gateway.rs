@@ -1,7 +1,11 @@
 //! What every request passes, whatever it asks for and wherever it came from: admission to the server, the
 //! identity of its sender, authorization, a time limit, metrics and audit (invariants C1 and C2).
 
-use std::{net::IpAddr, panic::AssertUnwindSafe, sync::Arc};
+use std::{
+    net::IpAddr,
+    panic::AssertUnwindSafe,
+    sync::{Arc, OnceLock, atomic::AtomicBool},
+};
 
 use api::Status;
 use futures::FutureExt;
@@ -20,6 +24,7 @@ use crate::{
     discovery, grpc,
     inflight::Inflight,
     limits,
+    membership::Membership,
     metrics::Metrics,
     options::Options,
     presentation::present,
@@ -40,6 +45,10 @@ pub struct Gateway {
     pub authenticator: Authenticator,
     /// May they.
     pub authorizer: Authorizer,
+    /// Adds and removes servers, if whoever runs this one can.
+    pub membership: OnceLock<Box<dyn Membership>>,
+    /// Whether the server listens on the port that it shares with others, if there is one.
+    pub shared_port: Option<AtomicBool>,
     /// The way to node agents.
     pub nodes: NodeClient,
     /// What nodes and pods use.
@@ -103,6 +112,8 @@ impl Gateway {
             registry,
             authenticator,
             authorizer,
+            membership: OnceLock::new(),
+            shared_port: options.bind_shared.map(|_| AtomicBool::new(false)),
             nodes: NodeClient::new(node_tls, tasks.clone()),
             usage: resource_metrics::Samples::default(),
             tasks,

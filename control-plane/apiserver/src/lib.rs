@@ -46,6 +46,7 @@ pub mod grpc;
 pub mod inflight;
 pub mod key_service;
 pub mod limits;
+pub mod membership;
 pub mod metrics;
 pub mod options;
 pub mod pki;

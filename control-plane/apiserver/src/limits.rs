@@ -60,6 +60,19 @@ pub const HEADER_TIMEOUT: Duration = Duration::from_secs(32);
 /// Time for a TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Connections to the shared port that may wait to be accepted by one server.
+pub const SHARED_PORT_BACKLOG: u32 = 1024;
+
+/// How often a server on the shared port checks that it is ready. Each check is one round between the members of the store.
+pub const SHARED_PORT_CHECK: Duration = Duration::from_millis(500);
+
+/// How long it may fail that check before it leaves the port. An election of the store takes half of this; all servers
+/// are not ready meanwhile, and clients had better wait than be refused.
+pub const SHARED_PORT_PATIENCE: Duration = Duration::from_secs(3);
+
+/// Wait before a check that failed is made again; short, because a server that starts is waited for.
+pub const SHARED_PORT_RETRY: Duration = Duration::from_millis(50);
+
 /// Connections open at once.
 pub const CONNECTIONS_MAX: usize = 16_384;
 

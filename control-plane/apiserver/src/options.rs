@@ -97,6 +97,8 @@ pub struct ClientCertificate {
 pub struct Options {
     /// Where to listen; default all addresses, port 6443.
     pub bind: SocketAddr,
+    /// Where to listen too, together with other servers of this machine and only while ready; default nowhere.
+    pub bind_shared: Option<SocketAddr>,
     /// Server certificate, with intermediates.
     pub certificate: Pem,
     /// Its private key.
@@ -132,6 +134,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             bind: SocketAddr::from(([0, 0, 0, 0], 6443)),
+            bind_shared: None,
             certificate: Pem::default(),
             key: Pem::default(),
             client_ca: Pem::default(),

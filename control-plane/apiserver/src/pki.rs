@@ -202,9 +202,20 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), Error> {
     std::fs::rename(&beside, path).map_err(file)
 }
 
-/// A private key for service account tokens, as PEM.
+/// A private key, as PEM: for service account tokens, or for a [`signing_request`].
 pub fn signing_key() -> Result<String, Error> {
     Ok(KeyPair::generate().map_err(make("a signing key"))?.serialize_pem())
+}
+
+/// A request for a certificate of `user` in `group` with the private key `key`, both as PEM. A server names its addresses.
+pub fn signing_request(key: &str, user: &str, group: &str, addresses: &[IpAddr]) -> Result<String, Error> {
+    let key = KeyPair::from_pem(key).map_err(make("a request from its key"))?;
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, user);
+    params.distinguished_name.push(DnType::OrganizationName, group);
+    params.subject_alt_names = addresses.iter().copied().map(SanType::IpAddress).collect();
+    params.serialize_request(&key).and_then(|request| request.pem()).map_err(make("a request"))
 }
 
 /// Whether less than a third of a certificate's lifetime is left at `now`, or it is not valid at all.

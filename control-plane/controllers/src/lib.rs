@@ -15,6 +15,7 @@
 //! | `certificates` | approval and signatures of requests for certificates of the cluster |
 //! | `serviceaccount` | the default account and root certificate of each namespace |
 //! | `nodelifecycle` | conditions, taints and pods of nodes that fall silent |
+//! | `nodedeparture` | the Nodes of machines that leave |
 //! | `nodeipam` | the part of the pod network each node has |
 //! | `garbagecollector` | objects whose owners are gone |
 //! | `statefulset` | numbered Pods of StatefulSets, their claims and revisions |
@@ -54,11 +55,13 @@ mod fit;
 mod garbagecollector;
 mod history;
 mod job;
+pub mod joining;
 mod kinds;
 pub mod limits;
 mod loadbalancer;
 mod localvolume;
 mod namespace;
+mod nodedeparture;
 mod nodeipam;
 mod nodelifecycle;
 mod nodettl;

@@ -77,6 +77,7 @@ fn start(env: &Environment) {
     crate::serviceaccount::start(env);
     crate::certificates::start(env);
     crate::nodelifecycle::start(env);
+    crate::nodedeparture::start(env);
     crate::nodeipam::start(env);
     crate::podgc::start(env);
     crate::daemonset::start(env);

@@ -1,9 +1,10 @@
 //! Who asks: turns a connection and its headers into an [`Identity`], or refuses.
 //!
 //! Tried in this order: the identity fixed by the connection (in-memory channels), the client certificate, the
-//! bearer token: a static one, one of another issuer ([`jwt`]), or one of a service account. A token that is not valid is refused even
+//! bearer token: a static one, a [`bootstrap_token`], one of another issuer ([`jwt`]), or one of a service account. A token that is not valid is refused even
 //! when anonymous requests would be allowed.
 
+pub mod bootstrap_token;
 pub mod jwt;
 pub mod review;
 pub mod token;
@@ -168,6 +169,10 @@ impl Authenticator {
         let digest = digest(token);
         if let Some(who) = self.tokens.find(&digest) {
             return Ok((who, audiences.to_vec()));
+        }
+        if let Some((id, secret)) = bootstrap_token::split(token) {
+            let who = Box::pin(bootstrap_token::authenticate(&self.registry, id, secret)).await?;
+            return Ok((who, self.own_audiences(audiences)?));
         }
         if let Some(who) = Box::pin(self.others.load_full().authenticate(token)).await {
             // Such a token has been checked for the audiences of its issuer, and is good for the API's.

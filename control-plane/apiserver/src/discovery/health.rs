@@ -1,6 +1,6 @@
 //! `/healthz`, `/livez`, `/readyz`: open to everybody, like `/version`.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use crate::{
     gateway::Context,
@@ -26,6 +26,8 @@ pub async fn serve(context: &Context) -> Response {
     }
     if endpoint == "readyz" {
         checks.push(("shutdown", !context.gateway.closing.is_cancelled()));
+        let shared = context.gateway.shared_port.as_ref();
+        checks.extend(shared.map(|is_open| ("shared-port", is_open.load(Ordering::Relaxed))));
     }
     if !single.is_empty() {
         checks.retain(|(name, _)| *name == single);

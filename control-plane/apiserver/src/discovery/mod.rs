@@ -12,6 +12,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     gateway::Context,
+    membership,
     reply::{self, Response},
 };
 
@@ -26,6 +27,9 @@ pub async fn serve(context: &Context) -> Result<Response, Status> {
     let path = context.what.path.trim_end_matches('/');
     if path == ENCRYPTION {
         return encryption(context).await;
+    }
+    if path == membership::PATH {
+        return membership::serve(context).await;
     }
     if context.what.verb != "get" && context.what.verb != "head" {
         let message = "the server does not allow this method on the requested resource";

@@ -3,6 +3,7 @@
 mod connection;
 mod connection_limits;
 mod local;
+mod shared_port;
 mod tls;
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
@@ -14,13 +15,14 @@ use tokio::{net::TcpListener, sync::Semaphore};
 use tokio_util::sync::CancellationToken;
 
 pub use self::connection::Connection;
-use self::connection_limits::Connections;
+use self::{connection_limits::Connections, shared_port::SharedPort};
 use crate::{
     aggregation,
     authn::{Authenticator, Identity, StaticTokens, jwt, token, token_file},
     authz::{Authorizer, policy},
     gateway::Gateway,
     limits,
+    membership::Membership,
     options::{Options, PemError},
     webhook,
 };
@@ -72,6 +74,7 @@ pub enum Error {
 /// An API server that is bound to its address but does not answer yet.
 pub struct Server {
     listener: TcpListener,
+    shared: Option<SharedPort>,
     address: SocketAddr,
     handle: Handle,
 }
@@ -104,8 +107,15 @@ impl Server {
         let listen = |source| Error::Listen { address: options.bind, source };
         let listener = TcpListener::bind(options.bind).await.map_err(listen)?;
         let address = listener.local_addr().map_err(listen)?;
+        let share = |address| SharedPort::bind(address).map_err(|source| Error::Listen { address, source });
+        let shared = options.bind_shared.map(share).transpose()?;
         let handle = Handle { gateway, tls, options: Arc::new(options) };
-        Ok(Self { listener, address, handle })
+        Ok(Self { listener, shared, address, handle })
+    }
+
+    /// Lets servers join and leave through this one. The first call counts.
+    pub fn serve_membership(&self, membership: Box<dyn Membership>) {
+        self.handle.gateway.membership.get_or_init(|| membership);
     }
 
     /// Where the server listens; the port is known even if 0 was asked for.
@@ -126,7 +136,7 @@ impl Server {
     /// Serves until `shutdown`, then lets open requests finish for [`limits::DRAIN_TIMEOUT`].
     #[boxed]
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
-        let Self { listener, address, handle } = self;
+        let Self { listener, shared, address, handle } = self;
         tracing::info!(%address, "the API server listens");
         let gateway = handle.gateway.clone();
         let rules = policy::follow(
@@ -142,7 +152,16 @@ impl Server {
             let own = handle.options.service_account_issuer.clone();
             handle.gateway.tasks.spawn(jwt::follow(gateway.clone(), path, own, shutdown.clone()));
         }
-        accept(&listener, &handle, &shutdown).await;
+        let admission = Admission {
+            connections: Connections::new(handle.options.strangers_max),
+            sockets: Arc::new(Semaphore::new(limits::CONNECTIONS_MAX + limits::CLOSING_MAX)),
+        };
+        let sharing = async {
+            if let Some(shared) = &shared {
+                shared.serve(&handle, &admission, &shutdown).await;
+            }
+        };
+        tokio::join!(accept(&listener, &handle, &admission, &shutdown), sharing);
         drop(listener);
         gateway.closing.cancel();
         handle.gateway.tasks.close();
@@ -197,9 +216,19 @@ fn issuer(options: &Options) -> Result<Option<token::Issuer>, Error> {
     Ok(Some(token::Issuer::new(&options.service_account_issuer, &options.api_audiences, &keys?)?))
 }
 
-async fn accept(listener: &TcpListener, handle: &Handle, shutdown: &CancellationToken) {
-    let connections = Connections::new(handle.options.strangers_max);
-    let sockets = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX + limits::CLOSING_MAX));
+/// The bounds on connections, which hold for all listeners together.
+struct Admission {
+    connections: Arc<Connections>,
+    sockets: Arc<Semaphore>,
+}
+
+async fn accept(
+    listener: &TcpListener,
+    handle: &Handle,
+    admission: &Admission,
+    shutdown: &CancellationToken,
+) {
+    let Admission { connections, sockets } = admission;
     loop {
         let next = async {
             let slot = sockets.clone().acquire_owned().await.expect("the semaphore is never closed");

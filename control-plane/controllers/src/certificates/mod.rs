@@ -2,6 +2,7 @@
 //!
 //! Owns the conditions and certificates that it writes. Requests for signers of others are theirs.
 
+mod nodes;
 mod rules;
 mod sign;
 
@@ -62,10 +63,10 @@ impl Reconcile for Controller {
         }
         let request = SigningRequest::read(&object.spec.request.0).ok();
         match (rules::next(&object, request.as_ref()), request, &self.authority) {
-            (Step::Approve(rights), ..) => self.approve(&object, &rights).await?,
+            (Step::Approve(rights), Some(request), _) => self.approve(&object, &request, &rights).await?,
             (Step::Fail(why), ..) => self.fail(&object, why).await?,
             (Step::Sign, Some(request), Some(authority)) => self.sign(&object, &request, authority).await?,
-            (Step::Nothing | Step::Sign, ..) => {}
+            (Step::Nothing | Step::Approve(_) | Step::Sign, ..) => {}
         }
         Ok(obsolete.map_or(After::Change, after))
     }
@@ -75,6 +76,7 @@ impl Controller {
     async fn approve(
         &self,
         object: &CertificateSigningRequest,
+        request: &SigningRequest,
         rights: &[(&'static str, &'static str)],
     ) -> Result<(), Error> {
         for (right, reason) in rights {
@@ -82,8 +84,11 @@ impl Controller {
                 SubjectAccessReview { spec: may_create(object, right), ..SubjectAccessReview::default() };
             let answer = self.client.create(&review).await?;
             if answer.status.is_some_and(|status| status.allowed) {
-                let approved = with_condition(object, "Approved", "AutoApproved", (*reason).to_owned());
-                return self.client.replace(&approved, "approval").await.map(|_| ());
+                let decided = match nodes::objection(&self.client, object, request).await? {
+                    None => with_condition(object, "Approved", "AutoApproved", (*reason).to_owned()),
+                    Some(why) => with_condition(object, "Denied", "AutoDenied", why),
+                };
+                return self.client.replace(&decided, "approval").await.map(|_| ());
             }
         }
         Ok(())

@@ -12,8 +12,10 @@ use k8s_openapi::api::certificates::v1::{
 
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 const NODE_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
-const NODE_SERVER: &str = "kubernetes.io/kubelet-serving";
+pub(super) const NODE_SERVER: &str = "kubernetes.io/kubelet-serving";
 const UNKNOWN: &str = "kubernetes.io/legacy-unknown";
+/// Before the name of a node in the name of its user.
+pub(super) const NODE_PREFIX: &str = "system:node:";
 
 /// How long requests are kept after their end, and without an answer. As upstream.
 const KEPT_ANSWERED: Duration = Duration::from_secs(3600);
@@ -55,12 +57,22 @@ pub(super) fn next(object: &CertificateSigningRequest, request: Option<&SigningR
         };
         return checked.map_or_else(Step::Fail, |()| Step::Sign);
     }
+    let is_own = spec.username.as_deref() == Some(request.common_name.as_str());
+    // Whose a host name is cannot be seen here, so requests with one are left to people or to another approver.
+    let has_addresses_only = request.names.iter().all(|name| matches!(name, Name::Address(_)));
+    if spec.signer_name == NODE_SERVER
+        && is_own
+        && has_addresses_only
+        && node_server(request, &usages).is_ok()
+    {
+        let reason = "Auto approving self kubelet serving certificate after SubjectAccessReview.";
+        return Step::Approve(vec![("selfnodeserver", reason)]);
+    }
     if spec.signer_name != NODE_CLIENT || node_client(request, &usages).is_err() {
         return Step::Nothing;
     }
     let own = ("selfnodeclient", "Auto approving self kubelet client certificate after SubjectAccessReview.");
     let any = ("nodeclient", "Auto approving kubelet client certificate after SubjectAccessReview.");
-    let is_own = spec.username.as_deref() == Some(request.common_name.as_str());
     Step::Approve(if is_own { vec![own, any] } else { vec![any] })
 }
 
@@ -147,7 +159,7 @@ fn of_nodes(request: &SigningRequest) -> Result<(), String> {
 }
 
 fn named_as_node(request: &SigningRequest) -> Result<(), String> {
-    match request.common_name.starts_with("system:node:") {
+    match request.common_name.starts_with(NODE_PREFIX) {
         true => Ok(()),
         false => Err("subject common name does not begin with system:node:".to_owned()),
     }
@@ -191,6 +203,18 @@ mod tests {
 
     fn condition(kind: &str) -> Value {
         json!([{"type": kind, "status": "True", "lastUpdateTime": "2026-01-02T00:00:00Z"}])
+    }
+
+    #[test]
+    fn only_a_node_itself_gets_a_serving_certificate_without_people_and_only_for_addresses() {
+        let asked = object(NODE_SERVER, &["digital signature", "server auth"], json!([]));
+        let is_approved = |user: &str, names: &[Name]| {
+            matches!(next(&asked, Some(&request(user, "system:nodes", names))), Step::Approve(_))
+        };
+        let names = [Name::Address([10, 0, 0, 11].into()), Name::Dns("kubernetes".to_owned())];
+        assert!(is_approved("system:node:n1", &names[..1]));
+        assert!(!is_approved("system:node:n1", &names));
+        assert!(!is_approved("system:node:n2", &names[..1]));
     }
 
     #[test]

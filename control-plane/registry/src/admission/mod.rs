@@ -297,6 +297,7 @@ pub(crate) async fn validate(request: &Request<'_>, mutated: Mutated) -> Result<
         return Ok(Admitted(object));
     }
     node_restriction::check(request, Some(&object))?;
+    node_restriction::check_registration(request).await?;
     limit_ranger::check(request, &object)?;
     pod_security::check(request, &object).await?;
     priority::check(request, &object)?;

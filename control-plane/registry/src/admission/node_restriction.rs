@@ -76,6 +76,18 @@ pub(super) async fn check_posted(request: &Request<'_>) -> Result<(), Status> {
     Err(request.forbid(&format!("node {node} can only evict pods with spec.nodeName set to itself")))
 }
 
+/// Refuses a node that has left the cluster to register again: leaving would otherwise rid it of its taints.
+pub(super) async fn check_registration(request: &Request<'_>) -> Result<(), Status> {
+    let Some(node) = node_of(request) else { return Ok(()) };
+    let registers = request.is_resource("nodes") && request.operation == Operation::Create;
+    if !registers || request.cluster.find("", "configmaps", LEASES, node).await?.is_none() {
+        return Ok(());
+    }
+    Err(request.forbid(&format!(
+        "node {node:?} has left the cluster: join it with a token, or delete the ConfigMap {LEASES}/{node}"
+    )))
+}
+
 /// The name of the node that asks, if one does.
 fn node_of<'a>(request: &Request<'a>) -> Option<&'a str> {
     let is_node = request.caller.groups.iter().any(|group| group == GROUP);

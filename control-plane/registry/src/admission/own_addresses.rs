@@ -104,6 +104,12 @@ async fn servers(request: &Request<'_>) -> Result<Vec<(IpAddr, u64)>, Status> {
     let Some(slice) = found.map(|slice| slice.tree()).transpose()? else { return Ok(Vec::new()) };
     let ips = items(slice.get("endpoints")).flat_map(|endpoint| items(endpoint.get("addresses")));
     let ips = ips.filter_map(|ip| ip.as_str()?.parse::<IpAddr>().ok());
+    // The Leases of the servers name more of their addresses, such as the virtual one.
+    let leases = request.cluster.list("coordination.k8s.io", "leases", "kube-system");
+    let leases = leases.iter().map(|lease| lease.tree()).collect::<Result<Vec<_>, _>>()?;
+    let certified =
+        leases.iter().filter_map(|lease| api::meta::annotation(lease, "kontiki.dev/certified-addresses"));
+    let ips = ips.chain(certified.flat_map(|all| all.split(',')).filter_map(|ip| ip.parse().ok()));
     let ports: Vec<u64> = items(slice.get("ports")).filter_map(|port| port.get("port")?.as_u64()).collect();
     Ok(ips.flat_map(|ip| ports.iter().map(move |port| (ip, *port))).collect())
 }

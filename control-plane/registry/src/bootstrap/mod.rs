@@ -5,6 +5,7 @@
 //! does it at every start.
 
 mod api_services;
+mod joining;
 mod objects;
 mod roles;
 mod servers;
@@ -33,7 +34,7 @@ pub async fn ensure(registry: &Registry) -> Result<(), Status> {
     for object in objects::all(registry.options()) {
         create_missing(registry, object).await?;
     }
-    create_all(registry, roles::all().collect()).await?;
+    create_all(registry, roles::all().chain(joining::all()).collect()).await?;
     create_first(registry, "storage.k8s.io", "storageclasses", objects::storage_class()).await?;
     create_first(registry, "networking.k8s.io", "ingressclasses", objects::ingress_class()).await?;
     publish_versions(registry).await?;

@@ -1,0 +1,144 @@
+//! Bootstrap tokens: what a machine shows to join the cluster, before it has a certificate.
+//!
+//! A token is `ID.SECRET`, and is valid while the Secret `bootstrap-token-ID` in `kube-system` says so. The rules are
+//! those of k8s.io/kubernetes plugin/pkg/auth/authenticator/token/bootstrap.
+
+use api::{GroupVersionResource, meta, objects::Target};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use jiff::Timestamp;
+use registry::Registry;
+use serde_json::Value;
+
+use super::{Identity, digest, token::Refusal};
+
+/// Where the Secrets are.
+pub const NAMESPACE: &str = "kube-system";
+/// Their type.
+pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
+/// Before the id in their names.
+pub const SECRET_PREFIX: &str = "bootstrap-token-";
+/// Characters of the public part of a token.
+pub const ID_CHARS: usize = 6;
+/// Characters of its secret part.
+pub const SECRET_CHARS: usize = 16;
+/// Group of all tokens. The names of further groups begin with it and a colon.
+const GROUP: &str = "system:bootstrappers";
+
+/// The id and the secret, if the text has the form of a bootstrap token.
+pub fn split(token: &str) -> Option<(&str, &str)> {
+    let fits = |part: &str, length: usize| {
+        part.len() == length && part.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
+    };
+    token.split_once('.').filter(|(id, secret)| fits(id, ID_CHARS) && fits(secret, SECRET_CHARS))
+}
+
+/// Who has this token.
+pub(super) async fn authenticate(registry: &Registry, id: &str, secret: &str) -> Result<Identity, Refusal> {
+    let (secrets, name) = (GroupVersionResource::new("", "v1", "secrets"), format!("{SECRET_PREFIX}{id}"));
+    let cached = registry.cached(&secrets).and_then(|all| Some(all.get(NAMESPACE, &name)?.json.clone()));
+    let stored = match cached {
+        Some(json) => Some(json),
+        // It may have been made a moment ago, through another server.
+        None => registry.get(&Target::new(secrets, NAMESPACE, &name), "").await.ok(),
+    };
+    let stored: Option<Value> = stored.and_then(|json| serde_json::from_slice(&json).ok());
+    // A TokenReview shows the reason, so it does not say whether the id exists.
+    let who = stored.and_then(|stored| identity(&stored, id, secret, Timestamp::now()));
+    who.ok_or_else(|| Refusal::Invalid("no such bootstrap token, or it has expired".to_owned()))
+}
+
+/// The user that a Secret makes of a token at this time.
+fn identity(stored: &Value, id: &str, secret: &str, now: Timestamp) -> Option<Identity> {
+    let field = |key: &str| {
+        let bytes = stored["data"][key].as_str().and_then(|text| STANDARD.decode(text).ok());
+        String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned()
+    };
+    let expiration = field("expiration");
+    let is_valid = stored["type"] == SECRET_TYPE
+        && !meta::is_terminating(stored)
+        // Digests are compared, so the time that this takes says nothing about the secret.
+        && digest(&field("token-secret")) == digest(secret)
+        && field("token-id") == id
+        && field("usage-bootstrap-authentication") == "true"
+        && (expiration.is_empty() || expiration.parse::<Timestamp>().is_ok_and(|end| now <= end));
+    let extra = field("auth-extra-groups");
+    let mut groups: Vec<&str> = if extra.is_empty() { Vec::new() } else { extra.split(',').collect() };
+    if !is_valid || !groups.iter().all(|group| is_extra_group(group)) {
+        return None;
+    }
+    groups.push(GROUP);
+    groups.sort_unstable();
+    groups.dedup();
+    Some(Identity::new(&format!("system:bootstrap:{id}"), &groups))
+}
+
+/// Who may write such a Secret must not gain other groups by it, such as `system:masters`.
+fn is_extra_group(group: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let rest = group.strip_prefix(GROUP).and_then(|rest| rest.strip_prefix(':'));
+    rest.is_some_and(|rest| {
+        rest.len() <= 256
+            && rest.ends_with(is_plain)
+            && rest.chars().all(|c| is_plain(c) || c == ':' || c == '-')
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const SECRET: &str = "0123456789abcdef";
+
+    fn stored(changes: &[(&str, &str)]) -> Value {
+        let mut stored = json!({"type": SECRET_TYPE, "metadata": {}, "data": {}});
+        let usual =
+            [("token-id", "abcdef"), ("token-secret", SECRET), ("usage-bootstrap-authentication", "true")];
+        for (key, value) in usual.iter().chain(changes) {
+            stored["data"][*key] = STANDARD.encode(value).into();
+        }
+        stored
+    }
+
+    fn who(stored: &Value) -> Option<Identity> {
+        identity(stored, "abcdef", SECRET, "2026-01-01T00:00:00Z".parse().unwrap())
+    }
+
+    #[test]
+    fn a_token_is_a_user_in_the_groups_that_its_secret_names() {
+        let more =
+            [("auth-extra-groups", "system:bootstrappers:a-1"), ("expiration", "2026-01-01T00:00:01Z")];
+        let caller = who(&stored(&more)).unwrap().caller;
+        assert_eq!(caller.user, "system:bootstrap:abcdef");
+        assert_eq!(caller.groups, [GROUP, "system:bootstrappers:a-1", "system:authenticated"]);
+    }
+
+    #[test]
+    fn a_token_that_its_secret_does_not_allow_is_nobody() {
+        assert!(who(&stored(&[])).is_some());
+        for change in [
+            ("token-secret", "0123456789abcdee"),
+            ("token-id", "abcdee"),
+            ("usage-bootstrap-authentication", "false"),
+            ("expiration", "2025-12-31T23:59:59Z"),
+            ("expiration", "tomorrow"),
+            ("auth-extra-groups", "system:masters"),
+            ("auth-extra-groups", "system:bootstrappers:a,system:bootstrappers:"),
+        ] {
+            assert_eq!(who(&stored(&[change])), None, "{change:?}");
+        }
+        let (mut opaque, mut deleted) = (stored(&[]), stored(&[]));
+        opaque["type"] = "Opaque".into();
+        deleted["metadata"]["deletionTimestamp"] = "2025-12-31T00:00:00Z".into();
+        assert_eq!((who(&opaque), who(&deleted)), (None, None));
+    }
+
+    #[test]
+    fn other_tokens_are_not_taken_for_bootstrap_tokens() {
+        assert_eq!(split("abcdef.0123456789abcdef"), Some(("abcdef", SECRET)));
+        for other in ["abcdef", "ABCDEF.0123456789abcdef", "abcdef.0123456789abcdef.x", "a.b.c"] {
+            assert_eq!(split(other), None, "{other}");
+        }
+    }
+}

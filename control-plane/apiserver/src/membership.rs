@@ -1,0 +1,45 @@
+//! `/kontiki/servers`: where servers are listed, join the cluster and are removed from it.
+//!
+//! The API server authenticates, authorizes and records these requests like all others. What they mean is known to
+//! whoever owns the store and the keys, and implements [`Membership`].
+
+use api::{Reason, Status};
+use async_trait::async_trait;
+use serde_json::{Value, json};
+
+use crate::{
+    gateway::Context,
+    reply::{self, Response},
+};
+
+/// The path. All parameters are in the query, where the audit log sees them.
+pub const PATH: &str = "/kontiki/servers";
+
+/// Changes which servers the cluster has.
+#[async_trait]
+pub trait Membership: Send + Sync {
+    /// Says which servers there are, and which of them vote and lead.
+    async fn list(&self) -> Result<Value, Status>;
+
+    /// Adds a server whose member of the store will listen at `peer_url`, and answers what it needs to start.
+    async fn add(&self, name: &str, peer_url: &str) -> Result<Value, Status>;
+
+    /// Removes a server, this one if no name is given, and answers its name.
+    async fn remove(&self, name: Option<&str>) -> Result<String, Status>;
+}
+
+/// Answers a request to [`PATH`].
+pub(crate) async fn serve(context: &Context) -> Result<Response, Status> {
+    let membership = context.gateway.membership.get().ok_or_else(Status::no_such_resource)?;
+    let parameter = |key: &str| context.query.get(key).filter(|value| !value.is_empty());
+    match (context.what.verb.as_str(), parameter("name"), parameter("peerUrl")) {
+        ("get", ..) => Ok(reply::json(200, &membership.list().await?)),
+        ("post", Some(name), Some(peer_url)) => Ok(reply::json(200, &membership.add(name, peer_url).await?)),
+        ("post", ..) => Err(Status::bad_request("name and peerUrl are required")),
+        ("delete", name, _) => Ok(reply::json(200, &json!({"name": membership.remove(name).await?}))),
+        _ => {
+            let message = "the server does not allow this method on the requested resource";
+            Err(Status::failure(Reason::MethodNotAllowed, message))
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! A port that all servers of one machine listen on (`SO_REUSEPORT`). The kernel gives each new connection to one of
+//! those that listen, so clients need no balancer. A server listens there only while it is ready.
+
+use std::{
+    io,
+    net::SocketAddr,
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use tokio::{net::TcpSocket, time::Instant};
+use tokio_util::sync::CancellationToken;
+
+use super::{Admission, Handle, accept};
+use crate::{gateway::Gateway, limits};
+
+/// The port, which stays bound while this server does not listen, so that no other program is given it.
+pub(super) struct SharedPort {
+    address: SocketAddr,
+    _reservation: TcpSocket,
+}
+
+impl SharedPort {
+    pub(super) fn bind(address: SocketAddr) -> io::Result<Self> {
+        Ok(Self { address, _reservation: socket(address)? })
+    }
+
+    /// Takes connections whenever the server is ready, until `shutdown`.
+    pub(super) async fn serve(&self, handle: &Handle, admission: &Admission, shutdown: &CancellationToken) {
+        let (gateway, address) = (&handle.gateway, self.address);
+        let say = |is_open| {
+            gateway.shared_port.iter().for_each(|open: &AtomicBool| open.store(is_open, Ordering::Relaxed))
+        };
+        while shutdown.run_until_cancelled(until_ready(gateway)).await.is_some() {
+            match socket(address).and_then(|socket| socket.listen(limits::SHARED_PORT_BACKLOG)) {
+                Ok(listener) => {
+                    tracing::info!(%address, "the API server listens on the shared port");
+                    say(true);
+                    tokio::select! {
+                        () = accept(&listener, handle, admission, shutdown) => {}
+                        () = until_not_ready(gateway) => {
+                            tracing::warn!(%address, "the API server is not ready, and leaves the shared port to the others");
+                        }
+                    }
+                    say(false);
+                }
+                Err(error) => {
+                    tracing::error!(%address, %error, "cannot listen on the shared port");
+                    shutdown.run_until_cancelled(tokio::time::sleep(limits::SHARED_PORT_PATIENCE)).await;
+                }
+            }
+        }
+    }
+}
+
+fn socket(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.set_reuseport(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
+
+async fn until_ready(gateway: &Gateway) {
+    while gateway.ready().await.is_err() {
+        tokio::time::sleep(limits::SHARED_PORT_RETRY).await;
+    }
+}
+
+async fn until_not_ready(gateway: &Gateway) {
+    loop {
+        tokio::time::sleep(limits::SHARED_PORT_CHECK).await;
+        let deadline = Instant::now() + limits::SHARED_PORT_PATIENCE;
+        if tokio::time::timeout_at(deadline, until_ready(gateway)).await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Deletes the Nodes of machines that leave the cluster (`kontiki leave`).
+//!
+//! A node may not delete its Node, because it could come back without its taints. So it asks by an annotation, and
+//! its departure is recorded first: NodeRestriction lets no node register that has such a record. Joining with a token
+//! removes the record.
+
+use async_trait::async_trait;
+use client::{
+    Client, Error, Informer, ObjectKey, Queue,
+    driver::{After, Reconcile},
+    refs,
+    typed::Deletion,
+};
+use k8s_openapi::{
+    api::core::v1::{ConfigMap, Node},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
+
+use crate::{
+    environment::{Environment, enqueue_changes},
+    joining::{LEAVING, LEFT_NAMESPACE},
+};
+
+struct Controller {
+    client: Client,
+    nodes: Informer<Node>,
+}
+
+pub(crate) fn start(env: &Environment) {
+    let nodes = env.informers.get::<Node>();
+    let queue = Queue::default();
+    enqueue_changes(&nodes, &queue);
+    env.drive("nodedeparture", Controller { client: env.client.clone(), nodes }, queue);
+}
+
+#[async_trait]
+impl Reconcile for Controller {
+    type Key = ObjectKey;
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        let Some(node) = self.nodes.get(key) else { return Ok(After::Change) };
+        let is_leaving = node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(LEAVING));
+        if !is_leaving || node.metadata.deletion_timestamp.is_some() {
+            return Ok(After::Change);
+        }
+        let metadata = ObjectMeta {
+            namespace: Some(LEFT_NAMESPACE.to_owned()),
+            name: Some(key.name.clone()),
+            ..ObjectMeta::default()
+        };
+        match self.client.create(&ConfigMap { metadata, ..ConfigMap::default() }).await {
+            Err(error) if !error.is_already_exists() => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+        match self.client.delete::<Node>("", &key.name, &Deletion::of_uid(refs::uid(&*node))).await {
+            Err(error) if !error.is_not_found() => Err(error),
+            Ok(()) | Err(_) => Ok(After::Change),
+        }
+    }
+}
