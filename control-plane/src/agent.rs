@@ -26,7 +26,10 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::local::plan;
+use crate::{
+    join::upkeep::{self, Upkeep},
+    local::plan,
+};
 
 /// Options of an [`Agent`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -127,6 +130,15 @@ impl Options {
         if self.instance.is_empty() { &self.name } else { &self.instance }
     }
 
+    /// Takes the certificates from `ca.crt`, `client.crt`, `client.key`, `server.crt` and `server.key` in this directory.
+    pub fn use_pki_dir(&mut self, dir: &Path) {
+        self.ca = dir.join("ca.crt");
+        self.client_certificate = dir.join("client.crt");
+        self.client_key = dir.join("client.key");
+        self.server_certificate = dir.join("server.crt");
+        self.server_key = dir.join("server.key");
+    }
+
     /// Refuses what cannot be meant.
     pub fn validate(&self) -> Result<(), Error> {
         let refuse = |why: &str| Err(Error::Options(why.to_owned()));
@@ -150,7 +162,7 @@ impl Options {
         Ok(self)
     }
 
-    fn tls(&self) -> Result<ClientTls, Error> {
+    pub(crate) fn tls(&self) -> Result<ClientTls, Error> {
         let read =
             |path: &Path| std::fs::read(path).map_err(|source| Error::File { path: path.to_owned(), source });
         Ok(ClientTls {
@@ -241,6 +253,9 @@ pub enum Error {
     /// The servers' addresses or our certificates cannot be used.
     #[error("cannot connect to the servers")]
     Connect(#[from] client::grpc::ConnectError),
+    /// What the node keeps of having joined, or it has left.
+    #[error(transparent)]
+    Join(#[from] crate::join::Error),
     /// The container runtime.
     #[error("the container runtime failed")]
     Runtime(#[from] runtime::Error),
@@ -269,6 +284,7 @@ pub struct Agent {
     parts: JoinSet<(&'static str, Result<(), Error>)>,
     stop: CancellationToken,
     handle: node_agent::agent::Handle,
+    _lock: Option<std::fs::File>,
 }
 
 /// Longest the resolver configuration may be, in bytes; the resolver of libc reads no more either.
@@ -280,6 +296,7 @@ impl Agent {
     pub async fn start(options: Options) -> Result<Self, Error> {
         crate::install_crypto();
         let options = options.settled()?;
+        let lock = upkeep::lock(&options)?;
         let objects: Arc<Remote> = Arc::new(Remote::connect(&options.servers, &options.tls()?)?);
         let stop = CancellationToken::new();
         let mut parts = JoinSet::new();
@@ -304,6 +321,9 @@ impl Agent {
         };
 
         let informers = Informers::new(objects.clone(), stop.clone());
+        let (upkeep, of, ending) = (Upkeep::new(&options, objects.clone())?, informers.clone(), stop.clone());
+        parts
+            .spawn(async move { ("certificate renewal", upkeep.run(of, ending).await.map_err(Error::from)) });
         let dns_address = plan::dns_address(options.service_cidr);
         network::address::add(dns_address).await?;
         let dns = dns::Server::bind(dns_options(&options, dns_address), &informers).await?;
@@ -353,7 +373,7 @@ impl Agent {
         let (handle, ending) = (agent.handle(), stop.clone());
         parts.spawn(async move { ("the node agent", agent.run(ending).await.map_err(Error::from)) });
         info!(node = options.name, address = %options.address, "node started");
-        Ok(Self { parts, stop, handle })
+        Ok(Self { parts, stop, handle, _lock: lock })
     }
 
     /// Waits until the node has reported that it is ready.

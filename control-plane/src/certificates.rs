@@ -61,9 +61,10 @@ impl Shown {
     pub(crate) fn issue(self, options: &Options, pki: &Pki) -> Result<Files, Error> {
         let Issued { certificate, key } = match self {
             Self::Clients => {
-                let service = crate::local::plan::host(options.service_cidr, 1);
-                let addresses = addresses(options, &[options.listen], &[IpAddr::V4(service)]);
-                pki.server(&options.name, &addresses, &options.domain)?
+                let mut issued = pki.server(&options.name, &api_addresses(options), &options.domain)?;
+                // A machine that joins knows only the hash of the authority, and finds it here.
+                issued.certificate.push_str(pki.ca());
+                issued
             }
             Self::Nodes => pki.client("kube-apiserver-kubelet-client", &["system:masters"])?,
             Self::Members => {
@@ -88,6 +89,13 @@ impl Shown {
         }
         Ok(is_due)
     }
+}
+
+/// The addresses in the certificate of a server's API.
+pub(crate) fn api_addresses(options: &Options) -> Vec<IpAddr> {
+    let service = crate::local::plan::host(options.service_cidr, 1);
+    let others: Vec<IpAddr> = options.virtual_ip.into_iter().chain([IpAddr::V4(service)]).collect();
+    addresses(options, &[options.listen], &others)
 }
 
 /// Where a server is reached.

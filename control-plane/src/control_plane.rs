@@ -29,8 +29,10 @@ use tracing::{info, warn};
 
 use crate::{
     certificates::{Files, Shown},
+    join::membership::Members,
     pki::{self, Pki},
-    presence,
+    presence::Presence,
+    virtual_ip,
 };
 
 /// A member of the store that founds the cluster.
@@ -56,10 +58,17 @@ pub struct Options {
     pub pki_dir: Option<PathBuf>,
     /// Where the Kubernetes API is served; loopback with a port the kernel picks.
     pub listen: SocketAddr,
+    /// Where it is served too, together with the other servers of this machine and only while this one is ready. Pods are
+    /// sent to this port. Nowhere when not set.
+    pub listen_shared: Option<SocketAddr>,
+    /// A free address of the servers' network, which the server that leads the store takes and announces; none.
+    pub virtual_ip: Option<IpAddr>,
     /// Address by which pods, nodes and other servers reach this one; the certificate is valid for it.
     pub advertise: IpAddr,
     /// The founding members of the store, this one included; none for a cluster of one.
     pub peers: Vec<Peer>,
+    /// Whether the others of `peers` were a cluster before, to which this server was added; false.
+    pub has_joined: bool,
     /// Where the other members are listened to; needed with several.
     pub listen_peer: Option<SocketAddr>,
     /// Where the etcd API is served to clients with a certificate of the store's authority; nowhere when not set.
@@ -108,8 +117,11 @@ impl Default for Options {
             data_dir: PathBuf::new(),
             pki_dir: None,
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            listen_shared: None,
+            virtual_ip: None,
             advertise: IpAddr::V4(Ipv4Addr::LOCALHOST),
             peers: Vec::new(),
+            has_joined: false,
             listen_peer: None,
             listen_etcd: None,
             etcd_servers: Vec::new(),
@@ -141,6 +153,14 @@ impl Options {
     /// Where the keys are that all servers share.
     pub(crate) fn authorities(&self) -> PathBuf {
         self.pki_dir.clone().unwrap_or_else(|| self.data_dir.join("pki"))
+    }
+
+    /// Where the other members of the store reach this one, if it listens to them.
+    pub(crate) fn peer_url(&self) -> Option<String> {
+        let listen = self.listen_peer?;
+        let ip = if listen.ip().is_unspecified() { self.advertise } else { listen.ip() };
+        let named = self.peers.iter().find(|peer| peer.name == self.name).map(|peer| peer.url.clone());
+        Some(named.unwrap_or_else(|| format!("https://{}", SocketAddr::new(ip, listen.port()))))
     }
 }
 
@@ -198,12 +218,15 @@ impl ControlPlane {
         if options.data_dir.as_os_str().is_empty() {
             return Err(Error::Options("dataDir must be set".to_owned()));
         }
+        virtual_ip::check(&options).map_err(Error::Options)?;
         let pki = Pki::open(&options.authorities())?;
         let stop = CancellationToken::new();
         let mut parts = JoinSet::new();
+        let mut etcd_api = None;
         let (kv, store, remote): (Arc<dyn Kv>, _, _) = if options.etcd_servers.is_empty() {
             let server = store::Server::start(store_options(&options, &pki)?).await?;
             let (handle, ending) = (server.handle(), stop.clone());
+            etcd_api = Some((handle.clone(), server.client_routes()));
             parts.spawn(async move { ("the store", server.run(ending).await.map_err(Error::from)) });
             (Arc::new(handle.clone()), Some(handle), None)
         } else {
@@ -216,14 +239,30 @@ impl ControlPlane {
                 .map_err(Error::Registry)?;
         let server = apiserver::Server::bind(api_options(&options, &pki)?, registry.clone()).await?;
         let (address, api) = (server.local_addr(), server.handle());
+        if let Some((member, store)) = etcd_api {
+            server.serve_membership(Box::new(Members {
+                options: options.clone(),
+                registry: registry.clone(),
+                member,
+                store,
+            }));
+        }
+        if let (Some(address), Some(store)) = (options.virtual_ip, store.clone()) {
+            let (api, ending) = (api.clone(), stop.clone());
+            parts.spawn(async move {
+                virtual_ip::run(address, store, api, ending).await;
+                ("the virtual address", Ok(()))
+            });
+        }
 
         let ending = stop.clone();
         parts.spawn(async move { ("the API server", server.run(ending).await.map_err(Error::from)) });
-        let advertised = SocketAddr::new(options.advertise, address.port());
-        let (name, ending, ours) = (options.name.clone(), stop.clone(), registry.clone());
+        let advertised = SocketAddr::new(options.advertise, options.listen_shared.unwrap_or(address).port());
+        let presence = Presence::new(registry.clone(), &options, pki.ca(), advertised);
+        let (ending, ours) = (stop.clone(), registry.clone());
         parts.spawn(async move {
             if ending.run_until_cancelled(bootstrap(&ours)).await.is_some() {
-                presence::run(ours, name, advertised, ending).await;
+                presence.run(ending).await;
             }
             ("bootstrap", Ok(()))
         });
@@ -415,7 +454,11 @@ fn store_options(options: &Options, pki: &Pki) -> Result<store::Options, Error> 
         }
     };
     if options.peers.is_empty() {
+        store.peer_url = options.peer_url().unwrap_or(store.peer_url);
         store.members = BTreeMap::from([(options.name.clone(), store.peer_url.clone())]);
+    }
+    if options.has_joined {
+        store.cluster_state = store::ClusterState::Existing;
     }
     let Files { certificate: cert, key } = Shown::Members.issue(options, pki)?;
     let ca = Some(Pki::store_ca_path(&options.authorities()));
@@ -476,6 +519,7 @@ fn api_options(options: &Options, pki: &Pki) -> Result<apiserver::Options, Error
     let (server, node_client) = (Shown::Clients.issue(options, pki)?, Shown::Nodes.issue(options, pki)?);
     Ok(apiserver::Options {
         bind: options.listen,
+        bind_shared: options.listen_shared,
         certificate: Pem::Path(server.certificate),
         key: Pem::Path(server.key),
         client_ca: Pem::Inline(pki.ca().to_owned()),

@@ -1,15 +1,26 @@
-//! A small HTTPS client for questions to servers of this machine.
+//! A small HTTPS client for questions to servers: those of this machine, or one that a machine joins through.
 
-use std::sync::Arc;
+use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use client::grpc::ClientTls;
-use http_body_util::{BodyExt as _, Empty, Limited};
+use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::TokioIo;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
+use rustls::{
+    ClientConfig, ConfigBuilder, WantsVerifier,
+    client::danger::ServerCertVerifier,
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
+};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::{net::TcpStream, time::timeout};
 
 /// Largest answer that is read, in bytes.
 const ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Longest wait for a connection. A machine that is switched off does not refuse it.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest wait for an answer: a little more than the server allows itself.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Why a question was not answered.
 #[derive(Debug, thiserror::Error)]
@@ -18,65 +29,125 @@ pub enum Error {
     #[error("cannot use the certificates: {0}")]
     Tls(String),
     /// The server was not reached or broke off.
-    #[error("cannot reach the server on port {port}: {why}")]
+    #[error("cannot reach the server at {address}: {why}")]
     Connection {
-        /// Its port.
-        port: u16,
+        /// Its host and port.
+        address: String,
         /// What went wrong.
         why: String,
     },
+    /// What answers there has no certificate of the authority that we believe.
+    #[error("{address} is not a server of this cluster: {why}")]
+    Untrusted {
+        /// Its host and port.
+        address: String,
+        /// What is wrong with its certificate.
+        why: String,
+    },
+    /// The server answered, but not with what was asked for.
+    #[error("the server answered {code}: {message}")]
+    Refused {
+        /// The status code.
+        code: u16,
+        /// What it said.
+        message: String,
+    },
+}
+
+impl Error {
+    /// Whether the server answered with this status code.
+    pub(crate) fn is(&self, status: u16) -> bool {
+        matches!(self, Self::Refused { code, .. } if *code == status)
+    }
+
+    /// Whether the same question may be answered in a moment, or by another server.
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self, Self::Connection { .. } | Self::Refused { code: 429 | 500.., .. })
+    }
 }
 
 /// Connects anew for every question.
+///
+/// Every server of a cluster, and no node, has a certificate for the name `localhost`. That name is checked, so a
+/// server may be asked under any address.
 pub struct Client {
     tls: tokio_rustls::TlsConnector,
+    token: Option<String>,
 }
 
 impl Client {
     /// A client with this identity that believes this authority.
     pub fn new(tls: &ClientTls) -> Result<Self, Error> {
-        let bad = |why: &dyn std::fmt::Display| Error::Tls(why.to_string());
         let mut roots = rustls::RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(&tls.ca) {
-            roots.add(certificate.map_err(|why| bad(&why))?).map_err(|why| bad(&why))?;
+            roots.add(certificate.map_err(unusable)?).map_err(unusable)?;
         }
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&tls.cert).collect();
-        let key = PrivateKeyDer::from_pem_slice(&tls.key).map_err(|why| bad(&why))?;
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let config = rustls::ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|why| bad(&why))?
-            .with_root_certificates(roots)
-            .with_client_auth_cert(chain.map_err(|why| bad(&why))?, key)
-            .map_err(|why| bad(&why))?;
-        Ok(Self { tls: Arc::new(config).into() })
+        let key = PrivateKeyDer::from_pem_slice(&tls.key).map_err(unusable)?;
+        let config = builder()?.with_root_certificates(roots);
+        let config = config.with_client_auth_cert(chain.map_err(unusable)?, key).map_err(unusable)?;
+        Ok(Self { tls: Arc::new(config).into(), token: None })
+    }
+
+    /// A client that shows a bearer token to the servers that `verifier` accepts.
+    pub fn with_token(token: String, verifier: Arc<dyn ServerCertVerifier>) -> Result<Self, Error> {
+        let config = builder()?.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
+        Ok(Self { tls: Arc::new(config).into(), token: Some(token) })
     }
 
     /// Status code of `GET https://127.0.0.1:<port><path>`.
     pub async fn get(&self, port: u16, path: &str) -> Result<u16, Error> {
-        Ok(self.send(http::Method::GET, port, path).await?.0)
+        Ok(self.send(http::Method::GET, &format!("127.0.0.1:{port}"), path, None).await?.0)
     }
 
-    /// Status code and body of the answer to a request without a body.
-    pub async fn send(&self, method: http::Method, port: u16, path: &str) -> Result<(u16, Bytes), Error> {
-        let failed = |why: &dyn std::fmt::Display| Error::Connection { port, why: why.to_string() };
-        let tcp = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.map_err(|why| failed(&why))?;
-        let name = ServerName::try_from("localhost").expect("a constant that is a name");
-        let tls = self.tls.connect(name, tcp).await.map_err(|why| failed(&why))?;
+    /// What the server at `address`, a host and a port, answers with success. The body of a `PATCH` is a merge patch.
+    pub async fn ask<T: DeserializeOwned>(
+        &self,
+        method: http::Method,
+        address: &str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<T, Error> {
+        let answer = timeout(ANSWER_TIMEOUT, Box::pin(self.send(method, address, path, body))).await;
+        let (code, body) = answer.map_err(|why| broken(address, why))??;
+        if !(200..300).contains(&code) {
+            let status = serde_json::from_slice::<api::Status>(&body);
+            let message =
+                status.map_or_else(|_| String::from_utf8_lossy(&body).into_owned(), |status| status.message);
+            return Err(Error::Refused { code, message });
+        }
+        serde_json::from_slice(&body).map_err(|why| Error::Refused { code, message: why.to_string() })
+    }
+
+    async fn send(
+        &self,
+        method: http::Method,
+        address: &str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<(u16, Bytes), Error> {
+        let failed = |why: &dyn std::fmt::Display| broken(address, why);
+        let tls = timeout(CONNECT_TIMEOUT, self.connect(address)).await.map_err(|why| failed(&why))??;
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(tls)).await.map_err(|why| failed(&why))?;
-        let request = http::Request::builder()
+        let media =
+            if method == http::Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+        let mut request = http::Request::builder()
             .method(method)
             .uri(path)
             .header("host", "localhost")
             .header("connection", "close")
-            .body(Empty::<Bytes>::new())
-            .map_err(|why| failed(&why))?;
+            .header("content-type", media);
+        if let Some(token) = &self.token {
+            request = request.header("authorization", format!("Bearer {token}"));
+        }
+        let body = Bytes::from(body.map(Value::to_string).unwrap_or_default());
+        let request = request.body(Full::new(body)).map_err(|why| failed(&why))?;
         let exchange = async {
-            let response = sender.send_request(request).await.map_err(|why| failed(&why))?;
+            let response = sender.send_request(request).await.map_err(|why| broken(address, why))?;
             let status = response.status().as_u16();
             let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-            Ok((status, body.map_err(|why| failed(&why))?.to_bytes()))
+            Ok((status, body.map_err(|why| broken(address, why))?.to_bytes()))
         };
         tokio::pin!(exchange);
         // The connection must be driven while the answer is awaited.
@@ -87,4 +158,28 @@ impl Client {
         }
         exchange.await
     }
+
+    async fn connect(&self, address: &str) -> Result<tokio_rustls::client::TlsStream<TcpStream>, Error> {
+        let tcp = TcpStream::connect(address).await.map_err(|why| broken(address, why))?;
+        let name = ServerName::try_from("localhost").expect("a constant that is a name");
+        self.tls.connect(name, tcp).await.map_err(|why| match why.kind() {
+            io::ErrorKind::InvalidData => {
+                Error::Untrusted { address: address.to_owned(), why: why.to_string() }
+            }
+            _ => broken(address, why),
+        })
+    }
+}
+
+fn builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, Error> {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().map_err(unusable)
+}
+
+fn unusable(why: impl std::fmt::Display) -> Error {
+    Error::Tls(why.to_string())
+}
+
+fn broken(address: &str, why: impl std::fmt::Display) -> Error {
+    Error::Connection { address: address.to_owned(), why: why.to_string() }
 }

@@ -12,6 +12,7 @@
 //!   ControlPlane  = store member + registry + API server + scheduler + controllers    (`kontiki server`)
 //!   agent::Agent  = CRI runtime + node agent + service proxy + cluster DNS + routes   (`kontiki agent`)
 //!   local         = several of both as processes of one machine                       (`kontiki up`, `down`, `status`)
+//!   join          = both on machines that know only an address and a token           (`--join`, `kontiki token`, `leave`)
 //! ```
 //!
 //! The parts meet here and nowhere else. Scheduler and controllers reach the API server over an in-memory channel with
@@ -22,11 +23,13 @@ pub mod agent;
 mod certificates;
 pub mod control_plane;
 mod http;
+pub mod join;
 pub mod local;
 pub mod pki;
 mod presence;
 pub mod program;
 pub mod roles;
+mod virtual_ip;
 
 pub use agent::Agent;
 pub use control_plane::{ControlPlane, Error, Options, Peer};

@@ -48,6 +48,10 @@ pub struct Pki {
 }
 
 impl Pki {
+    /// The files that all servers share. The authority's certificate comes last: its presence says that the rest is complete.
+    pub(crate) const FILES: [&str; 6] =
+        ["sa.key", "encryption.yaml", "store-ca.key", "store-ca.crt", "ca.key", "ca.crt"];
+
     /// New keys, not on disk.
     pub fn create() -> Result<Self, Error> {
         Ok(Self {

@@ -1,5 +1,8 @@
 //! Which API servers are alive: each keeps a Lease, and all of them publish the live ones behind the service
-//! `default/kubernetes`, so that pods reach one that answers.
+//! `default/kubernetes` and in `cluster-info`, so that pods, nodes and machines that join reach one that answers.
+//!
+//! A server is live while it renews its Lease and takes connections. The second is looked at more often, so one that
+//! was killed is gone within two seconds.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -7,53 +10,133 @@ use api::{
     GroupVersionResource, Reason, Status,
     objects::{Scope, Target},
 };
+use controllers::joining::{CERTIFIED_ADDRESSES, SERVER_LEASE};
+use futures::future::join_all;
 use jiff::Timestamp;
 use registry::{Caller, ListOptions, PatchBody, Registry, WriteOptions};
 use serde_json::{Value, json};
+use tokio::{net::TcpStream, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use crate::{certificates, control_plane::Options, join::cluster_info::Settings};
+
 /// Where the Leases are.
 const NAMESPACE: &str = "kube-system";
-/// Label that marks them.
-const LABEL: &str = "kontiki.dev/server";
 /// Time between renewals.
 const RENEW: Duration = Duration::from_secs(10);
 /// A server whose Lease is older is not published any more.
 const LIFETIME_S: i64 = 30;
+/// Time between looks at the other servers, and how long each has to take a connection.
+const PROBE: Duration = Duration::from_secs(1);
 
-/// Keeps our Lease and the published addresses up to date until shutdown, then takes ours away.
-pub async fn run(registry: Registry, name: String, address: SocketAddr, shutdown: CancellationToken) {
-    let mut published = Vec::new();
-    loop {
-        if let Err(why) = round(&registry, &name, address, &mut published).await {
-            warn!(%why, "cannot publish the addresses of the API servers");
-        }
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(RENEW) => {}
-        }
-    }
-}
-
-async fn round(
-    registry: &Registry,
-    name: &str,
+/// One server's part in this.
+pub(crate) struct Presence {
+    registry: Registry,
+    name: String,
     address: SocketAddr,
-    published: &mut Vec<SocketAddr>,
-) -> Result<(), Status> {
-    let now = Timestamp::now();
-    renew(registry, name, address, now).await?;
-    let live = live(registry, now).await?;
-    if live != *published {
-        registry::bootstrap::publish_servers(registry, &live).await?;
-        *published = live;
-    }
-    Ok(())
+    annotations: Value,
+    settings: Settings,
+    renewed: Option<Instant>,
+    /// Whether the servers in `settings` are what was last written.
+    is_published: bool,
 }
 
-fn resource() -> GroupVersionResource {
+impl Presence {
+    /// Of a server that is reached at `address`.
+    pub(crate) fn new(registry: Registry, options: &Options, ca: &str, address: SocketAddr) -> Self {
+        let certified: Vec<String> =
+            certificates::api_addresses(options).iter().map(ToString::to_string).collect();
+        Self {
+            registry,
+            name: options.name.clone(),
+            address,
+            annotations: json!({"kontiki.dev/address": address.to_string(), CERTIFIED_ADDRESSES: certified.join(",")}),
+            settings: Settings::new(options, ca, address),
+            renewed: None,
+            is_published: false,
+        }
+    }
+
+    /// Keeps our Lease and the published addresses up to date until shutdown.
+    pub(crate) async fn run(mut self, shutdown: CancellationToken) {
+        let mut has_failed = false;
+        while let Some(done) = shutdown.run_until_cancelled(Box::pin(self.round())).await {
+            if let (Err(why), false) = (&done, has_failed) {
+                warn!(%why, "cannot publish the addresses of the API servers");
+            }
+            has_failed = done.is_err();
+            // Others may have published a list without us meanwhile.
+            self.is_published &= !has_failed;
+            shutdown.run_until_cancelled(tokio::time::sleep(PROBE)).await;
+        }
+    }
+
+    async fn round(&mut self) -> Result<(), Status> {
+        if self.renewed.is_none_or(|at| at.elapsed() >= RENEW) {
+            self.renew().await?;
+            self.renewed = Some(Instant::now());
+        }
+        let live = self.live().await?;
+        if !self.is_published || live != self.settings.servers {
+            registry::bootstrap::publish_servers(&self.registry, &live).await?;
+            self.settings.servers = live;
+            let config_maps = GroupVersionResource::new("", "v1", "configmaps");
+            upsert(&self.registry, config_maps, self.settings.config_map()).await?;
+            self.is_published = true;
+        }
+        Ok(())
+    }
+
+    async fn renew(&self) -> Result<(), Status> {
+        let name = lease_name(&self.name);
+        let lease = json!({
+            "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+            "metadata": {"name": name, "namespace": NAMESPACE, "labels": {SERVER_LEASE: "true"}, "annotations": self.annotations},
+            "spec": {
+                "holderIdentity": name,
+                "leaseDurationSeconds": LIFETIME_S,
+                "renewTime": Timestamp::now().strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string(),
+            },
+        });
+        upsert(&self.registry, leases(), lease).await
+    }
+
+    async fn live(&self) -> Result<Vec<SocketAddr>, Status> {
+        let scope = Scope { resource: leases(), namespace: NAMESPACE.to_owned() };
+        let options =
+            ListOptions { label_selector: format!("{SERVER_LEASE}=true"), ..ListOptions::default() };
+        let (leases, now) = (self.registry.list(&scope, &options).await?, Timestamp::now());
+        let renewing = leases.items.iter().filter_map(|lease| address_if_live(&lease.json, now));
+        let others: Vec<SocketAddr> = renewing.filter(|address| *address != self.address).collect();
+        let mut addresses: Vec<SocketAddr> =
+            join_all(others.into_iter().map(if_listening)).await.into_iter().flatten().collect();
+        addresses.push(self.address);
+        addresses.sort();
+        addresses.dedup();
+        Ok(addresses)
+    }
+}
+
+/// Deletes the Lease of a server that leaves.
+pub(crate) async fn forget(registry: &Registry, name: &str) -> Result<(), Status> {
+    let target = Target::new(leases(), NAMESPACE, &lease_name(name));
+    match registry.delete(&ourselves(), &target, Value::Null, &write_options()).await {
+        Err(status) if !status.is(Reason::NotFound) => Err(status),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+async fn if_listening(address: SocketAddr) -> Option<SocketAddr> {
+    tokio::time::timeout(PROBE, TcpStream::connect(address)).await.ok()?.ok().map(|_| address)
+}
+
+fn leases() -> GroupVersionResource {
     GroupVersionResource::new("coordination.k8s.io", "v1", "leases")
+}
+
+fn lease_name(server: &str) -> String {
+    format!("kontiki-{server}")
 }
 
 /// The server writes for itself, past authorization: it is the authority.
@@ -65,39 +148,23 @@ fn ourselves() -> Caller {
     }
 }
 
-async fn renew(registry: &Registry, name: &str, address: SocketAddr, now: Timestamp) -> Result<(), Status> {
-    let name = format!("kontiki-{name}");
-    let spec = json!({
-        "holderIdentity": name,
-        "leaseDurationSeconds": LIFETIME_S,
-        "renewTime": now.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string(),
-    });
-    let annotations = json!({"kontiki.dev/address": address.to_string()});
-    let options = WriteOptions { field_manager: "kontiki".to_owned(), ..WriteOptions::default() };
-    let target = Target::new(resource(), NAMESPACE, &name);
-    let patch = PatchBody::Merge(json!({"metadata": {"annotations": annotations}, "spec": spec}));
-    match registry.patch(&ourselves(), &target, patch, &options).await {
-        Err(status) if status.is(Reason::NotFound) => {
-            let body = json!({
-                "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
-                "metadata": {"name": name, "namespace": NAMESPACE, "labels": {LABEL: "true"}, "annotations": annotations},
-                "spec": spec,
-            });
-            registry.create(&ourselves(), &target, body, &options).await.map(drop)
-        }
-        other => other.map(drop),
-    }
+fn write_options() -> WriteOptions {
+    WriteOptions { field_manager: "kontiki".to_owned(), ..WriteOptions::default() }
 }
 
-async fn live(registry: &Registry, now: Timestamp) -> Result<Vec<SocketAddr>, Status> {
-    let scope = Scope { resource: resource(), namespace: NAMESPACE.to_owned() };
-    let options = ListOptions { label_selector: format!("{LABEL}=true"), ..ListOptions::default() };
-    let leases = registry.list(&scope, &options).await?;
-    let mut addresses: Vec<SocketAddr> =
-        leases.items.iter().filter_map(|lease| address_if_live(&lease.json, now)).collect();
-    addresses.sort();
-    addresses.dedup();
-    Ok(addresses)
+/// Merges an object into the one that is stored, or creates it.
+async fn upsert(registry: &Registry, resource: GroupVersionResource, object: Value) -> Result<(), Status> {
+    let target = Target::new(resource, api::meta::namespace(&object), api::meta::name(&object));
+    match registry.patch(&ourselves(), &target, PatchBody::Merge(object.clone()), &write_options()).await {
+        Err(status) if status.is(Reason::NotFound) => {
+            match registry.create(&ourselves(), &target, object, &write_options()).await {
+                // Another server was faster, with the same.
+                Err(status) if status.is(Reason::AlreadyExists) => Ok(()),
+                created => created.map(drop),
+            }
+        }
+        patched => patched.map(drop),
+    }
 }
 
 fn address_if_live(lease: &[u8], now: Timestamp) -> Option<SocketAddr> {

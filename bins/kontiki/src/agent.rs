@@ -10,32 +10,37 @@ use anyhow::Context;
 use clap::Args;
 use kontiki::{
     agent::{self, Options},
+    join::node,
     program,
 };
 use nix::sched::{CloneFlags, setns};
 
+use crate::join::{AGENT_DIR, Join};
+
 /// Run one node in the foreground: containers, pod network, service proxy and DNS. Needs root.
 ///
-/// The certificates are those that `kontiki kubeconfig --node NAME --out DIR` writes on a server.
+/// It joins a cluster with --join and --token; `kontiki token create` on a server makes the token.
 /// Stopping or killing the agent stops no container; the next one takes them over.
 #[derive(Args)]
 pub struct Agent {
     /// Read all options from this JSON file; other flags change what it says
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Name of the node
+    #[command(flatten)]
+    join: Join,
+    /// Name of the node [default with --join: that of the machine]
     #[arg(long)]
     name: Option<String>,
-    /// Where the node keeps its state
+    /// Where the node keeps its state [default with --join: /var/lib/kontiki-agent]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Address by which servers and other nodes reach this one
+    /// Address by which servers and other nodes reach this one [default with --join: the one that leads to the cluster]
     #[arg(long)]
     address: Option<IpAddr>,
-    /// An API server; may be repeated
-    #[arg(long = "server", value_name = "URL")]
+    /// An API server; may be repeated. For a node that does not join
+    #[arg(long = "server", value_name = "URL", conflicts_with = "join")]
     servers: Vec<String>,
-    /// Directory with ca.crt, client.crt, client.key, server.crt and server.key
+    /// Directory with ca.crt, client.crt, client.key, server.crt and server.key. For a node that does not join
     #[arg(long, value_name = "DIR")]
     pki_dir: Option<PathBuf>,
     /// Socket of another CRI runtime, such as containerd's
@@ -49,8 +54,11 @@ pub struct Agent {
 impl Agent {
     pub fn run(self) -> anyhow::Result<()> {
         program::start_log();
-        let clean_up = self.clean_up;
-        let options = self.options()?;
+        let (clean_up, invitation) = (self.clean_up, self.join.invitation()?);
+        let mut options = self.options()?;
+        if clean_up {
+            options = node::last_options(&options.data_dir)?.unwrap_or(options);
+        }
         if let Some(namespace) = &options.network_namespace {
             enter(namespace)?;
         }
@@ -58,6 +66,7 @@ impl Agent {
             return Ok(program::block_on(agent::clean_up(options))??);
         }
         program::block_on(async move {
+            let options = node::prepare(options, invitation).await.context("the node cannot join")?;
             let stop = program::until_asked_to_stop()?;
             let agent = agent::Agent::start(options).await.context("the agent cannot start")?;
             Ok(agent.run(stop).await?)
@@ -71,16 +80,15 @@ impl Agent {
         };
         options.name = self.name.unwrap_or(options.name);
         options.data_dir = self.data_dir.unwrap_or(options.data_dir);
+        if self.join.is_asked() && options.data_dir.as_os_str().is_empty() {
+            options.data_dir = AGENT_DIR.into();
+        }
         options.address = self.address.unwrap_or(options.address);
         if !self.servers.is_empty() {
             options.servers = self.servers;
         }
         if let Some(dir) = self.pki_dir {
-            options.ca = dir.join("ca.crt");
-            options.client_certificate = dir.join("client.crt");
-            options.client_key = dir.join("client.key");
-            options.server_certificate = dir.join("server.crt");
-            options.server_key = dir.join("server.key");
+            options.use_pki_dir(&dir);
         }
         options.container_runtime_endpoint =
             self.container_runtime_endpoint.or(options.container_runtime_endpoint);
@@ -89,7 +97,7 @@ impl Agent {
 }
 
 /// Enters a network namespace. Only the calling thread does, so this comes before any other thread exists.
-fn enter(namespace: &Path) -> anyhow::Result<()> {
+pub fn enter(namespace: &Path) -> anyhow::Result<()> {
     let file =
         File::open(namespace).with_context(|| format!("opening the namespace {}", namespace.display()))?;
     setns(file, CloneFlags::CLONE_NEWNET)

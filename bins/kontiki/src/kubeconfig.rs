@@ -51,7 +51,8 @@ impl Kubeconfig {
         }
         let servers = if self.servers.is_empty() {
             let cluster = layout.read().context("--server says where the API server is")?;
-            cluster.servers.iter().map(|server| server.api_url()).collect()
+            let own = cluster.servers.iter().map(|server| server.api_url());
+            cluster.shared_port.map(|_| cluster.api_url()).into_iter().chain(own).collect()
         } else {
             self.servers
         };

@@ -9,10 +9,13 @@ mod agent;
 mod down;
 mod encryption;
 mod image;
+mod join;
 mod kubeconfig;
+mod leave;
 mod server;
 mod status;
 mod store;
+mod token;
 mod up;
 
 #[cfg(feature = "jemalloc")]
@@ -35,12 +38,16 @@ enum Command {
     Up(up::Up),
     /// Stop a cluster that `up` started, and remove its containers, networks and mounts
     Down(down::Down),
-    /// Show the servers and agents of a cluster that `up` started
+    /// Show the servers and agents of a cluster, and which servers answer
     Status(status::Status),
     /// Run one server in the foreground: store, API server, scheduler and controllers
     Server(Box<server::Server>),
     /// Run one node in the foreground: containers, pod network, service proxy and DNS
-    Agent(agent::Agent),
+    Agent(Box<agent::Agent>),
+    /// Make, list and revoke the tokens with which machines join a cluster
+    Token(token::Token),
+    /// Take this machine out of its cluster
+    Leave(leave::Leave),
     /// Run only the replicated key-value store, with the etcd v3 API
     Store(Box<store::Store>),
     #[command(flatten)]
@@ -85,6 +92,8 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Status(status) => status.run(),
         Command::Server(server) => server.run(),
         Command::Agent(agent) => agent.run(),
+        Command::Token(token) => token.run(),
+        Command::Leave(leave) => leave.run(),
         Command::Store(store) => store.run(),
         Command::Ask(ask) => store::ask(*ask),
         Command::Kubeconfig(kubeconfig) => kubeconfig.run(),

@@ -7,21 +7,25 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use kontiki::{ControlPlane, Options, Peer, program};
+use kontiki::{ControlPlane, Options, Peer, join, program};
+
+use crate::join::{Join, SERVER_DIR};
 
 /// Run one server in the foreground: store, API server, scheduler and controllers.
 ///
-/// Without --peer it is a cluster of its own. For three servers, give each the same three --peer flags, and the same
-/// keys: copy the directory `pki` of the first to the others before they start.
+/// Without --join it founds a cluster, which others can join if it has --advertise. For that they need a token from
+/// `kontiki token create --server`.
 #[derive(Args)]
 pub struct Server {
     /// Read all options from this JSON file; other flags change what it says
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Name of this server
+    #[command(flatten)]
+    join: Join,
+    /// Name of this server [default: server-1; with --join that of the machine]
     #[arg(long)]
     name: Option<String>,
-    /// Where this server keeps its state
+    /// Where this server keeps its state [default with --join: /var/lib/kontiki]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Where the keys are that all servers share [default: DATA_DIR/pki]
@@ -30,13 +34,16 @@ pub struct Server {
     /// Where the Kubernetes API is served [default: 0.0.0.0:6443]
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen: Option<SocketAddr>,
-    /// Address by which nodes, pods and other servers reach this one
+    /// Address by which nodes, pods and other servers reach this one [default with --join: the one that leads to the cluster]
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<IpAddr>,
-    /// A founding server, this one included; repeated for each
-    #[arg(long = "peer", value_name = "NAME=URL", value_parser = parse_peer)]
+    /// A free address of the servers' network, at which a healthy server always answers. Servers that join take it over
+    #[arg(long, value_name = "ADDRESS")]
+    virtual_ip: Option<IpAddr>,
+    /// A server that founds the cluster together with this one, or this one; repeated for each. All need the same keys
+    #[arg(long = "peer", value_name = "NAME=URL", value_parser = parse_peer, conflicts_with = "join")]
     peers: Vec<Peer>,
-    /// Where the other servers are listened to
+    /// Where the other servers are listened to [default: port 2380 of --advertise]
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen_peer: Option<SocketAddr>,
     /// Where the etcd API is served to clients with a certificate of the store's authority
@@ -88,8 +95,11 @@ fn parse_peer(text: &str) -> Result<Peer, String> {
 impl Server {
     pub fn run(self) -> anyhow::Result<()> {
         program::start_log();
+        let invitation = self.join.invitation()?;
         let options = self.options()?;
         program::block_on(async move {
+            let options =
+                join::server::prepare(options, invitation).await.context("the server cannot join")?;
             let stop = program::until_asked_to_stop()?;
             let server = ControlPlane::start(options).await.context("the server cannot start")?;
             Ok(server.run(stop).await?)
@@ -101,8 +111,16 @@ impl Server {
             Some(path) => program::read_config(path)?,
             None => Options { listen: SocketAddr::from(([0, 0, 0, 0], 6443)), ..Options::default() },
         };
+        if options.name == Options::default().name {
+            // Which name is the default depends on whether the server joins.
+            options.name.clear();
+        }
         options.name = self.name.unwrap_or(options.name);
         options.data_dir = self.data_dir.unwrap_or(options.data_dir);
+        if self.join.is_asked() && options.data_dir.as_os_str().is_empty() {
+            options.data_dir = SERVER_DIR.into();
+        }
+        options.virtual_ip = self.virtual_ip.or(options.virtual_ip);
         options.pki_dir = self.pki_dir.or(options.pki_dir);
         options.listen = self.listen.unwrap_or(options.listen);
         options.advertise = self.advertise.unwrap_or(options.advertise);

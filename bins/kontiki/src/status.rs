@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use kontiki::{local, program};
+use kontiki::{join::server, local, program};
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Output {
@@ -11,12 +11,15 @@ enum Output {
     Json,
 }
 
-/// Show the servers and agents of a cluster that `up` started.
+/// Show the servers and agents of a cluster that `up` started, or, on a server, the servers of its cluster.
 #[derive(Args)]
 pub struct Status {
-    /// Directory of the cluster
+    /// Directory of the cluster, or of the server
     #[arg(long, value_name = "DIR", default_value = ".kontiki", env = "KONTIKI_DATA_DIR")]
     data_dir: PathBuf,
+    /// Port of the API of that server [default: 6443]
+    #[arg(long)]
+    port: Option<u16>,
     /// How to show it
     #[arg(long, short, value_enum, default_value = "table")]
     output: Output,
@@ -24,12 +27,31 @@ pub struct Status {
 
 impl Status {
     pub fn run(self) -> anyhow::Result<()> {
+        if self.data_dir.join("store").exists() {
+            let servers = program::block_on(server::list(&self.data_dir, self.port))??;
+            match self.output {
+                Output::Json => println!("{}", serde_json::to_string_pretty(&servers)?),
+                Output::Table => table_of_servers(&servers),
+            }
+            return Ok(());
+        }
         let status = program::block_on(local::status(&self.data_dir))??;
         match self.output {
             Output::Json => println!("{}", serde_json::to_string_pretty(&status)?),
             Output::Table => table(&status),
         }
         Ok(())
+    }
+}
+
+fn table_of_servers(all: &server::Servers) {
+    let yes = |is: bool| if is { "yes" } else { "no" };
+    println!("{:<20} {:<7}{:<8}PEER URL", "SERVER", "VOTES", "LEADER");
+    for server in &all.servers {
+        println!("{:<20} {:<7}{:<8}{}", server.name, yes(server.votes), yes(server.leads), server.peer_url);
+    }
+    if let (Some(address), Some(leader)) = (all.virtual_ip, all.servers.iter().find(|server| server.leads)) {
+        println!("\n{address} is answered by {}", leader.name);
     }
 }
 
@@ -55,6 +77,10 @@ fn table(status: &local::Status) {
             state(agent.pid, agent.ready),
             agent.address
         );
+    }
+    match status.answering.as_slice() {
+        [] => println!("\nNo server answers at {}", status.url),
+        names => println!("\n{} is answered by {}", status.url, names.join(", ")),
     }
     println!("\nexport KUBECONFIG={}", status.kubeconfig.display());
 }

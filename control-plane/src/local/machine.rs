@@ -43,10 +43,10 @@ pub fn offer(servers: u16, agents: u16) -> Result<Offer, Error> {
 fn free_ports(servers: usize, agents: usize) -> Result<Vec<u16>, Error> {
     // All are held until all are known, so that none is offered twice.
     let mut held = Vec::new();
-    for n in 0..servers + agents {
+    for n in 0..=servers + agents {
         let preferred = match n {
             0 => API_PORT,
-            n if n == servers => AGENT_PORT,
+            n if n == servers && agents > 0 => AGENT_PORT,
             _ => 0,
         };
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, preferred))
@@ -87,7 +87,7 @@ pub fn own_address() -> Ipv4Addr {
 }
 
 /// The machine's name as a node name may be: lower case, DNS characters.
-fn hostname() -> String {
+pub fn hostname() -> String {
     let name =
         fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_ascii_lowercase();
     let name: String =

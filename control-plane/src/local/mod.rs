@@ -31,10 +31,12 @@ pub mod plan;
 pub mod process;
 pub mod state;
 
+mod admin;
 mod down;
 mod ready;
 mod up;
 
+pub(crate) use admin::{Admin, SERVER_PORT};
 pub use down::{Down, down};
 pub use up::{Request, Started, up};
 
@@ -107,6 +109,10 @@ pub struct Status {
     pub data_dir: PathBuf,
     /// The kubeconfig for people.
     pub kubeconfig: PathBuf,
+    /// Where that leads.
+    pub url: String,
+    /// The servers that take connections there.
+    pub answering: Vec<String>,
     /// Its servers.
     pub servers: Vec<ServerStatus>,
     /// Its agents.
@@ -179,5 +185,9 @@ pub async fn status(data_dir: &Path) -> Result<Status, Error> {
         ready: ready.contains_key(&agent.name),
     });
     let agents = agents.collect();
-    Ok(Status { data_dir: layout.root().to_owned(), kubeconfig: layout.kubeconfig(), servers, agents })
+    // A server with a shared port says that it is ready only while it listens there.
+    let behind = servers.iter().take(if cluster.shared_port.is_some() { servers.len() } else { 1 });
+    let answering = behind.filter(|server| server.ready).map(|server| server.name.clone()).collect();
+    let (data_dir, kubeconfig) = (layout.root().to_owned(), layout.kubeconfig());
+    Ok(Status { data_dir, kubeconfig, url: cluster.api_url(), answering, servers, agents })
 }

@@ -28,10 +28,25 @@ pub struct Cluster {
     pub domain: String,
     /// Where nodes talk to each other when they have namespaces of their own.
     pub segment: Option<Segment>,
+    /// Port of the Kubernetes API on which all servers that are ready listen, if there are several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_port: Option<u16>,
     /// The servers.
     pub servers: Vec<Server>,
     /// The agents.
     pub agents: Vec<Agent>,
+}
+
+impl Cluster {
+    /// The port that people use: the shared one, or that of the first server.
+    pub fn api_port(&self) -> u16 {
+        self.shared_port.or(self.servers.first().map(|server| server.api_port)).unwrap_or_default()
+    }
+
+    /// The Kubernetes API at that port.
+    pub fn api_url(&self) -> String {
+        format!("https://127.0.0.1:{}", self.api_port())
+    }
 }
 
 /// The bridge that joins the nodes' namespaces.
@@ -98,7 +113,7 @@ pub struct Agent {
 pub struct Offer {
     /// Four hex digits nobody uses yet.
     pub id: String,
-    /// Free TCP ports: three for each server, then one for each agent.
+    /// Free TCP ports: three for each server, then one for each agent, then one that the servers share.
     pub ports: Vec<u16>,
     /// Ranges that are routed already.
     pub routed: Vec<Ipv4Net>,
@@ -171,6 +186,7 @@ pub fn cluster(servers: u16, agents: u16, isolated: bool, offer: &Offer) -> Resu
         service_cidr: free_range(&offer.routed, (10, 96), 16).ok_or("no free range for services")?,
         domain: "cluster.local".to_owned(),
         segment,
+        shared_port: if servers > 1 { Some(port()?) } else { None },
         servers: planned_servers,
         agents: planned_agents,
     })
@@ -206,6 +222,7 @@ mod tests {
     fn one_agent_is_the_machine_itself() {
         let cluster = cluster(1, 1, false, &offer()).unwrap();
         assert_eq!(cluster.segment, None);
+        assert_eq!((cluster.shared_port, cluster.api_port()), (None, cluster.servers[0].api_port));
         assert_eq!(
             (cluster.agents[0].name.as_str(), cluster.agents[0].address),
             ("box", [192, 0, 2, 2].into())
@@ -226,8 +243,9 @@ mod tests {
         assert_eq!(addresses, [Ipv4Addr::new(172, 30, 0, 11), Ipv4Addr::new(172, 30, 0, 12)]);
         let mut ports: Vec<_> =
             cluster.servers.iter().flat_map(|s| [s.api_port, s.peer_port, s.etcd_port]).collect();
+        ports.extend(cluster.shared_port);
         ports.dedup();
-        assert_eq!(ports.len(), 9);
+        assert_eq!(ports.len(), 10);
     }
 
     #[test]

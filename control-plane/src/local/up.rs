@@ -80,7 +80,7 @@ pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<St
     }
     let probe = Probe::new(&layout)?;
     wait_for_servers(&layout, &cluster, &probe).await?;
-    progress(&format!("the API answers at {}", cluster.servers[0].api_url()));
+    progress(&format!("the API answers at {}", cluster.api_url()));
     for agent in &cluster.agents {
         start_agent(&layout, &cluster, agent, &pki, &request.program, progress)?;
     }
@@ -168,11 +168,12 @@ fn write_kubeconfig(
     cluster: &Cluster,
     pki: &Pki,
 ) -> Result<PathBuf, Error> {
-    let name = |n: usize, server: &Server| {
-        if n == 0 { "kontiki".to_owned() } else { format!("kontiki-{}", server.name) }
-    };
-    let servers: Vec<_> =
-        cluster.servers.iter().enumerate().map(|(n, server)| (name(n, server), server.api_url())).collect();
+    let mut servers = vec![("kontiki".to_owned(), cluster.api_url())];
+    if cluster.servers.len() > 1 {
+        servers.extend(
+            cluster.servers.iter().map(|server| (format!("kontiki-{}", server.name), server.api_url())),
+        );
+    }
     let text = pki.admin_kubeconfig(&servers).map_err(pki_failed)?;
     state::write_private(&layout.kubeconfig(), text.as_bytes())?;
     match &request.kubeconfig {
@@ -222,6 +223,7 @@ fn start_server(
         data_dir: dir.join("data"),
         pki_dir: Some(layout.pki()),
         listen: ([0, 0, 0, 0], server.api_port).into(),
+        listen_shared: cluster.shared_port.map(|port| ([0, 0, 0, 0], port).into()),
         advertise: advertise.into(),
         cluster_token: cluster.id.clone(),
         peers: cluster.servers.iter().map(peer).collect(),

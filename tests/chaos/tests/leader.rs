@@ -24,7 +24,7 @@ fn a_killed_leader_stops_no_rollout_and_no_container() -> anyhow::Result<()> {
     let container = cluster.get(&["pod", "witness"])?["status"]["containerStatuses"][0].clone();
 
     let leader = cluster.leader()?;
-    let survivor = if leader == "server-1" { "kontiki-server-2" } else { "kontiki" };
+    let survivor = if leader == "server-1" { "kontiki-server-2" } else { "kontiki-server-1" };
     let at = |arguments: &[&str]| cluster.kubectl_at(survivor, arguments, None);
     at(&["create", "configmap", "acknowledged", "--from-literal=before=kill"])?;
     at(&["-n", "hello", "set", "image", "deployment/hello", "web=docker.io/library/kontiki-hello:2"])?;
@@ -45,7 +45,7 @@ fn a_killed_leader_stops_no_rollout_and_no_container() -> anyhow::Result<()> {
         ensure!(servers.iter().all(|server| server["ready"] == true), "{status}");
         Ok(())
     })?;
-    let back = if leader == "server-1" { "kontiki".to_owned() } else { format!("kontiki-{leader}") };
+    let back = format!("kontiki-{leader}");
     ensure!(cluster.kubectl_at(&back, &["get", "configmap", "after", "-o", "name"], None)?.contains("after"));
     let now = cluster.get(&["pod", "witness"])?["status"]["containerStatuses"][0].clone();
     let same = now["containerID"] == container["containerID"] && now["restartCount"] == 0;

@@ -120,7 +120,7 @@ impl Cluster {
         Ok(serde_json::from_str(&run(&["status", "--data-dir", &data, "-o", "json"])?)?)
     }
 
-    /// Runs kubectl against the first server; the output, or an error with what it complained about.
+    /// Runs kubectl against whichever server answers; the output, or an error with what it complained about.
     pub fn kubectl(&self, arguments: &[&str]) -> anyhow::Result<String> {
         self.kubectl_at("kontiki", arguments, None)
     }

@@ -43,8 +43,8 @@ fn servers(cluster: &Cluster) -> anyhow::Result<Vec<(String, u64)>> {
     servers.sort_by_key(|server| server["leader"] != true);
     ensure!(servers[0]["leader"] == true, "nobody leads: {status}");
     let one = |server: &serde_json::Value| {
-        let name = server["name"].as_str().context("no name")?.to_owned();
-        let context = if name == "server-1" { "kontiki".to_owned() } else { format!("kontiki-{name}") };
+        let name = server["name"].as_str().context("no name")?;
+        let context = format!("kontiki-{name}");
         Ok((context, server["pid"].as_u64().context("does not run")?))
     };
     servers.iter().map(one).collect()

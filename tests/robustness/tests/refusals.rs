@@ -50,6 +50,10 @@ fn commands_say_what_they_do_not_understand() -> anyhow::Result<()> {
     refused(&["up", "--bogus"], &["--bogus", "Usage"])?;
     refused(&["server"], &["--data-dir"])?;
     refused(&["agent"], &["name"])?;
+    refused(&["agent", "--join", "192.0.2.1"], &["--token"])?;
+    refused(&["server", "--join", "192.0.2.1", "--token", "abc"], &["ID.SECRET.HASH"])?;
+    refused(&["token", "create", "--data-dir", &none], &["holds no keys", &none])?;
+    refused(&["leave", "--data-dir", &none], &["belongs to no server", &none])?;
     for command in ["status", "down"] {
         refused(&[command, "--data-dir", &none], &["there is no cluster in", &none, "kontiki up"])?;
     }

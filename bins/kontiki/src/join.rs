@@ -1,0 +1,31 @@
+//! The flags with which servers and agents join a cluster.
+
+use clap::Args;
+use kontiki::join::Invitation;
+
+/// Where a server that joins keeps its state, unless it is told otherwise; that of the unit for systemd.
+pub const SERVER_DIR: &str = "/var/lib/kontiki";
+/// The same for an agent.
+pub const AGENT_DIR: &str = "/var/lib/kontiki-agent";
+
+#[derive(Args)]
+pub struct Join {
+    /// Join the cluster of this server, or of this virtual address. Has no effect once the machine has joined
+    #[arg(long, value_name = "ADDRESS", requires = "token")]
+    join: Option<String>,
+    /// The token to join with, from `kontiki token create`
+    #[arg(long, env = "KONTIKI_TOKEN", hide_env_values = true)]
+    token: Option<String>,
+}
+
+impl Join {
+    /// The token is read here and not by clap, whose errors repeat what they refuse.
+    pub fn invitation(&self) -> anyhow::Result<Option<Invitation>> {
+        let (Some(address), Some(token)) = (&self.join, &self.token) else { return Ok(None) };
+        Ok(Some(Invitation { address: address.clone(), token: token.parse()? }))
+    }
+
+    pub fn is_asked(&self) -> bool {
+        self.join.is_some()
+    }
+}

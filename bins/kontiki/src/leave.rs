@@ -1,0 +1,74 @@
+//! `kontiki leave`
+
+use std::path::{Path, PathBuf};
+
+use anyhow::bail;
+use clap::Args;
+use kontiki::{
+    join::{node, server},
+    program,
+};
+
+use crate::join::{AGENT_DIR, SERVER_DIR};
+
+/// Take this machine out of its cluster.
+///
+/// On a node: ends the agent, removes its containers and networks, and deletes the Node. Volumes stay on the disk. To move the pods
+/// away first, run `kubectl drain`.
+///
+/// On a server, which must be running: removes it from the store, whereupon it ends.
+#[derive(Args)]
+pub struct Leave {
+    /// Directory of the agent or the server [default: /var/lib/kontiki-agent or /var/lib/kontiki]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Remove this other server instead, such as one whose machine is lost
+    #[arg(long, value_name = "NAME")]
+    server: Option<String>,
+    /// Port of the API server on this machine [default: 6443]
+    #[arg(long)]
+    port: Option<u16>,
+}
+
+impl Leave {
+    pub fn run(self) -> anyhow::Result<()> {
+        let dir = match self.data_dir {
+            Some(dir) => dir,
+            None if self.server.is_some() || node::last_options(Path::new(AGENT_DIR))?.is_none() => {
+                SERVER_DIR.into()
+            }
+            None if is_of_server(Path::new(SERVER_DIR)) => {
+                bail!(
+                    "this machine is a node and a server: say with --data-dir {AGENT_DIR} or {SERVER_DIR} which one leaves"
+                )
+            }
+            None => AGENT_DIR.into(),
+        };
+        if dir.join("cluster.json").exists() {
+            bail!("{} holds a cluster that `up` started: `kontiki down` ends it", dir.display());
+        }
+        if self.server.is_some() || is_of_server(&dir) {
+            let is_own = self.server.is_none();
+            let name = program::block_on(server::leave(&dir, self.port, self.server))??;
+            println!("the server {name} has left the cluster");
+            if is_own {
+                println!("{} still holds the keys and the data of the cluster: delete it", dir.display());
+            }
+            return Ok(());
+        }
+        let Some(options) = node::last_options(&dir)? else {
+            bail!("{} belongs to no server, and to no node that has joined a cluster", dir.display());
+        };
+        if let Some(namespace) = &options.network_namespace {
+            crate::agent::enter(namespace)?;
+        }
+        let name = options.name.clone();
+        program::block_on(node::leave(options, &|step| println!("{step}")))??;
+        println!("the node {name} has left the cluster");
+        Ok(())
+    }
+}
+
+fn is_of_server(dir: &Path) -> bool {
+    dir.join("pki/ca.key").exists()
+}

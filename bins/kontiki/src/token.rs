@@ -1,0 +1,107 @@
+//! `kontiki token`
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use kontiki::{
+    join::tokens::{Listed, Role, SignedDuration, Timestamp, Tokens},
+    program,
+};
+
+use crate::join::SERVER_DIR;
+
+/// Directory of a cluster that `up` started, unless it was given another.
+const LOCAL_DIR: &str = ".kontiki";
+
+/// Make, list and revoke the tokens with which machines join a cluster.
+///
+/// Reads the cluster's keys, so it runs where a server runs.
+#[derive(Args)]
+pub struct Token {
+    /// Directory of a server, or of a cluster that `up` started [default: .kontiki if it exists, or /var/lib/kontiki]
+    #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR", global = true)]
+    data_dir: Option<PathBuf>,
+    /// Port of the API server on this machine [default: that of the cluster, or 6443]
+    #[arg(long, global = true)]
+    port: Option<u16>,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Make a token and print it; any number of machines can join with it until it expires
+    Create {
+        /// For servers. Who has such a token gets all keys of the cluster
+        #[arg(long)]
+        server: bool,
+        /// How long it is valid, such as 30m or 48h; 0 for ever [default: 24h, for servers 1h]
+        #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
+        ttl: Option<SignedDuration>,
+        /// What it is for, to be shown by `list`
+        #[arg(long, default_value = "")]
+        description: String,
+        /// Print the whole command that joins with it
+        #[arg(long)]
+        print_join_command: bool,
+    },
+    /// Show the tokens, without their secrets
+    List,
+    /// Revoke a token. Machines that have joined with it stay
+    Delete {
+        /// The token, or its id
+        token: String,
+    },
+}
+
+fn parse_ttl(text: &str) -> Result<SignedDuration, String> {
+    let ttl = if text == "0" { Some(SignedDuration::ZERO) } else { text.parse().ok() };
+    ttl.filter(|ttl| !ttl.is_negative()).ok_or_else(|| "expected a time such as 30m or 48h, or 0".to_owned())
+}
+
+impl Token {
+    pub fn run(self) -> anyhow::Result<()> {
+        let usual = if Path::new(LOCAL_DIR).exists() { LOCAL_DIR } else { SERVER_DIR };
+        let tokens = Tokens::of(&self.data_dir.unwrap_or_else(|| usual.into()), self.port)?;
+        match self.command {
+            Command::Create { server, ttl, description, print_join_command } => {
+                let (role, hours, command) =
+                    if server { (Role::Server, 1, "server") } else { (Role::Node, 24, "agent") };
+                let lifetime =
+                    Some(ttl.unwrap_or(SignedDuration::from_hours(hours))).filter(|ttl| !ttl.is_zero());
+                let address = print_join_command
+                    .then(|| program::block_on(tokens.address()))
+                    .transpose()?
+                    .transpose()?;
+                let token = program::block_on(tokens.create(role, lifetime, &description))??;
+                match address {
+                    Some(address) => println!("kontiki {command} --join {address} --token {token}"),
+                    None => println!("{token}"),
+                }
+            }
+            Command::List => table(&program::block_on(tokens.list())??),
+            Command::Delete { token } => {
+                program::block_on(tokens.delete(&token))??;
+                println!("the token is revoked");
+            }
+        }
+        Ok(())
+    }
+}
+
+fn table(tokens: &[Listed]) {
+    println!("{:<9}{:<9}{:<23}DESCRIPTION", "ID", "FOR", "EXPIRES");
+    for Listed { id, role, expires, description } in tokens {
+        let role = match role {
+            Some(Role::Node) => "nodes",
+            Some(Role::Server) => "servers",
+            None => "-",
+        };
+        let expires = match expires {
+            Some(end) if *end < Timestamp::now() => "expired".to_owned(),
+            Some(end) => end.to_string(),
+            None => "never".to_owned(),
+        };
+        println!("{id:<9}{role:<9}{expires:<23}{description}");
+    }
+}

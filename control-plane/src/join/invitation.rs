@@ -1,0 +1,143 @@
+//! What a machine is told to join with, and its first contact with the cluster.
+
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    sync::Arc,
+    time::Duration,
+};
+
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::time::Instant;
+use tracing::info;
+
+use super::{
+    Error, Token,
+    cluster_info::{self, Settings},
+    pinning::Pinned,
+};
+use crate::local::SERVER_PORT;
+
+/// How long a server may be away or not ready while a machine joins or leaves: it may be starting at the same time.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// Wait between two tries.
+const RETRY: Duration = Duration::from_millis(250);
+
+/// An address and a token.
+#[derive(Clone, Debug)]
+pub struct Invitation {
+    /// Any server of the cluster, or its virtual address: a host, with or without `https://` and a port.
+    pub address: String,
+    /// What `kontiki token create` printed.
+    pub token: Token,
+}
+
+/// A way to ask the cluster, as the holder of a token or of a certificate.
+pub(super) struct Session {
+    pub(super) http: crate::http::Client,
+    /// Hosts with ports. One after the other is tried.
+    pub(super) servers: Vec<String>,
+}
+
+impl Invitation {
+    /// Reads what the cluster says about itself.
+    pub(super) async fn accept(&self) -> Result<(Session, Settings), Error> {
+        let verifier = Arc::new(Pinned::new(&self.token.authority));
+        let http = crate::http::Client::with_token(self.token.bearer(), verifier)?;
+        let session = Session { http, servers: vec![host_and_port(&self.address)] };
+        // A server that has just started knows neither the roles nor the ConfigMap yet.
+        let is_early = |why: &crate::http::Error| why.is_transient() || why.is(403) || why.is(404);
+        match session.ask_while(is_early, http::Method::GET, cluster_info::PATH, None).await {
+            Ok(found) => Ok((session, Settings::of(&found)?)),
+            Err(why) if why.is(401) => Err(Error::Refused(format!(
+                "the cluster does not take the token {}: it has expired or was deleted. `kontiki token create` makes a new one",
+                self.token.id
+            ))),
+            Err(why) => Err(why.into()),
+        }
+    }
+
+    /// The address from which this machine reaches the cluster. `flag` is how people say it if this does not find it.
+    pub(super) async fn own_address(&self, settings: &Settings, flag: &str) -> Result<IpAddr, Error> {
+        // Connecting a datagram socket sends nothing, but makes the kernel choose a source address.
+        let source = |server: SocketAddr| {
+            let any: IpAddr =
+                if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+            let socket = UdpSocket::bind((any, 0)).ok()?;
+            socket.connect(server).and_then(|()| socket.local_addr()).ok().map(|own| own.ip())
+        };
+        let named = tokio::net::lookup_host(host_and_port(&self.address)).await;
+        let mut sources =
+            named.into_iter().flatten().chain(settings.servers.iter().copied()).filter_map(source);
+        let found = sources.find(|own| !own.is_loopback() && Some(*own) != settings.virtual_ip);
+        found.ok_or_else(|| {
+            Error::Refused(format!("cannot find the address of this machine: give it with {flag}"))
+        })
+    }
+}
+
+impl Session {
+    /// What a server answers with success. Servers that are away or not ready are asked again for a while.
+    pub(super) async fn ask<T: DeserializeOwned>(
+        &self,
+        method: http::Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<T, crate::http::Error> {
+        self.ask_while(crate::http::Error::is_transient, method, path, body).await
+    }
+
+    async fn ask_while<T: DeserializeOwned>(
+        &self,
+        again: fn(&crate::http::Error) -> bool,
+        method: http::Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<T, crate::http::Error> {
+        let deadline = Instant::now() + PATIENCE;
+        for (tries, server) in self.servers.iter().cycle().enumerate() {
+            match self.http.ask(method.clone(), server, path, body).await {
+                Err(why) if again(&why) && Instant::now() < deadline => {
+                    if tries + 1 == self.servers.len() {
+                        info!(%why, "waiting for a server");
+                    }
+                }
+                answer => return answer,
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+        Err(crate::http::Error::Connection {
+            address: "no address".to_owned(),
+            why: "none is known".to_owned(),
+        })
+    }
+}
+
+/// `HOST:PORT` of an address as people write it.
+pub(super) fn host_and_port(address: &str) -> String {
+    let address = address.trim_start_matches("https://").trim_end_matches('/');
+    match address.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(ip) => SocketAddr::new(ip, SERVER_PORT).to_string(),
+        Err(_) if address.contains(':') => address.to_owned(),
+        Err(_) => format!("{address}:{SERVER_PORT}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scheme_and_port_may_be_left_out() {
+        for (written, meant) in [
+            ("10.0.0.1", "10.0.0.1:6443"),
+            ("https://10.0.0.1:7000/", "10.0.0.1:7000"),
+            ("api.example.com", "api.example.com:6443"),
+            ("fd00::1", "[fd00::1]:6443"),
+            ("https://[fd00::1]", "[fd00::1]:6443"),
+            ("[fd00::1]:7000", "[fd00::1]:7000"),
+        ] {
+            assert_eq!(host_and_port(written), meant);
+        }
+    }
+}

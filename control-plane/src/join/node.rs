@@ -1,0 +1,202 @@
+//! A node joins and leaves.
+//!
+//! | in the data directory | what |
+//! |---|---|
+//! | `joined.json` | its name and address, and what it knows of the cluster |
+//! | `pki/` | the authority's certificate, and its own two certificates with their keys |
+//! | `options.json` | what the agent was last started with, so that `kontiki leave` needs no flags |
+//! | `agent.lock` | locked while the agent runs |
+//! | `left` | the node has left, or is leaving: the agent ends, and does not start again |
+
+use std::{
+    fs::{File, TryLockError},
+    net::IpAddr,
+    path::Path,
+    time::Duration,
+};
+
+use async_recursion::async_recursion as boxed;
+use controllers::joining::LEAVING;
+use http::Method;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use tracing::info;
+
+use super::{
+    Error, Invitation, JOINED,
+    cluster_info::Settings,
+    read_json, remove,
+    signing::{self, Usage},
+    write_json,
+};
+use crate::{
+    agent::{self, Options},
+    local::{self, machine, state::write_private},
+};
+
+const OPTIONS: &str = "options.json";
+const LOCK: &str = "agent.lock";
+const LEFT: &str = "left";
+/// Longest wait for the agent to end, and for the Node to be deleted.
+const LEAVE_PATIENCE: Duration = Duration::from_secs(60);
+/// How often either is looked at.
+const LEAVE_POLL: Duration = Duration::from_millis(100);
+
+/// What a node remembers of joining.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Joined {
+    name: String,
+    address: IpAddr,
+    pub(super) cluster: Settings,
+}
+
+impl Joined {
+    pub(super) fn read(data_dir: &Path) -> Result<Option<Self>, Error> {
+        read_json(&data_dir.join(JOINED))
+    }
+
+    pub(super) fn write(&self, data_dir: &Path) -> Result<(), Error> {
+        write_json(&data_dir.join(JOINED), self)
+    }
+
+    fn configure(&self, mut options: Options) -> Options {
+        (options.name, options.address) = (self.name.clone(), self.address);
+        options.use_pki_dir(&options.data_dir.join("pki"));
+        self.cluster.configure_node(&mut options);
+        options
+    }
+}
+
+/// The options with which the agent of a node that joins, or has joined, is to start. Those of other nodes stay as they are.
+///
+/// A name that is empty stands for the machine's, and a loopback address for the one from which it reaches the cluster.
+#[boxed]
+pub async fn prepare(options: Options, invitation: Option<Invitation>) -> Result<Options, Error> {
+    let dir = options.data_dir.clone();
+    let mut joined = match (Joined::read(&dir)?, &invitation) {
+        (None, None) => return Ok(options),
+        _ if has_left(&dir) => return Err(left(&dir)),
+        (Some(joined), _) => joined,
+        (None, Some(invitation)) => join(&options, invitation).await?,
+    };
+    if !options.name.is_empty() && options.name != joined.name {
+        let (dir, name) = (dir.display(), &joined.name);
+        return Err(Error::Refused(format!("{dir} belongs to the node {name}, not to {}", options.name)));
+    }
+    let has_moved = !options.address.is_loopback() && options.address != joined.address;
+    joined.address = if has_moved { options.address } else { joined.address };
+    let options = joined.configure(options);
+    if has_moved {
+        remove(&options.server_certificate)?;
+        joined.write(&dir)?;
+    }
+    if !options.server_certificate.exists() {
+        Usage::Serving.obtain(&options, &signing::session(&options)?).await?;
+    }
+    if let (true, Some(invitation)) = (Usage::Client.is_due(&options, Timestamp::now())?, &invitation) {
+        // A machine that was switched off for a year cannot renew by itself. Its key still has the right to its name.
+        let renewed = async { Usage::Client.obtain(&options, &invitation.accept().await?.0).await };
+        if let Err(why) = renewed.await {
+            info!(%why, "the token does not renew the node's certificate");
+        }
+    }
+    write_json(&dir.join(OPTIONS), &options)?;
+    Ok(options)
+}
+
+async fn join(options: &Options, invitation: &Invitation) -> Result<Joined, Error> {
+    let name = if options.name.is_empty() { machine::hostname() } else { options.name.clone() };
+    let (session, cluster) = invitation.accept().await?;
+    let address = match options.address {
+        given if given.is_loopback() => invitation.own_address(&cluster, "--address").await?,
+        given => given,
+    };
+    let joined = Joined { name, address, cluster };
+    let options = joined.configure(options.clone());
+    options.validate().map_err(|why| Error::Refused(why.to_string()))?;
+    write_private(&options.ca, joined.cluster.ca.as_bytes())?;
+    Usage::Client.obtain(&options, &session).await?;
+    joined.write(&options.data_dir)?;
+    info!(node = joined.name, %address, "joined the cluster");
+    Ok(joined)
+}
+
+/// What the agent of a node that has joined was last started with; `None` for any other directory.
+pub fn last_options(data_dir: &Path) -> Result<Option<Options>, Error> {
+    let Some(joined) = Joined::read(data_dir)? else { return Ok(None) };
+    let options: Options = read_json(&data_dir.join(OPTIONS))?.unwrap_or_default();
+    let data_dir = local::state::Layout::new(data_dir).root().to_owned();
+    Ok(Some(joined.configure(Options { data_dir, ..options })))
+}
+
+/// Ends the agent, removes its containers and networks, has the Node deleted, and forgets the node's keys. Volumes stay.
+/// If this fails it can be done again.
+#[boxed]
+pub async fn leave(options: Options, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
+    let (dir, name) = (&options.data_dir, &options.name);
+    write_private(&dir.join(LEFT), b"")?;
+    progress("stopping the agent");
+    let deadline = Instant::now() + LEAVE_PATIENCE;
+    let _lock = loop {
+        match lock(dir)? {
+            Some(lock) => break lock,
+            None if Instant::now() > deadline => {
+                return Err(Error::Refused("the agent does not end".to_owned()));
+            }
+            None => tokio::time::sleep(LEAVE_POLL).await,
+        }
+    };
+    progress("removing containers and networks");
+    agent::clean_up(options.clone()).await.map_err(|why| Error::CleanUp(Box::new(why)))?;
+    progress(&format!("deleting the node {name}"));
+    delete_node(&options).await.map_err(|why| {
+        Error::Refused(format!(
+            "the cluster still has the node ({why}): try again, or run `kubectl delete node {name}`"
+        ))
+    })?;
+    remove(&dir.join(JOINED))?;
+    let keys = [Usage::Client, Usage::Serving].map(|usage| usage.files(&options));
+    keys.into_iter().flat_map(|(certificate, key)| [certificate, key]).try_for_each(remove)
+}
+
+/// A node may not delete its Node, but may ask the controllers to.
+pub(super) async fn delete_node(options: &Options) -> Result<(), Error> {
+    let (session, path) = (signing::session(options)?, format!("/api/v1/nodes/{}", options.name));
+    let wish = json!({"metadata": {"annotations": {LEAVING: "true"}}});
+    let mut answer = session.ask::<Value>(Method::PATCH, &path, Some(&wish)).await;
+    let deadline = Instant::now() + LEAVE_PATIENCE;
+    while Instant::now() < deadline {
+        match answer {
+            Ok(_) => tokio::time::sleep(LEAVE_POLL).await,
+            Err(why) if why.is(404) => return Ok(()),
+            Err(why) => return Err(why.into()),
+        }
+        answer = session.ask(Method::GET, &path, None).await;
+    }
+    Err(Error::Refused("it was not deleted in time".to_owned()))
+}
+
+/// Whether `kontiki leave` was run on this directory.
+pub(super) fn has_left(data_dir: &Path) -> bool {
+    data_dir.join(LEFT).exists()
+}
+
+/// Why the agent does not run then. A service manager starts it again and again, perhaps with a token that is still valid.
+pub(super) fn left(data_dir: &Path) -> Error {
+    let marker = data_dir.join(LEFT);
+    Error::Refused(format!("this node has left its cluster; to join again, delete {}", marker.display()))
+}
+
+/// The lock that the agent holds while it runs; `None` if another process has it.
+pub(super) fn lock(data_dir: &Path) -> Result<Option<File>, Error> {
+    let path = data_dir.join(LOCK);
+    let failed = |source| local::Error::File { action: "lock", path: path.clone(), source };
+    let file = File::create(&path).map_err(failed)?;
+    match file.try_lock() {
+        Ok(()) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => Ok(None),
+        Err(TryLockError::Error(source)) => Err(failed(source).into()),
+    }
+}

@@ -1,0 +1,168 @@
+//! A server joins and leaves. [`membership`](super::membership) is the other end.
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::Path,
+};
+
+use apiserver::{membership::PATH, query::encode};
+use async_recursion::async_recursion as boxed;
+use http::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tracing::info;
+
+use super::{
+    Error, Invitation, JOINED, cluster_info::Settings, membership::Admitted, read, read_json, write_json,
+};
+use crate::{
+    control_plane::{Options, Peer},
+    local::{Admin, machine, state::write_private},
+    pki::Pki,
+};
+
+/// Port at which the members of the store reach each other unless they are given another, as etcd's.
+const PEER_PORT: u16 = 2380;
+
+/// What a server remembers of joining.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Joined {
+    name: String,
+    advertise: IpAddr,
+    listen_peer: Option<SocketAddr>,
+    peers: Vec<Peer>,
+    cluster_token: String,
+    cluster: Settings,
+}
+
+/// The servers of a cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Servers {
+    /// All of them, also those that do not run.
+    pub servers: Vec<Listed>,
+    /// The address at which the one that leads answers.
+    pub virtual_ip: Option<IpAddr>,
+}
+
+/// One of them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Listed {
+    /// Its name; empty until it has started once.
+    pub name: String,
+    /// Where the others reach its member of the store.
+    pub peer_url: String,
+    /// Whether it has caught up since it joined, and counts for the majority.
+    pub votes: bool,
+    /// Whether it leads the store.
+    pub leads: bool,
+}
+
+/// Asks the server that runs from this directory which servers there are.
+#[boxed]
+pub async fn list(data_dir: &Path, port: Option<u16>) -> Result<Servers, Error> {
+    Ok(Admin::of(data_dir, port, "kontiki-status")?.ask(Method::GET, PATH, None).await?)
+}
+
+/// The options with which a server is to start: one that joins, one that has joined, or one that others may join.
+///
+/// A name that is empty stands for the machine's in a server that joins, and for the default in others. A loopback
+/// address stands for the one from which it reaches the cluster.
+#[boxed]
+pub async fn prepare(mut options: Options, invitation: Option<Invitation>) -> Result<Options, Error> {
+    let joined = match (read_json::<Joined>(&options.data_dir.join(JOINED))?, invitation) {
+        (Some(joined), _) => joined,
+        (None, Some(invitation)) => join(options.clone(), &invitation).await?,
+        (None, None) => {
+            if options.name.is_empty() {
+                options.name = Options::default().name;
+            }
+            if options.peers.is_empty() && options.etcd_servers.is_empty() && !options.advertise.is_loopback()
+            {
+                options.listen_peer.get_or_insert(SocketAddr::new(options.advertise, PEER_PORT));
+            }
+            return Ok(options);
+        }
+    };
+    let is_renamed = !options.name.is_empty() && options.name != joined.name;
+    if is_renamed || !options.advertise.is_loopback() && options.advertise != joined.advertise {
+        let (dir, Joined { name, advertise, .. }) = (options.data_dir.display(), joined);
+        return Err(Error::Refused(format!("{dir} belongs to the server {name} at {advertise}")));
+    }
+    joined.cluster.configure_server(&mut options);
+    Ok(Options {
+        name: joined.name,
+        advertise: joined.advertise,
+        listen_peer: joined.listen_peer,
+        peers: joined.peers,
+        has_joined: true,
+        cluster_token: joined.cluster_token,
+        ..options
+    })
+}
+
+async fn join(mut options: Options, invitation: &Invitation) -> Result<Joined, Error> {
+    let refuse = |why: String| Err(Error::Refused(why));
+    if options.data_dir.join("store").exists() {
+        let dir = options.data_dir.display();
+        return refuse(format!(
+            "{dir} holds the data of a server that has not joined: leave out --join, or name another directory"
+        ));
+    }
+    let (session, cluster) = invitation.accept().await?;
+    if options.name.is_empty() {
+        options.name = machine::hostname();
+    }
+    if options.advertise.is_loopback() {
+        options.advertise = invitation.own_address(&cluster, "--advertise").await?;
+    }
+    options.listen_peer.get_or_insert(SocketAddr::new(options.advertise, PEER_PORT));
+    // The service `kubernetes` has one port for all its addresses.
+    if options.listen.port() != cluster.port {
+        return refuse(format!(
+            "the servers of this cluster listen on port {}: say so with --listen",
+            cluster.port
+        ));
+    }
+    let keys = options.authorities();
+    if read(&keys.join("ca.crt"))?.is_some_and(|ca| ca != cluster.ca) {
+        return refuse(format!("{} holds the keys of another cluster", keys.display()));
+    }
+    let peer_url = options.peer_url().unwrap_or_default();
+    let path = format!("{PATH}?name={}&peerUrl={}", encode(&options.name), encode(&peer_url));
+    let admitted: Admitted = match session.ask(Method::POST, &path, None).await {
+        Err(why) if why.is(403) => {
+            return refuse(
+                "this token is for nodes; `kontiki token create --server` makes one for servers".to_owned(),
+            );
+        }
+        answer => answer?,
+    };
+    if admitted.has_own_encryption && options.encryption_provider_config.is_none() {
+        return refuse(
+            "the servers of this cluster have an --encryption-provider-config: this one needs it too"
+                .to_owned(),
+        );
+    }
+    for (name, text) in Pki::FILES.iter().filter_map(|name| Some((name, admitted.keys.get(*name)?))) {
+        write_private(&keys.join(name), text.as_bytes())?;
+    }
+    let Options { name, advertise, listen_peer, data_dir, .. } = options;
+    let Admitted { peers, cluster_token, .. } = admitted;
+    let joined = Joined { name, advertise, listen_peer, peers, cluster_token, cluster };
+    write_json(&data_dir.join(JOINED), &joined)?;
+    info!(server = joined.name, %advertise, "joined the cluster");
+    Ok(joined)
+}
+
+/// Removes a server from its cluster, through the one that runs from this directory: that one itself, or another by
+/// its name. Returns the name. A server that is removed ends within seconds.
+#[boxed]
+pub async fn leave(data_dir: &Path, port: Option<u16>, name: Option<String>) -> Result<String, Error> {
+    let admin = Admin::of(data_dir, port, "kontiki-leave")?;
+    let path = format!("{PATH}?name={}", encode(name.as_deref().unwrap_or_default()));
+    let removed: Value = admin.ask(Method::DELETE, &path, None).await?;
+    Ok(removed["name"].as_str().unwrap_or_default().to_owned())
+}

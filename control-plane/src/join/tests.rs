@@ -1,0 +1,124 @@
+//! Nodes join a real server on loopback. No agent runs, so this needs no root.
+
+use std::sync::Arc;
+
+use client::{Client, grpc::Remote};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Node;
+use tempfile::TempDir;
+
+use super::{
+    Error, Invitation, Token, node, server,
+    signing::Usage,
+    tokens::{Role, Tokens},
+    upkeep::Upkeep,
+};
+use crate::{ControlPlane, Options, agent};
+
+struct Cluster {
+    server: ControlPlane,
+    tokens: Tokens,
+    dir: TempDir,
+}
+
+impl Cluster {
+    async fn start() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("server");
+        let server = ControlPlane::start(Options::in_dir(&data)).await.unwrap();
+        server.ready().await.unwrap();
+        Self { tokens: Tokens::of(&data, Some(server.address().port())).unwrap(), server, dir }
+    }
+
+    async fn token(&self, role: Role) -> Token {
+        self.tokens.create(role, Some(SignedDuration::from_hours(1)), "for a test").await.unwrap()
+    }
+
+    fn invitation(&self, token: &Token) -> Option<Invitation> {
+        Some(Invitation { address: self.server.url(), token: token.clone() })
+    }
+
+    /// The options of a node, once the machine with this number has joined under this name.
+    async fn join(&self, machine: u8, name: &str, token: &Token) -> Result<agent::Options, Error> {
+        let options = agent::Options {
+            name: name.to_owned(),
+            address: [192, 0, 2, machine].into(),
+            data_dir: self.dir.path().join(machine.to_string()),
+            ..agent::Options::default()
+        };
+        node::prepare(options, self.invitation(token)).await
+    }
+}
+
+fn remote(options: &agent::Options) -> Arc<Remote> {
+    Arc::new(Remote::connect(&options.servers, &options.tls().unwrap()).unwrap())
+}
+
+#[track_caller]
+fn assert_says<T: std::fmt::Debug>(result: Result<T, impl std::error::Error>, words: &str) {
+    let said = client::error::chain(&result.unwrap_err());
+    assert!(said.contains(words), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_lets_nodes_in_and_nothing_else() {
+    let cluster = Cluster::start().await;
+    let token = cluster.token(Role::Node).await;
+    let first = cluster.join(1, "n1", &token).await.unwrap();
+    Client::new(remote(&first)).get::<Node>("", "n1").await.unwrap();
+
+    assert_says(cluster.join(2, "n1", &token).await, "has a node n1 already");
+    assert_says(cluster.join(2, "N 2", &token).await, "cannot be the name of a node");
+    let as_server = Options {
+        listen: cluster.server.address(),
+        advertise: [192, 0, 2, 3].into(),
+        ..Options::in_dir(cluster.dir.path().join("3"))
+    };
+    assert_says(server::prepare(as_server, cluster.invitation(&token)).await, "this token is for nodes");
+    let (session, _) = cluster.invitation(&token).unwrap().accept().await.unwrap();
+    let secrets = session.ask::<serde_json::Value>(http::Method::GET, "/api/v1/secrets", None).await;
+    assert!(secrets.unwrap_err().is(403));
+    let as_api = agent::Options { address: [10, 96, 0, 1].into(), ..first.clone() };
+    assert_says(node::prepare(as_api, None).await, "10.96.0.1 is an address of a server");
+
+    let foreign = Token { authority: "0".repeat(64), ..token.clone() };
+    assert_says(cluster.join(4, "n4", &foreign).await, "the token names another authority");
+    let expired = cluster.tokens.create(Role::Node, Some(SignedDuration::from_secs(-1)), "").await.unwrap();
+    assert_says(cluster.join(4, "n4", &expired).await, "has expired or was deleted");
+    let other = cluster.token(Role::Server).await;
+    cluster.tokens.delete(token.id()).await.unwrap();
+    let listed = cluster.tokens.list().await.unwrap();
+    assert_eq!(
+        listed.iter().map(|one| (one.id.as_str(), one.role)).collect::<Vec<_>>(),
+        [(other.id(), Some(Role::Server))]
+    );
+    assert_says(cluster.join(4, "n4", &token).await, "has expired or was deleted");
+    // Who has joined needs the token no more.
+    cluster.join(1, "n1", &token).await.unwrap();
+    cluster.server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_renews_its_certificates_and_does_not_come_back_once_it_has_left() {
+    let cluster = Cluster::start().await;
+    let token = cluster.token(Role::Node).await;
+    let options = cluster.join(1, "n1", &token).await.unwrap();
+    let remote = remote(&options);
+    let (upkeep, client) = (Upkeep::new(&options, remote.clone()).unwrap(), Client::new(remote));
+    let certificates =
+        || [Usage::Client, Usage::Serving].map(|usage| std::fs::read(usage.files(&options).0).unwrap());
+    let after = |days: i64| Timestamp::now() + SignedDuration::from_hours(24 * days);
+    let before = certificates();
+    upkeep.renew(after(240)).await.unwrap();
+    assert_eq!(certificates(), before);
+    upkeep.renew(after(250)).await.unwrap();
+    assert!(certificates().iter().zip(&before).all(|(new, old)| new != old));
+    client.get::<Node>("", "n1").await.unwrap();
+
+    node::delete_node(&options).await.unwrap();
+    let mut again = Node::default();
+    again.metadata.name = Some("n1".to_owned());
+    assert_says(client.create(&again).await, "has left the cluster");
+    cluster.join(2, "n1", &token).await.unwrap();
+    cluster.server.stop().await.unwrap();
+}

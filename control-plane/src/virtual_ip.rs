@@ -1,0 +1,97 @@
+//! One address for the servers of several machines. The server whose member leads the store has it.
+//!
+//! That server has a majority behind it, so of two parts of a network only the one that works answers, and the address
+//! moves as fast as the store elects a leader.
+
+use std::{net::IpAddr, time::Duration};
+
+use client::error::chain;
+use network::announce;
+use tokio_util::sync::CancellationToken;
+use tracing::{error, info};
+
+use crate::control_plane::Options;
+
+/// How often the holder checks that it still serves, and renews and announces the address.
+const RENEW: Duration = Duration::from_millis(500);
+/// A server that cannot answer a read for this long gives the address up.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// The kernel removes the address this long after its last renewal: that of a server that was killed, or hangs. Until
+/// then its machine answers for it too, and the announcements of the new holder put the neighbours right again.
+const LIFETIME: Duration = Duration::from_secs(4);
+
+/// Says why a server with these options could not serve at its virtual address.
+pub(crate) fn check(options: &Options) -> Result<(), String> {
+    let Some(address) = options.virtual_ip else { return Ok(()) };
+    let listen = options.listen.ip();
+    if !options.etcd_servers.is_empty() {
+        return Err(
+            "a virtual address follows the leader of the store, so it cannot be used with etcdServers"
+                .to_owned(),
+        );
+    }
+    if !listen.is_unspecified() || address.is_ipv6() && listen.is_ipv4() {
+        let all = if address.is_ipv4() { "0.0.0.0" } else { "[::]" };
+        return Err(format!("to serve at the virtual address {address}, listen on {all}, not on {listen}"));
+    }
+    announce::check(address).map_err(|why| format!("the virtual address cannot be used: {}", chain(&why)))
+}
+
+/// Holds the address whenever this server leads and is ready, until `stop`.
+pub(crate) async fn run(
+    address: IpAddr,
+    store: store::Handle,
+    api: apiserver::Handle,
+    stop: CancellationToken,
+) {
+    let mut leadership = store.leadership();
+    // An earlier process may have left the address here, so the first round removes it if it is not ours.
+    let (mut held, mut has_failed) = (None, false);
+    while !stop.is_cancelled() {
+        let leads = leadership.borrow_and_update().is_self;
+        let is_ours =
+            leads && tokio::time::timeout(PATIENCE, api.ready()).await.is_ok_and(|ready| ready.is_ok());
+        let done = match (is_ours, held) {
+            (true, _) => announce::add(address, LIFETIME).await.and_then(|()| announce::announce(address)),
+            (false, Some(false)) => Ok(()),
+            (false, Some(true) | None) => announce::remove(address).await,
+        };
+        match &done {
+            Ok(()) if is_ours != held.unwrap_or(false) => {
+                info!(%address, is_ours, "the virtual address has moved")
+            }
+            Err(why) if !has_failed => {
+                error!(
+                    error = chain(why),
+                    "the virtual address cannot move; the server needs CAP_NET_ADMIN and CAP_NET_RAW"
+                );
+            }
+            Ok(()) | Err(_) => {}
+        }
+        has_failed = done.is_err();
+        held = (!has_failed).then_some(is_ours);
+        tokio::select! {
+            () = stop.cancelled() => {}
+            () = tokio::time::sleep(RENEW) => {}
+            Ok(()) = leadership.changed() => {}
+        }
+    }
+    if let Err(why) = announce::remove(address).await {
+        error!(error = chain(&why), "the virtual address stays until its lifetime is over");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_must_listen_where_its_virtual_address_will_be() {
+        let refusal = |listen: &str, address: &str| {
+            let (listen, virtual_ip) = (listen.parse().unwrap(), address.parse().ok());
+            check(&Options { listen, virtual_ip, ..Options::default() }).unwrap_err()
+        };
+        assert!(refusal("10.0.0.1:6443", "10.0.0.100").contains("listen on 0.0.0.0"));
+        assert!(refusal("0.0.0.0:6443", "fd00::100").contains("listen on [::]"));
+    }
+}

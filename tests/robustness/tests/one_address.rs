@@ -1,0 +1,53 @@
+//! The servers of one machine share a port, so the kubeconfig outlives each of them.
+
+use std::{net::TcpStream, time::Instant};
+
+use anyhow::{Context, ensure};
+use harness::{Cluster, Need, missing, wait_for};
+use serde_json::json;
+
+/// With one of three servers dead, this many connections all miss it by chance once in three thousand times.
+const CONNECTIONS: usize = 20;
+
+#[test]
+fn the_kubeconfig_works_whichever_server_is_dead_and_never_leads_to_one_without_a_majority()
+-> anyhow::Result<()> {
+    if missing(&[Need::Kubectl]) {
+        return Ok(());
+    }
+    let cluster = Cluster::up(3, 0)?;
+    let url = cluster.status()?["url"].as_str().context("no URL")?.to_owned();
+    let connect = || TcpStream::connect(url.trim_start_matches("https://"));
+    let names = ["server-1", "server-2", "server-3"];
+    for dead in names {
+        cluster.kill(dead)?;
+        let killed = Instant::now();
+        let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": dead}}).to_string();
+        wait_for("the kubeconfig works", || {
+            cluster.kubectl_with(&["apply", "--server-side", "-f", "-"], &object)
+        })?;
+        eprintln!("the kubeconfig worked {:?} after {dead} was killed", killed.elapsed());
+        let living: Vec<&str> = names.into_iter().filter(|name| *name != dead).collect();
+        wait_for("the status says who answers", || {
+            let status = cluster.status()?;
+            ensure!(status["answering"] == json!(living), "{status}");
+            Ok(())
+        })?;
+        (0..CONNECTIONS).try_for_each(|_| connect().map(drop))?;
+        cluster.again()?;
+    }
+
+    cluster.kill("server-1")?;
+    cluster.kill("server-2")?;
+    wait_for("the server that is alone leaves the port", || {
+        ensure!(connect().is_err(), "it takes connections");
+        Ok(())
+    })?;
+    cluster.kubectl_at("kontiki-server-3", &["get", "--raw", "/livez"], None)?;
+    cluster.again()?;
+    wait_for("all answer again", || {
+        let status = cluster.status()?;
+        ensure!(status["answering"] == json!(names), "{status}");
+        Ok(())
+    })
+}
