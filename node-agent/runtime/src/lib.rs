@@ -46,11 +46,12 @@
 //!
 //! # Limits and what is deliberately not done
 //!
-//! [`limits`] has every bound. Not done: SELinux labels, checkpoints. Whoever asks for what cannot be enforced is refused.
+//! [`limits`] has every bound. Not done: checkpoints. Whoever asks for what cannot be enforced is refused.
 
 pub mod error;
 pub mod image;
 pub mod limits;
+mod lsm;
 pub mod options;
 pub mod remove;
 mod seccomp;

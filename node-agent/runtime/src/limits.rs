@@ -85,3 +85,6 @@ pub const LAYER_ENTRIES_MAX: u64 = 4_000_000;
 
 /// Folders within folders of a layer.
 pub const LAYER_DEPTH_MAX: usize = 256;
+
+/// Folders within folders of a volume that gets an SELinux label. Each takes a descriptor meanwhile.
+pub const RELABEL_DEPTH_MAX: usize = 256;

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod};
+use k8s_openapi::api::core::v1::Pod;
 
-use super::resources::{self, Qos};
+use super::{
+    resources::{self, Qos},
+    security,
+};
 use crate::{spec, sys::Pressure};
 
 /// What a verdict depends on besides the pod.
@@ -94,11 +97,8 @@ fn is_crowded(pod: &Pod, pressure: &BTreeSet<Pressure>) -> bool {
 }
 
 fn needs_apparmor(pod: &Pod) -> bool {
-    let limits =
-        |profile: &Option<AppArmorProfile>| profile.as_ref().is_some_and(|p| p.type_ != "Unconfined");
-    let of = |c: &Container| limits(&c.security_context.as_ref().and_then(|s| s.app_armor_profile.clone()));
-    let of_pod = spec::of(pod).security_context.as_ref().and_then(|s| s.app_armor_profile.clone());
-    limits(&of_pod) || spec::containers(pod).any(|(_, c)| of(c))
+    let mut profiles = spec::containers(pod).filter_map(|(_, c)| security::apparmor_profile(pod, c));
+    profiles.any(|profile| profile.type_ != "Unconfined")
 }
 
 /// The name with dots between its parts. Where the first separator is a slash, slashes separate and dots belong to names.

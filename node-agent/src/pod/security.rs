@@ -133,7 +133,7 @@ pub fn container(
         masked_paths: if unmasked { Vec::new() } else { MASKED_HERE.clone() },
         readonly_paths: if unmasked { Vec::new() } else { READ_ONLY.map(String::from).to_vec() },
         seccomp: Some(seccomp(own.seccomp_profile.as_ref().or(shared.seccomp_profile.as_ref()), options)?),
-        apparmor: apparmor(own.app_armor_profile.as_ref().or(shared.app_armor_profile.as_ref())),
+        apparmor: apparmor_profile(pod, container).as_ref().map(apparmor),
         ..v1::LinuxContainerSecurityContext::default()
     })
 }
@@ -223,15 +223,28 @@ fn profile_file(directory: &Path, name: &str) -> Result<PathBuf, String> {
     }
 }
 
-/// The AppArmor profile. Whoever says nothing gets what the runtime gives everybody.
-fn apparmor(wish: Option<&AppArmorProfile>) -> Option<v1::SecurityProfile> {
-    let wish = wish?;
-    let name = wish.localhost_profile.clone().unwrap_or_default();
-    Some(match wish.type_.as_str() {
-        "Localhost" => profile(ProfileType::Localhost, name),
+/// The AppArmor profile that a container asks for: by its own field, by the annotation that older manifests have, or by the pod's field. Whoever says
+/// nothing gets what the runtime gives everybody.
+pub fn apparmor_profile(pod: &Pod, container: &Container) -> Option<AppArmorProfile> {
+    let annotated = || {
+        let key = format!("container.apparmor.security.beta.kubernetes.io/{}", container.name);
+        let text = spec::annotations(&pod.metadata).get(&key)?;
+        let (kind, name) = match text.as_str() {
+            "runtime/default" => ("RuntimeDefault", None),
+            "unconfined" => ("Unconfined", None),
+            other => ("Localhost", Some(other.strip_prefix("localhost/")?.to_owned())),
+        };
+        Some(AppArmorProfile { type_: kind.to_owned(), localhost_profile: name })
+    };
+    of_container(container).app_armor_profile.or_else(annotated).or_else(|| of_pod(pod).app_armor_profile)
+}
+
+fn apparmor(wish: &AppArmorProfile) -> v1::SecurityProfile {
+    match wish.type_.as_str() {
+        "Localhost" => profile(ProfileType::Localhost, wish.localhost_profile.clone().unwrap_or_default()),
         "Unconfined" => profile(ProfileType::Unconfined, String::new()),
         _ => profile(ProfileType::RuntimeDefault, String::new()),
-    })
+    }
 }
 
 fn selinux(options: &SELinuxOptions) -> v1::SeLinuxOption {
@@ -330,5 +343,20 @@ mod tests {
             container(&pod, &spec::regular(&pod)[0], &ImageUser::Id(5), None, &Options::default()).is_ok()
         );
         assert_eq!(namespaces(&pod, None).network, v1::NamespaceMode::Node as i32);
+    }
+
+    #[test]
+    fn an_apparmor_profile_is_named_by_the_container_an_annotation_or_the_pod() {
+        let named = |name: &str| json!({"appArmorProfile": {"type": "Localhost", "localhostProfile": name}});
+        let key = |name: &str| format!("container.apparmor.security.beta.kubernetes.io/{name}");
+        let pod: Pod = serde_json::from_value(json!({
+            "metadata": {"annotations": {key("a"): "unconfined", key("b"): "localhost/annotated"}},
+            "spec": {"securityContext": named("of-pod"),
+                "containers": [{"name": "a", "securityContext": named("own")}, {"name": "b"}, {"name": "c"}]},
+        }))
+        .unwrap();
+        let context = |c| container(&pod, c, &ImageUser::Id(0), None, &Options::default()).unwrap();
+        let names = spec::regular(&pod).iter().map(|c| context(c).apparmor.unwrap().localhost_ref);
+        assert_eq!(names.collect::<Vec<_>>(), ["own", "annotated", "of-pod"]);
     }
 }

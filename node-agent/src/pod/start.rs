@@ -441,6 +441,7 @@ fn file_mount(container_path: &str, host: &Path) -> v1::Mount {
     v1::Mount {
         container_path: container_path.to_owned(),
         host_path: host.to_string_lossy().into_owned(),
+        selinux_relabel: true,
         ..v1::Mount::default()
     }
 }

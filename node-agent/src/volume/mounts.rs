@@ -74,6 +74,9 @@ fn one(
     let volume = volumes.iter().find(|v| v.name == mount.name);
     let volume = volume.ok_or_else(|| format!("volume {:?} does not exist", mount.name))?;
     let root = super::root(pod_dir, volume);
+    // Only what the agent keeps may get a pod's SELinux label: other files of the host have theirs for a reason.
+    let is_managed = pod_dir.ancestors().nth(2).is_some_and(|agent| root.starts_with(agent));
+    let selinux_relabel = is_managed && volume.host_path.is_none();
     let sub = sub_path(variables, mount)?;
     let host = match sub.as_deref() {
         Some(sub) => pinned(kernel, &root, sub, place)?,
@@ -89,6 +92,7 @@ fn one(
         container_path: absolute(&mount.mount_path),
         host_path: host.to_string_lossy().into_owned(),
         readonly,
+        selinux_relabel,
         propagation: propagation as i32,
         recursive_read_only: readonly && is_recursive(mount),
         ..v1::Mount::default()
@@ -205,6 +209,17 @@ mod tests {
 
     use super::*;
     use crate::sys::kernel::{Fake, Linux};
+
+    #[test]
+    fn paths_of_the_host_keep_their_selinux_labels() {
+        let mounts = ["cache", "host"].map(|name| serde_json::json!({"name": name, "mountPath": name}));
+        let pod = serde_json::json!({"spec": {"containers": [{"name": "a", "volumeMounts": mounts}], "volumes": [
+            {"name": "cache", "emptyDir": {}}, {"name": "host", "hostPath": {"path": "/agent/plugins"}}]}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let (container, pod_dir) = (&spec::regular(&pod)[0], Path::new("/agent/pods/u"));
+        let mounts = of(&pod, container, pod_dir, &[], &Images::new(), &Fake::default()).unwrap();
+        assert_eq!(mounts.iter().map(|mount| mount.selinux_relabel).collect::<Vec<_>>(), [true, false]);
+    }
 
     #[test]
     fn sub_paths_stay_inside() {

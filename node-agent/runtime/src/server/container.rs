@@ -14,6 +14,8 @@ use super::{Runtime, blocking, new_id, now_ns};
 use crate::error::{Error, Result};
 use crate::image::Image;
 use crate::limits::{EXEC_SYNC_OUTPUT_BYTES_MAX, KILL_TIMEOUT};
+use crate::lsm::relabel::relabel;
+use crate::lsm::selinux::Label;
 use crate::shim::protocol::{Create, Exec, Kind, Phase, Request, State, receive_frame};
 use crate::spec::user::Accounts;
 use crate::spec::{self};
@@ -144,21 +146,28 @@ impl Runtime {
         }
         let surroundings = sandbox.surroundings(self, &namespaces, cgroup.clone())?;
         let rootfs = directory.join("rootfs");
-        let (mut shown, images) = self.image_volumes(&config, &directory)?;
+        let apparmor = self.apparmor.prepare(&security)?;
+        let selinux = self.selinux.labels(&security, &sandbox.record.lock().selinux_level)?;
+        let file_label = selinux.as_ref().map(|labels| &labels.file);
+        let (mut shown, images) = self.image_volumes(&config, &directory, file_label)?;
         let volumes = owned_volumes(&mut shown, &directory)?;
         let request = spec::Request {
             config: &shown,
             image: &image.defaults,
             user: &user,
             rootfs: &rootfs,
+            apparmor: apparmor.as_deref(),
+            selinux: selinux.as_ref(),
             surroundings: &surroundings,
         };
         let document = request.specification()?;
         let needs_version_1 = !document["linux"]["seccomp"].is_null() || !images.is_empty();
-        if needs_version_1 && sandbox.shim_version() < 1 {
-            let why = "the pod was begun by an earlier version that can neither limit system calls nor mount images; delete it to have it made anew";
+        let needs_version = if selinux.is_some() { 2 } else { u32::from(needs_version_1) };
+        if sandbox.shim_version() < needs_version {
+            let why = "the pod was begun by an earlier version that lacks something of seccomp profiles, images as volumes and SELinux labels; delete it to have it made anew";
             return Err(Error::State(why.into()));
         }
+        file_label.map_or(Ok(()), |label| relabel_mounts(&config, sandbox, label))?;
         files::write_json(&directory.join("config.json"), &document)?;
         let log_directory = &sandbox.config.log_directory;
         let has_log = !log_directory.is_empty() && !config.log_path.is_empty();
@@ -182,7 +191,7 @@ impl Runtime {
         let wish = Create {
             id: id.clone(),
             bundle: directory.clone(),
-            overlay: self.overlay(image, &directory),
+            overlay: self.overlay(image, &directory, file_label),
             volumes,
             images,
             working_directory: document["process"]["cwd"].as_str().unwrap_or("/").to_string(),
@@ -201,6 +210,7 @@ impl Runtime {
         &self,
         config: &ContainerConfig,
         directory: &Path,
+        label: Option<&Label>,
     ) -> Result<(ContainerConfig, Vec<ImageVolume>)> {
         let (mut shown, mut images) = (config.clone(), Vec::new());
         for (number, mount) in shown.mounts.iter_mut().enumerate() {
@@ -210,19 +220,20 @@ impl Runtime {
             let directory = directory.join("images").join(number.to_string());
             let place = directory.join("volume");
             mount.host_path = place.to_string_lossy().into_owned();
-            let overlay = self.overlay(&image, &directory);
+            let overlay = self.overlay(&image, &directory, label);
             images.push(ImageVolume { overlay, part: mount.image_sub_path.clone(), place });
         }
         Ok((shown, images))
     }
 
-    fn overlay(&self, image: &Image, directory: &Path) -> Overlay {
+    fn overlay(&self, image: &Image, directory: &Path, label: Option<&Label>) -> Overlay {
         Overlay {
             layers_dir: self.images.layers_dir(),
             lower: image.layers.iter().rev().cloned().collect(),
             upper: directory.join("upper"),
             work: directory.join("work"),
             target: directory.join("rootfs"),
+            label: label.map(ToString::to_string),
         }
     }
 
@@ -349,6 +360,17 @@ impl Runtime {
             .await
             .map_err(|_| Error::Timeout(format!("command {command:?} timed out after {seconds}s")))?
     }
+}
+
+/// Lets a container with this label use the files of its pod, and the volumes that are to be relabeled.
+fn relabel_mounts(config: &ContainerConfig, sandbox: &Sandbox, label: &Label) -> Result<()> {
+    // A pod that uses the host's IPC has no `shm`.
+    let of_pod = ["hostname", "resolv.conf", "shm"].map(|name| sandbox.directory.join(name));
+    for path in of_pod.iter().filter(|path| path.exists()) {
+        relabel(path, &label.shared().to_string())?;
+    }
+    let mut volumes = config.mounts.iter().filter(|mount| mount.selinux_relabel && mount.image.is_none());
+    volumes.try_for_each(|mount| relabel(&spec::mount_source(&mount.host_path)?, &label.to_string()))
 }
 
 /// The volumes that are to belong to the pod's own users. The configuration gets the places where they will be.

@@ -37,11 +37,12 @@ use tokio_util::task::TaskTracker;
 use crate::error::{Error, Result};
 use crate::image::{Store, archive};
 use crate::limits::{EVENT_QUEUE_MAX, SHIM_MESSAGE_BYTES_MAX};
+use crate::lsm::apparmor::AppArmor;
+use crate::lsm::selinux::SeLinux;
 use crate::options::Options;
 use crate::shim::client::Client;
 use crate::shim::protocol::Exec;
 use crate::spec::Available;
-use crate::spec::confinement::Labels;
 use crate::streaming::{self, Backend, Streaming};
 use crate::sys::cgroup::Layout;
 use crate::sys::{files, sockets};
@@ -63,7 +64,8 @@ pub(crate) struct Runtime {
     network: Arc<PodNetwork>,
     cgroups: Layout,
     available: Available,
-    labels: Labels,
+    apparmor: AppArmor,
+    selinux: SeLinux,
     sandboxes: Mutex<BTreeMap<String, Arc<Sandbox>>>,
     containers: Mutex<BTreeMap<String, Arc<Container>>>,
     /// Names of sandboxes and containers that exist or are being made.
@@ -89,12 +91,14 @@ impl Server {
         let images = Arc::new(Store::open(options.root.join("images"))?);
         let network = Arc::new(PodNetwork::new(options.network.clone())?);
         let streaming = Streaming::bind(options.streaming_address).await?;
+        let apparmor = blocking(|| Ok(AppArmor::set_up())).await?;
         let runtime = Arc::new(Runtime {
             images,
             network,
             cgroups: Layout::detect()?,
             available: Available::of_this_process(),
-            labels: Labels::detect(),
+            apparmor,
+            selinux: SeLinux::detect(),
             sandboxes: Mutex::default(),
             containers: Mutex::default(),
             names: Mutex::default(),

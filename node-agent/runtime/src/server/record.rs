@@ -39,6 +39,9 @@ pub struct SandboxRecord {
     pub cgroup: String,
     /// Handler that was asked for.
     pub handler: String,
+    /// SELinux level of its containers that ask for a label without one. No other pod has it.
+    #[serde(default)]
+    pub selinux_level: String,
 }
 
 /// A container on disk.

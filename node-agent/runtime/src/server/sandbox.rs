@@ -19,6 +19,7 @@ use super::record::{self, SandboxRecord};
 use super::{Runtime, blocking, new_id, now_ns};
 use crate::error::{Error, Result};
 use crate::limits::SHIM_START_TIMEOUT;
+use crate::lsm::selinux;
 use crate::shim::client::Client;
 use crate::shim::protocol::{Config, Description, Request};
 use crate::spec;
@@ -109,7 +110,6 @@ impl Sandbox {
             unified_cgroups: runtime.cgroups.is_unified(),
             controller_trees: runtime.cgroups.controller_trees(),
             available: runtime.available.clone(),
-            labels: runtime.labels,
         })
     }
 
@@ -188,7 +188,14 @@ impl Runtime {
         let cgroup = config.linux.as_ref().map(|linux| linux.cgroup_parent.clone()).unwrap_or_default();
         let cgroup =
             if cgroup.is_empty() { format!("{}/pods/{id}", self.options.cgroup_parent) } else { cgroup };
-        let record = SandboxRecord { created_ns: now_ns(), cgroup, handler, ..SandboxRecord::default() };
+        let selinux_level = self.free_selinux_level();
+        let record = SandboxRecord {
+            created_ns: now_ns(),
+            cgroup,
+            handler,
+            selinux_level,
+            ..SandboxRecord::default()
+        };
         let sandbox = Arc::new(self.sandbox_of(id.clone(), config, record));
         if let Err(error) = self.set_up(&sandbox).await {
             if let Err(leftover) = self.tear_down(&sandbox).await {
@@ -203,6 +210,12 @@ impl Runtime {
         self.announce(&id, &id, ContainerEventType::ContainerCreatedEvent);
         self.announce(&id, &id, ContainerEventType::ContainerStartedEvent);
         Ok(id)
+    }
+
+    fn free_selinux_level(&self) -> String {
+        let sandboxes: Vec<_> = self.sandboxes.lock().values().cloned().collect();
+        let taken = sandboxes.iter().map(|sandbox| sandbox.record.lock().selinux_level.clone()).collect();
+        selinux::free_level(uuid::Uuid::new_v4().as_fields().0, &taken)
     }
 
     /// The sandbox object for an id, before or after a restart.

@@ -174,7 +174,7 @@ fn enter(document: &Path, container: Option<File>) -> Result<u32> {
         (None, None) => return Err(Error::Invalid("no container to enter".into())),
     };
     let process: Process = serde_json::from_value(entry.process).map_err(Error::parse("process document"))?;
-    process.confine()?;
+    process.transition()?.map_or(Ok(()), |transition| transition.request())?;
     // The host's files are out of reach once the mounts are the container's.
     let terminal = entry.terminal.as_deref().map(connect).transpose()?;
     let users = entry.users.as_ref().map(|users| Entrance::open(users, false)).transpose()?;

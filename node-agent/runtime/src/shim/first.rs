@@ -28,6 +28,7 @@ use rustix::thread::LinkNameSpaceType;
 use serde_json::{Value, json};
 
 use super::io::pipe;
+use super::labels::Transition;
 use super::process::{Process, close_all_but};
 use super::propagation::Propagation;
 use super::users::Entrance;
@@ -42,6 +43,7 @@ const NOT_STARTED: i32 = 128;
 #[derive(Clone)]
 pub struct First {
     process: Process,
+    transition: Option<Rc<Transition>>,
     filter: Option<Filter>,
     has_terminal: bool,
     propagation: Propagation,
@@ -73,8 +75,9 @@ impl Plan {
         users: Option<&Users>,
         proc_of: impl FnOnce(&Path) -> Result<PathBuf>,
     ) -> Result<Self> {
-        let process =
+        let process: Process =
             serde_json::from_value(document["process"].clone()).map_err(Error::parse("process document"))?;
+        let transition = process.transition()?.map(Rc::new);
         let filter = filter_of(&document)?;
         let has_terminal = document["process"]["terminal"].as_bool().unwrap_or(false);
         let propagation = Propagation::of(&document);
@@ -90,7 +93,7 @@ impl Plan {
             }
         };
         Ok(Self {
-            first: First { process, filter, has_terminal, propagation, users, joining },
+            first: First { process, transition, filter, has_terminal, propagation, users, joining },
             document: for_library(document, procfs.as_deref()),
             successor,
         })
@@ -120,8 +123,9 @@ fn joined_namespace(document: &Value) -> Option<PathBuf> {
 /// The same container for an administrator without limits. With `procfs` it also stays outside the process namespace that it names.
 fn for_library(mut document: Value, procfs: Option<&Path>) -> Value {
     if let Some(process) = document["process"].as_object_mut() {
-        process.remove("capabilities");
-        process.remove("noNewPrivileges");
+        for ours in ["capabilities", "noNewPrivileges", "apparmorProfile", "selinuxLabel"] {
+            process.remove(ours);
+        }
         // It would be entered with all rights, while files of the host are open.
         process.insert("cwd".into(), json!("/"));
         process.insert("user".into(), json!({"uid": 0, "gid": 0}));
@@ -146,7 +150,8 @@ fn for_library(mut document: Value, procfs: Option<&Path>) -> Value {
 
 impl Executor for First {
     fn exec(&self, _: &Spec) -> std::result::Result<(), ExecutorError> {
-        let begun = self.propagation.apply().and_then(|()| match &self.joining {
+        let labelled = self.transition.as_deref().map_or(Ok(()), Transition::request);
+        let begun = labelled.and_then(|()| self.propagation.apply()).and_then(|()| match &self.joining {
             None => self.run(),
             Some(joining) => self.start_inside(joining),
         });
@@ -215,7 +220,7 @@ mod tests {
     fn document(pid: Value) -> Value {
         json!({
             "process": {"args": ["sleep", "1"], "cwd": "/", "user": {"uid": 7, "gid": 8, "additionalGids": [9]},
-                "capabilities": {"bounding": []}, "noNewPrivileges": true, "terminal": false},
+                "capabilities": {"bounding": []}, "noNewPrivileges": true, "terminal": false, "apparmorProfile": "web"},
             "mounts": [{"destination": "/proc", "type": "proc", "source": "proc", "options": ["nosuid"]},
                 {"destination": "/sys", "type": "sysfs", "source": "sysfs", "options": ["ro"]}],
             "linux": {"namespaces": [{"type": "mount"}, pid],
@@ -233,7 +238,7 @@ mod tests {
         );
         assert_eq!(told["linux"], json!({"namespaces": [{"type": "mount"}, {"type": "pid"}]}));
         assert_eq!(told["mounts"][0]["type"], "proc");
-        assert!(plan.filter().is_some() && plan.successor.is_none());
+        assert!(plan.filter().is_some() && plan.first.transition.is_some() && plan.successor.is_none());
     }
 
     #[test]

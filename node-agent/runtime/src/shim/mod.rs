@@ -17,6 +17,7 @@ mod enter;
 mod exec;
 mod first;
 mod io;
+mod labels;
 mod log;
 mod pause;
 mod process;

@@ -12,6 +12,7 @@ use rustix::process::{Gid, Uid};
 use rustix::thread::{CapabilitySet, CapabilitySets};
 use serde::Deserialize;
 
+use super::labels::{Labels, Transition};
 use super::users::Entrance;
 use crate::error::{Error, Result};
 use crate::seccomp::Filter;
@@ -30,8 +31,8 @@ pub struct Process {
     capabilities: Capabilities,
     #[serde(default)]
     no_new_privileges: bool,
-    #[serde(default)]
-    apparmor_profile: Option<String>,
+    #[serde(flatten)]
+    labels: Labels,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -55,15 +56,10 @@ struct Capabilities {
     ambient: Vec<String>,
 }
 
-/// Files through which the next program of this thread gets its AppArmor profile: that of today's kernels and that of old ones.
-const APPARMOR: [&str; 2] = ["/proc/thread-self/attr/apparmor/exec", "/proc/thread-self/attr/exec"];
-
 impl Process {
-    /// Asks for the program's AppArmor profile, if it has one. The host's `/proc` must still be there.
-    pub fn confine(&self) -> Result<()> {
-        let Some(profile) = &self.apparmor_profile else { return Ok(()) };
-        let path = if Path::new(APPARMOR[0]).exists() { APPARMOR[0] } else { APPARMOR[1] };
-        std::fs::write(path, format!("exec {profile}")).map_err(Error::file("asking for AppArmor with", path))
+    /// The way to the program's AppArmor profile and SELinux label, if it has any. The host's `/proc` must still be there.
+    pub fn transition(&self) -> Result<Option<Transition>> {
+        self.labels.open(Path::new("/proc"))
     }
 
     /// Gives up everything that the program must not have. From here on this process can do no more than the container. `users` leads to those of the

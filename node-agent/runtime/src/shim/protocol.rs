@@ -158,8 +158,8 @@ pub enum Reply {
 /// What shims can do, as a number that grows: they live as long as their pods, so older ones are still there after an upgrade.
 ///
 /// 0: what shims could do before there was this number. 1: limits of system calls, images as volumes. Pods with users of their own began with shims that
-/// knew them, so these need no number.
-pub const VERSION: u32 = 1;
+/// knew them, so these need no number. 2: SELinux labels.
+pub const VERSION: u32 = 2;
 
 /// A shim and its containers.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -1,9 +1,9 @@
 //! From what CRI asks for to the document of the container: decisions, no kernel calls.
 
 pub mod capabilities;
-pub mod confinement;
 mod mounts;
 mod resources;
+mod seccomp;
 pub mod user;
 
 use std::collections::BTreeSet;
@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use crate::error::{Error, Result};
 use crate::image::config::Defaults;
+use crate::lsm::selinux;
 use crate::sys::namespaces::Ids;
 pub use capabilities::Available;
 pub use mounts::source as mount_source;
@@ -67,8 +68,6 @@ pub struct Surroundings {
     pub controller_trees: Vec<PathBuf>,
     /// Capabilities this runtime can hand out.
     pub available: Available,
-    /// Labels that the kernel enforces.
-    pub labels: confinement::Labels,
 }
 
 /// Everything a container's specification is made from.
@@ -82,6 +81,10 @@ pub struct Request<'a> {
     pub user: &'a User,
     /// Where its root file system will be.
     pub rootfs: &'a Path,
+    /// Its AppArmor profile.
+    pub apparmor: Option<&'a str>,
+    /// Its SELinux labels.
+    pub selinux: Option<&'a selinux::Labels>,
     /// The pod around it.
     pub surroundings: &'a Surroundings,
 }
@@ -114,7 +117,7 @@ impl Request<'_> {
         }
         let bounding = process["capabilities"]["bounding"].as_array().into_iter().flatten();
         let bounding: Vec<String> = bounding.filter_map(|name| name.as_str().map(String::from)).collect();
-        if let Some(profile) = confinement::seccomp(&security, &bounding)? {
+        if let Some(profile) = seccomp::document(&security, &bounding)? {
             linux["seccomp"] = profile;
         }
         Ok(json!({
@@ -122,7 +125,7 @@ impl Request<'_> {
             "process": process,
             "root": {"path": self.rootfs, "readonly": security.readonly_rootfs},
             "hostname": Value::Null,
-            "mounts": mounts::document(self.config, self.surroundings, security.privileged)?,
+            "mounts": mounts::document(self, security.privileged)?,
             "annotations": self.config.annotations,
             "linux": linux,
         }))
@@ -130,8 +133,6 @@ impl Request<'_> {
 
     fn process(&self, security: &LinuxContainerSecurityContext) -> Result<Value> {
         let capabilities = capabilities::decide(security, &self.surroundings.available)?;
-        confinement::selinux(security, self.surroundings.labels)?;
-        let apparmor = confinement::apparmor(security, self.surroundings.labels)?;
         let mut process = json!({
             "terminal": self.config.tty,
             "user": {"uid": self.user.uid, "gid": self.user.gid, "additionalGids": self.user.groups, "umask": 0o022},
@@ -141,8 +142,11 @@ impl Request<'_> {
             "capabilities": capabilities,
             "noNewPrivileges": security.no_new_privs && !security.privileged,
         });
-        if let Some(name) = apparmor {
+        if let Some(name) = self.apparmor {
             process["apparmorProfile"] = json!(name);
+        }
+        if let Some(labels) = self.selinux {
+            process["selinuxLabel"] = json!(labels.process.to_string());
         }
         Ok(process)
     }
@@ -297,7 +301,6 @@ mod tests {
             unified_cgroups: false,
             controller_trees: vec!["/sys/fs/cgroup/memory".into()],
             available: Available::all(),
-            labels: confinement::Labels::default(),
         }
     }
 
@@ -311,6 +314,8 @@ mod tests {
             image: &Defaults::default(),
             user: &User::default(),
             rootfs: Path::new("/rootfs"),
+            apparmor: None,
+            selinux: None,
             surroundings: &around,
         };
         let document = request.specification().unwrap();
@@ -325,5 +330,34 @@ mod tests {
         assert!(readonly.contains(&json!("/sys/fs/cgroup/memory")), "its limits are not its own to change");
         let exec = exec_process(&document, &strings(&["ls"]), false).unwrap();
         assert_eq!(exec["args"], json!(["ls"]));
+    }
+
+    #[test]
+    fn labels_reach_the_first_program_further_ones_and_the_containers_own_mounts() {
+        let node = selinux::SeLinux::of_contexts("process=u:r:container_t:s0\nfile=u:o:file_t:s0");
+        let wish = proto::cri::SeLinuxOption { user: "u".into(), ..Default::default() };
+        let security = LinuxContainerSecurityContext { selinux_options: Some(wish), ..Default::default() };
+        let labels = node.labels(&security, "s0:c1,c2").unwrap();
+        let request = Request {
+            config: &ContainerConfig { command: strings(&["sh"]), ..Default::default() },
+            image: &Defaults::default(),
+            user: &User::default(),
+            rootfs: Path::new("/rootfs"),
+            apparmor: Some("web"),
+            selinux: labels.as_ref(),
+            surroundings: &surroundings(),
+        };
+        let document = request.specification().unwrap();
+        for process in [&document["process"], &exec_process(&document, &strings(&["ls"]), false).unwrap()] {
+            assert_eq!(process["apparmorProfile"], "web");
+            assert_eq!(process["selinuxLabel"], "u:r:container_t:s0:c1,c2");
+        }
+        let context = json!("context=u:o:file_t:s0:c1,c2");
+        let mounts = document["mounts"].as_array().unwrap().iter();
+        let labelled = mounts.filter(|mount| mount["options"].as_array().unwrap().contains(&context));
+        assert_eq!(
+            labelled.map(|mount| mount["destination"].clone()).collect::<Vec<_>>(),
+            ["/dev", "/dev/pts"]
+        );
     }
 }

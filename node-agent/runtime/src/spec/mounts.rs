@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use proto::cri::{ContainerConfig, Mount, MountPropagation};
 use serde_json::{Value, json};
 
-use super::{Surroundings, mounted_by_config};
+use super::{Request, mounted_by_config};
 use crate::error::{Error, Result};
 use crate::sys;
 
@@ -19,17 +19,23 @@ const SKIPPED_IN_DEV: &[&str] =
 const DEV_DEPTH_MAX: usize = 3;
 
 /// The mounts of the specification, in the order in which they are made.
-pub fn document(config: &ContainerConfig, around: &Surroundings, privileged: bool) -> Result<Vec<Value>> {
+pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Value>> {
+    let (config, around) = (request.config, request.surroundings);
+    // The library hands each option to the kernel by itself, so the commas of a level need no quotes.
+    let context = request.selinux.map(|labels| format!("context={}", labels.file));
+    let labelled = |destination: &str, kind: &str, options: &[&str]| {
+        let options: Vec<&str> = options.iter().copied().chain(context.as_deref()).collect();
+        mount(destination, kind, kind, &options)
+    };
     let sys = if privileged { "rw" } else { "ro" };
     let own = mounted_by_config(config);
     // The host's root mounts them, so the group of terminals is said as the host knows it.
     let terminals = format!("gid={}", around.users.map_or(0, |ids| ids.first) + 5);
     let base = [
         mount("/proc", "proc", "proc", &["nosuid", "noexec", "nodev"]),
-        mount("/dev", "tmpfs", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=65536k"]),
-        mount(
+        labelled("/dev", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=65536k"]),
+        labelled(
             "/dev/pts",
-            "devpts",
             "devpts",
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", &terminals],
         ),

@@ -27,6 +27,9 @@ pub struct Overlay {
     pub work: PathBuf,
     /// Where it is mounted.
     pub target: PathBuf,
+    /// The SELinux label that all its files are shown with.
+    #[serde(default)]
+    pub label: Option<String>,
 }
 
 impl Overlay {
@@ -58,8 +61,10 @@ impl Overlay {
 
     fn mount_relative(&self, layers: &Path) -> Result<()> {
         rustix::process::chdir(layers).map_err(Error::system("entering the layer directory"))?;
+        // In quotes, because a level has commas.
+        let context = self.label.as_ref().map(|label| format!(",context=\"{label}\"")).unwrap_or_default();
         let options = format!(
-            "lowerdir={},upperdir={},workdir={}",
+            "lowerdir={},upperdir={},workdir={}{context}",
             self.lower.join(":"),
             escape(&self.upper),
             escape(&self.work)

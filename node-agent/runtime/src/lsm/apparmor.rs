@@ -1,0 +1,176 @@
+//! AppArmor: which profile a container gets.
+//!
+//! | the container asks for | without AppArmor | with it |
+//! |---|---|---|
+//! | nothing | none | the default profile, if that could be loaded |
+//! | `RuntimeDefault` | refused | the default profile, or refused |
+//! | `Localhost` | refused | that profile if it is loaded, or refused |
+//! | `Unconfined` | none | none |
+//!
+//! A privileged container has a profile only if it names one.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::Write;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use proto::cri::LinuxContainerSecurityContext as Security;
+use proto::cri::security_profile::ProfileType;
+
+use crate::error::{Error, Result};
+
+/// Name of the default profile.
+const DEFAULT: &str = "kontiki-default";
+/// Its text.
+const DEFAULT_TEXT: &str = include_str!("data/kontiki-default");
+/// Where distributions have the program that compiles profiles. Services often have neither folder in their search path.
+const PARSERS: [&str; 2] = ["/usr/sbin/apparmor_parser", "/sbin/apparmor_parser"];
+/// The profiles that the kernel has, one on each line.
+const LOADED: &str = "/sys/kernel/security/apparmor/profiles";
+
+/// What this node can do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AppArmor {
+    /// The kernel does not have it.
+    Disabled,
+    /// Profiles of others can be used. Ours could not be loaded, for this reason.
+    WithoutDefault(String),
+    /// The default profile was loaded.
+    Enabled,
+}
+
+impl AppArmor {
+    /// Looks at the kernel, and loads the default profile in the place of that of an earlier version. Blocks.
+    pub fn set_up() -> Self {
+        let enabled = fs::read_to_string("/sys/module/apparmor/parameters/enabled").unwrap_or_default();
+        if !enabled.starts_with('Y') {
+            return Self::Disabled;
+        }
+        match load_default() {
+            Ok(()) => Self::Enabled,
+            Err(error) => {
+                let error = error.chain();
+                tracing::warn!(error, "containers that name no AppArmor profile run without one");
+                Self::WithoutDefault(error)
+            }
+        }
+    }
+
+    /// The profile of a container, which the kernel has when this returns. Blocks.
+    pub fn prepare(&self, security: &Security) -> Result<Option<String>> {
+        let Some(name) = self.profile(security)? else { return Ok(None) };
+        // Where the list cannot be read the kernel still refuses a name that it does not know, only in worse words.
+        let is_missing = fs::read_to_string(LOADED).is_ok_and(|list| !names(&list).contains(name.as_str()));
+        match (is_missing, name == DEFAULT) {
+            (false, _) => {}
+            // `aa-remove-unknown` removes every profile that has no file in /etc.
+            (true, true) => load_default()?,
+            (true, false) => return Err(Error::Invalid(format!("apparmor profile not found {name}"))),
+        }
+        Ok(Some(name))
+    }
+
+    fn profile(&self, security: &Security) -> Result<Option<String>> {
+        let wish = security.apparmor.as_ref().map(|wish| (wish.profile_type(), wish.localhost_ref.as_str()));
+        let refuse = |why: &str| Err(Error::Invalid(why.to_string()));
+        match (wish, self) {
+            (Some((ProfileType::Unconfined, _)), _) | (None, Self::Disabled | Self::WithoutDefault(_)) => {
+                Ok(None)
+            }
+            (Some(_), Self::Disabled) => refuse("apparmor is not supported by the kernel of this node"),
+            (Some((ProfileType::Localhost, name)), _) => {
+                match name.strip_prefix("localhost/").unwrap_or(name) {
+                    "" => refuse("an AppArmor profile of type Localhost needs a name"),
+                    name => Ok(Some(name.to_string())),
+                }
+            }
+            (None | Some((ProfileType::RuntimeDefault, _)), _) if security.privileged => Ok(None),
+            (Some((ProfileType::RuntimeDefault, _)), Self::WithoutDefault(why)) => {
+                refuse(&format!("the default AppArmor profile is not loaded on this node: {why}"))
+            }
+            (None | Some((ProfileType::RuntimeDefault, _)), Self::Enabled) => Ok(Some(DEFAULT.to_string())),
+        }
+    }
+}
+
+/// The names in lines such as `web (enforce)`.
+fn names(list: &str) -> BTreeSet<&str> {
+    list.lines().filter_map(|line| Some(line.rsplit_once(" (")?.0)).collect()
+}
+
+fn load_default() -> Result<()> {
+    let parser = PARSERS.into_iter().map(Path::new).find(|path| path.exists());
+    let missing = || Error::State("apparmor_parser is not installed (package apparmor)".into());
+    parse(parser.ok_or_else(missing)?, "--replace", DEFAULT_TEXT)
+}
+
+/// Has the parser do something with a profile.
+fn parse(parser: &Path, action: &str, profile: &str) -> Result<()> {
+    let mut child = Command::new(parser)
+        .args(["--skip-cache", action])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .map_err(Error::file("starting", parser))?;
+    let written = child.stdin.take().map_or(Ok(()), |mut input| input.write_all(profile.as_bytes()));
+    let output = child.wait_with_output().map_err(Error::file("waiting for", parser))?;
+    if !output.status.success() {
+        let said = String::from_utf8_lossy(&output.stderr);
+        return Err(Error::State(format!("apparmor_parser failed: {}", said.trim())));
+    }
+    written.map_err(Error::file("writing to", parser))
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::cri::SecurityProfile;
+
+    use super::*;
+
+    #[test]
+    fn a_container_gets_the_profile_that_it_asks_for_or_is_refused() {
+        use ProfileType::{Localhost, RuntimeDefault, Unconfined};
+        let nodes = [AppArmor::Disabled, AppArmor::WithoutDefault("no parser".into()), AppArmor::Enabled];
+        for (wish, privileged, expected) in [
+            (None, false, ["none", "none", DEFAULT]),
+            (None, true, ["none", "none", "none"]),
+            (Some((RuntimeDefault, "")), false, ["refused", "refused", DEFAULT]),
+            (Some((RuntimeDefault, "")), true, ["refused", "none", "none"]),
+            (Some((Localhost, "localhost/web")), false, ["refused", "web", "web"]),
+            (Some((Localhost, "web")), true, ["refused", "web", "web"]),
+            (Some((Localhost, "")), false, ["refused", "refused", "refused"]),
+            (Some((Unconfined, "")), false, ["none", "none", "none"]),
+        ] {
+            let apparmor = wish.map(|(kind, name)| SecurityProfile {
+                profile_type: kind.into(),
+                localhost_ref: name.into(),
+            });
+            let security = Security { apparmor, privileged, ..Security::default() };
+            let found = nodes.each_ref().map(|node| match node.profile(&security) {
+                Ok(name) => name.unwrap_or_else(|| "none".into()),
+                Err(_) => "refused".into(),
+            });
+            assert_eq!(found, expected, "{wish:?} {privileged}");
+        }
+    }
+
+    #[test]
+    fn loaded_profiles_are_known_by_their_whole_names() {
+        let list = "web (enforce)\n/usr/bin/a (b) c (complain)\n";
+        assert_eq!(names(list), ["web", "/usr/bin/a (b) c"].into());
+    }
+
+    #[test]
+    fn the_default_profile_compiles() {
+        assert!(DEFAULT_TEXT.contains(&format!("\nprofile {DEFAULT} ")));
+        let Some(parser) = PARSERS.into_iter().map(Path::new).find(|path| path.exists()) else {
+            eprintln!("SKIPPED: this needs apparmor_parser (package apparmor)");
+            return;
+        };
+        parse(parser, "--skip-kernel-load", DEFAULT_TEXT).unwrap();
+        let wrong = parse(parser, "--skip-kernel-load", "profile a { nonsense }").unwrap_err();
+        assert!(wrong.chain().contains("syntax error"), "{wrong}");
+    }
+}

@@ -1,0 +1,129 @@
+//! Giving an SELinux label to all files of a volume. Containers may change the volume meanwhile, so files are reached by descriptors and never
+//! through links.
+
+use std::ffi::CString;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::Path;
+
+use rustix::fs::{Dir, FileType, Mode, OFlags, XattrFlags};
+use rustix::io::Errno;
+
+use crate::error::{Error, Result};
+use crate::limits::RELABEL_DEPTH_MAX;
+
+/// The attribute of a file in which the kernel keeps its label.
+const ATTRIBUTE: &str = "security.selinux";
+
+/// Folders without which the machine does not work, and which would be lost to it with a container's label.
+const OF_THE_SYSTEM: [&str; 15] = [
+    "/", "/bin", "/boot", "/dev", "/etc", "/home", "/lib", "/lib64", "/proc", "/root", "/run", "/sbin",
+    "/sys", "/usr", "/var",
+];
+
+/// Labels a file, or a folder and everything in it. A file system that has no labels, such as NFS, or cannot be written is left as it is.
+pub fn relabel(path: &Path, label: &str) -> Result<()> {
+    set_attribute(path, ATTRIBUTE, label)
+}
+
+fn set_attribute(path: &Path, name: &str, value: &str) -> Result<()> {
+    if OF_THE_SYSTEM.iter().any(|folder| path == Path::new(folder)) {
+        return Err(Error::Invalid(format!("SELinux relabeling of {} is not allowed", path.display())));
+    }
+    let labelled = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).and_then(|top| {
+        // The top gets its label last, so it tells whether an earlier container has done all the work.
+        let mut present = [0; 256];
+        let length = rustix::fs::getxattr(by_descriptor(&top), name, &mut present).unwrap_or(0);
+        if present[..length].strip_suffix(&[0]).unwrap_or(&present[..length]) == value.as_bytes() {
+            return Ok(());
+        }
+        Walk { name, value, device: rustix::fs::fstat(&top)?.st_dev }.label(&top, RELABEL_DEPTH_MAX)
+    });
+    match labelled {
+        Ok(()) | Err(Errno::NOTSUP | Errno::ROFS) => Ok(()),
+        Err(error) => Err(Error::file("relabeling", path)(error.into())),
+    }
+}
+
+struct Walk<'a> {
+    name: &'a str,
+    value: &'a str,
+    /// What is mounted below the volume is not of it.
+    device: u64,
+}
+
+impl Walk<'_> {
+    fn label(&self, file: &OwnedFd, depth_left: usize) -> rustix::io::Result<()> {
+        let status = rustix::fs::fstat(file)?;
+        if FileType::from_raw_mode(status.st_mode).is_dir() {
+            if status.st_dev != self.device {
+                return Ok(());
+            }
+            let depth_left = depth_left.checked_sub(1).ok_or(Errno::LOOP)?;
+            for name in entries(file)? {
+                let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+                match rustix::fs::openat(file, &name, flags, Mode::empty()) {
+                    Err(Errno::NOENT) => {}
+                    child => self.label(&child?, depth_left)?,
+                }
+            }
+        }
+        rustix::fs::setxattr(by_descriptor(file), self.name, self.value.as_bytes(), XattrFlags::empty())
+    }
+}
+
+fn entries(folder: &OwnedFd) -> rustix::io::Result<Vec<CString>> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let all = Dir::new(rustix::fs::openat(folder, ".", flags, Mode::empty())?)?;
+    let mut names =
+        all.map(|entry| Ok(entry?.file_name().to_owned())).collect::<rustix::io::Result<Vec<_>>>()?;
+    names.retain(|name| !matches!(name.as_bytes(), b"." | b".."));
+    Ok(names)
+}
+
+/// A path to exactly what is open, also if that is a link.
+fn by_descriptor(file: &OwnedFd) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn everything_in_a_volume_is_labelled_and_nothing_that_its_links_lead_to() {
+        // An attribute that behaves as labels do, on a kernel that has none.
+        const NAME: &str = "trusted.label";
+        let parent = tempfile::tempdir().unwrap();
+        if rustix::fs::setxattr(parent.path(), NAME, b"", XattrFlags::empty()).is_err() {
+            eprintln!("SKIPPED: this needs root, and extended attributes");
+            return;
+        }
+        let at = |path: &str| parent.path().join(path);
+        for folder in ["volume/a/b", "host"] {
+            fs::create_dir_all(at(folder)).unwrap();
+        }
+        for file in ["volume/a/b/file", "host/secret"] {
+            fs::write(at(file), "").unwrap();
+        }
+        std::os::unix::fs::symlink(at("host"), at("volume/folder")).unwrap();
+        std::os::unix::fs::symlink(at("host/secret"), at("volume/link")).unwrap();
+        let label = |path: &str| {
+            let mut text = [0; 16];
+            let length = rustix::fs::lgetxattr(at(path), NAME, &mut text).unwrap_or(0);
+            String::from_utf8_lossy(&text[..length]).into_owned()
+        };
+        for value in ["one", "two"] {
+            set_attribute(&at("volume"), NAME, value).unwrap();
+            assert_eq!(["volume", "volume/a/b/file", "volume/link"].map(label), [value; 3]);
+        }
+        assert_eq!(["host", "host/secret"].map(label), [""; 2]);
+    }
+
+    #[test]
+    fn folders_of_the_system_keep_their_labels() {
+        let refused = set_attribute(Path::new("/proc/"), "trusted.label", "a").unwrap_err();
+        assert!(refused.chain().contains("is not allowed"));
+    }
+}
