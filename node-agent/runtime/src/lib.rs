@@ -48,6 +48,7 @@
 //!
 //! [`limits`] has every bound. Not done: checkpoints. Whoever asks for what cannot be enforced is refused.
 
+mod cdi;
 pub mod error;
 pub mod image;
 pub mod limits;

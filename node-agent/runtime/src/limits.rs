@@ -88,3 +88,12 @@ pub const LAYER_DEPTH_MAX: usize = 256;
 
 /// Folders within folders of a volume that gets an SELinux label. Each takes a descriptor meanwhile.
 pub const RELABEL_DEPTH_MAX: usize = 256;
+
+/// Bytes of a CDI spec file. That of a machine with eight partitioned GPUs has some hundred thousand.
+pub const CDI_SPEC_BYTES_MAX: u64 = 8 << 20;
+
+/// CDI spec files that are read in one directory. Drivers write one for each claim of a pod.
+pub const CDI_SPECS_MAX: usize = 4096;
+
+/// How long a hook of a CDI device may take unless it says so itself. The shim waits meanwhile, so it is less than a control request may take.
+pub const CDI_HOOK_TIMEOUT: Duration = Duration::from_secs(30);

@@ -22,6 +22,9 @@ pub struct Options {
     /// Directories whose archives (`*.tar`, `*.tar.gz`, `*.tgz`) are imported when the server starts.
     #[serde(default)]
     pub image_dirs: Vec<PathBuf>,
+    /// Directories of CDI spec files. Where two have the same device, the later one wins.
+    #[serde(default = "default_cdi_spec_dirs")]
+    pub cdi_spec_dirs: Vec<PathBuf>,
     /// Cgroup, as an absolute path in the hierarchy, under which shims live, and pods whose
     /// `cgroup_parent` is empty. No two runtimes of a machine may share it.
     pub cgroup_parent: String,
@@ -49,6 +52,10 @@ pub struct Registries {
     pub plain_http: Vec<String>,
 }
 
+fn default_cdi_spec_dirs() -> Vec<PathBuf> {
+    vec!["/etc/cdi".into(), "/var/run/cdi".into()]
+}
+
 fn default_streaming_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 0))
 }
@@ -62,6 +69,7 @@ impl Options {
             run_dir: dir.join("run"),
             socket: dir.join("run/cri.sock"),
             image_dirs: vec![dir.join("images")],
+            cdi_spec_dirs: default_cdi_spec_dirs().into_iter().chain([dir.join("cdi")]).collect(),
             cgroup_parent: format!("/kontiki-{name}"),
             shim_command,
             streaming_address: default_streaming_address(),

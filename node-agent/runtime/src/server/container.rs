@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use super::record::{self, ContainerRecord};
 use super::sandbox::Sandbox;
 use super::{Runtime, blocking, new_id, now_ns};
+use crate::cdi;
 use crate::error::{Error, Result};
 use crate::image::Image;
 use crate::limits::{EXEC_SYNC_OUTPUT_BYTES_MAX, KILL_TIMEOUT};
@@ -160,7 +161,8 @@ impl Runtime {
             selinux: selinux.as_ref(),
             surroundings: &surroundings,
         };
-        let document = request.specification()?;
+        let mut document = request.specification()?;
+        cdi::inject(&mut document, &config, &self.options.cdi_spec_dirs)?;
         let needs_version_1 = !document["linux"]["seccomp"].is_null() || !images.is_empty();
         let needs_version = if selinux.is_some() { 2 } else { u32::from(needs_version_1) };
         if sandbox.shim_version() < needs_version {

@@ -17,7 +17,7 @@ use crate::image::config::Defaults;
 use crate::lsm::selinux;
 use crate::sys::namespaces::Ids;
 pub use capabilities::Available;
-pub use mounts::source as mount_source;
+pub use mounts::{device_node, device_rule, source as mount_source};
 use user::User;
 
 /// Search path when neither image nor pod has one.

@@ -118,12 +118,22 @@ pub fn devices(config: &ContainerConfig, privileged: bool) -> Result<Vec<Value>>
     }
     for wish in &config.devices {
         let path = if wish.container_path.is_empty() { &wish.host_path } else { &wish.container_path };
-        let node = device(Path::new(&wish.host_path), path)
-            .ok_or_else(|| Error::Invalid(format!("{:?} is no device", wish.host_path)))?;
+        let node = device_node(&wish.host_path, path)?;
         all.retain(|other: &Value| other["path"] != node["path"]);
         all.push(node);
     }
     Ok(all)
+}
+
+/// The node at `path` in a container for a device of the host. That may be named by a link, as in `/dev/disk/by-id`.
+pub fn device_node(host: &str, path: &str) -> Result<Value> {
+    let node = fs::canonicalize(host).ok().and_then(|host| device(&host, path));
+    node.ok_or_else(|| Error::Invalid(format!("{host:?} is no device")))
+}
+
+/// The rule that lets a cgroup use a device node.
+pub fn device_rule(node: &Value, access: &str) -> Value {
+    json!({"allow": true, "type": node["type"], "major": node["major"], "minor": node["minor"], "access": access})
 }
 
 fn host_devices(directory: &Path, depth: usize, all: &mut Vec<Value>) {
@@ -165,11 +175,9 @@ pub fn device_rules(config: &ContainerConfig, privileged: bool) -> Vec<Value> {
     }
     let mut all = vec![json!({"allow": false, "access": "rwm"})];
     for wish in &config.devices {
-        if let Some(node) = device(Path::new(&wish.host_path), &wish.host_path) {
+        if let Ok(node) = device_node(&wish.host_path, &wish.host_path) {
             let access = if wish.permissions.is_empty() { "rwm" } else { &wish.permissions };
-            all.push(json!({
-                "allow": true, "type": node["type"], "major": node["major"], "minor": node["minor"], "access": access,
-            }));
+            all.push(device_rule(&node, access));
         }
     }
     all

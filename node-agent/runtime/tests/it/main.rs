@@ -8,6 +8,7 @@
 )]
 
 mod cri;
+mod devices;
 mod images;
 mod isolation;
 mod streaming;

@@ -1,0 +1,64 @@
+//! The Container Device Interface: devices by name, such as `nvidia.com/gpu=0`.
+//!
+//! Vendors and DRA drivers write spec files that say what a container needs for each of their devices. The files are read whenever a container asks
+//! for a device, because drivers write them just before.
+//!
+//! ```text
+//! /etc/cdi, /var/run/cdi ──▶ registry: name to edits ──▶ edits: variables, device nodes, mounts, hooks, groups ──▶ OCI specification
+//! ```
+
+mod edits;
+mod registry;
+
+use std::path::PathBuf;
+
+use proto::cri::ContainerConfig;
+use serde_json::Value;
+
+use crate::error::Result;
+use registry::Registry;
+
+/// Beginning of the annotations by which device plugins named devices before CRI had a field for them.
+const ANNOTATION: &str = "cdi.k8s.io/";
+
+/// Adds the devices that a container asks for to its specification. Later directories win over earlier ones.
+pub fn inject(document: &mut Value, config: &ContainerConfig, directories: &[PathBuf]) -> Result<()> {
+    let names = requested(config);
+    if names.is_empty() {
+        return Ok(());
+    }
+    Registry::read(directories).resolve(&names)?.into_iter().try_for_each(|edits| edits.apply(document))
+}
+
+/// The names, each once.
+fn requested(config: &ContainerConfig) -> Vec<&str> {
+    let mut annotated: Vec<_> =
+        config.annotations.iter().filter(|(key, _)| key.starts_with(ANNOTATION)).collect();
+    annotated.sort();
+    let annotated = annotated.into_iter().flat_map(|(_, names)| names.split(','));
+    let mut names = Vec::new();
+    for name in config.cdi_devices.iter().map(|device| device.name.as_str()).chain(annotated) {
+        if !names.contains(&name) {
+            names.push(name);
+        }
+    }
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::cri::CdiDevice;
+
+    use super::*;
+
+    #[test]
+    fn devices_are_named_by_the_field_and_by_annotations() {
+        let annotations = [("cdi.k8s.io/gpus", "a.com/gpu=1,a.com/gpu=0"), ("other", "a.com/gpu=2")];
+        let config = ContainerConfig {
+            cdi_devices: vec![CdiDevice { name: "a.com/gpu=0".into() }],
+            annotations: annotations.map(|(key, value)| (key.into(), value.into())).into(),
+            ..ContainerConfig::default()
+        };
+        assert_eq!(requested(&config), ["a.com/gpu=0", "a.com/gpu=1"]);
+    }
+}

@@ -1,0 +1,159 @@
+//! The spec files of a node, and which of them has a device.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+
+use super::edits::Edits;
+use crate::error::{Error, Result};
+use crate::limits::{CDI_SPEC_BYTES_MAX, CDI_SPECS_MAX};
+
+/// One file: the devices of one kind, such as `nvidia.com/gpu`.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Spec {
+    kind: String,
+    devices: Vec<Device>,
+    /// For every container that has any of them.
+    #[serde(default)]
+    container_edits: Edits,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Device {
+    name: String,
+    container_edits: Edits,
+}
+
+#[derive(Debug)]
+struct File {
+    path: PathBuf,
+    /// The place of its directory among all.
+    priority: usize,
+    spec: Spec,
+}
+
+/// All files.
+#[derive(Debug, Default)]
+pub struct Registry {
+    files: Vec<File>,
+    /// Why files could not be used. They keep nobody from the devices of others.
+    faults: Vec<String>,
+}
+
+impl Registry {
+    /// Reads the files in JSON and YAML. A directory that is not there has none.
+    pub fn read(directories: &[PathBuf]) -> Self {
+        let mut registry = Self::default();
+        for (priority, directory) in directories.iter().enumerate() {
+            let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+            let is_spec = |path: &PathBuf| path.extension().is_some_and(|end| end == "json" || end == "yaml");
+            for path in paths.filter(is_spec).take(CDI_SPECS_MAX).collect::<BTreeSet<_>>() {
+                match read(&path) {
+                    Ok(spec) => registry.files.push(File { path, priority, spec }),
+                    Err(why) => registry.faults.push(format!("{}: {why}", path.display())),
+                }
+            }
+        }
+        registry
+    }
+
+    /// The edits for these devices, in order. What a file says of all its devices comes once, before the first of them.
+    pub fn resolve(&self, names: &[&str]) -> Result<Vec<&Edits>> {
+        let (mut edits, mut used) = (Vec::new(), BTreeSet::new());
+        for name in names {
+            let (file, device) = self.find(name)?;
+            if used.insert(&file.path) {
+                edits.push(&file.spec.container_edits);
+            }
+            edits.push(&device.container_edits);
+        }
+        Ok(edits)
+    }
+
+    fn find(&self, name: &str) -> Result<(&File, &Device)> {
+        let unresolvable = |why: String| Error::Invalid(format!("unresolvable CDI device {name:?}: {why}"));
+        let (kind, own) = name
+            .split_once('=')
+            .ok_or_else(|| unresolvable("names look like vendor.com/class=name".into()))?;
+        let mut found = self
+            .files
+            .iter()
+            .rev()
+            .filter(|file| file.spec.kind == kind)
+            .filter_map(|file| Some((file, file.spec.devices.iter().find(|device| device.name == own)?)));
+        match (found.next(), found.next()) {
+            (Some((one, _)), Some((other, _))) if one.priority == other.priority => {
+                Err(unresolvable(format!("both {} and {} have it", other.path.display(), one.path.display())))
+            }
+            (Some(found), _) => Ok(found),
+            (None, _) => {
+                let fault = self.faults.first().map(|fault| format!("; cannot read {fault}"));
+                Err(unresolvable(format!("no spec file has it{}", fault.unwrap_or_default())))
+            }
+        }
+    }
+}
+
+fn read(path: &Path) -> std::result::Result<Spec, String> {
+    let metadata = fs::metadata(path).map_err(|error| error.to_string())?;
+    if !metadata.is_file() || metadata.len() > CDI_SPEC_BYTES_MAX {
+        return Err(format!("it is no file of at most {CDI_SPEC_BYTES_MAX} bytes"));
+    }
+    let bytes = fs::read(path).map_err(|error| error.to_string())?;
+    if path.extension().is_some_and(|end| end == "json") {
+        return serde_json::from_slice(&bytes).map_err(|error| error.to_string());
+    }
+    let options = serde_saphyr::options! { legacy_octal_numbers: true };
+    serde_saphyr::from_slice_with_options(&bytes, options).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The variables that these devices give to a container, on a node with these files.
+    fn variables(files: &[(&str, &str)], names: &[&str]) -> std::result::Result<String, String> {
+        let node = tempfile::tempdir().unwrap();
+        let directories = ["etc", "run", "none"].map(|name| node.path().join(name));
+        directories[..2].iter().for_each(|directory| fs::create_dir(directory).unwrap());
+        files.iter().for_each(|(path, text)| fs::write(node.path().join(path), text).unwrap());
+        let mut document = json!({"process": {"env": []}, "mounts": []});
+        for edits in Registry::read(&directories).resolve(names).map_err(|error| error.chain())? {
+            edits.apply(&mut document).unwrap();
+        }
+        Ok(document["process"]["env"].to_string())
+    }
+
+    const YAML: &str = "cdiVersion: 0.6.0\nkind: a.com/gpu\ncontainerEdits: {env: [ALL=1]}\ndevices:\n\
+        - {name: '0', containerEdits: {env: [ZERO=etc]}}\n- {name: '1', containerEdits: {env: [ONE=etc]}}\n";
+    const JSON: &str =
+        r#"{"kind": "a.com/gpu", "devices": [{"name": "0", "containerEdits": {"env": ["ZERO=run"]}}]}"#;
+
+    #[test]
+    fn a_device_is_taken_from_the_last_directory_that_has_it() {
+        let both = ["a.com/gpu=0", "a.com/gpu=1"];
+        assert_eq!(variables(&[("etc/a.yaml", YAML)], &both).unwrap(), r#"["ALL=1","ZERO=etc","ONE=etc"]"#);
+        let files = [("etc/a.yaml", YAML), ("run/a.json", JSON), ("run/broken.json", "{")];
+        assert_eq!(variables(&files, &both).unwrap(), r#"["ZERO=run","ALL=1","ONE=etc"]"#);
+    }
+
+    #[test]
+    fn a_device_that_is_unknown_or_ambiguous_is_refused_with_the_reason() {
+        for (files, name, why) in [
+            (&[("etc/a.yaml", YAML)][..], "a.com/gpu=2", "no spec file has it"),
+            (&[("etc/a.yaml", YAML)], "a.com/gpu", "names look like"),
+            (&[("etc/a.txt", YAML)], "a.com/gpu=0", "no spec file has it"),
+            (&[("etc/a.json", "{")], "a.com/gpu=0", "a.json: EOF"),
+            (&[("etc/a.yaml", YAML), ("etc/b.json", JSON)], "a.com/gpu=0", "b.json have it"),
+        ] {
+            let refused = variables(files, &[name]).unwrap_err();
+            assert!(refused.contains(why), "{refused}");
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! Devices that containers ask for by their CDI names.
+
+use proto::cri::*;
+use serde_json::json;
+
+use crate::support::{on_a_node, shell};
+
+#[test]
+fn a_container_gets_the_cdi_device_that_it_names() {
+    on_a_node("cdi", async |node| {
+        std::fs::create_dir(node.path("cdi")).unwrap();
+        std::fs::write(node.path("library"), "driver\n").unwrap();
+        let note = format!("cat > {}", node.path("hook").display());
+        let spec = json!({
+            "cdiVersion": "0.7.0", "kind": "example.com/log",
+            "containerEdits": {
+                "mounts": [{"hostPath": node.path("library"), "containerPath": "/opt/lib", "options": ["ro", "bind"]}],
+                "hooks": [{"hookName": "createContainer", "path": "/bin/sh", "args": ["sh", "-c", note]}],
+            },
+            // The kernel's log: a device that every machine has, and that containers may not use otherwise.
+            "devices": [{"name": "0", "containerEdits": {"env": ["LOG=0"], "additionalGids": [44], "deviceNodes": [
+                {"path": "/dev/log0", "type": "c", "major": 1, "minor": 11, "permissions": "wm"}]}}],
+        });
+        std::fs::write(node.path("cdi/example.json"), spec.to_string()).unwrap();
+        let sandbox = node.pod("cdi");
+        let pod = node.run_pod(&sandbox).await;
+        let asking = |name: &str, device: &str| ContainerConfig {
+            cdi_devices: vec![CdiDevice { name: device.into() }],
+            ..shell(name, "sleep 1000")
+        };
+
+        let with = node.run_container(&pod, &sandbox, asking("with", "example.com/log=0")).await;
+        let script = "echo $LOG; id -G; cat /opt/lib; true > /dev/log0";
+        assert_eq!(node.exec(&with, &["sh", "-c", script]).await, ("0\n0 44\ndriver\n".into(), 0));
+        assert!(std::fs::read_to_string(node.path("hook")).unwrap().contains(&with), "hooks get the state");
+
+        let without = node.run_container(&pod, &sandbox, shell("without", "sleep 1000")).await;
+        let (said, _) = node.exec(&without, &["sh", "-c", "mknod /dev/log0 c 1 11; true > /dev/log0"]).await;
+        assert!(said.contains("not permitted"), "{said}");
+
+        let refused =
+            node.try_create(&pod, &sandbox, asking("other", "example.com/log=1")).await.unwrap_err();
+        assert!(refused.message().contains("unresolvable CDI device \"example.com/log=1\""), "{refused}");
+        node.remove_pod(&pod).await;
+    });
+}
