@@ -18,11 +18,13 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::{
-    Error, Options, cri, csi,
+    Error, Options, cri, csi, device, dra,
     eviction::{Watchdog, signal::Threshold},
     gc, limits,
     node::{self, lease, register::Registrar},
+    plugin_watcher,
     pod::{allocation::Allocations, report, status, supervisor::Supervisor},
+    pod_resources,
     references::References,
     server::Server,
     shared::{Isolate, Shared},
@@ -121,12 +123,15 @@ impl Agent {
             .select::<Pod>(Selection::of_fields(&format!("spec.nodeName={}", self.options.node_name)));
         let runtime_name = self.runtime.version().await.map(|v| v.runtime_name).unwrap_or_default();
         let facts = Facts::read(&self.options.root_dir);
+        let (devices, device_plugins) = device::Plugins::load(&self.options);
         let shared = Arc::new(Shared {
             allocations: Allocations::new(Shared::capacity(&self.options, &facts))
                 .without_port(self.options.server_addr.port()),
             facts,
             references: References::new(self.objects, shutdown.clone()),
             csi: csi::Drivers::new(&self.options.root_dir, informers.get::<CSIDriver>()),
+            devices,
+            dra: dra::Drivers::load(&self.options),
             services: informers.get::<Service>(),
             node: RwLock::new(status::Node {
                 ips: vec![self.options.node_ip.to_string()],
@@ -161,7 +166,14 @@ impl Agent {
         spawn(&mut parts, "machine shutdown", ending);
         let watchdog = Watchdog::new(Arc::clone(&shared), pods.clone(), orders, thresholds);
         spawn(&mut parts, "eviction", watchdog.run(shutdown.clone()));
-        spawn(&mut parts, "storage drivers", csi::registration::run(Arc::clone(&shared), shutdown.clone()));
+        spawn(&mut parts, "plugin watcher", plugin_watcher::run(Arc::clone(&shared), shutdown.clone()));
+        let devices = device::registration::run(Arc::clone(&shared), device_plugins, shutdown.clone());
+        spawn(&mut parts, "device plugins", devices);
+        spawn(
+            &mut parts,
+            "pod resources",
+            pod_resources::run(Arc::clone(&shared), pods.clone(), shutdown.clone()),
+        );
         let upkeep = csi::upkeep::run(Arc::clone(&shared), pods.clone(), shutdown.clone());
         spawn(&mut parts, "storage upkeep", upkeep);
         spawn(&mut parts, "pods", supervisor.run(shutdown.clone()));

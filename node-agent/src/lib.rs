@@ -25,6 +25,7 @@
 //!          ^                          |
 //!          |                          +--> pod::report --> pods/status, in batches
 //!   node::register, node::lease --> Node, Lease         server: logs, exec, attach, port-forward, stats
+//!   plugin_watcher, device, dra: plugins of the node    pod_resources: who has which device
 //! ```
 //!
 //! The life of a pod: volumes are set up, a sandbox gives it its network, init containers run in turn, its
@@ -41,17 +42,23 @@
 //! The agent does not know which runtime it speaks to, nor how the network is made.
 
 pub mod agent;
+pub mod checkpoint;
 pub mod cri;
+pub mod device;
+pub mod dra;
 pub mod env;
 pub mod error;
 pub mod events;
 pub mod eviction;
 pub mod gc;
+pub mod keyed_mutex;
 pub mod limits;
 pub mod manifest;
 pub mod node;
 pub mod options;
+pub mod plugin_watcher;
 pub mod pod;
+pub mod pod_resources;
 pub mod probe;
 pub mod references;
 pub mod resources;

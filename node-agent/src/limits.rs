@@ -82,7 +82,7 @@ pub const TOKEN_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Longest call to a storage driver, as upstream.
 pub const CSI_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a pod's start waits for a storage driver that has not registered: after a start of the machine, drivers are pods like others.
+/// How long a pod's start waits for a driver or device plugin that has not registered: after a start of the machine, drivers are pods like others.
 pub const DRIVER_WAIT: Duration = Duration::from_secs(10);
 /// How long a pod's start waits for a volume to be attached before it says so, as upstream.
 pub const ATTACH_WAIT: Duration = Duration::from_secs(123);
@@ -106,6 +106,15 @@ pub const PLUGIN_TIMEOUT: Duration = Duration::from_secs(10);
 pub const PLUGIN_RETRY_MIN: Duration = Duration::from_millis(500);
 /// Longest wait before a plugin that could not be registered is asked again.
 pub const PLUGIN_RETRY_MAX: Duration = Duration::from_secs(122);
+
+/// Longest call to a device plugin, as upstream's before a container starts.
+pub const DEVICE_PLUGIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the devices of a plugin that is away count as the node's, as upstream.
+pub const DEVICE_PLUGIN_GRACE: Duration = Duration::from_secs(5 * 60);
+/// Longest call to a DRA driver, as upstream.
+pub const DRA_TIMEOUT: Duration = Duration::from_secs(45);
+/// How long the ResourceSlices of a DRA driver outlive it, as upstream: time for its pod to be replaced.
+pub const DRA_WIPE_DELAY: Duration = Duration::from_secs(30);
 
 /// Size of a container's log file at which it is rotated, as upstream.
 pub const LOG_BYTES_MAX: u64 = 10 << 20;

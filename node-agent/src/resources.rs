@@ -76,6 +76,15 @@ pub fn cgroup_parent(root: &str, pod: &Pod) -> String {
     format!("{}/kubepods{class}/pod{}", root.trim_end_matches('/'), spec::uid(pod))
 }
 
+/// Whether a resource is none of Kubernetes' own: its name has a domain, such as `example.com/gpu`.
+pub fn is_extended(name: &str) -> bool {
+    let is_native = !name.contains('/') || name.contains("kubernetes.io/");
+    // Quotas name it with this prefix.
+    !is_native
+        && !name.starts_with("requests.")
+        && api::selector::is_qualified_name(&format!("requests.{name}"))
+}
+
 /// What a pod asks of the node.
 pub fn requested(pod: &Pod) -> Amount {
     let of = |resource: &str| {
@@ -103,7 +112,7 @@ pub fn of_pod(pod: &Pod) -> LinuxContainerResources {
 }
 
 /// The most that the containers of a pod have at a time: each init container runs beside the sidecars that came before it, and the rest beside all sidecars.
-fn together(pod: &Pod, of: impl Fn(&Container) -> Option<Quantity>) -> Option<Quantity> {
+pub fn together(pod: &Pod, of: impl Fn(&Container) -> Option<Quantity>) -> Option<Quantity> {
     let (mut sidecars, mut most) = (Quantity::default(), Quantity::default());
     for container in spec::init(pod) {
         let with = sidecars.plus(of(container)?);

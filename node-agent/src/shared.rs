@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 use tokio::sync::{Semaphore, watch};
 
 use crate::{
-    cri, csi,
+    cri, csi, device, dra,
     env::field::Allocatable,
     manifest,
     options::Options,
@@ -45,6 +45,10 @@ pub struct Shared {
     pub references: References,
     /// Storage drivers and what they are busy with.
     pub csi: csi::Drivers,
+    /// Device plugins and who has their devices.
+    pub devices: device::Plugins,
+    /// DRA drivers and the claims that they have prepared.
+    pub dra: dra::Drivers,
     /// Services, for variables.
     pub services: Informer<Service>,
     /// Statuses on their way to the API.
@@ -71,6 +75,17 @@ impl Shared {
     /// The node's addresses.
     pub fn host_ips(&self) -> Vec<String> {
         self.node.read().ips.clone()
+    }
+
+    /// Whether a pod has something that no other may get before all of it has ended.
+    pub fn is_exclusive_owner(&self, uid: &str) -> bool {
+        self.devices.holds(uid) || self.dra.holds(uid)
+    }
+
+    /// A pod has ended: what it had of the node is free.
+    pub fn release(&self, uid: &str) {
+        self.devices.release(uid);
+        self.allocations.release(uid);
     }
 
     /// What all pods together may ask for.

@@ -5,6 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test without a harness is not known as one")]
 
+mod devices;
 mod support;
 
 use std::{process::ExitCode, time::Duration};
@@ -39,6 +40,8 @@ fn main() -> ExitCode {
         a_restarted_agent_adopts_it(stage).await;
         a_changed_config_map_arrives(stage).await;
         a_deleted_pod_leaves_nothing(stage).await;
+        Box::pin(devices::a_plugin_gives_each_device_to_one_pod(stage)).await;
+        Box::pin(devices::a_claim_is_prepared_for_as_long_as_pods_use_it(stage)).await;
         mounts_of_a_driver_reach_other_pods(stage).await;
     });
     println!("test {NAME} ... ok");

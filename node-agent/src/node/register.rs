@@ -46,6 +46,7 @@ impl Registrar {
         }
         info!(node = options.node_name, "registered");
         let mut last: Option<(NodeStatus, jiff::Timestamp)> = None;
+        let mut devices = self.shared.devices.changes();
         loop {
             let pause = match self.update(&mut last).await {
                 Ok(true) => options.status_interval,
@@ -68,6 +69,7 @@ impl Registrar {
                 () = tokio::time::sleep(pause) => {}
                 // Pods wait for the Node to say which volumes they use.
                 () = self.shared.csi.changed() => {}
+                () = devices.next() => {}
             }
         }
     }
@@ -125,6 +127,16 @@ impl Registrar {
         let node = self.shared.client.get::<Node>("", name).await?;
         self.take_pod_cidr(&node).await;
         let mut status = node.status.unwrap_or_default();
+        let advertised = status::advertised(&status, &self.shared.devices.counts());
+        if !advertised.is_empty() {
+            // Only to the Node as it was read: the administrator may have changed it again.
+            let metadata = json!({"resourceVersion": node.metadata.resource_version});
+            let patch = json!({"metadata": metadata, "status": {"allocatable": advertised}});
+            match self.shared.client.patch::<Node>("", name, "status", PatchType::Merge, &patch).await {
+                Err(error) if !error.is_conflict() => return Err(error),
+                _ => {}
+            }
+        }
         // Others have conditions of theirs there.
         if let Some(conditions) = &mut status.conditions {
             conditions.retain(|condition| status::CONDITIONS.contains(&condition.type_.as_str()));
@@ -162,6 +174,7 @@ impl Registrar {
         let volumes_in_use = self.shared.csi.in_use().await;
         Inputs {
             facts,
+            devices: self.shared.devices.counts(),
             shutting_down: *self.shared.shutting_down.borrow(),
             pressure: self.shared.pressure.read().clone(),
             volumes_in_use,

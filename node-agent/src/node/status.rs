@@ -17,9 +17,10 @@ use k8s_openapi::{
 
 use crate::{
     cri::v1,
-    limits,
+    device, limits,
     options::Options,
     pod::status::whole_seconds,
+    resources,
     sys::{Facts, Pressure},
 };
 
@@ -28,6 +29,8 @@ use crate::{
 pub struct Inputs {
     /// The machine.
     pub facts: Facts,
+    /// The devices of plugins, by resource.
+    pub devices: BTreeMap<String, device::Count>,
     /// What there is too little of.
     pub pressure: BTreeSet<Pressure>,
     /// The machine is about to end.
@@ -89,10 +92,15 @@ pub fn registration(options: &Options, inputs: &Inputs) -> Node {
 
 /// The status. Conditions keep their transition time while they do not change.
 pub fn of(options: &Options, inputs: &Inputs, last: &NodeStatus) -> NodeStatus {
-    let resources = capacity(options, &inputs.facts);
+    let mut capacity = capacity(options, &inputs.facts);
+    let mut allocatable = capacity.clone();
+    for (name, count) in &inputs.devices {
+        capacity.insert(name.clone(), Quantity(count.capacity.to_string()));
+        allocatable.insert(name.clone(), Quantity(count.allocatable.to_string()));
+    }
     NodeStatus {
-        capacity: Some(resources.clone()),
-        allocatable: Some(resources),
+        capacity: Some(capacity),
+        allocatable: Some(allocatable),
         addresses: Some(addresses(options)),
         conditions: Some(conditions(inputs, last)),
         daemon_endpoints: (inputs.port > 0).then(|| NodeDaemonEndpoints {
@@ -103,6 +111,21 @@ pub fn of(options: &Options, inputs: &Inputs, last: &NodeStatus) -> NodeStatus {
         volumes_in_use: inputs.volumes_in_use.clone().or_else(|| last.volumes_in_use.clone()),
         ..NodeStatus::default()
     }
+}
+
+/// What has to change of a Node's `allocatable` so that it follows the extended resources that an administrator wrote into `capacity`, or took out of
+/// it. `None` removes one.
+pub fn advertised(
+    status: &NodeStatus,
+    devices: &BTreeMap<String, device::Count>,
+) -> BTreeMap<String, Option<Quantity>> {
+    let none = BTreeMap::new();
+    let [capacity, allocatable] =
+        [&status.capacity, &status.allocatable].map(|map| map.as_ref().unwrap_or(&none));
+    let names = capacity.keys().chain(allocatable.keys());
+    let theirs = names.filter(|name| resources::is_extended(name) && !devices.contains_key(*name));
+    let differing = theirs.filter(|name| capacity.get(*name) != allocatable.get(*name));
+    differing.map(|name| (name.clone(), capacity.get(name).cloned())).collect()
 }
 
 /// Whether two statuses differ in more than their heartbeats.
@@ -285,6 +308,7 @@ mod tests {
         let conditions = vec![condition("RuntimeReady", true), condition("NetworkReady", network)];
         Inputs {
             facts: Facts { cpus: 2, memory_bytes: 4096, architecture: "amd64".into(), ..Facts::default() },
+            devices: [].into(),
             pressure: [].into(),
             shutting_down: false,
             volumes_in_use: Some(Vec::new()),
@@ -333,5 +357,16 @@ mod tests {
         assert_eq!(labels["kubernetes.io/arch"], "amd64");
         assert_eq!(node.spec.unwrap().taints.unwrap()[0].key, "node.kubernetes.io/not-ready");
         assert_eq!(node.status.unwrap().capacity.unwrap()["memory"].0, "4Ki");
+    }
+
+    #[test]
+    fn extended_resources_of_an_administrator_become_allocatable() {
+        let status = serde_json::json!({
+            "capacity": {"cpu": "2", "a.com/new": "4", "a.com/same": "1", "a.com/gpu": "2"},
+            "allocatable": {"cpu": "1", "a.com/removed": "1", "a.com/same": "1", "a.com/gpu": "1"},
+        });
+        let devices = [("a.com/gpu".to_owned(), crate::device::Count { capacity: 2, allocatable: 1 })].into();
+        let changes = super::advertised(&serde_json::from_value(status).unwrap(), &devices);
+        assert_eq!(serde_json::json!(changes), serde_json::json!({"a.com/new": "4", "a.com/removed": null}));
     }
 }

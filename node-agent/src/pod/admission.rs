@@ -36,6 +36,11 @@ impl Rejection {
     fn new(reason: &str, message: impl Into<String>) -> Self {
         Self { reason: reason.to_owned(), message: message.into() }
     }
+
+    /// The node lacks something that the scheduler counted on.
+    pub fn unexpected(why: String) -> Self {
+        Self::new("UnexpectedAdmissionError", format!("Allocate failed due to {why}, which is unexpected"))
+    }
 }
 
 /// Kernel settings that belong to the pod alone and harm nobody else.

@@ -11,7 +11,7 @@ use tracing::warn;
 use super::{sandbox as sandbox_config, start, users, worker::Outcome};
 use crate::{
     cri::{self, v1},
-    env,
+    dra, env,
     references::Hold,
     shared::Shared,
     spec,
@@ -72,8 +72,11 @@ async fn set_up(
     failed.map_or(Ok(due), Err)
 }
 
-/// Creates the sandbox, with the directories it needs.
+/// Creates the sandbox, with the directories it needs, once the pod's ResourceClaims are prepared.
 pub(super) async fn sandbox(shared: Arc<Shared>, pod: Arc<Pod>, attempt: u32) -> Outcome {
+    if let Err(why) = Box::pin(dra::prepare::prepare(&shared, &pod)).await {
+        return Outcome::Unprepared(why);
+    }
     Outcome::Sandbox(make_sandbox(&shared, &pod, attempt).await)
 }
 
@@ -156,9 +159,16 @@ async fn remove_file(path: PathBuf) {
     }
 }
 
-/// Takes the volumes down.
+/// Gives back what the pod has outside the runtime.
 pub(super) async fn tear_down(shared: Arc<Shared>, pod: Arc<Pod>) -> Outcome {
-    Outcome::TornDown(volume::take_away(&shared, spec::uid(&pod)).await)
+    Outcome::TornDown(give_back(&shared, spec::uid(&pod)).await)
+}
+
+/// Takes the volumes of a pod down and has its ResourceClaims unprepared. The one does not wait for a driver of the other.
+pub(super) async fn give_back(shared: &Arc<Shared>, uid: &str) -> Result<(), String> {
+    let claims = Box::pin(dra::prepare::unprepare(&shared.dra, uid));
+    let (volumes, claims) = tokio::join!(volume::take_away(shared, uid), claims);
+    volumes.and(claims)
 }
 
 /// Tells the API that the pod is gone, once it knows the last status.

@@ -11,7 +11,6 @@ use crate::{
     cri::{self, Selector, labels, v1},
     limits,
     shared::Shared,
-    volume,
 };
 
 /// Removes everything of one pod. Runs again later if anything fails.
@@ -48,9 +47,10 @@ async fn remove_all(shared: &Arc<Shared>, uid: &str) -> cri::Result<()> {
 
 /// Unmounts and removes the directories of a pod that runs nowhere.
 pub async fn remove_files(shared: &Arc<Shared>, uid: &str, mut dirs: Vec<PathBuf>) {
-    match volume::take_away(shared, uid).await {
+    shared.release(uid);
+    match effects::give_back(shared, uid).await {
         Ok(()) => dirs.push(shared.options.pod_dir(uid)),
-        Err(why) => warn!(uid, why, "volumes of a gone pod stay"),
+        Err(why) => warn!(uid, why, "volumes or claims of a gone pod stay"),
     }
     effects::remove_dirs(dirs).await;
 }

@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     cri::{self, labels, v1},
+    device, dra,
     env::{self, Sources},
     references::Hold,
     shared::Shared,
@@ -117,7 +118,9 @@ impl Start {
         let container = &*container;
         let pulled = self.cancel.run_until_cancelled(self.images(container, events)).await;
         let (image, volumes) = pulled.ok_or_else(cancelled)??;
-        let config = self.config(container, &image, &volumes).await?;
+        let mut config = self.config(container, &image, &volumes).await?;
+        let given = self.cancel.run_until_cancelled(Box::pin(self.devices(container, &mut config))).await;
+        given.ok_or_else(cancelled)?.map_err(|why| Failure::new("CreateContainerConfigError", why))?;
         self.isolate().await;
         if self.cancel.is_cancelled() {
             return Err(cancelled());
@@ -131,6 +134,16 @@ impl Start {
         runtime.start_container(&id).await.map_err(|e| Failure::new("RunContainerError", e.message))?;
         events.container(&self.name, "Started", format!("Started container {}", self.name));
         self.post_start(container, &id, events).await
+    }
+
+    /// Adds what the container has of device plugins and of ResourceClaims.
+    async fn devices(&self, container: &Container, config: &mut v1::ContainerConfig) -> Result<(), String> {
+        device::allocate::give(&self.shared, &self.pod, &self.name, config).await?;
+        let claims = self.shared.dra.claims(spec::uid(&self.pod));
+        let names =
+            dra::claim::devices(&self.pod, container, &claims)?.into_iter().flat_map(|used| &used.device.cdi);
+        config.cdi_devices.extend(names.map(|name| v1::CdiDevice { name: name.clone() }));
+        Ok(())
     }
 
     /// Closes the pod to whom policies do not name, before anything in it runs. A node that cannot do so starts it

@@ -7,6 +7,7 @@ pub mod kernel;
 mod nfs;
 pub mod pressure;
 pub mod quota;
+pub mod socket;
 pub mod tree;
 
 pub use clock::Clock;

@@ -41,7 +41,7 @@ const RULES: &[Rule] = &[
             "node-agent/src/server/",
             "node-agent/src/probe/",
             "node-agent/src/cri/",
-            "node-agent/src/volume/csi/driver.rs",
+            "node-agent/src/sys/socket.rs",
             "node-agent/runtime/src/streaming/",
             "node-agent/ingress/",
             // Hands a connection that tonic did not make to tonic.

@@ -19,7 +19,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     Options,
     cri::{self, fake::Fake},
-    csi, limits,
+    csi, device, dra, limits,
     pod::{
         allocation::{Allocations, Amount},
         report, status,
@@ -77,13 +77,16 @@ impl Node {
         let informers = Informers::new(objects.clone(), shutdown.clone());
         let (recorder, writer) = Recorder::new(self.client.clone(), "kubelet", "n1");
         let reporter = report::Handle::default();
+        let options = Options {
+            node_name: "n1".into(),
+            root_dir: self.dir.path().to_owned(),
+            resolv_conf: self.dir.path().join("resolv.conf"),
+            ..Options::default()
+        };
         let shared = Arc::new(Shared {
-            options: Options {
-                node_name: "n1".into(),
-                root_dir: self.dir.path().to_owned(),
-                resolv_conf: self.dir.path().join("resolv.conf"),
-                ..Options::default()
-            },
+            devices: device::Plugins::load(&options).0,
+            dra: dra::Drivers::load(&options),
+            options,
             runtime: self.runtime.clone() as Arc<dyn cri::Runtime>,
             isolate: Some(self.isolate()),
             client: self.client.clone(),

@@ -106,6 +106,11 @@ impl Worker {
     fn take_outcome(&mut self, outcome: Outcome) {
         match outcome {
             Outcome::Volumes(outcome) => self.take_volumes(outcome),
+            Outcome::Unprepared(why) => {
+                let text = format!("Failed to prepare dynamic resources: {why}");
+                self.events().warning("FailedPrepareDynamicResources", text);
+                self.memory.sandbox_due = Some(self.retry_at("sandbox"));
+            }
             Outcome::Sandbox(outcome) => self.take_sandbox(outcome),
             Outcome::StoppedSandbox(id, Ok(())) => {
                 self.memory.sandboxes_stopped.insert(id);

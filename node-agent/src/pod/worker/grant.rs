@@ -29,6 +29,7 @@ impl Worker {
             return;
         }
         if has_begun {
+            self.shared.devices.keep(&self.uid, &self.pod);
             return self.shared.allocations.keep(&self.uid, &self.pod);
         }
         let pressure = self.shared.pressure.read().clone();
@@ -38,21 +39,23 @@ impl Worker {
             apparmor: self.shared.facts.apparmor,
             sysctls: &self.shared.options.allowed_unsafe_sysctls,
         };
-        let verdict = admission::judge(&self.pod, node).and_then(|()| {
-            let taken = self.shared.allocations.admit(&self.uid, &self.pod);
-            taken.map_err(|refusal| admission::Rejection {
-                reason: refusal.reason(),
-                message: refusal.message(),
-            })
-        });
-        match verdict {
+        match admission::judge(&self.pod, node).and_then(|()| self.reserve()) {
             Ok(()) => self.save(),
             Err(rejection) => {
+                self.shared.release(&self.uid);
                 self.events().warning(&rejection.reason, rejection.message.clone());
                 let message = format!("Pod was rejected: {}", rejection.message);
                 self.memory.stopped = Some(Stop::new(&rejection.reason, message));
             }
         }
+    }
+
+    /// Takes from the node what a new pod wants.
+    fn reserve(&self) -> Result<(), admission::Rejection> {
+        let Self { shared, uid, pod, .. } = self;
+        shared.devices.admit(uid, pod).map_err(admission::Rejection::unexpected)?;
+        let taken = shared.allocations.admit(uid, pod);
+        taken.map_err(|refusal| admission::Rejection { reason: refusal.reason(), message: refusal.message() })
     }
 
     /// Gives the pod what it wants now if there is room for it. It keeps what it has otherwise.

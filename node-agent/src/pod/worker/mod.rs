@@ -35,7 +35,7 @@ use super::{
     start, status,
 };
 use crate::{
-    cri, limits, probe,
+    cri, device, limits, probe,
     references::{self, Hold},
     shared::Shared,
     spec,
@@ -56,6 +56,8 @@ pub enum Input {
 pub(super) enum Outcome {
     /// Volumes are set up; they are due again at the time, if any.
     Volumes(Result<Option<Timestamp>, volume::Failure>),
+    /// The ResourceClaims could not be prepared, so there is no sandbox.
+    Unprepared(String),
     /// A sandbox was created.
     Sandbox(cri::Result<()>),
     /// A sandbox was stopped.
@@ -87,6 +89,7 @@ pub struct Worker {
     pod: Arc<Pod>,
     record: Record,
     freed: watch::Receiver<()>,
+    devices: device::Changes,
     input: watch::Receiver<Input>,
     wake: Arc<Notify>,
     order: Order,
@@ -119,6 +122,7 @@ impl Worker {
             wanted: Arc::clone(&pod),
             record: Record::default(),
             freed: shared.allocations.freed(),
+            devices: shared.devices.changes(),
             last: spec::status(&pod).clone(),
             memory: Memory::default(),
             setups: Backoff::new(limits::SETUP_RETRY_MIN, limits::SETUP_RETRY_MAX),
@@ -166,7 +170,7 @@ impl Worker {
                 self.act(action, &observed);
             }
             if plan.finished {
-                self.shared.allocations.release(&self.uid);
+                self.shared.release(&self.uid);
             }
             if plan.finished && self.memory.removed && self.keys.is_empty() && self.bury(&observed).await {
                 return;
@@ -286,10 +290,19 @@ impl Worker {
         }
         let node = self.shared.node.read().clone();
         let context = Context { pod: &self.pod, observed, memory: &self.memory, now };
-        let status = status::generate(context, plan, &node, &self.last);
-        // Before the scheduler hears of it: who comes for the place finds it free.
+        let mut status = status::generate(context, plan, &node, &self.last);
         if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
-            self.shared.allocations.release(&self.uid);
+            if !plan.finished && self.shared.is_exclusive_owner(&self.uid) {
+                // The last phase gives its devices to other pods, so it waits until they are really free.
+                status.phase = self.last.phase.clone().or_else(|| Some("Pending".to_owned()));
+            } else {
+                // Before the scheduler hears of it: who comes for the place finds it free.
+                self.shared.release(&self.uid);
+            }
+        }
+        for row in status.init_container_statuses.iter_mut().chain(&mut status.container_statuses).flatten() {
+            let health = self.shared.devices.health(&self.uid, &row.name);
+            row.allocated_resources_status = (!health.is_empty()).then_some(health);
         }
         self.shared.reporter.report(&self.pod, &status);
         self.last = status;
@@ -312,6 +325,7 @@ impl Worker {
             () = self.wake.notified() => {}
             // The sender is shared by all workers and outlives them.
             _ = self.freed.changed(), if self.memory.resize.pending.is_some() => {}
+            () = self.devices.next(), if self.shared.devices.holds(&self.uid) => {}
             () = self.sources_changed.notified() => self.memory.volumes_due = Some(self.shared.clock.now()),
             Some(done) = self.actions.join_next_with_id() => self.settle(done),
             () = self.shared.clock.sleep_until(at) => {}
@@ -339,7 +353,7 @@ impl Worker {
         let logs = options.pod_log_dir(spec::namespace(&self.pod), spec::name(&self.pod), &self.uid);
         effects::remove_dirs(vec![options.pod_dir(&self.uid), logs]).await;
         self.shared.reporter.forget(&self.uid);
-        self.shared.allocations.release(&self.uid);
+        self.shared.release(&self.uid);
         info!(pod = spec::full_name(&self.pod), "nothing is left of a pod");
         true
     }

@@ -1,22 +1,11 @@
 //! One driver, asked over its socket. Every call has an end.
 
-use std::{
-    os::{fd::AsRawFd, unix::ffi::OsStrExt},
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::path::Path;
 
-use hyper_util::rt::TokioIo;
 use proto::csi::{self as v1, node_client::NodeClient, node_service_capability as capability};
-use tonic::{
-    Code, Response, Status,
-    transport::{Channel, Endpoint, Uri},
-};
+use tonic::{Code, Response, Status, transport::Channel};
 
-use crate::{cri, limits};
-
-/// Longest path that a socket's address holds, in bytes.
-const SOCKET_PATH_BYTES_MAX: usize = 107;
+use crate::{cri, limits, sys::socket};
 
 /// A call that failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -84,7 +73,7 @@ pub struct Driver {
 impl Driver {
     /// The driver behind a socket.
     pub fn new(socket: &Path) -> Self {
-        Self { node: NodeClient::new(channel(socket)) }
+        Self { node: NodeClient::new(socket::channel(socket)) }
     }
 
     /// What the driver calls this node, and how many volumes it takes.
@@ -131,41 +120,7 @@ impl Driver {
     }
 }
 
-/// A channel over a unix socket.
-pub fn channel(socket: &Path) -> Channel {
-    let socket = socket.to_owned();
-    let connect = move |_: Uri| {
-        let socket = socket.clone();
-        async move { connect(socket).await.map(TokioIo::new) }
-    };
-    Endpoint::from_static("http://localhost").connect_with_connector_lazy(tower::service_fn(connect))
-}
-
-/// Connects also where the path is longer than a socket's address may be: then by the directory, which is opened first.
-async fn connect(socket: PathBuf) -> std::io::Result<tokio::net::UnixStream> {
-    if socket.as_os_str().as_bytes().len() <= SOCKET_PATH_BYTES_MAX {
-        return tokio::net::UnixStream::connect(socket).await;
-    }
-    let (Some(directory), Some(name)) = (socket.parent(), socket.file_name()) else {
-        return Err(std::io::ErrorKind::InvalidInput.into());
-    };
-    let open = std::fs::File::open(directory)?;
-    let short = Path::new("/proc/self/fd").join(open.as_raw_fd().to_string()).join(name);
-    tokio::net::UnixStream::connect(short).await
-}
-
-/// Awaits an answer, for as long as upstream does. Boxed: some requests are large, and futures hold them by value.
-pub async fn call<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Error> {
-    within(limits::CSI_TIMEOUT, call).await
-}
-
-/// The same with another bound.
-pub async fn within<T>(
-    limit: Duration,
-    call: impl Future<Output = Result<Response<T>, Status>>,
-) -> Result<T, Error> {
-    match Box::pin(tokio::time::timeout(limit, call)).await {
-        Ok(done) => Ok(done?.into_inner()),
-        Err(_) => Err(Status::deadline_exceeded("context deadline exceeded").into()),
-    }
+/// Awaits an answer, for as long as upstream does.
+async fn call<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Error> {
+    Ok(socket::within(limits::CSI_TIMEOUT, call).await?)
 }

@@ -36,9 +36,9 @@ pub mod upkeep;
 pub mod volume;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     path::{Path, PathBuf},
-    sync::{Arc, Weak},
+    sync::Arc,
 };
 
 use client::Informer;
@@ -48,7 +48,7 @@ use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tracing::warn;
 
 use self::{driver::Driver, layout::Layout, record::Record, upkeep::Usages, volume::Volume};
-use crate::limits;
+use crate::{keyed_mutex::KeyedMutex, limits};
 
 /// A driver and what it calls a volume.
 type Key = (String, String);
@@ -60,7 +60,9 @@ pub struct Drivers {
     registered: watch::Sender<BTreeMap<String, Registered>>,
     objects: Informer<CSIDriver>,
     /// One call at a time for each volume.
-    turns: Mutex<HashMap<Key, Weak<tokio::sync::Mutex<()>>>>,
+    turns: KeyedMutex<Key>,
+    /// One writes to Node and CSINode at a time.
+    writing: tokio::sync::Mutex<()>,
     /// Volumes that this agent has had staged. The next one asks again: the machine may have started anew.
     staged: Mutex<HashSet<Key>>,
     /// How full volumes were at the last look.
@@ -86,7 +88,8 @@ impl Drivers {
             pods: root.join("pods"),
             registered: watch::Sender::new(BTreeMap::new()),
             objects,
-            turns: Mutex::default(),
+            turns: KeyedMutex::default(),
+            writing: tokio::sync::Mutex::default(),
             staged: Mutex::default(),
             usages: RwLock::default(),
             reported: watch::Sender::new(Vec::new()),
@@ -128,17 +131,7 @@ impl Drivers {
 
     /// Waits until nobody else is busy with a volume.
     async fn turn(&self, volume: &Volume) -> OwnedMutexGuard<()> {
-        let turn = {
-            let mut turns = self.turns.lock();
-            turns.retain(|_, turn| turn.strong_count() > 0);
-            let key = key(volume);
-            turns.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
-                let turn = Arc::new(tokio::sync::Mutex::new(()));
-                turns.insert(key, Arc::downgrade(&turn));
-                turn
-            })
-        };
-        turn.lock_owned().await
+        self.turns.lock(key(volume)).await
     }
 
     /// The volumes of this node that must stay attached, as its Node names them, in order. Nothing if that cannot be told.

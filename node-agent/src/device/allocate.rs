@@ -1,0 +1,141 @@
+//! Giving devices to containers. Those of all containers of a pod are chosen at once, when the first of them starts.
+
+use std::path::Path;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use k8s_openapi::api::core::v1::Pod;
+use prost::Message;
+use proto::device_plugin::ContainerAllocateResponse;
+
+use super::{
+    Assignment, Granted, Plugins,
+    plan::{self, Ids, Pool},
+    plugin::Plugin,
+};
+use crate::{cri::v1, limits, shared::Shared, spec, volume::csi::layout::Layout};
+
+/// Adds the devices of a container to what the runtime is told.
+pub async fn give(
+    shared: &Shared,
+    pod: &Pod,
+    container: &str,
+    config: &mut v1::ContainerConfig,
+) -> Result<(), String> {
+    for resource in plan::demands(pod).into_keys() {
+        let given = give_one(shared, pod, container, &resource).await;
+        if let Some(response) = given.map_err(|why| format!("device plugin of {resource}: {why}"))? {
+            apply(response, shared.csi.layout(), config);
+        }
+    }
+    Ok(())
+}
+
+async fn give_one(
+    shared: &Shared,
+    pod: &Pod,
+    container: &str,
+    resource: &str,
+) -> Result<Option<ContainerAllocateResponse>, String> {
+    let (plugins, uid) = (&shared.devices, spec::uid(pod));
+    let turn = plugins.choosing.lock(resource.to_owned()).await;
+    let mut assignment = match plugins.assigned.get(uid).and_then(|mut has| has.remove(resource)) {
+        Some(assignment) if assignment.boot_id == shared.facts.boot_id => assignment,
+        None if !plugins.resources.borrow().contains_key(resource) => return Ok(None),
+        earlier => {
+            let assignment = assign(shared, pod, resource, earlier.unwrap_or_default()).await?;
+            plugins.assigned.update(uid, |has| drop(has.insert(resource.to_owned(), assignment.clone())))?;
+            assignment
+        }
+    };
+    drop(turn);
+    let Some(granted) = assignment.containers.remove(container) else { return Ok(None) };
+    if assignment.pre_start {
+        wait_for(plugins, resource).await?.0.pre_start(&granted.ids).await?;
+    }
+    let bytes = STANDARD.decode(granted.response).map_err(|e| format!("damaged checkpoint: {e}"))?;
+    ContainerAllocateResponse::decode(bytes.as_slice())
+        .map(Some)
+        .map_err(|e| format!("damaged checkpoint: {e}"))
+}
+
+/// Chooses the devices of all containers, and asks the plugin for them. What a container had before the machine started again it gets again, if that
+/// is still healthy.
+async fn assign(
+    shared: &Shared,
+    pod: &Pod,
+    resource: &str,
+    earlier: Assignment,
+) -> Result<Assignment, String> {
+    let (plugin, healthy) = wait_for(&shared.devices, resource).await?;
+    let mut pool = Pool::new(&healthy - &shared.devices.taken(resource, spec::uid(pod)));
+    let mut assignment = Assignment {
+        boot_id: shared.facts.boot_id.clone(),
+        pre_start: plugin.options.pre_start_required,
+        ..Assignment::default()
+    };
+    for (role, container) in spec::containers(pod) {
+        let count = plan::need(pod, container, resource);
+        if count == 0 {
+            continue;
+        }
+        let preferred = match earlier.containers.get(&container.name) {
+            Some(granted) => granted.ids.iter().cloned().collect(),
+            None => plugin.preferred(&pool, count).await?,
+        };
+        let too_few = plan::unavailable(resource, count, pool.available().len());
+        let ids = pool.take(role, count, &preferred).ok_or(too_few)?;
+        let response = STANDARD.encode(plugin.allocate(&ids).await?.encode_to_vec());
+        assignment.containers.insert(container.name.clone(), Granted { ids, response });
+    }
+    Ok(assignment)
+}
+
+/// The plugin of a resource, and its healthy devices. Plugins start with the node, too.
+async fn wait_for(plugins: &Plugins, resource: &str) -> Result<(Plugin, Ids), String> {
+    let present = || {
+        let known = plugins.resources.borrow().get(resource).cloned()?;
+        Some((known.plugin?, known.healthy))
+    };
+    let mut changes = plugins.changes();
+    let comes = async {
+        while present().is_none() {
+            changes.next().await;
+        }
+    };
+    // Whether it came or the time is over shows now.
+    drop(tokio::time::timeout(limits::DRIVER_WAIT, comes).await);
+    present().ok_or_else(|| "it is not registered".to_owned())
+}
+
+/// What the container says itself, and what an earlier plugin said, stays.
+fn apply(response: ContainerAllocateResponse, layout: &Layout, config: &mut v1::ContainerConfig) {
+    let here = |path: &str| layout.meant(Path::new(path)).to_string_lossy().into_owned();
+    for (key, value) in response.envs {
+        if !config.envs.iter().any(|known| known.key == key) {
+            config.envs.push(v1::KeyValue { key, value });
+        }
+    }
+    for mount in response.mounts {
+        if !config.mounts.iter().any(|known| known.container_path == mount.container_path) {
+            let (container_path, host_path) = (mount.container_path, here(&mount.host_path));
+            config.mounts.push(v1::Mount {
+                container_path,
+                host_path,
+                readonly: mount.read_only,
+                ..v1::Mount::default()
+            });
+        }
+    }
+    for device in response.devices {
+        if !config.devices.iter().any(|known| known.container_path == device.container_path) {
+            let (container_path, host_path) = (device.container_path, device.host_path);
+            config.devices.push(v1::Device { container_path, host_path, permissions: device.permissions });
+        }
+    }
+    for (key, value) in response.annotations {
+        config.annotations.entry(key).or_insert(value);
+    }
+    config
+        .cdi_devices
+        .extend(response.cdi_devices.into_iter().map(|device| v1::CdiDevice { name: device.name }));
+}

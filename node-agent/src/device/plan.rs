@@ -1,0 +1,124 @@
+//! How many devices the containers of a pod need, and which ones they get.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::quantity::Quantity;
+use k8s_openapi::api::core::v1::{Container, Pod};
+
+use crate::{
+    resources,
+    spec::{self, Role},
+};
+
+/// Devices, by the names that their plugin gives them.
+pub type Ids = BTreeSet<String>;
+
+/// How many devices of a resource a container needs from a plugin. Those that the scheduler gave it through a ResourceClaim come from a DRA driver.
+pub fn need(pod: &Pod, container: &Container, resource: &str) -> usize {
+    let mut claimed =
+        spec::status(pod).extended_resource_claim_status.iter().flat_map(|s| &s.request_mappings);
+    if claimed.any(|mapping| mapping.container_name == container.name && mapping.resource_name == resource) {
+        return 0;
+    }
+    spec::limit(container, resource).and_then(|count| usize::try_from(count.units()).ok()).unwrap_or(0)
+}
+
+/// For each extended resource that a pod asks for, the most that it uses at a time.
+pub fn demands(pod: &Pod) -> BTreeMap<String, usize> {
+    let limits = spec::containers(pod).filter_map(|(_, c)| c.resources.as_ref()?.limits.as_ref());
+    let names = limits.flat_map(BTreeMap::keys).filter(|name| resources::is_extended(name));
+    let demand = |name: &String| {
+        let of = |c: &Container| i64::try_from(need(pod, c, name)).ok().map(Quantity::from_units);
+        let most = usize::try_from(resources::together(pod, of)?.units()).ok()?;
+        (most > 0).then(|| (name.clone(), most))
+    };
+    names.filter_map(demand).collect()
+}
+
+/// Why a pod does not get its devices, in upstream's words.
+pub fn unavailable(resource: &str, requested: usize, available: usize) -> String {
+    format!(
+        "requested number of devices unavailable for {resource}. Requested: {requested}, Available: {available}"
+    )
+}
+
+/// The devices that the containers of one pod choose from, in the order in which they start.
+#[derive(Debug, Default)]
+pub struct Pool {
+    /// Nobody has them.
+    free: Ids,
+    /// Init containers of the pod had them, and have ended by now.
+    reusable: Ids,
+}
+
+impl Pool {
+    /// Before the first container.
+    pub fn new(free: Ids) -> Self {
+        Self { free, reusable: Ids::new() }
+    }
+
+    /// All that the next container could get.
+    pub fn available(&self) -> Vec<String> {
+        self.reusable.union(&self.free).cloned().collect()
+    }
+
+    /// Those that it gets in any case: the pod has them already.
+    pub fn required(&self, count: usize) -> Vec<String> {
+        self.reusable.iter().take(count).cloned().collect()
+    }
+
+    /// Takes devices for a container: the required ones, then those that are preferred, then any. Nothing if there are too few.
+    pub fn take(&mut self, role: Role, count: usize, preferred: &[String]) -> Option<Ids> {
+        let preferred = preferred.iter().filter(|id| self.free.contains(*id));
+        let mut chosen = Ids::new();
+        for id in self.reusable.iter().chain(preferred).chain(&self.free) {
+            if chosen.len() < count {
+                chosen.insert(id.clone());
+            }
+        }
+        if chosen.len() < count {
+            return None;
+        }
+        self.free.retain(|id| !chosen.contains(id));
+        self.reusable.retain(|id| !chosen.contains(id));
+        if role == Role::Init {
+            self.reusable.extend(chosen.iter().cloned());
+        }
+        Some(chosen)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn ids(letters: &str) -> Ids {
+        letters.chars().map(String::from).collect()
+    }
+
+    #[test]
+    fn devices_of_init_containers_are_used_again_and_those_of_sidecars_are_not() {
+        let mut pool = Pool::new(ids("abcde"));
+        let preferred = ["unknown", "e", "e", "d"].map(String::from);
+        assert_eq!(pool.take(Role::Init, 2, &preferred), Some(ids("de")));
+        assert_eq!((pool.required(1), pool.available().len()), (vec!["d".to_owned()], 5));
+        assert_eq!(pool.take(Role::Sidecar, 1, &[]), Some(ids("d")));
+        assert_eq!(pool.take(Role::Regular, 2, &["c".to_owned(), "b".to_owned()]), Some(ids("ce")));
+        assert_eq!(pool.take(Role::Regular, 3, &[]), None);
+        assert_eq!(pool.take(Role::Regular, 2, &[]), Some(ids("ab")));
+    }
+
+    #[test]
+    fn a_pod_needs_what_it_uses_at_a_time_and_has_no_claim_for() {
+        let asking = |name: &str, gpus: &str| json!({"name": name, "resources": {"limits": {"a.com/gpu": gpus, "a.com/nic": "1", "cpu": "1"}}});
+        let claimed = ["first", "web", "log"]
+            .map(|name| json!({"containerName": name, "resourceName": "a.com/nic", "requestName": "r"}));
+        let pod = json!({
+            "spec": {"initContainers": [asking("first", "3")], "containers": [asking("web", "1"), asking("log", "1")]},
+            "status": {"extendedResourceClaimStatus": {"resourceClaimName": "c", "requestMappings": claimed}},
+        });
+        assert_eq!(demands(&serde_json::from_value(pod).unwrap()), [("a.com/gpu".to_owned(), 3)].into());
+    }
+}

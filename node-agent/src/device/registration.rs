@@ -1,0 +1,161 @@
+//! Device plugins that come and go. They register at `device-plugins/kubelet.sock`, and are there for as long as their list of devices is open.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::unix::fs::FileTypeExt,
+    path::{Component, Path, PathBuf},
+    sync::Arc,
+};
+
+use futures::future::BoxFuture;
+use proto::device_plugin::{
+    self as v1,
+    registration_server::{Registration, RegistrationServer},
+};
+use tokio::sync::mpsc;
+use tokio_stream::{StreamExt, StreamMap};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status};
+use tracing::{info, warn};
+
+use super::{Plugins, Resource, plan::Ids, plugin::Plugin};
+use crate::{checkpoint, limits, resources, shared::Shared, sys::socket};
+
+/// The only version of the protocol.
+const VERSION: &str = "v1beta1";
+
+/// Serves the socket and follows the plugins until shutdown.
+pub async fn run(shared: Arc<Shared>, arrived: mpsc::Receiver<Plugin>, shutdown: CancellationToken) {
+    let work = async { tokio::join!(Box::pin(serve(&shared)), follow_all(&shared.devices, arrived)) };
+    shutdown.run_until_cancelled(work).await;
+}
+
+/// Takes in a plugin, in the place of an earlier one of the same resource.
+pub async fn register(
+    plugins: &Plugins,
+    resource: &str,
+    versions: &[String],
+    socket: &Path,
+) -> Result<(), String> {
+    if !versions.iter().any(|version| version == VERSION) {
+        return Err(format!("requested API versions {versions:?} are not supported, only {VERSION:?} is"));
+    }
+    if !resources::is_extended(resource) {
+        return Err(format!("the ResourceName {resource:?} is invalid"));
+    }
+    let known = plugins.counts();
+    if known.len() >= limits::PLUGINS_MAX && !known.contains_key(resource) {
+        return Err(format!("the node has {} resources of device plugins already", known.len()));
+    }
+    let plugin = Plugin::connect(resource, socket).await?;
+    plugins.arrivals.send(plugin).await.map_err(|_| "the node agent is ending".to_owned())
+}
+
+async fn serve(shared: &Arc<Shared>) {
+    let dir = shared.options.root_dir.join("device-plugins");
+    // Plugins register again when their socket is gone, or when ours is new.
+    for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
+        if entry.file_type().is_ok_and(|kind| kind.is_socket())
+            && let Err(error) = fs::remove_file(entry.path())
+        {
+            warn!(path = %entry.path().display(), %error, "the socket of a device plugin stays");
+        }
+    }
+    let served = match socket::listen(&dir.join("kubelet.sock")) {
+        Ok(incoming) => {
+            let service = RegistrationServer::new(Service { shared: Arc::clone(shared), dir });
+            let server = tonic::transport::Server::builder().add_service(service);
+            server.serve_with_incoming(incoming).await.map_err(|e| e.to_string())
+        }
+        Err(error) => Err(error.to_string()),
+    };
+    warn!(error = served.err(), "device plugins cannot register on this node");
+}
+
+struct Service {
+    shared: Arc<Shared>,
+    dir: PathBuf,
+}
+
+#[tonic::async_trait]
+impl Registration for Service {
+    async fn register(&self, request: Request<v1::RegisterRequest>) -> Result<Response<v1::Empty>, Status> {
+        let v1::RegisterRequest { version, endpoint, resource_name, .. } = request.into_inner();
+        if !Path::new(&endpoint).components().all(|part| matches!(part, Component::Normal(_))) {
+            return Err(Status::invalid_argument(format!(
+                "the endpoint {endpoint:?} is not beside kubelet.sock"
+            )));
+        }
+        match register(&self.shared.devices, &resource_name, &[version], &self.dir.join(endpoint)).await {
+            Ok(()) => Ok(Response::new(v1::Empty {})),
+            Err(error) => {
+                warn!(resource = resource_name, error, "a device plugin could not be registered");
+                Err(Status::unknown(error))
+            }
+        }
+    }
+}
+
+/// Keeps one follower for each resource. That of a new plugin takes the place of the last one, which so can no longer declare the devices lost.
+async fn follow_all(plugins: &Plugins, mut arrived: mpsc::Receiver<Plugin>) {
+    let once = futures::stream::once::<BoxFuture<'_, ()>>;
+    let mut followers = StreamMap::new();
+    for resource in plugins.counts().into_keys() {
+        followers.insert(resource.clone(), once(Box::pin(expire(plugins, resource))));
+    }
+    loop {
+        tokio::select! {
+            Some(plugin) = arrived.recv() => {
+                followers.insert(plugin.resource.clone(), once(Box::pin(follow(plugins, plugin))));
+            }
+            Some(_) = followers.next() => {}
+            else => return,
+        }
+    }
+}
+
+async fn follow(plugins: &Plugins, plugin: Plugin) {
+    let resource = plugin.resource.clone();
+    info!(resource, "a device plugin has registered");
+    let ended = listen(plugins, plugin).await;
+    warn!(resource, error = ended.err(), "a device plugin is gone");
+    change(plugins, &resource, |known| (known.plugin, known.healthy) = (None, Ids::new()));
+    expire(plugins, resource).await;
+}
+
+async fn listen(plugins: &Plugins, plugin: Plugin) -> Result<(), String> {
+    let mut lists = plugin.list_and_watch().await?;
+    while let Some(list) = lists.message().await.map_err(|status| status.message().to_owned())? {
+        let healthy =
+            list.devices.iter().filter(|device| device.health == "Healthy").map(|d| d.id.clone()).collect();
+        let all = list.devices.into_iter().map(|device| device.id).collect();
+        change(plugins, &plugin.resource, |known| {
+            *known = Resource { plugin: Some(plugin.clone()), all, healthy }
+        });
+    }
+    Ok(())
+}
+
+/// Gives the devices of a plugin up that does not come back.
+async fn expire(plugins: &Plugins, resource: String) {
+    tokio::time::sleep(limits::DEVICE_PLUGIN_GRACE).await;
+    change(plugins, &resource, |known| known.all.clear());
+}
+
+/// Changes what is known of a resource, and writes down which devices there are if that is new.
+fn change(plugins: &Plugins, resource: &str, edit: impl FnOnce(&mut Resource)) {
+    let devices = || -> BTreeMap<String, Ids> {
+        let resources = plugins.resources.borrow();
+        let present = resources.iter().filter(|(_, known)| !known.all.is_empty());
+        present.map(|(name, known)| (name.clone(), known.all.clone())).collect()
+    };
+    let before = devices();
+    plugins.resources.send_modify(|resources| edit(resources.entry(resource.to_owned()).or_default()));
+    let after = devices();
+    if after != before
+        && let Err(error) = checkpoint::write(&plugins.resources_file, &after)
+    {
+        warn!(%error, "the next agent will not know the devices until their plugins have registered");
+    }
+}

@@ -1,0 +1,208 @@
+//! Which ResourceClaims a pod uses, and which of their devices each container gets.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::{
+    core::v1::{Container, Pod, PodResourceClaim},
+    resource::v1::ResourceClaim,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::spec;
+
+/// What is written down of a claim: enough to unprepare it without the API.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// Of the claim and its pods.
+    pub namespace: String,
+    /// Of the ResourceClaim.
+    pub name: String,
+    /// Of the ResourceClaim.
+    pub uid: String,
+    /// Its drivers, each with its devices once it has prepared them.
+    pub drivers: BTreeMap<String, Option<Vec<Device>>>,
+}
+
+/// A prepared device.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Device {
+    /// The requests of the claim that it serves; all of them if there are none.
+    pub requests: Vec<String>,
+    /// Its pool.
+    pub pool: String,
+    /// Its name in the pool.
+    pub name: String,
+    /// What the runtime is told.
+    pub cdi: Vec<String>,
+}
+
+/// A device of a container.
+#[derive(Clone, Copy, Debug)]
+pub struct Used<'a> {
+    /// Through which it has the device.
+    pub claim: &'a Claim,
+    /// Who prepared it.
+    pub driver: &'a str,
+    /// The device.
+    pub device: &'a Device,
+}
+
+impl Claim {
+    /// A claim that is not prepared yet, if the scheduler has given it to this pod. Whoever names a node in a pod does not get round that.
+    pub fn of(object: &ResourceClaim, pod: &Pod) -> Result<Self, String> {
+        let name = object.metadata.name.clone().unwrap_or_default();
+        let uid = object.metadata.uid.clone().unwrap_or_default();
+        let status = object.status.as_ref();
+        let mut consumers = status.into_iter().flat_map(|status| status.reserved_for.iter().flatten());
+        if !consumers.any(|consumer| consumer.uid == spec::uid(pod)) {
+            let (pod, pod_uid) = (spec::name(pod), spec::uid(pod));
+            return Err(format!("pod {pod} ({pod_uid}) is not allowed to use ResourceClaim {name} ({uid})"));
+        }
+        let allocation = status.and_then(|status| status.allocation.as_ref());
+        let allocation = allocation.ok_or_else(|| format!("ResourceClaim {name}: not allocated"))?;
+        let results = allocation.devices.iter().flat_map(|devices| devices.results.iter().flatten());
+        let drivers = results.map(|result| (result.driver.clone(), None)).collect();
+        Ok(Self { namespace: spec::namespace(pod).to_owned(), name, uid, drivers })
+    }
+}
+
+/// The names of all ResourceClaims of a pod, also of that which the scheduler made for its extended resources.
+pub fn names(pod: &Pod) -> Result<Vec<&str>, String> {
+    let own = spec::of(pod).resource_claims.iter().flatten().filter_map(|entry| name(pod, entry).transpose());
+    let extended = spec::status(pod).extended_resource_claim_status.iter();
+    own.chain(extended.map(|status| Ok(status.resource_claim_name.as_str()))).collect()
+}
+
+/// The ResourceClaim behind an entry of the pod. One from a template may turn out to be needless, and then there is none.
+fn name<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> Result<Option<&'a str>, String> {
+    if let Some(name) = &entry.resource_claim_name {
+        return Ok(Some(name));
+    }
+    let made =
+        spec::status(pod).resource_claim_statuses.iter().flatten().find(|made| made.name == entry.name);
+    let made = made.ok_or_else(|| format!("the ResourceClaim for {:?} is not created yet", entry.name))?;
+    Ok(made.resource_claim_name.as_deref())
+}
+
+/// The devices of a container among those that are prepared for its pod.
+pub fn devices<'a>(pod: &Pod, container: &Container, claims: &'a [Claim]) -> Result<Vec<Used<'a>>, String> {
+    let mut used: Vec<Used<'a>> = Vec::new();
+    for (name, request) in requests(pod, container)? {
+        let unprepared = || format!("ResourceClaim {name} is not prepared");
+        let claim = claims.iter().rfind(|claim| claim.name == name).ok_or_else(unprepared)?;
+        for (driver, devices) in &claim.drivers {
+            for device in devices.as_ref().ok_or_else(unprepared)? {
+                // A request with alternatives is served as `request/alternative`.
+                let serves = |request| {
+                    device.requests.iter().any(|r| r == request || r.split('/').next() == Some(request))
+                };
+                let is_wanted = device.requests.is_empty() || request.is_none_or(serves);
+                if is_wanted && !used.iter().any(|known| std::ptr::eq(known.device, device)) {
+                    used.push(Used { claim, driver, device });
+                }
+            }
+        }
+    }
+    Ok(used)
+}
+
+/// The ResourceClaims that a container names, each with the request if it wants only one.
+fn requests<'a>(pod: &'a Pod, container: &'a Container) -> Result<Vec<(&'a str, Option<&'a str>)>, String> {
+    let mut all = Vec::new();
+    for wish in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
+        let entry = spec::of(pod).resource_claims.iter().flatten().find(|entry| entry.name == wish.name);
+        let entry = entry.ok_or_else(|| format!("the pod has no resource claim {:?}", wish.name))?;
+        let request = wish.request.as_deref().filter(|request| !request.is_empty());
+        all.extend(name(pod, entry)?.map(|name| (name, request)));
+    }
+    if let Some(extended) = &spec::status(pod).extended_resource_claim_status {
+        let own = extended.request_mappings.iter().filter(|mapping| mapping.container_name == container.name);
+        all.extend(own.map(|own| (extended.resource_claim_name.as_str(), Some(own.request_name.as_str()))));
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn pod(claims: Value) -> Pod {
+        let mapping =
+            json!({"containerName": "extended", "resourceName": "a.com/gpu", "requestName": "small"});
+        let containers = json!([{"name": "web", "resources": {"claims": claims}}, {"name": "extended"}]);
+        serde_json::from_value(json!({
+            "metadata": {"name": "p", "uid": "u"},
+            "spec": {"containers": containers, "resourceClaims": [
+                {"name": "own", "resourceClaimTemplateName": "t"}, {"name": "needless", "resourceClaimTemplateName": "t"}]},
+            "status": {
+                "resourceClaimStatuses": [{"name": "own", "resourceClaimName": "p-own"}, {"name": "needless"}],
+                "extendedResourceClaimStatus": {"resourceClaimName": "p-extended", "requestMappings": [mapping]},
+            },
+        }))
+        .unwrap()
+    }
+
+    fn prepared(name: &str) -> Claim {
+        let device = |name: &str, requests: &[&str]| Device {
+            requests: requests.iter().map(|request| (*request).to_owned()).collect(),
+            pool: "pool".into(),
+            name: name.into(),
+            cdi: Vec::new(),
+        };
+        let devices = vec![device("a", &["small"]), device("b", &["large/fast"]), device("c", &[])];
+        Claim {
+            namespace: String::new(),
+            name: name.into(),
+            uid: String::new(),
+            drivers: [("d".into(), Some(devices))].into(),
+        }
+    }
+
+    #[test]
+    fn a_container_gets_the_devices_of_the_requests_that_it_names() {
+        let claims = [prepared("p-own"), prepared("p-extended")];
+        let found = |pod: &Pod, at: usize| -> String {
+            devices(pod, &spec::regular(pod)[at], &claims)
+                .unwrap()
+                .iter()
+                .map(|used| &*used.device.name)
+                .collect()
+        };
+        for (wishes, expected) in [
+            (json!([]), ""),
+            (json!([{"name": "needless"}]), ""),
+            (json!([{"name": "own"}]), "abc"),
+            (json!([{"name": "own", "request": "large"}]), "bc"),
+            (json!([{"name": "own", "request": "small"}, {"name": "own", "request": "large"}]), "acb"),
+        ] {
+            assert_eq!(found(&pod(wishes.clone()), 0), expected, "{wishes}");
+        }
+        let pod = pod(json!([{"name": "own"}]));
+        assert_eq!(found(&pod, 1), "ac");
+        assert_eq!(names(&pod).unwrap(), ["p-own", "p-extended"]);
+        assert_eq!(
+            devices(&pod, &spec::regular(&pod)[0], &[]).unwrap_err(),
+            "ResourceClaim p-own is not prepared"
+        );
+        assert!(names(&Pod { status: None, ..pod }).unwrap_err().contains("not created yet"));
+    }
+
+    #[test]
+    fn only_a_claim_that_is_reserved_for_the_pod_is_prepared() {
+        let of = |consumer: &str, allocation: Value| {
+            let status = json!({"allocation": allocation, "reservedFor": [{"resource": "pods", "name": "p", "uid": consumer}]});
+            let object = json!({"metadata": {"name": "c", "uid": "1"}, "spec": {}, "status": status});
+            Claim::of(&serde_json::from_value(object).unwrap(), &pod(json!([])))
+        };
+        let allocated =
+            json!({"devices": {"results": [{"driver": "d", "pool": "p", "device": "a", "request": "r"}]}});
+        assert_eq!(of("u", allocated.clone()).unwrap().drivers, [("d".to_owned(), None)].into());
+        assert_eq!(
+            of("other", allocated).unwrap_err(),
+            "pod p (u) is not allowed to use ResourceClaim c (1)"
+        );
+        assert_eq!(of("u", json!(null)).unwrap_err(), "ResourceClaim c: not allocated");
+    }
+}

@@ -1,0 +1,96 @@
+//! Having drivers prepare and unprepare the claims of a pod. Both may be repeated.
+
+use k8s_openapi::api::{core::v1::Pod, resource::v1::ResourceClaim};
+use proto::dra as v1;
+
+use super::{
+    Drivers,
+    claim::{self, Claim, Device},
+};
+use crate::{limits::DRA_TIMEOUT, shared::Shared, spec, sys::socket::ask};
+
+/// Prepares all claims of a pod. It is done for each sandbox: what a driver prepared is lost when the machine starts again.
+pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), String> {
+    let (drivers, uid) = (&shared.dra, spec::uid(pod));
+    for name in claim::names(pod)? {
+        let object = shared.client.get::<ResourceClaim>(spec::namespace(pod), name).await;
+        let object =
+            object.map_err(|e| format!("fetch ResourceClaim {name}: {}", client::error::chain(&e)))?;
+        let mut claim = Claim::of(&object, pod)?;
+        let mut clients = Vec::new();
+        // First, so that a pod whose driver never came can be deleted without it.
+        for driver in claim.drivers.keys() {
+            clients.push((driver.clone(), drivers.wait_for(driver).await?));
+        }
+        let _turn = drivers.calling.lock(claim.uid.clone()).await;
+        note(drivers, uid, &claim)?;
+        for (driver, mut client) in clients {
+            let call =
+                client.node_prepare_resources(v1::NodePrepareResourcesRequest { claims: named(&claim) });
+            let answer = ask("NodePrepareResources", DRA_TIMEOUT, call).await?.claims.remove(&claim.uid);
+            let answer =
+                answer.ok_or_else(|| format!("NodePrepareResources skipped ResourceClaim {name}"))?;
+            if !answer.error.is_empty() {
+                return Err(format!(
+                    "NodePrepareResources failed for ResourceClaim {name}: {}",
+                    answer.error
+                ));
+            }
+            claim.drivers.insert(driver, Some(answer.devices.into_iter().map(device).collect()));
+        }
+        note(drivers, uid, &claim)?;
+    }
+    Ok(())
+}
+
+/// Unprepares the claims of a pod that runs no more, except those that other pods still use.
+pub async fn unprepare(drivers: &Drivers, uid: &str) -> Result<(), String> {
+    for claim in drivers.claims(uid) {
+        let _turn = drivers.calling.lock(claim.uid.clone()).await;
+        let is_shared = drivers.claims.with_all(|pods| {
+            pods.iter()
+                .any(|(other, claims)| other != uid && claims.iter().any(|theirs| theirs.uid == claim.uid))
+        });
+        if !is_shared {
+            for driver in claim.drivers.keys() {
+                unprepare_at(drivers, driver, &claim).await?;
+            }
+        }
+        drivers.claims.update(uid, |claims| claims.retain(|known| known.uid != claim.uid))?;
+    }
+    drivers.claims.remove(uid);
+    Ok(())
+}
+
+async fn unprepare_at(drivers: &Drivers, driver: &str, claim: &Claim) -> Result<(), String> {
+    let mut client = drivers.wait_for(driver).await?;
+    let call = client.node_unprepare_resources(v1::NodeUnprepareResourcesRequest { claims: named(claim) });
+    let name = &claim.name;
+    match ask("NodeUnprepareResources", DRA_TIMEOUT, call).await?.claims.remove(&claim.uid) {
+        Some(answer) if answer.error.is_empty() => Ok(()),
+        Some(answer) => {
+            Err(format!("NodeUnprepareResources failed for ResourceClaim {name}: {}", answer.error))
+        }
+        None => Err(format!("NodeUnprepareResources skipped ResourceClaim {name}")),
+    }
+}
+
+fn note(drivers: &Drivers, uid: &str, claim: &Claim) -> Result<(), String> {
+    drivers.claims.update(uid, |claims| {
+        claims.retain(|known| known.uid != claim.uid);
+        claims.push(claim.clone());
+    })
+}
+
+fn named(claim: &Claim) -> Vec<v1::Claim> {
+    vec![v1::Claim { namespace: claim.namespace.clone(), uid: claim.uid.clone(), name: claim.name.clone() }]
+}
+
+fn device(said: v1::Device) -> Device {
+    Device {
+        requests: said.request_names,
+        pool: said.pool_name,
+        name: said.device_name,
+        cdi: said.cdi_device_ids,
+    }
+}

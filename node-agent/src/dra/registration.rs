@@ -1,0 +1,68 @@
+//! DRA drivers that come and go, as the [plugin watcher](crate::plugin_watcher) finds them.
+
+use std::path::Path;
+
+use api::objects::{ListOptions, Scope};
+use client::typed::{Deletion, resource_of};
+use k8s_openapi::api::resource::v1::ResourceSlice;
+use proto::dra::dra_plugin_client::DraPluginClient;
+use tracing::{info, warn};
+
+use super::{Drivers, Registered};
+use crate::{limits, shared::Shared, sys::socket};
+
+/// What drivers name among their versions if they speak ours.
+const SERVICE: &str = "v1.DRAPlugin";
+
+/// Takes in the driver that registers by `socket` and works at `endpoint`.
+pub fn register(
+    drivers: &Drivers,
+    name: &str,
+    services: &[String],
+    endpoint: &Path,
+    socket: &Path,
+) -> Result<(), String> {
+    if !services.iter().any(|service| service == SERVICE) {
+        return Err(format!(
+            "DRA driver {name}: none of the services {services:?} is supported, only {SERVICE} is"
+        ));
+    }
+    let client = DraPluginClient::new(socket::channel(endpoint));
+    drivers.registered.send_modify(|all| {
+        all.retain(|known| known.socket != socket);
+        all.push(Registered { name: name.to_owned(), socket: socket.to_owned(), client });
+    });
+    info!(driver = name, "a DRA driver has registered");
+    Ok(())
+}
+
+/// Forgets the driver that registered by a socket, if any did. Unless it comes back soon its ResourceSlices go, or the scheduler would go on sending
+/// pods that cannot start.
+pub async fn deregister(shared: &Shared, socket: &Path) {
+    let drivers = &shared.dra;
+    let gone = drivers
+        .registered
+        .borrow()
+        .iter()
+        .find(|known| known.socket == socket)
+        .map(|known| known.name.clone());
+    let Some(name) = gone else { return };
+    drivers.registered.send_modify(|all| all.retain(|known| known.socket != socket));
+    info!(driver = name, "a DRA driver is gone");
+    let scope = Scope { resource: resource_of::<ResourceSlice>(), namespace: String::new() };
+    let field_selector = format!("spec.nodeName={},spec.driver={name}", shared.options.node_name);
+    let selectors = ListOptions { field_selector, ..ListOptions::default() };
+    loop {
+        tokio::time::sleep(limits::DRA_WIPE_DELAY).await;
+        if drivers.find(&name).is_some() {
+            return;
+        }
+        let (objects, options) = (shared.client.objects(), shared.client.write_options());
+        match objects.delete_collection(&scope, &selectors, Deletion::default().body(), options).await {
+            Ok(()) => return,
+            Err(error) => {
+                warn!(driver = name, %error, "the ResourceSlices of a DRA driver that is gone stay")
+            }
+        }
+    }
+}

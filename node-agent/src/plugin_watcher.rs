@@ -1,0 +1,225 @@
+//! Plugins that come and go: storage drivers, DRA drivers and some device plugins. Whoever wants to be known puts a socket into the registry and
+//! answers there; when the socket goes, so does the plugin.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fs, io,
+    os::unix::fs::{FileTypeExt, MetadataExt},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use proto::registration::{InfoRequest, RegistrationStatus, registration_client::RegistrationClient};
+use tokio::{
+    task::{Id, JoinError, JoinSet},
+    time::Instant,
+};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::{
+    csi, device, dra, limits,
+    shared::Shared,
+    sys::socket::{ask, channel},
+};
+
+/// A socket as it was when we saw it: another one may take its path.
+type Identity = (u64, i64, i64);
+
+/// What we know of a socket.
+#[derive(Clone, Debug, PartialEq)]
+struct Plugin {
+    identity: Identity,
+    state: State,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+enum State {
+    /// It is being asked. The wait if that fails.
+    Busy(Duration),
+    Registered,
+    /// Ask again then. The wait after that.
+    Failed(Instant, Duration),
+}
+
+/// What to do about the sockets.
+#[derive(Debug, Default, PartialEq)]
+struct Plan {
+    register: Vec<PathBuf>,
+    forget: Vec<PathBuf>,
+}
+
+/// Follows the registry until shutdown.
+pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
+    shutdown.run_until_cancelled(Registry::new(shared).work()).await;
+}
+
+struct Registry {
+    shared: Arc<Shared>,
+    known: BTreeMap<PathBuf, Plugin>,
+    tasks: JoinSet<Result<(), String>>,
+    subjects: HashMap<Id, (PathBuf, Identity)>,
+}
+
+impl Registry {
+    fn new(shared: Arc<Shared>) -> Self {
+        Self { shared, known: BTreeMap::new(), tasks: JoinSet::new(), subjects: HashMap::new() }
+    }
+
+    async fn work(mut self) {
+        let layout = self.shared.csi.layout().clone();
+        for dir in [layout.registry(), layout.plugins()] {
+            if let Err(error) = fs::create_dir_all(&dir) {
+                warn!(path = %dir.display(), %error, "plugins have no place on this node");
+            }
+        }
+        csi::registration::introduce(&self.shared).await;
+        let mut check = tokio::time::interval(limits::PLUGINS_CHECK);
+        loop {
+            tokio::select! {
+                _ = check.tick() => self.look(&layout.registry()),
+                Some(done) = self.tasks.join_next_with_id() => self.settle(done),
+            }
+        }
+    }
+
+    fn look(&mut self, registry: &Path) {
+        let mut present = BTreeMap::new();
+        if let Err(error) = sockets(registry, limits::PLUGINS_DEPTH_MAX, &mut present) {
+            // It is taken for unchanged: drivers must not go because of that.
+            return warn!(%error, "the registry of plugins cannot be read");
+        }
+        let plan = plan(&self.known, &present, Instant::now());
+        for socket in plan.forget {
+            self.known.remove(&socket);
+            let shared = Arc::clone(&self.shared);
+            self.tasks.spawn(async move {
+                // Each knows whether the socket was of one of theirs. Device plugins are gone when their list of devices ends.
+                csi::registration::deregister(&shared, &socket).await;
+                dra::registration::deregister(&shared, &socket).await;
+                Ok(())
+            });
+        }
+        for socket in plan.register {
+            let identity = present[&socket];
+            let wait = match self.known.get(&socket) {
+                Some(Plugin { identity: same, state: State::Failed(_, wait) }) if *same == identity => *wait,
+                _ => limits::PLUGIN_RETRY_MIN,
+            };
+            self.known.insert(socket.clone(), Plugin { identity, state: State::Busy(wait) });
+            let shared = Arc::clone(&self.shared);
+            let path = socket.clone();
+            let task = self.tasks.spawn(async move { register(&shared, &path).await });
+            self.subjects.insert(task.id(), (socket, identity));
+        }
+    }
+
+    fn settle(&mut self, done: Result<(Id, Result<(), String>), JoinError>) {
+        let (id, outcome) = match done {
+            Ok(done) => done,
+            Err(error) => (error.id(), Err(error.to_string())),
+        };
+        let Some((socket, identity)) = self.subjects.remove(&id) else { return };
+        if let Err(error) = &outcome {
+            warn!(socket = %socket.display(), error, "a plugin of the node could not be registered");
+        }
+        // Another socket may have taken its place meanwhile.
+        let Some(plugin) = self.known.get_mut(&socket).filter(|plugin| plugin.identity == identity) else {
+            return;
+        };
+        if let State::Busy(wait) = plugin.state {
+            plugin.state = match outcome {
+                Ok(()) => State::Registered,
+                Err(_) => State::Failed(Instant::now() + wait, (wait * 2).min(limits::PLUGIN_RETRY_MAX)),
+            };
+        }
+    }
+}
+
+fn plan(known: &BTreeMap<PathBuf, Plugin>, present: &BTreeMap<PathBuf, Identity>, now: Instant) -> Plan {
+    let is_due = |path: &PathBuf, identity: &Identity| match known.get(path) {
+        Some(plugin) if plugin.identity == *identity => match plugin.state {
+            State::Busy(_) | State::Registered => false,
+            State::Failed(at, _) => at <= now,
+        },
+        _ => true,
+    };
+    Plan {
+        register: present
+            .iter()
+            .filter(|(path, at)| is_due(path, at))
+            .map(|(path, _)| path.clone())
+            .collect(),
+        forget: known.keys().filter(|path| !present.contains_key(*path)).cloned().collect(),
+    }
+}
+
+/// The sockets below a directory. Names that begin with a dot are not for us, as upstream.
+fn sockets(dir: &Path, depth: usize, found: &mut BTreeMap<PathBuf, Identity>) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with('.') || found.len() >= limits::PLUGINS_MAX {
+            continue;
+        }
+        // What vanishes meanwhile is not there.
+        let Ok(meta) = entry.metadata() else { continue };
+        if meta.file_type().is_socket() {
+            found.insert(entry.path(), (meta.ino(), meta.ctime(), meta.ctime_nsec()));
+        } else if meta.is_dir() && depth > 0 {
+            sockets(&entry.path(), depth - 1, found)?;
+        }
+    }
+    Ok(())
+}
+
+/// Asks who is there, and says what became of it.
+async fn register(shared: &Shared, socket: &Path) -> Result<(), String> {
+    let mut plugin = RegistrationClient::new(channel(socket));
+    let limit = limits::PLUGIN_TIMEOUT;
+    let said = ask("GetInfo", limit, plugin.get_info(InfoRequest {})).await?;
+    let (name, versions) = (&said.name, &said.supported_versions);
+    let endpoint = if said.endpoint.is_empty() { socket } else { Path::new(&said.endpoint) };
+    let endpoint = shared.csi.layout().meant(endpoint);
+    let outcome = match said.r#type.as_str() {
+        _ if name.is_empty() => Err("the plugin has no name".to_owned()),
+        "CSIPlugin" => csi::registration::register(shared, name, versions, &endpoint, socket).await,
+        "DRAPlugin" => dra::registration::register(&shared.dra, name, versions, &endpoint, socket),
+        "DevicePlugin" => device::registration::register(&shared.devices, name, versions, &endpoint).await,
+        other => {
+            Err(format!("no handler registered for plugin type: {other} at socket {}", socket.display()))
+        }
+    };
+    let error = outcome.as_ref().err().cloned().unwrap_or_default();
+    let status = RegistrationStatus { plugin_registered: outcome.is_ok(), error };
+    // The sidecar ends when it hears of a failure, and comes again with a new socket.
+    let told = ask("NotifyRegistrationStatus", limit, plugin.notify_registration_status(status)).await;
+    outcome.and(told.map(|_| ()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sockets_are_asked_when_they_are_new_and_after_failures() {
+        let now = Instant::now();
+        let plugin = |inode, state| Plugin { identity: (inode, 0, 0), state };
+        let wait = Duration::from_secs(1);
+        let known = [
+            ("busy", plugin(1, State::Busy(wait))),
+            ("there", plugin(2, State::Registered)),
+            ("replaced", plugin(3, State::Registered)),
+            ("failed", plugin(4, State::Failed(now, wait))),
+            ("failed just now", plugin(5, State::Failed(now + wait, wait))),
+            ("gone", plugin(6, State::Registered)),
+        ];
+        let known = known.map(|(path, plugin)| (PathBuf::from(path), plugin)).into();
+        let present =
+            [("busy", 1), ("there", 2), ("replaced", 30), ("failed", 4), ("failed just now", 5), ("new", 7)];
+        let present = present.map(|(path, inode)| (PathBuf::from(path), (inode, 0, 0))).into();
+        let plan = plan(&known, &present, now);
+        assert_eq!(plan.register, ["failed", "new", "replaced"].map(PathBuf::from));
+        assert_eq!(plan.forget, [PathBuf::from("gone")]);
+    }
+}

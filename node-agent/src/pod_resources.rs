@@ -1,0 +1,133 @@
+//! The pod resources API at `pod-resources/kubelet.sock`: which devices and CPUs each container has to itself. Exporters of metrics and network
+//! plugins ask it.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use client::Informer;
+use k8s_openapi::api::core::v1::{Container, Pod};
+use proto::pod_resources::{
+    self as v1,
+    pod_resources_lister_server::{PodResourcesLister, PodResourcesListerServer},
+};
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status};
+use tracing::warn;
+
+use crate::{
+    device::plan::Ids,
+    dra::claim::{self, Used},
+    shared::Shared,
+    spec::{self, Role},
+    sys::socket,
+};
+
+/// Serves until shutdown.
+pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: CancellationToken) {
+    let serve = async {
+        let path = shared.options.root_dir.join("pod-resources/kubelet.sock");
+        let incoming = socket::listen(&path).map_err(|e| e.to_string())?;
+        let service = PodResourcesListerServer::new(Service { shared, pods });
+        let server = tonic::transport::Server::builder().add_service(service);
+        server.serve_with_incoming(incoming).await.map_err(|e| e.to_string())
+    };
+    if let Some(ended) = shutdown.run_until_cancelled(Box::pin(serve)).await {
+        warn!(error = ended.err(), "the pod resources API is not served on this node");
+        shutdown.cancelled().await;
+    }
+}
+
+struct Service {
+    shared: Arc<Shared>,
+    pods: Informer<Pod>,
+}
+
+#[tonic::async_trait]
+impl PodResourcesLister for Service {
+    async fn list(
+        &self,
+        _: Request<v1::ListPodResourcesRequest>,
+    ) -> Result<Response<v1::ListPodResourcesResponse>, Status> {
+        let pod_resources = self.active().iter().map(|pod| self.of_pod(pod)).collect();
+        Ok(Response::new(v1::ListPodResourcesResponse { pod_resources }))
+    }
+
+    async fn get_allocatable_resources(
+        &self,
+        _: Request<v1::AllocatableResourcesRequest>,
+    ) -> Result<Response<v1::AllocatableResourcesResponse>, Status> {
+        Ok(Response::new(v1::AllocatableResourcesResponse {
+            devices: devices(self.shared.devices.healthy()),
+            cpu_ids: Vec::new(),
+        }))
+    }
+
+    async fn get(
+        &self,
+        request: Request<v1::GetPodResourcesRequest>,
+    ) -> Result<Response<v1::GetPodResourcesResponse>, Status> {
+        let v1::GetPodResourcesRequest { pod_name: name, pod_namespace: namespace } = request.into_inner();
+        let pod = self
+            .active()
+            .into_iter()
+            .find(|pod| spec::name(pod) == name && spec::namespace(pod) == namespace);
+        let pod =
+            pod.ok_or_else(|| Status::not_found(format!("pod {name} in namespace {namespace} not found")))?;
+        Ok(Response::new(v1::GetPodResourcesResponse { pod_resources: Some(self.of_pod(&pod)) }))
+    }
+}
+
+impl Service {
+    /// The pods that were admitted and have not ended.
+    fn active(&self) -> Vec<Arc<Pod>> {
+        let mut pods = self.pods.list();
+        pods.extend(self.shared.statics.read().values().cloned());
+        pods.retain(|pod| self.shared.allocations.holds(spec::uid(pod)));
+        pods
+    }
+
+    fn of_pod(&self, pod: &Pod) -> v1::PodResources {
+        let lasting = spec::containers(pod).filter(|(role, _)| *role != Role::Init);
+        v1::PodResources {
+            name: spec::name(pod).to_owned(),
+            namespace: spec::namespace(pod).to_owned(),
+            containers: lasting.map(|(_, container)| self.of_container(pod, container)).collect(),
+        }
+    }
+
+    fn of_container(&self, pod: &Pod, container: &Container) -> v1::ContainerResources {
+        let uid = spec::uid(pod);
+        let claims = self.shared.dra.claims(uid);
+        // It has none while its claims are not prepared.
+        let used = claim::devices(pod, container, &claims).unwrap_or_default();
+        v1::ContainerResources {
+            name: container.name.clone(),
+            devices: devices(self.shared.devices.of_container(uid, &container.name)),
+            cpu_ids: Vec::new(),
+            dynamic_resources: used.chunk_by(|a, b| a.claim.uid == b.claim.uid).map(of_claim).collect(),
+        }
+    }
+}
+
+fn devices(by_resource: BTreeMap<String, Ids>) -> Vec<v1::ContainerDevices> {
+    let present = by_resource.into_iter().filter(|(_, ids)| !ids.is_empty());
+    let row = |(resource_name, ids): (String, Ids)| v1::ContainerDevices {
+        resource_name,
+        device_ids: Vec::from_iter(ids),
+    };
+    present.map(row).collect()
+}
+
+/// Devices of one claim; there is at least one.
+fn of_claim(devices: &[Used<'_>]) -> v1::DynamicResource {
+    let row = |used: &Used<'_>| v1::ClaimResource {
+        cdi_devices: used.device.cdi.iter().map(|name| v1::CdiDevice { name: name.clone() }).collect(),
+        driver_name: used.driver.to_owned(),
+        pool_name: used.device.pool.clone(),
+        device_name: used.device.name.clone(),
+    };
+    v1::DynamicResource {
+        claim_name: devices[0].claim.name.clone(),
+        claim_namespace: devices[0].claim.namespace.clone(),
+        claim_resources: devices.iter().map(row).collect(),
+    }
+}

@@ -1,0 +1,78 @@
+//! gRPC over unix sockets, by which the agent and the plugins of its node reach each other.
+
+use std::{
+    fs, io,
+    os::{
+        fd::AsRawFd,
+        unix::{ffi::OsStrExt, fs::DirBuilderExt},
+    },
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use hyper_util::rt::TokioIo;
+use tokio::net::{UnixListener, UnixStream};
+use tokio_stream::wrappers::UnixListenerStream;
+use tonic::{
+    Response, Status,
+    transport::{Channel, Endpoint, Uri},
+};
+
+/// Longest path that a socket's address holds, in bytes.
+const PATH_BYTES_MAX: usize = 107;
+
+/// A channel that connects when it is first used, and again whenever the connection breaks.
+pub fn channel(socket: &Path) -> Channel {
+    let socket = socket.to_owned();
+    let connect = move |_: Uri| {
+        let socket = socket.clone();
+        async move {
+            let (address, _directory) = address(&socket)?;
+            UnixStream::connect(address).await.map(TokioIo::new)
+        }
+    };
+    Endpoint::from_static("http://localhost").connect_with_connector_lazy(tower::service_fn(connect))
+}
+
+/// Listens in the place of whoever did before. Its directory is made if it is missing, closed to other users.
+pub fn listen(socket: &Path) -> io::Result<UnixListenerStream> {
+    socket.parent().map_or(Ok(()), |dir| fs::DirBuilder::new().recursive(true).mode(0o750).create(dir))?;
+    match fs::remove_file(socket) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let (address, _directory) = address(socket)?;
+    UnixListener::bind(address).map(UnixListenerStream::new)
+}
+
+/// A path that is short enough. For a longer one it leads through the directory, which must stay open meanwhile.
+fn address(socket: &Path) -> io::Result<(PathBuf, Option<fs::File>)> {
+    if socket.as_os_str().as_bytes().len() <= PATH_BYTES_MAX {
+        return Ok((socket.to_owned(), None));
+    }
+    let (Some(directory), Some(name)) = (socket.parent(), socket.file_name()) else {
+        return Err(io::ErrorKind::InvalidInput.into());
+    };
+    let open = fs::File::open(directory)?;
+    Ok((Path::new("/proc/self/fd").join(open.as_raw_fd().to_string()).join(name), Some(open)))
+}
+
+/// Awaits an answer, but not for ever. Boxed: some requests are large, and futures hold them by value.
+pub async fn within<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, Status> {
+    match Box::pin(tokio::time::timeout(limit, call)).await {
+        Ok(done) => done.map(Response::into_inner),
+        Err(_) => Err(Status::deadline_exceeded("context deadline exceeded")),
+    }
+}
+
+/// The same where only the words of a failure matter. They begin with the name of the call.
+pub async fn ask<T>(
+    name: &str,
+    limit: Duration,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Result<T, String> {
+    within(limit, call).await.map_err(|status| format!("{name} failed: {}", status.message()))
+}

@@ -1,0 +1,163 @@
+//! Real containers that get devices: of a device plugin, and of a DRA driver.
+
+mod driver;
+mod plugin;
+
+use client::typed::Deletion;
+use k8s_openapi::api::{
+    core::v1::{Event, Node, Pod},
+    resource::v1::ResourceClaim,
+};
+use kontiki_node_agent::sys::socket;
+use proto::pod_resources::{self as v1, pod_resources_lister_client::PodResourcesListerClient};
+use serde_json::{Value, json};
+use tokio_util::sync::DropGuard;
+
+use self::{
+    driver::Driver,
+    plugin::{Plugin, RESOURCE},
+};
+use crate::support::{Stage, ready, row};
+
+pub async fn a_plugin_gives_each_device_to_one_pod(stage: &mut Stage) {
+    let plugin = Plugin::new(&["a", "b", "c"]);
+    let running = register(stage, &plugin).await;
+    wait_for_devices(stage, "3", "3").await;
+    let asking = |count: &str| pod(json!({"limits": {RESOURCE: count}}));
+    let devices = "echo $ZEROS /dev/zero-*; head -c 2 /dev/zero-* | wc -c";
+    stage.create_pod("first", asking("1")).await;
+    stage.wait_for_pod("first", "ready", ready).await;
+    assert_eq!(stage.exec("first", "c", devices).await, "c /dev/zero-c\n2\n");
+    assert_eq!(*plugin.calls.lock(), ["allocate c", "reset c"]);
+    assert_eq!(resources_of(stage, "first").await.devices[0].device_ids, ["c"]);
+
+    // A new agent knows who has which device before the plugin is back, and lets a new pod wait for that.
+    stage.stop_agent().await;
+    drop(running);
+    stage.start_agent();
+    wait_for_devices(stage, "3", "0").await;
+    stage.create_pod("second", asking("1")).await;
+    stage.create_pod("greedy", asking("3")).await;
+    let refused = stage.wait_for_pod("greedy", "refused", |pod| phase(pod) == "Failed").await.status.unwrap();
+    assert_eq!(refused.reason.as_deref(), Some("UnexpectedAdmissionError"), "{refused:?}");
+    let wrong = plugin.start(&stage.path("agent/device-plugins"), "cpu").await.unwrap_err();
+    assert!(wrong.message().contains("\"cpu\" is invalid"), "{wrong}");
+    let running = register(stage, &plugin).await;
+    stage.wait_for_pod("second", "ready", ready).await;
+    assert_eq!(stage.exec("second", "c", devices).await, "b /dev/zero-b\n2\n");
+
+    plugin.devices.send_modify(|all| *all.get_mut("b").unwrap() = false);
+    wait_for_devices(stage, "3", "2").await;
+    let health = |pod: &Pod| json!(row(pod, "c").and_then(|row| row.allocated_resources_status.as_ref()));
+    let unhealthy = json!([{"name": RESOURCE, "resources": [{"resourceID": "b", "health": "Unhealthy"}]}]);
+    stage.wait_for_pod("second", "unhealthy", |pod| health(pod) == unhealthy).await;
+
+    remove(stage, &["first", "greedy"]).await;
+    stage.create_pod("third", asking("2")).await;
+    stage.wait_for_pod("third", "ready", ready).await;
+    assert_eq!(stage.exec("third", "c", "echo $ZEROS").await, "a,c\n");
+    drop(running);
+    wait_for_devices(stage, "3", "0").await;
+    remove(stage, &["second", "third"]).await;
+}
+
+pub async fn a_claim_is_prepared_for_as_long_as_pods_use_it(stage: &mut Stage) {
+    let driver = Driver::start(&stage.path("agent/plugins_registry"), stage.path("cdi"));
+    let result = json!({"driver": driver::NAME, "pool": "n1", "device": "gpu-0", "request": "gpu"});
+    let claim = json!({"metadata": {"name": "gpu", "namespace": "default"}, "spec": {},
+        "status": {"allocation": {"devices": {"results": [result]}}}});
+    stage.client.create::<ResourceClaim>(&serde_json::from_value(claim).unwrap()).await.unwrap();
+    let mut spec = pod(json!({"claims": [{"name": "own"}]}));
+    spec["resourceClaims"] = json!([{"name": "own", "resourceClaimName": "gpu"}]);
+    spec["restartPolicy"] = json!("Never");
+    let mut consumers = Vec::new();
+    for name in ["one", "two"] {
+        stage.create_pod(name, spec.clone()).await;
+        wait_for_event(stage, &format!("Failed to prepare dynamic resources: pod {name} (")).await;
+        assert_eq!(
+            driver.is_prepared("gpu"),
+            name == "two",
+            "only a pod that the claim is reserved for gets it"
+        );
+        let uid = stage.client.get::<Pod>("default", name).await.unwrap().metadata.uid;
+        consumers.push(json!({"resource": "pods", "name": name, "uid": uid}));
+        let reserved = json!({"status": {"reservedFor": consumers}});
+        let merge = api::objects::PatchType::Merge;
+        stage.client.patch::<ResourceClaim>("default", "gpu", "status", merge, &reserved).await.unwrap();
+        stage.wait_for_pod(name, "ready", ready).await;
+        assert_eq!(stage.exec(name, "c", "echo $CLAIM; head -c 2 /dev/gpu | wc -c").await, "gpu\n2\n");
+    }
+    let claimed = resources_of(stage, "two").await.dynamic_resources.remove(0);
+    assert_eq!((&*claimed.claim_name, &*claimed.claim_resources[0].device_name), ("gpu", "gpu-0"));
+
+    // A new agent knows that the other pod still uses the claim, and unprepares it without the API.
+    stage.stop_agent().await;
+    stage.client.delete::<ResourceClaim>("default", "gpu", &Deletion::default()).await.unwrap();
+    stage.start_agent();
+    remove(stage, &["one"]).await;
+    assert!(driver.is_prepared("gpu"));
+    *driver.refusal.lock() = "still busy".into();
+    stage.exec("two", "c", "kill -TERM 1").await;
+    wait_for_event(stage, "NodeUnprepareResources failed for ResourceClaim gpu: still busy").await;
+    let has_exited =
+        |pod: &Pod| row(pod, "c").and_then(|row| row.state.as_ref()?.terminated.as_ref()).is_some();
+    let exited = stage.wait_for_pod("two", "exited", has_exited).await;
+    assert_eq!(phase(&exited), "Running", "its device is not free yet");
+    driver.refusal.lock().clear();
+    stage.wait_for_pod("two", "ended", |pod| phase(pod) == "Succeeded").await;
+    assert!(!driver.is_prepared("gpu"));
+    remove(stage, &["two"]).await;
+}
+
+/// A pod whose container `c` has these resources.
+pub fn pod(resources: Value) -> Value {
+    let container = json!({"name": "c", "image": "kontiki-hello:1", "resources": resources,
+        "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1}});
+    json!({"nodeName": "n1", "terminationGracePeriodSeconds": 1, "containers": [container]})
+}
+
+pub async fn remove(stage: &Stage, pods: &[&str]) {
+    for name in pods {
+        stage.client.delete::<Pod>("default", name, &Deletion::default()).await.unwrap();
+    }
+    for name in pods {
+        let gone = async |stage: &Stage| {
+            stage.client.find::<Pod>("default", name).await.unwrap().is_none().then_some(())
+        };
+        stage.wait_for(&format!("{name} is gone"), gone).await;
+    }
+}
+
+/// What the pod resources API says of the container of a pod.
+pub async fn resources_of(stage: &Stage, pod: &str) -> v1::ContainerResources {
+    let mut client =
+        PodResourcesListerClient::new(socket::channel(&stage.path("agent/pod-resources/kubelet.sock")));
+    let request = v1::GetPodResourcesRequest { pod_name: pod.into(), pod_namespace: "default".into() };
+    Box::pin(client.get(request)).await.unwrap().into_inner().pod_resources.unwrap().containers.remove(0)
+}
+
+fn phase(pod: &Pod) -> &str {
+    pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("")
+}
+
+async fn register(stage: &Stage, plugin: &Plugin) -> DropGuard {
+    let start = async |stage: &Stage| plugin.start(&stage.path("agent/device-plugins"), RESOURCE).await.ok();
+    stage.wait_for("the plugin registers", start).await
+}
+
+async fn wait_for_devices(stage: &Stage, capacity: &str, allocatable: &str) {
+    let find = async |stage: &Stage| {
+        let status = json!(stage.client.get::<Node>("", "n1").await.unwrap().status);
+        (status["capacity"][RESOURCE] == capacity && status["allocatable"][RESOURCE] == allocatable)
+            .then_some(())
+    };
+    stage.wait_for(&format!("{allocatable} of {capacity} devices"), find).await;
+}
+
+async fn wait_for_event(stage: &Stage, part: &str) {
+    let find = async |stage: &Stage| {
+        let events = stage.client.list::<Event>("default", "").await.unwrap();
+        events.into_iter().filter_map(|event| event.message).find(|message| message.contains(part))
+    };
+    stage.wait_for(part, find).await;
+}
