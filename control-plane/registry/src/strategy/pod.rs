@@ -224,23 +224,27 @@ fn validate_resize(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         let why = "Pod QOS Class may not change as a result of resizing";
         causes.push(Cause::invalid("spec", &qos_class(new).into(), why));
     }
+    validate_amounts("spec", &old["spec"], &new["spec"], causes);
     for list in ["initContainers", "containers"] {
-        let all = |pod: &Value| items(pod.pointer(&format!("/spec/{list}"))).cloned().collect::<Vec<_>>();
-        for (at, (old, new)) in all(old).iter().zip(&all(new)).enumerate() {
-            for half in ["requests", "limits"] {
-                let amounts = |container: &Value| container.pointer(&format!("/resources/{half}")).cloned();
-                let (old, new) = (amounts(old), amounts(new));
-                let is_there = |name: &str| new.as_ref().is_some_and(|new| new.get(name).is_some());
-                let path = format!("spec.{list}[{at}].resources.{half}");
-                if !entries(old.as_ref()).all(|(name, _)| is_there(name)) {
-                    causes.push(Cause::forbidden(path, &format!("resource {half} cannot be removed")));
-                } else if entries(new.as_ref()).any(|(name, amount)| {
-                    !matches!(name.as_str(), "cpu" | "memory")
-                        && old.as_ref().and_then(|old| old.get(name)) != Some(amount)
-                }) {
-                    causes.push(Cause::forbidden("spec", "only cpu and memory resources are mutable"));
-                }
-            }
+        let pointer = format!("/spec/{list}");
+        for (at, (old, new)) in items(old.pointer(&pointer)).zip(items(new.pointer(&pointer))).enumerate() {
+            validate_amounts(&format!("spec.{list}[{at}]"), old, new, causes);
+        }
+    }
+}
+
+/// The same for the `resources` of one container, or of the pod as a whole.
+fn validate_amounts(path: &str, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    for half in ["requests", "limits"] {
+        let pointer = format!("/resources/{half}");
+        let (old, new) = (old.pointer(&pointer), new.pointer(&pointer));
+        if !entries(old).all(|(name, _)| new.is_some_and(|new| new.get(name).is_some())) {
+            let why = format!("resource {half} cannot be removed");
+            causes.push(Cause::forbidden(format!("{path}.resources.{half}"), &why));
+        } else if entries(new).any(|(name, amount)| {
+            !matches!(name.as_str(), "cpu" | "memory") && old.and_then(|old| old.get(name)) != Some(amount)
+        }) {
+            causes.push(Cause::forbidden("spec", "only cpu and memory resources are mutable"));
         }
     }
 }
@@ -343,6 +347,21 @@ mod tests {
         }
         let all = json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1", "memory": "1Gi"}});
         assert_eq!(qos_class(&json!({"spec": {"resources": all, "containers": [{}]}})), "Guaranteed");
+    }
+
+    #[test]
+    fn a_pod_as_a_whole_is_resized_by_the_rules_of_containers() {
+        let pod =
+            |requests: Value| json!({"spec": {"resources": {"requests": requests}, "containers": [{}]}});
+        for (requests, field) in [
+            (json!({"cpu": "2", "memory": "2Gi"}), None),
+            (json!({"cpu": "2"}), Some("spec.resources.requests")),
+            (json!({"cpu": "1", "memory": "1Gi", "hugepages-2Mi": "2Mi"}), Some("spec")),
+        ] {
+            let mut causes = Vec::new();
+            validate_resize(&pod(json!({"cpu": "1", "memory": "1Gi"})), &pod(requests), &mut causes);
+            assert_eq!(causes.first().map(|cause| cause.field.as_str()), field);
+        }
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub(super) enum Facet {
     Approval,
     /// The ephemeral containers of a pod.
     EphemeralContainers,
-    /// The resources of a pod's containers.
+    /// The resources of a pod and of its containers.
     Resize,
 }
 
@@ -128,7 +128,7 @@ fn with_ephemeral(row: &Resource, old: &Value, body: &Value) -> Result<Value, St
 }
 
 fn resized(old: &Value, body: &Value) -> Value {
-    let mut new = with_claims(old, body, &[]);
+    let mut new = with_claims(old, body, &[&["spec", "resources"]]);
     for list in ["/spec/containers", "/spec/initContainers"] {
         for container in items_mut(&mut new, list) {
             let Some(wanted) = items(body.pointer(list)).find(|c| c.get("name") == container.get("name"))
