@@ -82,6 +82,23 @@ pub struct Options {
     pub static_pod_path: Option<PathBuf>,
     /// What has to be left of memory, disk and process ids, such as `memory.available: 100Mi`; with less, pods are evicted.
     pub eviction_hard: BTreeMap<String, String>,
+    /// The same, where pods are evicted only after a grace period.
+    pub eviction_soft: BTreeMap<String, String>,
+    /// The grace period of each, such as `memory.available: 1m30s`.
+    pub eviction_soft_grace_period: BTreeMap<String, String>,
+    /// Most seconds that a pod has to end when it is evicted for one of them.
+    pub eviction_max_pod_grace_period: u32,
+    /// With `static`, containers of Guaranteed pods that ask for whole CPUs have them to themselves.
+    pub cpu_manager_policy: node_agent::cpu::Policy,
+    /// CPUs for the system, such as `0-1`.
+    #[serde(rename = "reservedSystemCPUs")]
+    pub reserved_system_cpus: String,
+    /// Whether containers may use swap.
+    pub memory_swap: node_agent::MemorySwap,
+    /// File of kind `CredentialProviderConfig`: programs that get credentials for registries.
+    pub image_credential_provider_config: Option<PathBuf>,
+    /// Folder of those programs.
+    pub image_credential_provider_bin_dir: Option<PathBuf>,
     /// Seconds that all pods have to end when the machine shuts down; 0 leaves them to the machine.
     pub shutdown_grace_period_seconds: u64,
     /// The last part of them, for pods that the system needs.
@@ -116,6 +133,14 @@ impl Default for Options {
             allowed_unsafe_sysctls: Vec::new(),
             static_pod_path: None,
             eviction_hard: node_agent::Options::default().eviction_hard,
+            eviction_soft: BTreeMap::new(),
+            eviction_soft_grace_period: BTreeMap::new(),
+            eviction_max_pod_grace_period: 0,
+            cpu_manager_policy: node_agent::cpu::Policy::None,
+            reserved_system_cpus: String::new(),
+            memory_swap: node_agent::MemorySwap::default(),
+            image_credential_provider_config: None,
+            image_credential_provider_bin_dir: None,
             shutdown_grace_period_seconds: 0,
             shutdown_grace_period_critical_pods_seconds: 0,
         }
@@ -210,6 +235,14 @@ impl Options {
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
             static_pod_path: self.static_pod_path.clone(),
             eviction_hard: self.eviction_hard.clone(),
+            eviction_soft: self.eviction_soft.clone(),
+            eviction_soft_grace_period: self.eviction_soft_grace_period.clone(),
+            eviction_max_pod_grace_period: self.eviction_max_pod_grace_period,
+            cpu_manager_policy: self.cpu_manager_policy,
+            reserved_system_cpus: self.reserved_system_cpus.clone(),
+            memory_swap: self.memory_swap,
+            image_credential_provider_config: self.image_credential_provider_config.clone(),
+            image_credential_provider_bin_dir: self.image_credential_provider_bin_dir.clone(),
             shutdown_grace_period: Duration::from_secs(self.shutdown_grace_period_seconds),
             shutdown_grace_period_critical_pods: Duration::from_secs(
                 self.shutdown_grace_period_critical_pods_seconds,

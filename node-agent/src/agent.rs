@@ -18,8 +18,11 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::{
-    Error, Options, cri, csi, device, dra,
-    eviction::{Watchdog, signal::Threshold},
+    Error, Options,
+    cpu::{self, Cpus, topology::Topology},
+    credential_provider::Providers,
+    cri, csi, device, dra,
+    eviction::{Watchdog, signal::Threshold, soft::Soft},
     gc, limits,
     node::{self, lease, register::Registrar},
     plugin_watcher,
@@ -39,6 +42,8 @@ pub struct Agent {
     isolate: Option<Isolate>,
     kernel: Arc<dyn Kernel>,
     clock: Clock,
+    cpus: Cpus,
+    credential_providers: Providers,
     server: Option<Server>,
     ready: watch::Sender<bool>,
 }
@@ -81,13 +86,26 @@ impl Agent {
         for path in [options.pods_dir(), options.log_root()] {
             fs::create_dir_all(&path).map_err(|source| Error::CreateDir { path, source })?;
         }
+        let cpus = Cpus::load(&options, Topology::read()).map_err(Error::Options)?;
+        let credential_providers = Providers::load(&options).map_err(Error::Options)?;
         let server = match &options.server_tls {
             Some(tls) => Some(Server::bind(options.server_addr, tls)?),
             None => None,
         };
         let ready = watch::Sender::new(false);
         let (kernel, clock) = (Arc::new(Linux), Clock::System);
-        Ok(Self { options, objects, runtime, isolate: None, kernel, clock, server, ready })
+        Ok(Self {
+            options,
+            objects,
+            runtime,
+            isolate: None,
+            kernel,
+            clock,
+            cpus,
+            credential_providers,
+            server,
+            ready,
+        })
     }
 
     /// Starts containers only after this was asked.
@@ -126,6 +144,7 @@ impl Agent {
         let (devices, device_plugins) = device::Plugins::load(&self.options);
         let shared = Arc::new(Shared {
             allocations: Allocations::new(Shared::capacity(&self.options, &facts))
+                .with_huge_pages(&facts.huge_pages)
                 .without_port(self.options.server_addr.port()),
             facts,
             references: References::new(self.objects, shutdown.clone()),
@@ -145,6 +164,8 @@ impl Agent {
             options: self.options,
             runtime: self.runtime,
             isolate: self.isolate,
+            cpus: self.cpus,
+            credential_providers: self.credential_providers,
             kernel: self.kernel,
             clock: self.clock,
             client: client.clone(),
@@ -164,7 +185,14 @@ impl Agent {
         let thresholds = Threshold::parse(&shared.options.eviction_hard).map_err(Error::Options)?;
         let ending = node::shutdown::run(Arc::clone(&shared), pods.clone(), orders.clone(), shutdown.clone());
         spawn(&mut parts, "machine shutdown", ending);
-        let watchdog = Watchdog::new(Arc::clone(&shared), pods.clone(), orders, thresholds);
+        let soft = Soft::parse(&shared.options.eviction_soft, &shared.options.eviction_soft_grace_period);
+        let watchdog = Watchdog::new(
+            Arc::clone(&shared),
+            pods.clone(),
+            orders,
+            thresholds,
+            soft.map_err(Error::Options)?,
+        );
         spawn(&mut parts, "eviction", watchdog.run(shutdown.clone()));
         spawn(&mut parts, "plugin watcher", plugin_watcher::run(Arc::clone(&shared), shutdown.clone()));
         let devices = device::registration::run(Arc::clone(&shared), device_plugins, shutdown.clone());
@@ -177,6 +205,7 @@ impl Agent {
         let upkeep = csi::upkeep::run(Arc::clone(&shared), pods.clone(), shutdown.clone());
         spawn(&mut parts, "storage upkeep", upkeep);
         spawn(&mut parts, "pods", supervisor.run(shutdown.clone()));
+        spawn(&mut parts, "CPUs", cpu::reconcile::run(Arc::clone(&shared), shutdown.clone()));
         spawn(&mut parts, "images", gc::images::run(Arc::clone(&shared), shutdown.clone()));
         spawn(&mut parts, "volumes", gc::volumes::run(Arc::clone(&shared), shutdown.clone()));
         spawn(&mut parts, "logs", gc::logs::run(Arc::clone(&shared), shutdown.clone()));

@@ -43,6 +43,8 @@
 
 pub mod agent;
 pub mod checkpoint;
+pub mod cpu;
+pub mod credential_provider;
 pub mod cri;
 pub mod device;
 pub mod dra;
@@ -72,5 +74,5 @@ pub use volume::csi;
 
 pub use agent::{Agent, Handle};
 pub use error::Error;
-pub use options::{Options, ServerTls};
+pub use options::{MemorySwap, Options, ServerTls};
 pub use shared::Isolate;

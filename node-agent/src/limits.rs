@@ -14,6 +14,17 @@ pub const PULL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 pub const CRI_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Pulls at once: more only share the same link.
 pub const PULLS_MAX: usize = 4;
+/// How long a credential provider may take, as upstream.
+pub const CREDENTIAL_PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Bytes that are read of its answer, and of its errors. Tokens have a few thousand.
+pub const CREDENTIAL_PROVIDER_BYTES_MAX: u64 = 1 << 20;
+/// Answers that are kept of one provider: more than a node has images. With more it is asked each time.
+pub const CREDENTIALS_CACHED_MAX: usize = 1_024;
+
+/// CPUs that a kernel can be built for.
+pub const CPUS_MAX: u32 = 8_192;
+/// How often containers are put on their CPUs although nothing has changed, as upstream.
+pub const CPU_RECONCILE: Duration = Duration::from_secs(10);
 
 /// First wait before a crashed container starts again.
 pub const RESTART_BACKOFF_MIN: Duration = Duration::from_secs(10);

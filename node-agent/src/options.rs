@@ -11,8 +11,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Error,
-    eviction::{self, signal::Threshold},
+    Error, cpu,
+    eviction::{self, signal::Threshold, soft::Soft},
     limits,
 };
 
@@ -48,6 +48,23 @@ pub struct Options {
     pub cgroup_root: String,
     /// What has to be left of memory, disk and process ids; with less, pods are evicted. As the kubelet's `evictionHard`, with its defaults.
     pub eviction_hard: BTreeMap<String, String>,
+    /// The same with patience: pods are evicted when there was less for a whole grace period. As the kubelet's `evictionSoft`.
+    pub eviction_soft: BTreeMap<String, String>,
+    /// The grace period of each of them, such as `1m30s`.
+    pub eviction_soft_grace_period: BTreeMap<String, String>,
+    /// Most seconds that a pod has to end when it is evicted for a soft threshold.
+    pub eviction_max_pod_grace_period: u32,
+    /// Whether containers can have CPUs to themselves.
+    pub cpu_manager_policy: cpu::Policy,
+    /// CPUs for the system, such as `0-1`: they are not allocatable, and no container has them to itself.
+    #[serde(rename = "reservedSystemCPUs")]
+    pub reserved_system_cpus: String,
+    /// Whether containers may use swap.
+    pub memory_swap: MemorySwap,
+    /// File of kind `CredentialProviderConfig`: programs that get credentials for registries.
+    pub image_credential_provider_config: Option<PathBuf>,
+    /// Folder of those programs.
+    pub image_credential_provider_bin_dir: Option<PathBuf>,
     /// Time for all pods to end when the machine shuts down; zero leaves them to the machine. As the kubelet's `shutdownGracePeriod`.
     pub shutdown_grace_period: Duration,
     /// The last part of it, for pods that the system needs.
@@ -68,6 +85,24 @@ pub struct Options {
     pub lease_interval: Duration,
     /// How long the Lease is good for.
     pub lease_duration: Duration,
+}
+
+/// As the kubelet's `memorySwap`.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct MemorySwap {
+    /// Who may swap. It holds on cgroup v2 only.
+    pub swap_behavior: SwapBehavior,
+}
+
+/// Which containers may use swap.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SwapBehavior {
+    /// None.
+    #[default]
+    NoSwap,
+    /// Those of Burstable pods, in proportion to the memory that they ask for.
+    LimitedSwap,
 }
 
 /// Files of the agent's HTTPS server. They are read again when they change.
@@ -99,6 +134,14 @@ impl Default for Options {
             server_tls: None,
             cgroup_root: String::new(),
             eviction_hard: eviction::signal::DEFAULTS.map(|(name, text)| (name.into(), text.into())).into(),
+            eviction_soft: BTreeMap::new(),
+            eviction_soft_grace_period: BTreeMap::new(),
+            eviction_max_pod_grace_period: 0,
+            cpu_manager_policy: cpu::Policy::None,
+            reserved_system_cpus: String::new(),
+            memory_swap: MemorySwap::default(),
+            image_credential_provider_config: None,
+            image_credential_provider_bin_dir: None,
             shutdown_grace_period: Duration::ZERO,
             shutdown_grace_period_critical_pods: Duration::ZERO,
             static_pod_path: None,
@@ -129,7 +172,13 @@ impl Options {
         if self.lease_duration <= self.lease_interval {
             return fault("leaseDuration is not longer than leaseInterval");
         }
+        Soft::parse(&self.eviction_soft, &self.eviction_soft_grace_period).map_err(Error::Options)?;
         Threshold::parse(&self.eviction_hard).map(|_| ()).map_err(Error::Options)
+    }
+
+    /// How many CPUs are not for pods.
+    pub fn reserved_cpus(&self) -> u64 {
+        cpu::set::parse(&self.reserved_system_cpus).map_or(0, |cpus| cpus.len() as u64)
     }
 
     /// Directory of one pod's volumes and files.

@@ -57,7 +57,7 @@ impl PodResourcesLister for Service {
     ) -> Result<Response<v1::AllocatableResourcesResponse>, Status> {
         Ok(Response::new(v1::AllocatableResourcesResponse {
             devices: devices(self.shared.devices.healthy()),
-            cpu_ids: Vec::new(),
+            cpu_ids: self.shared.cpus.allocatable().into_iter().map(i64::from).collect(),
         }))
     }
 
@@ -102,7 +102,14 @@ impl Service {
         v1::ContainerResources {
             name: container.name.clone(),
             devices: devices(self.shared.devices.of_container(uid, &container.name)),
-            cpu_ids: Vec::new(),
+            cpu_ids: self
+                .shared
+                .cpus
+                .exclusive(uid, &container.name)
+                .into_iter()
+                .flatten()
+                .map(i64::from)
+                .collect(),
             dynamic_resources: used.chunk_by(|a, b| a.claim.uid == b.claim.uid).map(of_claim).collect(),
         }
     }

@@ -1,14 +1,18 @@
 //! Requests and limits: the quality of service class, and what the kernel is told.
 
+use std::collections::BTreeMap;
+
 use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use crate::{
     cri::v1::LinuxContainerResources,
     pod::allocation::Amount,
-    spec::{self, limit, request},
+    spec::{self, request},
 };
 
+/// How the names of the resources of huge pages begin.
+pub const HUGE_PAGES: &str = "hugepages-";
 /// Period of the processor quota in microseconds: the kernel's default.
 const CPU_PERIOD_US: i64 = 100_000;
 /// Smallest quota the kernel takes, microseconds.
@@ -47,16 +51,42 @@ impl Qos {
     }
 }
 
-/// Computes the class; the API server sets the same in `status.qosClass`.
+/// Whether a pod says what it needs as a whole, in `spec.resources`.
+pub fn has_pod_level(pod: &Pod) -> bool {
+    let halves = spec::of(pod).resources.iter().flat_map(|own| [&own.requests, &own.limits]);
+    halves.flatten().any(|amounts| !amounts.is_empty())
+}
+
+/// A limit of the pod as a whole.
+fn pod_level_limit(pod: &Pod, resource: &str) -> Option<Quantity> {
+    spec::value(spec::of(pod).resources.as_ref()?.limits.as_ref(), resource).filter(|q| !q.is_zero())
+}
+
+/// A request of the pod as a whole.
+fn pod_level_request(pod: &Pod, resource: &str) -> Option<Quantity> {
+    spec::value(spec::of(pod).resources.as_ref()?.requests.as_ref(), resource)
+}
+
+/// The limit that holds for a container: its own, or else that of its pod.
+pub fn limit(pod: &Pod, container: &Container, resource: &str) -> Option<Quantity> {
+    spec::limit(container, resource).filter(|q| !q.is_zero()).or_else(|| pod_level_limit(pod, resource))
+}
+
+/// Computes the class; the API server sets the same in `status.qosClass`. What a pod says of itself counts instead of what its containers say.
 pub fn qos(pod: &Pod) -> Qos {
     let set = |q: Option<Quantity>| q.filter(|q| !q.is_zero());
     let mut any = false;
     let mut guaranteed = true;
-    for (_, container) in spec::containers(pod) {
-        for resource in ["cpu", "memory"] {
-            let (limit, request) = (set(limit(container, resource)), set(request(container, resource)));
-            any |= limit.is_some() || request.is_some();
-            guaranteed &= limit.is_some() && limit == request;
+    let mut count = |limit: Option<Quantity>, request: Option<Quantity>| {
+        any |= set(limit).is_some() || set(request).is_some();
+        guaranteed &= set(limit).is_some() && limit == request;
+    };
+    for resource in ["cpu", "memory"] {
+        if has_pod_level(pod) {
+            let limit = pod_level_limit(pod, resource);
+            count(limit, pod_level_request(pod, resource).or(limit));
+        } else {
+            spec::containers(pod).for_each(|(_, c)| count(spec::limit(c, resource), request(c, resource)));
         }
     }
     match (any, guaranteed) {
@@ -85,28 +115,55 @@ pub fn is_extended(name: &str) -> bool {
         && api::selector::is_qualified_name(&format!("requests.{name}"))
 }
 
+/// The resource of huge pages of a size, such as `hugepages-2Mi`.
+pub fn huge_pages_name(page_bytes: u64) -> String {
+    format!("{HUGE_PAGES}{}", Quantity::from_bytes(i64::try_from(page_bytes).unwrap_or(i64::MAX)))
+}
+
+/// The bytes of huge pages that a pod asks for, by resource.
+pub fn huge_pages(pod: &Pod) -> BTreeMap<String, i64> {
+    let all = spec::containers(pod).map(|(_, c)| &c.resources).chain([&spec::of(pod).resources]).flatten();
+    let names = all.flat_map(|asked| asked.limits.iter().chain(&asked.requests)).flat_map(BTreeMap::keys);
+    let asked = names
+        .filter(|name| name.starts_with(HUGE_PAGES))
+        .map(|name| (name.clone(), pod_request(pod, name).units()));
+    asked.filter(|(_, bytes)| *bytes > 0).collect()
+}
+
 /// What a pod asks of the node.
 pub fn requested(pod: &Pod) -> Amount {
-    let of = |resource: &str| {
-        let all = together(pod, |c| Some(request(c, resource).unwrap_or_default())).unwrap_or_default();
-        all.plus(spec::value(spec::of(pod).overhead.as_ref(), resource).unwrap_or_default())
-    };
-    Amount { cpu_millis: of("cpu").millis(), memory_bytes: of("memory").units(), pods: 1 }
+    Amount {
+        cpu_millis: pod_request(pod, "cpu").millis(),
+        memory_bytes: pod_request(pod, "memory").units(),
+        pods: 1,
+    }
+}
+
+/// What it asks of one resource: as a whole or for its containers, and for its RuntimeClass.
+pub fn pod_request(pod: &Pod, resource: &str) -> Quantity {
+    let of_containers = || together(pod, |c| Some(request(c, resource).unwrap_or_default()));
+    pod_level_request(pod, resource).or_else(of_containers).unwrap_or_default().plus(overhead(pod, resource))
+}
+
+fn overhead(pod: &Pod, resource: &str) -> Quantity {
+    spec::value(spec::of(pod).overhead.as_ref(), resource).unwrap_or_default()
 }
 
 /// What a container's cgroup gets.
 pub fn of_container(pod: &Pod, container: &Container, node_memory_bytes: u64) -> LinuxContainerResources {
-    let mut resources =
-        limits(request(container, "cpu"), limit(container, "cpu"), limit(container, "memory"));
+    let cpu = limit(pod, container, "cpu");
+    let mut resources = limits(request(container, "cpu").or(cpu), cpu, limit(pod, container, "memory"));
     resources.oom_score_adj = oom_score_adj(pod, container, node_memory_bytes);
     resources
 }
 
-/// What a pod's cgroup gets: what its containers may need together, with limits only where every container has one.
+/// What a pod's cgroup gets: what the pod says, or what its containers may need together, with limits only where every container has one.
 pub fn of_pod(pod: &Pod) -> LinuxContainerResources {
-    let requested = together(pod, |c| Some(request(c, "cpu").unwrap_or_default()));
-    let mut limits =
-        limits(requested, together(pod, |c| limit(c, "cpu")), together(pod, |c| limit(c, "memory")));
+    let most = |resource: &str| {
+        let most = pod_level_limit(pod, resource).or_else(|| together(pod, |c| limit(pod, c, resource)))?;
+        Some(most.plus(overhead(pod, resource)))
+    };
+    let mut limits = limits(Some(pod_request(pod, "cpu")), most("cpu"), most("memory"));
     limits.unified.insert("pids.max".into(), POD_PROCESSES_MAX.to_string());
     limits
 }
@@ -153,7 +210,12 @@ fn oom_score_adj(pod: &Pod, container: &Container, node_memory_bytes: u64) -> i6
         Qos::Guaranteed => OOM_GUARANTEED,
         Qos::BestEffort => OOM_BEST_EFFORT,
         Qos::Burstable => {
-            let asked = i128::from(request(container, "memory").map_or(0, Quantity::units));
+            let of = |c: &Container| i128::from(request(c, "memory").map_or(0, Quantity::units));
+            // What the pod asks beyond its containers counts for all of them alike.
+            let (count, sum) =
+                spec::containers(pod).fold((0, 0), |(count, sum), (_, c)| (count + 1, sum + of(c)));
+            let beyond = i128::from(pod_level_request(pod, "memory").map_or(0, Quantity::units)) - sum;
+            let asked = of(container) + beyond.max(0) / i128::max(count, 1);
             let share = 1000 * asked / i128::from(node_memory_bytes.max(1));
             let score = i64::try_from(1000 - share).unwrap_or(0);
             // Worse off than a guaranteed one, better off than a best-effort one.
@@ -167,7 +229,7 @@ mod tests {
     use k8s_openapi::api::core::v1::Pod;
     use serde_json::{Value, json};
 
-    use super::{Qos, cgroup_parent, of_container, of_pod, qos, spec};
+    use super::{Qos, cgroup_parent, of_container, of_pod, qos, requested, spec};
 
     fn pod(resources: Value) -> Pod {
         serde_json::from_value(json!({
@@ -212,5 +274,20 @@ mod tests {
         assert_eq!(resources.memory_limit_in_bytes, 128 << 20);
         assert_eq!(resources.oom_score_adj, 875);
         assert_eq!(cgroup_parent("/a/", &pod), "/a/kubepods/burstable/podu");
+    }
+
+    #[test]
+    fn resources_of_a_whole_pod_hold_for_it_and_for_containers_without_their_own() {
+        let whole = json!({"cpu": "2", "memory": "1Gi"});
+        let pod: Pod = serde_json::from_value(json!({"spec": {
+            "resources": {"limits": whole, "requests": whole}, "overhead": {"memory": "16Mi"},
+            "containers": [{"name": "free"}, {"name": "own", "resources": {"limits": {"memory": "64Mi"}}}],
+        }}))
+        .unwrap();
+        assert_eq!(qos(&pod), Qos::Guaranteed);
+        assert_eq!((requested(&pod).cpu_millis, requested(&pod).memory_bytes), (2_000, 1_040 << 20));
+        assert_eq!((of_pod(&pod).cpu_quota, of_pod(&pod).memory_limit_in_bytes), (200_000, 1_040 << 20));
+        let memory = |at: usize| of_container(&pod, &spec::regular(&pod)[at], 8 << 30).memory_limit_in_bytes;
+        assert_eq!([memory(0), memory(1)], [1 << 30, 64 << 20]);
     }
 }

@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 use tokio::sync::{Semaphore, watch};
 
 use crate::{
-    cri, csi, device, dra,
+    cpu, credential_provider, cri, csi, device, dra,
     env::field::Allocatable,
     manifest,
     options::Options,
@@ -61,6 +61,10 @@ pub struct Shared {
     pub statics: RwLock<manifest::Pods>,
     /// Processor time and memory of the pods.
     pub allocations: Allocations,
+    /// Who has which CPUs.
+    pub cpus: cpu::Cpus,
+    /// Programs that get credentials for registries.
+    pub credential_providers: credential_provider::Providers,
     /// Pulls at once.
     pub pulls: Semaphore,
     /// Probes at once.
@@ -79,12 +83,13 @@ impl Shared {
 
     /// Whether a pod has something that no other may get before all of it has ended.
     pub fn is_exclusive_owner(&self, uid: &str) -> bool {
-        self.devices.holds(uid) || self.dra.holds(uid)
+        self.devices.holds(uid) || self.dra.holds(uid) || self.cpus.holds(uid)
     }
 
     /// A pod has ended: what it had of the node is free.
     pub fn release(&self, uid: &str) {
         self.devices.release(uid);
+        self.cpus.release(uid);
         self.allocations.release(uid);
     }
 
@@ -92,19 +97,19 @@ impl Shared {
     pub fn capacity(options: &Options, facts: &Facts) -> Amount {
         let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
         Amount {
-            cpu_millis: number(facts.cpus.saturating_mul(1_000)),
-            memory_bytes: number(facts.memory_bytes),
+            cpu_millis: number(facts.cpus.saturating_sub(options.reserved_cpus()).saturating_mul(1_000)),
+            memory_bytes: number(facts.ordinary_memory_bytes()),
             pods: i64::from(options.pods_max),
         }
     }
 
     /// What pods without limits may use.
     pub fn allocatable(&self) -> Allocatable {
-        let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
+        let Amount { cpu_millis, memory_bytes, .. } = Self::capacity(&self.options, &self.facts);
         Allocatable {
-            cpu_millis: number(self.facts.cpus.saturating_mul(1_000)),
-            memory_bytes: number(self.facts.memory_bytes),
-            disk_bytes: number(self.facts.disk_bytes),
+            cpu_millis,
+            memory_bytes,
+            disk_bytes: i64::try_from(self.facts.disk_bytes).unwrap_or(i64::MAX),
         }
     }
 }

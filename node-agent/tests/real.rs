@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "a test without a harness is not known as one")]
 
 mod devices;
+mod resources;
 mod support;
 
 use std::{process::ExitCode, time::Duration};
@@ -42,6 +43,8 @@ fn main() -> ExitCode {
         a_deleted_pod_leaves_nothing(stage).await;
         Box::pin(devices::a_plugin_gives_each_device_to_one_pod(stage)).await;
         Box::pin(devices::a_claim_is_prepared_for_as_long_as_pods_use_it(stage)).await;
+        Box::pin(resources::a_guaranteed_pod_has_a_cpu_to_itself(stage)).await;
+        Box::pin(resources::a_soft_threshold_evicts_with_grace(stage)).await;
         mounts_of_a_driver_reach_other_pods(stage).await;
     });
     println!("test {NAME} ... ok");

@@ -73,6 +73,9 @@ pub const SECCOMP_PROFILE_BYTES_MAX: u64 = 1 << 20;
 /// Mirrors and plain-HTTP registries tried for one pull.
 pub const PULL_ENDPOINTS_MAX: usize = 8;
 
+/// Layers of one image that are downloaded at once, as containerd does.
+pub const LAYERS_AT_ONCE_MAX: usize = 3;
+
 /// How much larger a layer may become by unpacking. Programs and texts shrink to a third or a tenth; a hundredth is an attack, or a file of
 /// zeros that nobody should ship.
 pub const LAYER_EXPANSION_MAX: u64 = 100;

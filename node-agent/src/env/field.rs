@@ -6,7 +6,7 @@ use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, ResourceFieldSelector};
 
 use super::Facts;
-use crate::spec;
+use crate::{resources, spec};
 
 /// What the node can give to pods; shown as the limit of containers that have none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -78,7 +78,7 @@ pub fn of_resources(
         .split_once('.')
         .ok_or_else(|| format!("unsupported resource: {}", selector.resource))?;
     let value = match kind {
-        "limits" => spec::limit(container, resource).filter(|q| !q.is_zero()),
+        "limits" => resources::limit(facts.pod, container, resource),
         "requests" => Some(spec::request(container, resource).unwrap_or(Quantity::from_units(0))),
         _ => return Err(format!("unsupported resource: {}", selector.resource)),
     };

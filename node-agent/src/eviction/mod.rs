@@ -5,10 +5,13 @@
 //!                                 └─▶ disk: unused images go ──▶ still? ──▶ the first of the ranked pods is evicted ──▶ wait for it, again
 //! ```
 //!
+//! A hard threshold evicts at once, a [`soft`] one after its grace period.
+//!
 //! Signals, defaults, order and words are upstream's. Pods of the system and of the node's manifests stay.
 
 pub mod rank;
 pub mod signal;
+pub mod soft;
 pub mod storage;
 
 use std::{
@@ -29,6 +32,7 @@ pub use self::signal::Signal;
 use self::{
     rank::{Candidate, Usage},
     signal::{Observations, Threshold},
+    soft::Soft,
 };
 use crate::{
     cri::{labels, v1},
@@ -46,6 +50,7 @@ pub struct Watchdog {
     pods: Informer<Pod>,
     orders: mpsc::Sender<Order>,
     thresholds: Vec<Threshold>,
+    soft: Soft,
     last_seen: BTreeMap<Pressure, Timestamp>,
     storage_due: Timestamp,
 }
@@ -57,9 +62,10 @@ impl Watchdog {
         pods: Informer<Pod>,
         orders: mpsc::Sender<Order>,
         thresholds: Vec<Threshold>,
+        soft: Soft,
     ) -> Self {
         let storage_due = shared.clock.now();
-        Self { shared, pods, orders, thresholds, last_seen: BTreeMap::new(), storage_due }
+        Self { shared, pods, orders, thresholds, soft, last_seen: BTreeMap::new(), storage_due }
     }
 
     /// Looks now and then until shutdown.
@@ -80,21 +86,30 @@ impl Watchdog {
     async fn look(&mut self) -> Option<String> {
         let now = self.shared.clock.now();
         let (observed, image_fs) = self.observe().await;
-        let crossed = signal::crossed(&self.thresholds, &observed);
+        let crossed =
+            [signal::crossed(&self.thresholds, &observed), self.soft.observe(&observed, now)].concat();
         self.report(&crossed, now);
         if let Some(uid) = self.check_storage(now).await {
             return Some(uid);
         }
-        let threshold = *crossed.first()?;
+        let (threshold, grace_s) = self.most_urgent(&observed, now)?;
         info!(signal = threshold.signal.name(), "the node has too little");
         if threshold.signal.pressure() == Pressure::Disk && gc::images::remove_unused(&self.shared).await > 0
         {
             let again = signal::observe(&self.shared.options.root_dir, image_fs.as_deref());
-            if signal::crossed(&self.thresholds, &again).is_empty() {
-                return None;
-            }
+            self.soft.observe(&again, now);
+            self.most_urgent(&again, now)?;
         }
-        self.evict(&threshold, &observed).await
+        self.evict(&threshold, &observed, grace_s).await
+    }
+
+    /// The threshold to evict a pod for, and the seconds that the pod has to end.
+    fn most_urgent(&self, observed: &Observations, now: Timestamp) -> Option<(Threshold, i64)> {
+        let hard =
+            signal::crossed(&self.thresholds, observed).first().map(|hard| (*hard, limits::EVICTION_GRACE_S));
+        let grace_s =
+            i64::from(self.shared.options.eviction_max_pod_grace_period).max(limits::EVICTION_GRACE_S);
+        hard.or_else(|| self.soft.due(now).first().map(|soft| (*soft, grace_s)))
     }
 
     async fn observe(&self) -> (Observations, Option<PathBuf>) {
@@ -125,7 +140,7 @@ impl Watchdog {
         self.pods.list().into_iter().filter(evictable).collect()
     }
 
-    async fn evict(&self, threshold: &Threshold, observed: &Observations) -> Option<String> {
+    async fn evict(&self, threshold: &Threshold, observed: &Observations, grace_s: i64) -> Option<String> {
         let pods = self.candidates();
         let pods: Vec<_> = pods.into_iter().filter(|pod| !spec::is_critical(pod)).collect();
         let mut usage = self.usage().await;
@@ -141,16 +156,12 @@ impl Watchdog {
             return None;
         };
         let message = rank::message(first, threshold, observed);
-        self.order(&first.pod, message).await
+        self.order(&first.pod, message, grace_s).await
     }
 
-    async fn order(&self, pod: &Pod, message: String) -> Option<String> {
+    async fn order(&self, pod: &Pod, message: String, grace_s: i64) -> Option<String> {
         info!(pod = spec::full_name(pod), message, "evicting a pod");
-        let stop = Stop {
-            is_disruption: true,
-            grace_s: Some(limits::EVICTION_GRACE_S),
-            ..Stop::new("Evicted", message)
-        };
+        let stop = Stop { is_disruption: true, grace_s: Some(grace_s), ..Stop::new("Evicted", message) };
         let uid = spec::uid(pod).to_owned();
         // Without a supervisor the agent ends.
         self.orders.send(Order { uid: uid.clone(), stop }).await.ok()?;
@@ -172,7 +183,7 @@ impl Watchdog {
         for pod in pods {
             let layers = layers.get(spec::uid(&pod)).cloned().unwrap_or_default();
             if let Some(message) = storage::excess(&self.shared.options, &pod, layers).await {
-                return self.order(&pod, message).await;
+                return self.order(&pod, message, limits::EVICTION_GRACE_S).await;
             }
         }
         None
@@ -209,8 +220,15 @@ impl Watchdog {
 
     /// What it used is only free when it has ended.
     async fn wait_for_end_of(&self, uid: &str) {
-        let deadline = Instant::now() + limits::EVICTION_WAIT;
-        while self.shared.allocations.holds(uid) && Instant::now() < deadline {
+        let earliest = Instant::now() + limits::EVICTION_WAIT;
+        let latest = earliest + Duration::from_secs(self.shared.options.eviction_max_pod_grace_period.into());
+        while self.shared.allocations.holds(uid) && Instant::now() < latest {
+            // A hard threshold does not wait for a pod that was given time.
+            if Instant::now() >= earliest
+                && !signal::crossed(&self.thresholds, &self.observe().await.0).is_empty()
+            {
+                return;
+            }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }

@@ -163,7 +163,8 @@ impl Registrar {
     async fn inputs(&self) -> Inputs {
         let root = self.shared.options.root_dir.clone();
         let read = tokio::task::spawn_blocking(move || Facts::read(&root)).await;
-        let facts = read.unwrap_or_default();
+        // Pods are admitted and limited by the huge pages that there were at the start.
+        let facts = Facts { huge_pages: self.shared.facts.huge_pages.clone(), ..read.unwrap_or_default() };
         let runtime = &self.shared.runtime;
         let (status, version, images) =
             tokio::join!(runtime.status(), runtime.version(), runtime.list_images());

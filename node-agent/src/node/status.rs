@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
         ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeSpec,
-        NodeStatus, NodeSystemInfo, Taint,
+        NodeStatus, NodeSwapStatus, NodeSystemInfo, Taint,
     },
     apimachinery::pkg::{
         api::resource::Quantity,
@@ -94,6 +94,9 @@ pub fn registration(options: &Options, inputs: &Inputs) -> Node {
 pub fn of(options: &Options, inputs: &Inputs, last: &NodeStatus) -> NodeStatus {
     let mut capacity = capacity(options, &inputs.facts);
     let mut allocatable = capacity.clone();
+    let cpus = inputs.facts.cpus.saturating_sub(options.reserved_cpus());
+    allocatable.insert("cpu".into(), Quantity(cpus.to_string()));
+    allocatable.insert("memory".into(), Quantity(kib(inputs.facts.ordinary_memory_bytes())));
     for (name, count) in &inputs.devices {
         capacity.insert(name.clone(), Quantity(count.capacity.to_string()));
         allocatable.insert(name.clone(), Quantity(count.allocatable.to_string()));
@@ -154,18 +157,24 @@ pub fn is_ready(status: &NodeStatus) -> bool {
     status.conditions.iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True")
 }
 
+fn kib(bytes: u64) -> String {
+    format!("{}Ki", bytes / 1024)
+}
+
 fn capacity(options: &Options, facts: &Facts) -> BTreeMap<String, Quantity> {
-    let kib = |bytes: u64| format!("{}Ki", bytes / 1024);
+    let huge_pages = facts.huge_pages.iter().map(|(size, count)| {
+        let bytes = api::quantity::Quantity::from_bytes(i64::try_from(size * count).unwrap_or(i64::MAX));
+        (resources::huge_pages_name(*size), Quantity(bytes.to_string()))
+    });
     [
         ("cpu", facts.cpus.to_string()),
         ("memory", kib(facts.memory_bytes)),
         ("ephemeral-storage", kib(facts.disk_bytes)),
         ("pods", options.pods_max.to_string()),
-        ("hugepages-1Gi", "0".to_owned()),
-        ("hugepages-2Mi", "0".to_owned()),
     ]
     .into_iter()
     .map(|(name, value)| (name.to_owned(), Quantity(value)))
+    .chain(huge_pages)
     .collect()
 }
 
@@ -187,7 +196,8 @@ fn node_info(options: &Options, inputs: &Inputs) -> NodeSystemInfo {
         operating_system: "linux".into(),
         os_image: facts.os_image.clone(),
         system_uuid: facts.system_uuid.clone(),
-        ..NodeSystemInfo::default()
+        swap: (facts.swap_bytes > 0)
+            .then(|| NodeSwapStatus { capacity: i64::try_from(facts.swap_bytes).ok() }),
     }
 }
 
@@ -368,5 +378,19 @@ mod tests {
         let devices = [("a.com/gpu".to_owned(), crate::device::Count { capacity: 2, allocatable: 1 })].into();
         let changes = super::advertised(&serde_json::from_value(status).unwrap(), &devices);
         assert_eq!(serde_json::json!(changes), serde_json::json!({"a.com/new": "4", "a.com/removed": null}));
+    }
+
+    #[test]
+    fn reserved_cpus_and_huge_pages_are_not_allocatable_as_cpu_and_memory() {
+        let huge_pages = [(2 << 20, 128), (1 << 30, 0)].into();
+        let facts = Facts { cpus: 8, memory_bytes: 1 << 30, huge_pages, ..Facts::default() };
+        let options = Options { reserved_system_cpus: "0-1".into(), ..Options::default() };
+        let status = of(&options, &Inputs { facts, ..inputs(true) }, &NodeStatus::default());
+        let [capacity, allocatable] = [status.capacity, status.allocatable].map(|amounts| {
+            ["cpu", "memory", "hugepages-2Mi", "hugepages-1Gi"]
+                .map(|name| amounts.as_ref().unwrap()[name].0.clone())
+        });
+        assert_eq!(capacity, ["8", "1048576Ki", "256Mi", "0"]);
+        assert_eq!(allocatable, ["6", "786432Ki", "256Mi", "0"]);
     }
 }

@@ -13,16 +13,32 @@ use tokio::sync::watch;
 use super::resources;
 use crate::spec;
 
-/// What the containers of a pod were given. Those that run to their end before the others have what they begin with.
+/// Stands for the pod as a whole where resources are kept by the name or the id of a container. No container is called so.
+pub const POD_LEVEL: &str = "";
+
+/// What a pod and its containers were given.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Grant(BTreeMap<String, ResourceRequirements>);
 
 impl Grant {
     /// What a pod wants.
     pub fn wanted(pod: &Pod) -> Self {
-        let sidecars = spec::init(pod).iter().filter(|c| spec::is_sidecar(c));
-        let all = sidecars.chain(spec::regular(pod));
-        Self(all.map(|c| (c.name.clone(), c.resources.clone().unwrap_or_default())).collect())
+        let containers =
+            spec::containers(pod).map(|(_, c)| (c.name.clone(), c.resources.clone().unwrap_or_default()));
+        Self(
+            containers
+                .chain(spec::of(pod).resources.clone().map(|own| (POD_LEVEL.to_owned(), own)))
+                .collect(),
+        )
+    }
+
+    /// Adds what agents of earlier versions did not write down: init containers have what they want.
+    pub fn complete(&mut self, pod: &Pod) {
+        for container in spec::init(pod) {
+            self.0
+                .entry(container.name.clone())
+                .or_insert_with(|| container.resources.clone().unwrap_or_default());
+        }
     }
 
     /// The pod as it is to run: with what it was given in the place of what it wants.
@@ -34,6 +50,7 @@ impl Grant {
         if let Some(spec) = &mut given.spec {
             let all = spec.init_containers.iter_mut().flatten().chain(&mut spec.containers);
             all.for_each(|container| self.apply_to(container));
+            spec.resources = self.0.get(POD_LEVEL).cloned();
         }
         Arc::new(given)
     }
@@ -51,7 +68,7 @@ impl Grant {
 pub struct Record {
     /// What it was given.
     pub grant: Grant,
-    /// Limits that were changed while a container ran, by its id.
+    /// Limits that were changed while a container ran, by its id, and those of the pod's own cgroup as [`POD_LEVEL`].
     pub applied: BTreeMap<String, ResourceRequirements>,
 }
 
@@ -91,8 +108,8 @@ impl Amount {
 /// Why a pod does not get what it wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shortage {
-    /// What there is too little of: `cpu`, `memory` or `pods`.
-    pub resource: &'static str,
+    /// What there is too little of: `cpu`, `memory`, `pods` or a size of huge pages.
+    pub resource: String,
     requested: i64,
     used: i64,
     capacity: i64,
@@ -179,13 +196,27 @@ impl HostPort {
 #[derive(Debug, Default)]
 struct Held {
     amount: Amount,
+    /// Bytes, by resource.
+    huge_pages: BTreeMap<String, i64>,
     ports: Vec<HostPort>,
+}
+
+impl Held {
+    fn of(pod: &Pod) -> Self {
+        Self {
+            amount: resources::requested(pod),
+            huge_pages: resources::huge_pages(pod),
+            ports: HostPort::all(pod),
+        }
+    }
 }
 
 /// What all pods of the node have.
 #[derive(Debug)]
 pub struct Allocations {
     capacity: Amount,
+    /// Bytes, by resource.
+    huge_pages: BTreeMap<String, i64>,
     /// By which the agent itself is reached: no pod gets it.
     own_port: Option<HostPort>,
     pods: Mutex<BTreeMap<String, Held>>,
@@ -195,7 +226,22 @@ pub struct Allocations {
 impl Allocations {
     /// Of a node with nothing on it. What it has nothing of is not counted: nobody knows how much it is.
     pub fn new(capacity: Amount) -> Self {
-        Self { capacity, own_port: None, pods: Mutex::default(), freed: watch::Sender::new(()) }
+        Self {
+            capacity,
+            huge_pages: BTreeMap::new(),
+            own_port: None,
+            pods: Mutex::default(),
+            freed: watch::Sender::new(()),
+        }
+    }
+
+    /// With so many huge pages of each size in bytes.
+    #[must_use]
+    pub fn with_huge_pages(self, pages: &BTreeMap<u64, u64>) -> Self {
+        let bytes = |(size, count): (&u64, &u64)| {
+            (resources::huge_pages_name(*size), i64::try_from(size * count).unwrap_or(i64::MAX))
+        };
+        Self { huge_pages: pages.iter().map(bytes).collect(), ..self }
     }
 
     /// Keeps the port at which the agent listens.
@@ -213,6 +259,14 @@ impl Allocations {
         let mut taken = others.chain(&self.own_port);
         if taken.any(|port| wanted.iter().any(|wanted| wanted.meets(port))) {
             return Err(Refusal::Ports);
+        }
+        for (resource, requested) in resources::huge_pages(pod) {
+            let others = pods.iter().filter(|(other, _)| *other != uid);
+            let used: i64 = others.filter_map(|(_, held)| held.huge_pages.get(&resource)).sum();
+            let capacity = self.huge_pages.get(&resource).copied().unwrap_or(0);
+            if used.saturating_add(requested) > capacity {
+                return Err(Refusal::Shortage(Shortage { resource, requested, used, capacity }));
+            }
         }
         self.take_from(&mut pods, uid, pod).map_err(Refusal::Shortage)
     }
@@ -236,10 +290,10 @@ impl Allocations {
         let rows = wanted.rows().into_iter().zip(has.rows()).zip(used.rows()).zip(self.capacity.rows());
         for ((((resource, requested), (_, had)), (_, used)), (_, capacity)) in rows {
             if capacity > 0 && requested > had && used.saturating_add(requested) > capacity {
-                return Err(Shortage { resource, requested, used, capacity });
+                return Err(Shortage { resource: resource.to_owned(), requested, used, capacity });
             }
         }
-        pods.insert(uid.to_owned(), Held { amount: wanted, ports: HostPort::all(pod) });
+        pods.insert(uid.to_owned(), Held::of(pod));
         if wanted != has {
             self.freed.send_replace(());
         }
@@ -248,8 +302,7 @@ impl Allocations {
 
     /// Takes note of what a pod has already.
     pub fn keep(&self, uid: &str, pod: &Pod) {
-        let held = Held { amount: resources::requested(pod), ports: HostPort::all(pod) };
-        self.pods.lock().insert(uid.to_owned(), held);
+        self.pods.lock().insert(uid.to_owned(), Held::of(pod));
     }
 
     /// The pod uses nothing any more.
@@ -346,5 +399,26 @@ mod tests {
         let grant = Record::load(directory.path()).unwrap().grant;
         assert_eq!(grant.apply(&large).spec, small.spec);
         assert!(Arc::ptr_eq(&grant.apply(&small), &small));
+    }
+
+    #[test]
+    fn huge_pages_are_counted_by_their_size() {
+        let asking = |name: &str, bytes: &str| -> Pod {
+            let resources = json!({"limits": {name: bytes}});
+            serde_json::from_value(json!({"spec": {"containers": [{"name": "a", "resources": resources}]}}))
+                .unwrap()
+        };
+        let node = Allocations::new(Amount::default()).with_huge_pages(&[(2 << 20, 3)].into());
+        assert_eq!(node.admit("a", &asking("hugepages-2Mi", "4Mi")), Ok(()));
+        assert_eq!(
+            node.admit("b", &asking("hugepages-2Mi", "4Mi")).unwrap_err().reason(),
+            "OutOfhugepages-2Mi"
+        );
+        assert_eq!(
+            node.admit("b", &asking("hugepages-1Gi", "1Gi")).unwrap_err().reason(),
+            "OutOfhugepages-1Gi"
+        );
+        node.release("a");
+        assert_eq!(node.admit("b", &asking("hugepages-2Mi", "6Mi")), Ok(()));
     }
 }

@@ -8,7 +8,7 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::{sandbox as sandbox_config, start, users, worker::Outcome};
+use super::{cgroup, sandbox as sandbox_config, start, users, worker::Outcome};
 use crate::{
     cri::{self, v1},
     dra, env,
@@ -97,7 +97,8 @@ async fn make_sandbox(shared: &Shared, pod: &Pod, attempt: u32) -> cri::Result<(
     }
     // A host without a resolver configuration has none to pass on.
     let resolv_conf = tokio::fs::read_to_string(&shared.options.resolv_conf).await.unwrap_or_default();
-    let config = sandbox_config::config(pod, &shared.options, attempt, &resolv_conf, users);
+    let mut config = sandbox_config::config(pod, &shared.options, attempt, &resolv_conf, users);
+    config.linux.get_or_insert_default().resources = Some(cgroup::of_pod(shared, pod));
     tokio::fs::create_dir_all(&config.log_directory).await.map_err(failed)?;
     shared.runtime.run_sandbox(config, &handler).await.map(|_| ())
 }

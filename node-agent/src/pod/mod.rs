@@ -10,7 +10,7 @@
 //! | module | is |
 //! |---|---|
 //! | [`plan`], [`status`], [`phase`], [`conditions`], [`backoff`] | pure: what should happen, and what is shown |
-//! | [`resources`], [`security`], [`dns`], [`hosts`], [`sandbox`], [`image`] | pure: the API's words in CRI's |
+//! | [`resources`], [`cgroup`], [`security`], [`dns`], [`hosts`], [`sandbox`], [`image`] | pure: the API's words in CRI's |
 //! | [`admission`], [`allocation`], [`users`] | which pods the node takes, and what it gives them |
 //! | [`observed`] | what the runtime has |
 //! | [`worker`], [`start`], [`kill`], [`resize`], [`hook`] and `effects` | thin effects |
@@ -19,6 +19,7 @@
 pub mod admission;
 pub mod allocation;
 pub mod backoff;
+pub mod cgroup;
 pub mod conditions;
 pub mod dns;
 mod effects;

@@ -25,7 +25,7 @@ use super::conditions;
 use crate::{limits, spec};
 
 /// Fields of the status the agent writes as a whole.
-const FIELDS: [&str; 11] = [
+const FIELDS: [&str; 13] = [
     "phase",
     "reason",
     "message",
@@ -36,6 +36,8 @@ const FIELDS: [&str; 11] = [
     "containerStatuses",
     "ephemeralContainerStatuses",
     "qosClass",
+    "allocatedResources",
+    "resources",
     "observedGeneration",
 ];
 /// Lists that the API merges by key, so that what is gone has to be said.

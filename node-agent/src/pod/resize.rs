@@ -1,7 +1,8 @@
 //! Changing the processor time and memory of containers while they run.
 //!
 //! A container has *applied* resources: those that it was started with, or that were set since. When it was given others ([`super::allocation`]), its
-//! limits are changed, or it is started again if its `resizePolicy` says so.
+//! limits are changed, or it is started again if its `resizePolicy` says so. The same holds for the resources of the pod as a whole, which are the limits
+//! of its containers that have none.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,7 +11,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, ResourceRequirements};
 use serde_json::json;
 
-use super::{observed::Container, resources};
+use super::{allocation::POD_LEVEL, cgroup, observed::Container, resources};
 use crate::{
     cri::{self, v1::LinuxContainerResources},
     shared::Shared,
@@ -33,6 +34,8 @@ pub struct Pending {
 pub struct Memory {
     /// The pod waits for room.
     pub pending: Option<Pending>,
+    /// The resources of the pod as a whole that are applied.
+    pub pod_level: Option<ResourceRequirements>,
     /// Why the last change of limits failed.
     pub error: Option<String>,
     /// Limits are not changed before.
@@ -84,6 +87,8 @@ pub struct Resize {
     pub shared: Arc<Shared>,
     /// The pod, with what it was given.
     pub pod: Arc<Pod>,
+    /// The resources of the pod as a whole that are applied so far.
+    pub pod_level: Option<ResourceRequirements>,
     /// Where it runs.
     pub sandbox_id: String,
     /// The incarnations.
@@ -97,7 +102,8 @@ impl Resize {
     /// Does it: the pod's own limits are wide enough at each moment for what its containers have.
     pub async fn run(self) -> Result<Applied, String> {
         self.check_memory().await?;
-        let (before, after) = (resources::of_pod(&self.before()), resources::of_pod(&self.pod));
+        let (before, after) =
+            (cgroup::of_pod(&self.shared, &self.before()), cgroup::of_pod(&self.shared, &self.pod));
         let failed = |e: cri::Error| e.message;
         self.limit_pod(widest(&before, &after)).await.map_err(failed)?;
         let mut applied = Applied::new();
@@ -112,17 +118,21 @@ impl Resize {
             spec::limit(container, "memory").map_or(0, Quantity::units) - had
         });
         for (seen, container) in containers {
-            let limits = resources::of_container(&self.pod, &container, self.shared.facts.memory_bytes);
+            let limits = cgroup::of_container(&self.shared, &self.pod, &container);
             self.shared.runtime.update_container(&seen.id, limits).await.map_err(failed)?;
             applied.insert(seen.id.clone(), container.resources.clone().unwrap_or_default());
         }
         self.limit_pod(after).await.map_err(failed)?;
+        applied.extend(spec::of(&self.pod).resources.clone().map(|own| (POD_LEVEL.to_owned(), own)));
         Ok(applied)
     }
 
     /// The pod with what its containers have.
     fn before(&self) -> Pod {
         let mut pod = Pod::clone(&self.pod);
+        if let Some(spec) = &mut pod.spec {
+            spec.resources.clone_from(&self.pod_level);
+        }
         let lists =
             pod.spec.as_mut().map(|s| s.init_containers.iter_mut().flatten().chain(&mut s.containers));
         for container in lists.into_iter().flatten() {
@@ -151,15 +161,28 @@ impl Resize {
             wanted.is_some_and(|wanted| had.is_none_or(|had| wanted < had))
         };
         let shrinking: Vec<&Container> = self.containers.iter().filter(shrinks).collect();
-        if shrinking.is_empty() {
+        let [pod_had, pod_limit] =
+            [&self.before(), &*self.pod].map(|pod| resources::of_pod(pod).memory_limit_in_bytes);
+        let pod_shrinks =
+            resources::has_pod_level(&self.pod) && pod_limit > 0 && (pod_had == 0 || pod_limit < pod_had);
+        if shrinking.is_empty() && !pod_shrinks {
             return Ok(());
         }
         let stats = self.shared.runtime.container_stats().await;
         let stats = stats.map_err(|e| format!("unable to read memory usage: {}", e.message))?;
-        let mut faults = Vec::new();
-        for seen in shrinking {
+        let usage_of = |seen: &Container| {
             let of = stats.iter().find(|s| s.attributes.as_ref().is_some_and(|a| a.id == seen.id));
-            let usage = of.and_then(|s| s.memory.as_ref()?.usage_bytes).map_or(0, |usage| usage.value);
+            of.and_then(|s| s.memory.as_ref()?.usage_bytes).map_or(0, |usage| usage.value)
+        };
+        let mut faults = Vec::new();
+        let usage: u64 = self.containers.iter().map(usage_of).sum();
+        if pod_shrinks && i64::try_from(usage).unwrap_or(i64::MAX) >= pod_limit {
+            faults.push(format!(
+                "attempting to set pod memory limit ({pod_limit}) below current usage ({usage})"
+            ));
+        }
+        for seen in shrinking {
+            let usage = usage_of(seen);
             let limit = spec::container(&self.pod, &seen.name).and_then(|(_, c)| spec::limit(&c, "memory"));
             let limit = limit.map_or(0, Quantity::units);
             if i64::try_from(usage).unwrap_or(i64::MAX) >= limit {

@@ -14,10 +14,11 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
+    cgroup,
     events::Events,
     hook, hosts,
     image::{self, Policy},
-    resources, sandbox,
+    sandbox,
     security::{self, ImageUser},
     users,
 };
@@ -96,7 +97,7 @@ impl Start {
     /// Does it, with events.
     pub async fn run(self) -> Result<(), Failure> {
         let events = Events::new(self.shared.recorder.clone(), &self.pod);
-        let outcome = self.steps(&events).await;
+        let outcome = Box::pin(self.steps(&events)).await;
         if let Err(failure) = &outcome
             && failure.reason != CANCELLED
         {
@@ -246,8 +247,7 @@ impl Start {
             names.filter_map(|r| self.hold.secret(&r.name).ok().flatten()).collect()
         };
         let auth = image::credentials(name, secrets.iter().map(AsRef::as_ref));
-        let outcome = self.shared.runtime.pull_image(name, auth, self.sandbox_config(None)).await;
-        if let Err(e) = outcome {
+        if let Err(e) = Box::pin(self.pull_with_credentials(name, auth)).await {
             let text = format!("Failed to pull image {asked:?}: {}", e.message);
             events.container_warning(&self.name, "Failed", text);
             return Err(Failure::new("ErrImagePull", e.message));
@@ -260,6 +260,20 @@ impl Start {
         );
         events.container(&self.name, "Pulled", text);
         Ok(())
+    }
+
+    /// Tries the credentials of the pod's Secrets, then those of the node's providers, until some work. Without any it tries without.
+    async fn pull_with_credentials(&self, name: &str, own: Option<v1::AuthConfig>) -> cri::Result<String> {
+        let provided = self.shared.credential_providers.credentials(name).await;
+        let mut all = own.into_iter().chain(provided);
+        let mut auth = all.next();
+        loop {
+            let outcome = self.shared.runtime.pull_image(name, auth, self.sandbox_config(None)).await;
+            auth = all.next();
+            if outcome.is_ok() || auth.is_none() {
+                return outcome;
+            }
+        }
     }
 
     fn since(&self, begun: jiff::Timestamp) -> std::time::Duration {
@@ -308,11 +322,7 @@ impl Start {
             stdin_once: container.stdin_once.unwrap_or(false),
             tty: container.tty.unwrap_or(false),
             linux: Some(v1::LinuxContainerConfig {
-                resources: Some(resources::of_container(
-                    &self.pod,
-                    container,
-                    self.shared.facts.memory_bytes,
-                )),
+                resources: Some(cgroup::of_container(&self.shared, &self.pod, container)),
                 security_context: Some(security),
             }),
             envs: variables.into_iter().map(|(key, value)| v1::KeyValue { key, value }).collect(),

@@ -60,6 +60,8 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
     let mut status = PodStatus {
         phase: Some(phase.as_str().to_owned()),
         qos_class: Some(resources::qos(pod).as_str().to_owned()),
+        allocated_resources: spec::of(pod).resources.as_ref().and_then(|own| own.requests.clone()),
+        resources: context.memory.resize.pod_level.clone(),
         observed_generation: pod.metadata.generation,
         start_time: last.start_time.clone().or_else(|| Some(whole_seconds(context.now))),
         host_ip: node.ips.first().cloned(),

@@ -1,6 +1,6 @@
 //! Facts about the machine, from /proc, /sys and the file system.
 
-use std::{fs, path::Path};
+use std::{collections::BTreeMap, fs, path::Path};
 
 /// What a node's status says about its machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -9,6 +9,12 @@ pub struct Facts {
     pub cpus: u64,
     /// Memory, bytes: the machine's or the enclosing cgroup's, whichever is less.
     pub memory_bytes: u64,
+    /// Huge pages that the kernel has set aside: how many there are of each size in bytes. They are part of the memory.
+    pub huge_pages: BTreeMap<u64, u64>,
+    /// Swap, bytes.
+    pub swap_bytes: u64,
+    /// All cgroup controllers are in one tree.
+    pub cgroup_v2: bool,
     /// Size of the file system of the agent's directory, bytes.
     pub disk_bytes: u64,
     /// `/etc/machine-id`.
@@ -48,6 +54,9 @@ impl Facts {
         Self {
             cpus: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
             memory_bytes: memory_total(),
+            huge_pages: huge_pages(),
+            swap_bytes: meminfo(&line("/proc/meminfo"), "SwapTotal"),
+            cgroup_v2: Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
             disk_bytes: disk(root_dir).map_or(0, |(total, _)| total),
             machine_id: line("/etc/machine-id"),
             system_uuid: line("/sys/class/dmi/id/product_uuid"),
@@ -57,6 +66,11 @@ impl Facts {
             architecture: go_architecture(std::env::consts::ARCH).to_owned(),
             apparmor: line("/sys/module/apparmor/parameters/enabled") == "Y",
         }
+    }
+
+    /// Memory that is not set aside as huge pages, bytes.
+    pub fn ordinary_memory_bytes(&self) -> u64 {
+        self.memory_bytes.saturating_sub(self.huge_pages.iter().map(|(size, count)| size * count).sum())
     }
 }
 
@@ -102,6 +116,15 @@ fn memory_total() -> u64 {
         .iter()
         .find_map(|path| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok());
     cgroup.map_or(machine, |limit| limit.min(machine))
+}
+
+fn huge_pages() -> BTreeMap<u64, u64> {
+    let pool = |entry: fs::DirEntry| {
+        let name = entry.file_name().into_string().ok()?;
+        let kib: u64 = name.strip_prefix("hugepages-")?.strip_suffix("kB")?.parse().ok()?;
+        Some((kib * 1024, fs::read_to_string(entry.path().join("nr_hugepages")).ok()?.trim().parse().ok()?))
+    };
+    fs::read_dir("/sys/kernel/mm/hugepages").into_iter().flatten().flatten().filter_map(pool).collect()
 }
 
 fn meminfo(table: &str, name: &str) -> u64 {

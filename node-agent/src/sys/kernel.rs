@@ -45,6 +45,8 @@ impl Tmpfs {
 pub trait Kernel: Send + Sync + 'static {
     /// Mounts a tmpfs.
     fn mount_tmpfs(&self, path: &Path, tmpfs: Tmpfs) -> io::Result<()>;
+    /// Mounts a file system of huge pages of one size, which everybody may write to.
+    fn mount_hugetlbfs(&self, path: &Path, page_bytes: u64) -> io::Result<()>;
     /// Mounts a directory of an NFS server, named as `server:/path`.
     fn mount_nfs(&self, share: &str, options: &[String], path: &Path) -> io::Result<()>;
     /// Shows what is open also at a path, without what is mounted below it: to unmount that here would unmount it there.
@@ -70,6 +72,13 @@ impl Kernel for Linux {
         let options = std::ffi::CString::new(tmpfs.options()).map_err(io::Error::other)?;
         let flags = MountFlags::NOSUID | MountFlags::NODEV;
         Ok(rustix::mount::mount("tmpfs", path, "tmpfs", flags, Some(&*options))?)
+    }
+
+    fn mount_hugetlbfs(&self, path: &Path, page_bytes: u64) -> io::Result<()> {
+        let options =
+            std::ffi::CString::new(format!("pagesize={page_bytes},mode=777")).map_err(io::Error::other)?;
+        let flags = MountFlags::NOSUID | MountFlags::NODEV;
+        Ok(rustix::mount::mount("nodev", path, "hugetlbfs", flags, Some(&*options))?)
     }
 
     fn mount_nfs(&self, share: &str, options: &[String], path: &Path) -> io::Result<()> {
@@ -153,6 +162,11 @@ pub struct Fake {
 
 impl Kernel for Fake {
     fn mount_tmpfs(&self, path: &Path, _tmpfs: Tmpfs) -> io::Result<()> {
+        self.mounts.lock().insert(path.to_owned());
+        Ok(())
+    }
+
+    fn mount_hugetlbfs(&self, path: &Path, _page_bytes: u64) -> io::Result<()> {
         self.mounts.lock().insert(path.to_owned());
         Ok(())
     }

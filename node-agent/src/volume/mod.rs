@@ -60,6 +60,11 @@ pub enum Work {
         /// Bytes of the tmpfs.
         size_bytes: u64,
     },
+    /// An empty directory whose files are huge pages.
+    HugePages {
+        /// Bytes of one page.
+        page_bytes: u64,
+    },
     /// Nothing: the runtime shows an image to each container that wants it.
     Image,
     /// A path of the host.
@@ -81,6 +86,9 @@ pub fn work(inputs: &payload::Inputs<'_>, volume: &Volume) -> Result<Work, Failu
         return Ok(Work::Files { files: files.map_err(failed)?, secret });
     }
     if let Some(empty) = &volume.empty_dir {
+        if let Some(size) = empty.medium.as_deref().and_then(|medium| medium.strip_prefix("HugePages")) {
+            return Ok(Work::HugePages { page_bytes: page_bytes(inputs.facts.pod, size).map_err(failed)? });
+        }
         let memory = empty.medium.as_deref() == Some("Memory");
         // On disk a size limit is only enforced by eviction.
         return Ok(Work::Empty {
@@ -110,6 +118,21 @@ fn memory_bytes(facts: &Facts<'_>, empty: &EmptyDirVolumeSource) -> u64 {
         facts.allocatable.memory_bytes,
     ];
     sizes.into_iter().filter(|size| *size > 0).min().and_then(|size| u64::try_from(size).ok()).unwrap_or(0)
+}
+
+/// The size of the pages of an emptyDir: what follows `HugePages` in its medium, such as `-2Mi`, or else the only size that the pod asks for.
+fn page_bytes(pod: &Pod, named: &str) -> Result<u64, String> {
+    let bytes = |text: &str| u64::try_from(text.parse::<Quantity>().ok()?.units()).ok();
+    let asked = resources::huge_pages(pod).into_keys();
+    let asked: Vec<u64> = asked.filter_map(|name| bytes(name.strip_prefix(resources::HUGE_PAGES)?)).collect();
+    match (named.strip_prefix('-').map(bytes), asked.as_slice()) {
+        (None, [only]) => Ok(*only),
+        (Some(Some(size)), _) if asked.contains(&size) => Ok(size),
+        (None, [_, _, ..]) => {
+            Err("the medium must name a size, as the pod asks for huge pages of several".into())
+        }
+        _ => Err(format!("the pod does not ask for the huge pages of the medium HugePages{named}")),
+    }
 }
 
 /// Where a volume is on the host.
@@ -212,6 +235,13 @@ fn set_up_one(
             let mode = if group.is_some() { 0o2777 } else { 0o777 };
             kernel.mount_tmpfs(at, Tmpfs { size_bytes: *size_bytes, mode, group }).map_err(io)
         }
+        Work::HugePages { page_bytes } => {
+            make_dir(at, 0o777).map_err(io)?;
+            if kernel.is_mount_point(at).map_err(io)? {
+                return Ok(());
+            }
+            kernel.mount_hugetlbfs(at, *page_bytes).map_err(io)
+        }
         Work::Image => Ok(()),
         Work::Host { path, r#type } => host::check(path, r#type),
         Work::Persistent(source) => persistent::set_up(kernel, at, source, ownership),
@@ -299,5 +329,25 @@ mod tests {
         assert_eq!(mode & 0o7777, 0o777);
         assert_eq!(fs::read_dir(&at).unwrap().count(), 0);
         assert_eq!(fs::read_dir(at.parent().unwrap()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_volume_has_huge_pages_of_a_size_that_its_pod_asks_for() {
+        let (one, two) =
+            (json!({"hugepages-2Mi": "4Mi"}), json!({"hugepages-2Mi": "4Mi", "hugepages-1Gi": "1Gi"}));
+        for (limits, named, expected) in [
+            (&one, "", Some(2 << 20)),
+            (&two, "-1Gi", Some(1 << 30)),
+            (&two, "", None),
+            (&one, "-1Gi", None),
+            (&json!({}), "", None),
+        ] {
+            let pod = json!({"spec": {"containers": [{"name": "c", "resources": {"limits": limits}}]}});
+            assert_eq!(
+                page_bytes(&serde_json::from_value(pod).unwrap(), named).ok(),
+                expected,
+                "{limits} {named}"
+            );
+        }
     }
 }

@@ -116,6 +116,11 @@ impl Stage {
     }
 
     pub fn start_agent(&mut self) {
+        self.start_agent_with(Options::default());
+    }
+
+    /// With other settings than the usual ones.
+    pub fn start_agent_with(&mut self, settings: Options) {
         let options = Options {
             node_name: "n1".into(),
             root_dir: self.path("agent"),
@@ -130,7 +135,7 @@ impl Stage {
             cgroup_root: format!("/kontiki-{}", self.name),
             // The disk of a machine that tests may be nearly full.
             eviction_hard: BTreeMap::new(),
-            ..Options::default()
+            ..settings
         };
         let agent = Agent::new(options, Arc::new(self.objects.clone()), Arc::new(self.remote())).unwrap();
         let (handle, shutdown) = (agent.handle(), CancellationToken::new());

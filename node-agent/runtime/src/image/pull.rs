@@ -6,19 +6,19 @@
 use std::path::Path;
 
 use base64::Engine;
+use futures::{StreamExt, TryStreamExt};
 use oci_client::client::{ClientConfig, ClientProtocol};
 use oci_client::errors::OciDistributionError as PullError;
 use oci_client::manifest::OciDescriptor;
 use oci_client::secrets::RegistryAuth;
 use proto::cri::AuthConfig;
 use tokio::io::AsyncWriteExt;
-use tokio_stream::StreamExt;
 
 use super::config::Manifest;
 use super::reference::Reference;
 use super::store::{Image, Store, WorkDir, check_layer_count, digest_of};
 use crate::error::{Error, Result, chain};
-use crate::limits::{IMAGE_DOCUMENT_BYTES_MAX, IMAGE_LAYERS_MAX, PULL_ENDPOINTS_MAX};
+use crate::limits::{IMAGE_DOCUMENT_BYTES_MAX, IMAGE_LAYERS_MAX, LAYERS_AT_ONCE_MAX, PULL_ENDPOINTS_MAX};
 use crate::options::Registries;
 
 /// Fetches an image and adds it to the store under its name.
@@ -79,10 +79,17 @@ async fn pull_from(
     let work = store.work_dir()?;
     let config_path = work.path().join("config");
     fetch(&client, &exact, &manifest.config, &config_path).await.map_err(failed)?;
+    let mut downloads = Vec::new();
     for (position, layer) in manifest.layers.iter().enumerate() {
-        tracing::info!(image = %name, layer = position + 1, of = manifest.layers.len(), bytes = layer.size, "pulling");
-        fetch(&client, &exact, layer, &work.path().join(position.to_string())).await.map_err(failed)?;
+        let (client, exact, path, of) =
+            (&client, &exact, work.path().join(position.to_string()), manifest.layers.len());
+        downloads.push(async move {
+            tracing::info!(image = %name, layer = position + 1, of, bytes = layer.size, "pulling");
+            fetch(client, exact, layer, &path).await
+        });
     }
+    let downloads = futures::stream::iter(downloads).buffer_unordered(LAYERS_AT_ONCE_MAX);
+    downloads.try_collect::<()>().await.map_err(failed)?;
     let config_bytes = std::fs::read(&config_path).map_err(Error::file("reading", &config_path))?;
     if digest_of(&config_bytes) != manifest.config.digest {
         return Err(Error::Image(format!(

@@ -66,6 +66,12 @@ impl Container {
         })
     }
 
+    /// Its limits as they are now.
+    fn limits(&self) -> LinuxContainerResources {
+        let first = || self.config.linux.as_ref()?.resources.clone();
+        self.resources.lock().clone().or_else(first).unwrap_or_default()
+    }
+
     fn phase(&self) -> Option<Phase> {
         self.state.borrow().as_ref().map(|state| state.phase)
     }
@@ -243,6 +249,7 @@ impl Runtime {
     pub async fn start_container(&self, id: &str) -> Result<()> {
         let container = self.container(id)?;
         let sandbox = self.sandbox(&container.sandbox)?;
+        self.cgroups.update(&container.record.cgroup, &spec::resources::optional(&container.limits()))?;
         sandbox.shim.command(&Request::Start { id: container.id.clone() }).await?;
         // The caller may ask for the status before the shim's own message is here.
         if let Ok(state) = files::read_json::<State>(&container.directory.join("state.json")) {
@@ -307,6 +314,7 @@ impl Runtime {
             return Err(Error::State(format!("container {id} is not running")));
         }
         self.cgroups.update(&container.record.cgroup, &resources)?;
+        let resources = spec::resources::updated(container.limits(), resources);
         record::save_resources(&container.directory, &resources)?;
         *container.resources.lock() = Some(resources);
         Ok(())

@@ -2,7 +2,7 @@
 
 pub mod capabilities;
 mod mounts;
-mod resources;
+pub mod resources;
 mod seccomp;
 pub mod user;
 

@@ -3,6 +3,46 @@
 use proto::cri::{ContainerConfig, LinuxContainerResources};
 use serde_json::{Map, Value, json};
 
+/// The limit of swap on cgroup v2.
+const SWAP_MAX: &str = "memory.swap.max";
+
+/// The limits that are not in the specification, because the library fails on a kernel without their files: huge pages and swap. They are set before
+/// the program runs, where the kernel has them.
+pub fn optional(limits: &LinuxContainerResources) -> LinuxContainerResources {
+    LinuxContainerResources {
+        hugepage_limits: limits.hugepage_limits.clone(),
+        unified: limits
+            .unified
+            .get_key_value(SWAP_MAX)
+            .map(|(k, v)| (k.clone(), v.clone()))
+            .into_iter()
+            .collect(),
+        ..LinuxContainerResources::default()
+    }
+}
+
+/// The limits of a container after an update. What is zero or empty in that stays as it was.
+pub fn updated(before: LinuxContainerResources, update: LinuxContainerResources) -> LinuxContainerResources {
+    fn newer<T: Default + PartialEq>(before: T, update: T) -> T {
+        if update == T::default() { before } else { update }
+    }
+    LinuxContainerResources {
+        cpu_period: newer(before.cpu_period, update.cpu_period),
+        cpu_quota: newer(before.cpu_quota, update.cpu_quota),
+        cpu_shares: newer(before.cpu_shares, update.cpu_shares),
+        memory_limit_in_bytes: newer(before.memory_limit_in_bytes, update.memory_limit_in_bytes),
+        oom_score_adj: newer(before.oom_score_adj, update.oom_score_adj),
+        cpuset_cpus: newer(before.cpuset_cpus, update.cpuset_cpus),
+        cpuset_mems: newer(before.cpuset_mems, update.cpuset_mems),
+        hugepage_limits: newer(before.hugepage_limits, update.hugepage_limits),
+        unified: before.unified.into_iter().chain(update.unified).collect(),
+        memory_swap_limit_in_bytes: newer(
+            before.memory_swap_limit_in_bytes,
+            update.memory_swap_limit_in_bytes,
+        ),
+    }
+}
+
 /// The resources of the specification. The score for the out-of-memory killer is not here: the shim sets it, because
 /// the library would fail where the host may not lower it.
 pub fn document(config: &ContainerConfig, privileged: bool) -> Value {
@@ -38,20 +78,41 @@ fn add_limits(all: &mut Map<String, Value>, limits: &LinuxContainerResources) {
         }
         all.insert("memory".into(), memory);
     }
-    let huge: Vec<_> = limits
-        .hugepage_limits
-        .iter()
-        .filter(|limit| limit.limit > 0)
-        .map(|limit| json!({"pageSize": limit.page_size, "limit": limit.limit}))
-        .collect();
-    if !huge.is_empty() {
-        all.insert("hugepageLimits".into(), json!(huge));
-    }
     let mut unified = limits.unified.clone();
+    unified.remove(SWAP_MAX);
     if let Some(pids) = unified.remove("pids.max").and_then(|text| text.parse::<i64>().ok()) {
         all.insert("pids".into(), json!({"limit": pids}));
     }
     if !unified.is_empty() {
         all.insert("unified".into(), json!(unified));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::cri::HugepageLimit;
+
+    use super::*;
+
+    #[test]
+    fn huge_pages_and_swap_are_not_left_to_the_library() {
+        let limits = LinuxContainerResources {
+            hugepage_limits: vec![HugepageLimit { page_size: "2MB".into(), limit: 0 }],
+            unified: [(SWAP_MAX.to_string(), "0".to_string())].into(),
+            ..LinuxContainerResources::default()
+        };
+        let mut told = Map::new();
+        add_limits(&mut told, &limits);
+        assert_eq!((told.len(), optional(&limits)), (0, limits));
+    }
+
+    #[test]
+    fn an_update_of_one_limit_keeps_the_others() {
+        let on = |cpus: &str, memory_limit_in_bytes| LinuxContainerResources {
+            cpuset_cpus: cpus.into(),
+            memory_limit_in_bytes,
+            ..LinuxContainerResources::default()
+        };
+        assert_eq!(updated(on("0-3", 4096), on("1", 0)), on("1", 4096));
     }
 }

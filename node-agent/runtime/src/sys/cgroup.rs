@@ -282,7 +282,10 @@ fn settings_unified(resources: &Resources) -> Vec<Setting> {
         all.push(("cpuset", "cpuset.mems".into(), resources.cpuset_mems.clone()));
     }
     for limit in &resources.hugepage_limits {
-        all.push(("hugetlb", format!("hugetlb.{}.max", limit.page_size), limit.limit.to_string()));
+        // With a limit of reservations, `mmap` fails where the program would otherwise be killed later.
+        for file in ["max", "rsvd.max"] {
+            all.push(("hugetlb", format!("hugetlb.{}.{file}", limit.page_size), limit.limit.to_string()));
+        }
     }
     for (file, value) in &resources.unified {
         if !file.contains('/') {
@@ -313,7 +316,9 @@ fn settings_per_controller(resources: &Resources) -> Vec<Setting> {
         all.push(("cpuset", "cpuset.mems".into(), resources.cpuset_mems.clone()));
     }
     for limit in &resources.hugepage_limits {
-        all.push(("hugetlb", format!("hugetlb.{}.limit_in_bytes", limit.page_size), limit.limit.to_string()));
+        for file in ["limit_in_bytes", "rsvd.limit_in_bytes"] {
+            all.push(("hugetlb", format!("hugetlb.{}.{file}", limit.page_size), limit.limit.to_string()));
+        }
     }
     // Has the same name in both versions, and no field of its own in CRI.
     if let Some(processes) = resources.unified.get(PROCESSES_MAX) {

@@ -69,8 +69,16 @@ fn replace_sandbox(context: Context<'_>, plan: &mut Plan) {
 
 /// Changes limits, unless the last attempt has just failed.
 fn resize(context: Context<'_>, plan: &mut Plan, sandbox_id: String) {
-    let Context { memory, now, .. } = context;
-    if plan.resizes.is_empty() {
+    let Context { pod, observed, memory, now } = context;
+    if spec::of(pod).resources.is_some() && spec::of(pod).resources != memory.resize.pod_level {
+        // The limits of the pod are those of each container that has none.
+        let stays = |c: &&Container| {
+            let is_ending = plan.actions.iter().any(|action| action.key() == Key::Kill(c.id.clone()));
+            c.state == State::Running && !is_ending && !memory.kills.contains_key(&c.id)
+        };
+        plan.resizes = observed.containers.iter().filter(stays).map(|c| c.id.clone()).collect();
+        plan.resizing = true;
+    } else if plan.resizes.is_empty() {
         return;
     }
     match memory.resize.due {
@@ -107,7 +115,9 @@ fn init_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str) -> b
             }
         } else if !begun && !seen.is_some_and(Container::succeeded) {
             match seen {
-                Some(running) if running.state == State::Running => {}
+                Some(running) if running.state == State::Running => {
+                    keep_size(context, plan, container, running)
+                }
                 _ => bring_up(context, plan, sandbox_id, Role::Init, container),
             }
             return false;

@@ -2,6 +2,7 @@
 
 mod lifecycle;
 mod plan;
+mod resize;
 mod statics;
 
 use std::{sync::Arc, time::Duration};
@@ -18,6 +19,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     Options,
+    cpu::{Cpus, topology::Topology},
+    credential_provider::Providers,
     cri::{self, fake::Fake},
     csi, device, dra, limits,
     pod::{
@@ -86,6 +89,8 @@ impl Node {
         let shared = Arc::new(Shared {
             devices: device::Plugins::load(&options).0,
             dra: dra::Drivers::load(&options),
+            cpus: Cpus::load(&options, Topology(Vec::new())).unwrap(),
+            credential_providers: Providers::default(),
             options,
             runtime: self.runtime.clone() as Arc<dyn cri::Runtime>,
             isolate: Some(self.isolate()),

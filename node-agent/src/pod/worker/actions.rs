@@ -70,7 +70,8 @@ impl Worker {
             Action::Resize { sandbox_id, ids } => {
                 let containers =
                     observed.containers.iter().filter(|c| ids.contains(&c.id)).cloned().collect();
-                let resize = resize::Resize { shared, pod, sandbox_id, containers };
+                let pod_level = self.memory.resize.pod_level.clone();
+                let resize = resize::Resize { shared, pod, pod_level, sandbox_id, containers };
                 self.actions.spawn(async move { Outcome::Resized(resize.run().await) })
             }
             Action::RemoveContainer { id, name, restarts } => {

@@ -9,7 +9,7 @@ use super::Worker;
 use crate::{
     pod::{
         admission,
-        allocation::{Grant, Record},
+        allocation::{Grant, POD_LEVEL, Record},
         plan::Stop,
         resize::{self, Applied, Pending},
     },
@@ -22,8 +22,12 @@ impl Worker {
         let pod_dir = self.shared.options.pod_dir(&self.uid);
         let known = Record::load(&pod_dir);
         let has_begun = known.is_some() || spec::status(&self.pod).start_time.is_some();
-        self.record =
-            known.unwrap_or_else(|| Record { grant: Grant::wanted(&self.pod), ..Record::default() });
+        self.record = known.unwrap_or_else(|| {
+            let own = spec::of(&self.pod).resources.clone().map(|own| (POD_LEVEL.to_owned(), own));
+            Record { grant: Grant::wanted(&self.pod), applied: own.into_iter().collect() }
+        });
+        self.record.grant.complete(&self.pod);
+        self.memory.resize.pod_level = self.record.applied.get(POD_LEVEL).cloned();
         self.pod = self.as_given();
         if spec::is_terminal(&self.pod) {
             return;
@@ -55,7 +59,11 @@ impl Worker {
         let Self { shared, uid, pod, .. } = self;
         shared.devices.admit(uid, pod).map_err(admission::Rejection::unexpected)?;
         let taken = shared.allocations.admit(uid, pod);
-        taken.map_err(|refusal| admission::Rejection { reason: refusal.reason(), message: refusal.message() })
+        taken.map_err(|refusal| admission::Rejection {
+            reason: refusal.reason(),
+            message: refusal.message(),
+        })?;
+        shared.cpus.admit(uid, pod).map_err(admission::Rejection::unexpected)
     }
 
     /// Gives the pod what it wants now if there is room for it. It keeps what it has otherwise.
@@ -63,12 +71,16 @@ impl Worker {
         let wanted = Grant::wanted(&self.wanted);
         if wanted == self.record.grant || self.memory.stopped.is_some() {
             self.memory.resize.pending = None;
+        } else if !self.shared.cpus.allows_resize(&self.pod, &self.wanted) {
+            let why = "Resize is infeasible for Guaranteed Pods alongside CPU Manager policy \"static\"";
+            self.defer("Infeasible", why.to_owned());
         } else {
             match self.shared.allocations.take(&self.uid, &self.wanted) {
                 Ok(()) => {
                     self.record.grant = wanted;
                     self.save();
-                    self.memory.resize = resize::Memory::default();
+                    let pod_level = self.memory.resize.pod_level.take();
+                    self.memory.resize = resize::Memory { pod_level, ..resize::Memory::default() };
                     let text = resize::summary(&self.wanted, "started", None);
                     self.events().normal("ResizeStarted", text);
                 }
@@ -106,6 +118,7 @@ impl Worker {
         match outcome {
             Ok(applied) => {
                 self.record.applied.extend(applied);
+                self.memory.resize.pod_level = self.record.applied.get(POD_LEVEL).cloned();
                 self.save();
                 self.memory.resize.error = None;
                 self.memory.resize.due = None;

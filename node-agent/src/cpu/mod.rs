@@ -1,0 +1,224 @@
+//! The CPU manager. Under the policy `static`, containers of Guaranteed pods that ask for whole CPUs have them to themselves.
+//!
+//! ```text
+//! all CPUs = exclusive ones, each of one container + the shared pool, for all other containers
+//!                                                    (the reserved CPUs are always in it, so it is never empty)
+//! ```
+//!
+//! CPUs are chosen when a pod is admitted, and are in a checkpoint from then on. Containers in the shared pool are moved whenever that changes.
+//!
+//! | module | is |
+//! |---|---|
+//! | [`set`] | sets of CPUs as text |
+//! | [`topology`] | which CPUs belong together |
+//! | [`reconcile`] | keeping running containers on their CPUs |
+
+pub mod reconcile;
+pub mod set;
+pub mod topology;
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Container, Pod};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use self::{set::CpuSet, topology::Topology};
+use crate::{
+    Options,
+    checkpoint::Checkpoints,
+    resources::{self, Qos},
+    spec::{self, Role},
+};
+
+/// As the kubelet's `cpuManagerPolicy`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Policy {
+    /// All containers run on all CPUs.
+    #[default]
+    None,
+    /// Some have CPUs to themselves.
+    Static,
+}
+
+/// The exclusive CPUs of a pod, by container.
+type Assignment = BTreeMap<String, CpuSet>;
+
+/// Who has which CPUs.
+#[derive(Debug)]
+pub struct Cpus {
+    policy: Policy,
+    topology: Topology,
+    reserved: CpuSet,
+    assigned: Checkpoints<Assignment>,
+    /// Rings when the shared pool has changed.
+    changed: Notify,
+}
+
+impl Cpus {
+    /// As the last agent left them, on this machine.
+    pub fn load(options: &Options, topology: Topology) -> Result<Self, String> {
+        let reserved = set::parse(&options.reserved_system_cpus)?;
+        let all = topology.cpus();
+        if !reserved.is_subset(&all) {
+            return Err(format!(
+                "reservedSystemCPUs are not among the CPUs of this machine, {}",
+                set::format(&all)
+            ));
+        }
+        if options.cpu_manager_policy == Policy::Static && reserved.is_empty() {
+            return Err(
+                "cpuManagerPolicy static needs reservedSystemCPUs, so that some CPUs stay shared".into()
+            );
+        }
+        let assigned = Checkpoints::load(options.pods_dir(), "cpus.json");
+        Ok(Self { policy: options.cpu_manager_policy, topology, reserved, assigned, changed: Notify::new() })
+    }
+
+    /// Gives a new pod the CPUs that it is to have to itself. Pods are admitted one after the other.
+    pub fn admit(&self, uid: &str, pod: &Pod) -> Result<(), String> {
+        if self.policy == Policy::None || self.assigned.contains(uid) {
+            return Ok(());
+        }
+        let assignment = assign(pod, &self.topology, &self.shared_pool() - &self.reserved)?;
+        if !assignment.is_empty() {
+            self.assigned.update(uid, |has| *has = assignment)?;
+            self.changed.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Whether a running pod can get the resources of `wanted` without other exclusive CPUs than it has. Those never change.
+    pub fn allows_resize(&self, pod: &Pod, wanted: &Pod) -> bool {
+        let counts = |pod| spec::containers(pod).map(move |(_, container)| exclusive_count(pod, container));
+        self.policy == Policy::None || counts(pod).eq(counts(wanted))
+    }
+
+    /// The pod has ended.
+    pub fn release(&self, uid: &str) {
+        if self.assigned.remove(uid) {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Whether a container of the pod has CPUs to itself.
+    pub fn holds(&self, uid: &str) -> bool {
+        self.policy == Policy::Static && self.assigned.contains(uid)
+    }
+
+    /// Those of one container.
+    pub fn exclusive(&self, uid: &str, container: &str) -> Option<CpuSet> {
+        self.assigned.get(uid).filter(|_| self.policy == Policy::Static)?.remove(container)
+    }
+
+    /// Where a container runs, as the runtime is told; empty for anywhere.
+    pub fn of_container(&self, uid: &str, container: &str) -> String {
+        match self.policy {
+            Policy::None => String::new(),
+            Policy::Static => {
+                set::format(&self.exclusive(uid, container).unwrap_or_else(|| self.shared_pool()))
+            }
+        }
+    }
+
+    /// Those that can be given to a container alone.
+    pub fn allocatable(&self) -> CpuSet {
+        match self.policy {
+            Policy::None => CpuSet::new(),
+            Policy::Static => &self.topology.cpus() - &self.reserved,
+        }
+    }
+
+    fn shared_pool(&self) -> CpuSet {
+        let taken = self
+            .assigned
+            .with_all(|pods| pods.values().flat_map(BTreeMap::values).flatten().copied().collect());
+        // A CPU may have been reserved after a pod got it.
+        &(&self.topology.cpus() - &taken) | &self.reserved
+    }
+}
+
+/// How many CPUs a container is to have to itself. In a pod with resources of its own none has any.
+fn exclusive_count(pod: &Pod, container: &Container) -> usize {
+    let millis = spec::request(container, "cpu").map_or(0, |cpu| cpu.millis());
+    let is_entitled = resources::qos(pod) == Qos::Guaranteed && !resources::has_pod_level(pod);
+    if is_entitled && millis % 1000 == 0 { usize::try_from(millis / 1000).unwrap_or(0) } else { 0 }
+}
+
+/// Chooses for all containers of a pod. What an init container had goes to those after it first.
+fn assign(pod: &Pod, topology: &Topology, mut free: CpuSet) -> Result<Assignment, String> {
+    let (mut assignment, mut reusable) = (Assignment::new(), CpuSet::new());
+    for (role, container) in spec::containers(pod) {
+        let count = exclusive_count(pod, container);
+        if count == 0 {
+            continue;
+        }
+        let reused = topology.take(&reusable, count.min(reusable.len())).unwrap_or_default();
+        let fresh = topology.take(&free, count - reused.len()).ok_or_else(|| {
+            let available = free.len() + reusable.len();
+            format!("not enough cpus available to satisfy request: requested={count}, available={available}")
+        })?;
+        let cpus = &reused | &fresh;
+        free = &free - &cpus;
+        reusable = if role == Role::Init { &reusable | &cpus } else { &reusable - &cpus };
+        assignment.insert(container.name.clone(), cpus);
+    }
+    Ok(assignment)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn container(name: &str, cpu: &str) -> Value {
+        json!({"name": name, "resources": {"limits": {"cpu": cpu, "memory": "1Gi"}}})
+    }
+
+    fn pod(init: &[Value], containers: &[Value]) -> Pod {
+        serde_json::from_value(json!({"spec": {"initContainers": init, "containers": containers}})).unwrap()
+    }
+
+    fn load(dir: &tempfile::TempDir, cpu_manager_policy: Policy, reserved: &str) -> Result<Cpus, String> {
+        let (root_dir, reserved_system_cpus) = (dir.path().to_owned(), reserved.to_owned());
+        let options = Options { root_dir, cpu_manager_policy, reserved_system_cpus, ..Options::default() };
+        Cpus::load(&options, Topology(vec![(0..6).map(|cpu| [cpu].into()).collect()]))
+    }
+
+    #[test]
+    fn whole_cpus_of_guaranteed_pods_are_theirs_until_they_end() {
+        let dir = tempfile::tempdir().unwrap();
+        let cpus = load(&dir, Policy::Static, "0").unwrap();
+        let containers = [container("one", "1"), container("two", "2"), container("part", "1500m")];
+        cpus.admit("a", &pod(&[container("init", "2")], &containers)).unwrap();
+        cpus.admit("burstable", &pod(&[], &[container("one", "1"), json!({"name": "free"})])).unwrap();
+
+        let cpus = load(&dir, Policy::Static, "0").unwrap();
+        let of = |uid: &str, names: &[&str]| {
+            names.iter().map(|name| cpus.of_container(uid, name)).collect::<Vec<_>>()
+        };
+        assert_eq!(of("a", &["init", "one", "two", "part"]), ["1-2", "1", "2-3", "0,4-5"]);
+        assert_eq!(of("burstable", &["one"]), ["0,4-5"]);
+        let large = pod(&[], &[container("three", "3")]);
+        assert!(cpus.admit("b", &large).unwrap_err().ends_with("requested=3, available=2"));
+        assert_eq!(load(&dir, Policy::None, "").unwrap().of_container("a", "one"), "");
+        cpus.release("a");
+        cpus.admit("b", &large).unwrap();
+        assert_eq!(of("b", &["three", "debug"]), ["1-3", "0,4-5"]);
+    }
+
+    #[test]
+    fn the_static_policy_needs_reserved_cpus_and_keeps_exclusive_ones_as_they_are() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(load(&dir, Policy::Static, "").unwrap_err().contains("needs reservedSystemCPUs"));
+        assert!(load(&dir, Policy::None, "5-6").unwrap_err().contains("not among the CPUs"));
+        let allows = |policy, from, to| {
+            let [from, to] = [from, to].map(|cpu| pod(&[], &[container("a", cpu)]));
+            load(&dir, policy, "0").unwrap().allows_resize(&from, &to)
+        };
+        assert!(allows(Policy::None, "1", "2") && allows(Policy::Static, "500m", "700m"));
+        assert!(!allows(Policy::Static, "1", "2") && !allows(Policy::Static, "500m", "1"));
+    }
+}

@@ -1,0 +1,56 @@
+//! Keeping running containers on their CPUs: those of the shared pool leave a CPU that a container gets to itself, and come back when it has ended.
+
+use std::{collections::HashMap, sync::Arc};
+
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::Policy;
+use crate::{
+    cri::{self, labels, v1},
+    limits,
+    shared::Shared,
+};
+
+/// Works until shutdown: after each change, and now and then for containers that were being made during one.
+pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
+    if shared.cpus.policy == Policy::None {
+        return shutdown.cancelled().await;
+    }
+    let work = async {
+        let mut applied = HashMap::new();
+        loop {
+            if let Err(error) = reconcile(&shared, &mut applied).await {
+                warn!(%error, "containers may run on CPUs that are not theirs");
+            }
+            // A change and the end of the wait mean the same.
+            drop(tokio::time::timeout(limits::CPU_RECONCILE, shared.cpus.changed.notified()).await);
+        }
+    };
+    shutdown.run_until_cancelled(work).await;
+}
+
+/// `applied` has the CPUs that the runtime was told, by the id of the container.
+async fn reconcile(shared: &Shared, applied: &mut HashMap<String, String>) -> cri::Result<()> {
+    let mut running = shared.runtime.list_containers(cri::Selector::new()).await?;
+    running.retain(|container| container.state == v1::ContainerState::ContainerRunning as i32);
+    applied.retain(|id, _| running.iter().any(|container| container.id == *id));
+    let mut outcome = Ok(());
+    for container in running {
+        let label = |key: &str| container.labels.get(key);
+        let (Some(uid), Some(name)) = (label(labels::POD_UID), label(labels::CONTAINER_NAME)) else {
+            continue;
+        };
+        let cpus = shared.cpus.of_container(uid, name);
+        if applied.get(&container.id) == Some(&cpus) {
+            continue;
+        }
+        let limits = v1::LinuxContainerResources { cpuset_cpus: cpus.clone(), ..Default::default() };
+        match shared.runtime.update_container(&container.id, limits).await {
+            Ok(()) => drop(applied.insert(container.id, cpus)),
+            // One that fails keeps no other from being moved.
+            Err(error) => outcome = Err(error),
+        }
+    }
+    outcome
+}

@@ -1,0 +1,97 @@
+//! The kubelet's `CredentialProviderConfig`: which programs there are, and for which images.
+
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use jiff::SignedDuration;
+use serde::Deserialize;
+
+/// The versions of requests and responses. They have the same fields, as far as they are used here.
+const API_VERSIONS: [&str; 3] = [
+    "credentialprovider.kubelet.k8s.io/v1",
+    "credentialprovider.kubelet.k8s.io/v1beta1",
+    "credentialprovider.kubelet.k8s.io/v1alpha1",
+];
+
+#[derive(Deserialize)]
+struct Config {
+    kind: String,
+    providers: Vec<Provider>,
+}
+
+/// One program.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Provider {
+    /// Of its file.
+    pub name: String,
+    /// The images that it is asked for.
+    pub match_images: Vec<String>,
+    default_cache_duration: String,
+    /// Of its requests and responses.
+    pub api_version: String,
+    /// Its arguments.
+    #[serde(default)]
+    pub args: Vec<String>,
+    /// Its variables besides the agent's.
+    #[serde(default)]
+    pub env: Vec<Variable>,
+    token_attributes: Option<serde_json::Value>,
+    /// Where it is.
+    #[serde(skip)]
+    pub program: PathBuf,
+}
+
+/// A variable of a program.
+#[derive(Debug, Deserialize)]
+pub struct Variable {
+    /// Its name.
+    pub name: String,
+    /// Its value.
+    pub value: String,
+}
+
+/// Reads a file in YAML or JSON, whose programs are in `bin_dir`.
+pub fn read(file: &Path, bin_dir: &Path) -> Result<Vec<Provider>, String> {
+    let bytes = fs::read(file).map_err(|e| e.to_string())?;
+    let Config { kind, mut providers } = serde_saphyr::from_slice(&bytes).map_err(|e| e.to_string())?;
+    if kind != "CredentialProviderConfig" {
+        return Err("it is not of kind CredentialProviderConfig".into());
+    }
+    for provider in &mut providers {
+        provider.program = bin_dir.join(&provider.name);
+        provider.check().map_err(|why| format!("provider {}: {why}", provider.name))?;
+    }
+    Ok(providers)
+}
+
+impl Provider {
+    /// How long an answer is kept that says this about it, or nothing.
+    pub fn cache_duration(&self, said: Option<&str>) -> Result<Duration, String> {
+        let text = said.unwrap_or(&self.default_cache_duration);
+        let duration =
+            text.parse::<SignedDuration>().ok().and_then(|duration| Duration::try_from(duration).ok());
+        duration.ok_or_else(|| format!("{text:?} is no duration"))
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let is_program = |file: fs::Metadata| file.is_file() && file.permissions().mode() & 0o111 != 0;
+        if self.name.contains('/') || !fs::metadata(&self.program).is_ok_and(is_program) {
+            return Err(format!("{} is no program in the folder of providers", self.program.display()));
+        }
+        if !API_VERSIONS.contains(&self.api_version.as_str()) {
+            return Err(format!("apiVersion {:?} is not supported", self.api_version));
+        }
+        if self.match_images.is_empty() {
+            return Err("matchImages is empty".into());
+        }
+        if self.token_attributes.is_some() {
+            return Err("tokenAttributes are not supported".into());
+        }
+        self.cache_duration(None).map(|_| ())
+    }
+}

@@ -1,0 +1,234 @@
+//! Credential providers: programs of the node that get short-lived credentials for a registry, such as `ecr-credential-provider`.
+//!
+//! ```text
+//! image ──matches a provider?──▶ its answer is in the cache? ──no──▶ program: request on stdin, response on stdout ──▶ credentials for the pull
+//! ```
+//!
+//! Credentials are only ever in memory, and in no log.
+
+mod config;
+mod pattern;
+
+use std::{collections::BTreeMap, process::Stdio, sync::Arc};
+
+use serde::Deserialize;
+use serde_json::json;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
+    process::Command,
+    sync::Mutex,
+    time::Instant,
+};
+use tracing::warn;
+
+use self::config::Provider;
+use crate::{Options, cri::v1::AuthConfig, limits};
+
+/// The providers of a node.
+#[derive(Default)]
+pub struct Providers(Vec<(Provider, Mutex<Cache>)>);
+
+/// The answers of one provider with the time when they end, by the image or the registry that they are for, or by the empty text if they are for all.
+type Cache = BTreeMap<String, (Instant, Arc<Response>)>;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Response {
+    api_version: String,
+    kind: String,
+    cache_key_type: CacheKeyType,
+    cache_duration: Option<String>,
+    /// By the pattern of the images that they are for.
+    auth: Option<BTreeMap<String, Credentials>>,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+enum CacheKeyType {
+    Image,
+    Registry,
+    Global,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Credentials {
+    username: String,
+    password: String,
+}
+
+impl Providers {
+    /// Those that the options name.
+    pub fn load(options: &Options) -> Result<Self, String> {
+        let Some(file) = &options.image_credential_provider_config else { return Ok(Self::default()) };
+        let bin_dir = options.image_credential_provider_bin_dir.as_ref();
+        let bin_dir = bin_dir.ok_or("imageCredentialProviderConfig needs imageCredentialProviderBinDir")?;
+        let providers = config::read(file, bin_dir).map_err(|why| format!("{}: {why}", file.display()))?;
+        Ok(Self(providers.into_iter().map(|provider| (provider, Mutex::default())).collect()))
+    }
+
+    /// The credentials to try for an image, the most specific of each provider first. One that fails has none: the image may need none.
+    pub async fn credentials(&self, image: &str) -> Vec<AuthConfig> {
+        let repository = pattern::repository(image);
+        let is_for_it = |pattern: &String| pattern::matches(pattern, &repository);
+        let mut found = Vec::new();
+        for (provider, cache) in
+            self.0.iter().filter(|(provider, _)| provider.match_images.iter().any(is_for_it))
+        {
+            // Pulls that begin together wait for one answer.
+            match answer(provider, &mut *cache.lock().await, &repository).await {
+                Ok(response) => {
+                    let entries =
+                        response.auth.iter().flatten().rev().filter(|(pattern, _)| is_for_it(pattern));
+                    found.extend(entries.map(|(_, Credentials { username, password })| AuthConfig {
+                        username: username.clone(),
+                        password: password.clone(),
+                        ..AuthConfig::default()
+                    }));
+                }
+                Err(error) => {
+                    warn!(provider = provider.name, repository, error, "a credential provider failed")
+                }
+            }
+        }
+        found
+    }
+}
+
+async fn answer(provider: &Provider, cache: &mut Cache, repository: &str) -> Result<Arc<Response>, String> {
+    let key = |kind| match kind {
+        CacheKeyType::Image => repository,
+        CacheKeyType::Registry => repository.split('/').next().unwrap_or(repository),
+        CacheKeyType::Global => "",
+    };
+    cache.retain(|_, (until, _)| *until > Instant::now());
+    let kinds = [CacheKeyType::Image, CacheKeyType::Registry, CacheKeyType::Global];
+    if let Some((_, known)) = kinds.into_iter().find_map(|kind| cache.get(key(kind))) {
+        return Ok(Arc::clone(known));
+    }
+    let asked =
+        tokio::time::timeout(limits::CREDENTIAL_PROVIDER_TIMEOUT, Box::pin(ask(provider, repository))).await;
+    let response = Arc::new(asked.map_err(|_| "it did not answer in time")??);
+    let until = Instant::now().checked_add(provider.cache_duration(response.cache_duration.as_deref())?);
+    if let Some(until) = until.filter(|_| cache.len() < limits::CREDENTIALS_CACHED_MAX) {
+        cache.insert(key(response.cache_key_type).to_owned(), (until, Arc::clone(&response)));
+    }
+    Ok(response)
+}
+
+async fn ask(provider: &Provider, repository: &str) -> Result<Response, String> {
+    let mut child = Command::new(&provider.program)
+        .args(&provider.args)
+        .envs(provider.env.iter().map(|variable| (&variable.name, &variable.value)))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .map_err(|e| format!("starting it: {e}"))?;
+    let request =
+        json!({"apiVersion": provider.api_version, "kind": "CredentialProviderRequest", "image": repository});
+    if let Some(mut input) = child.stdin.take() {
+        // One that does not read it may answer all the same.
+        drop(input.write_all(format!("{request}\n").as_bytes()).await);
+    }
+    let (output, errors) = tokio::join!(read(child.stdout.take()), read(child.stderr.take()));
+    let status = child.wait().await.map_err(|e| format!("waiting for it: {e}"))?;
+    if !status.success() {
+        return Err(format!("{status}: {}", String::from_utf8_lossy(&errors).trim()));
+    }
+    // The parser's own words could quote a password.
+    let response: Option<Response> = serde_json::from_slice(&output).ok();
+    let is_expected =
+        |it: &Response| it.kind == "CredentialProviderResponse" && it.api_version == provider.api_version;
+    response
+        .filter(is_expected)
+        .ok_or_else(|| format!("its answer is no CredentialProviderResponse of {}", provider.api_version))
+}
+
+/// What a program prints, up to a bound. An answer that was cut short does not parse.
+async fn read(stream: Option<impl AsyncRead + Unpin>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    if let Some(stream) = stream {
+        drop(stream.take(limits::CREDENTIAL_PROVIDER_BYTES_MAX).read_to_end(&mut bytes).await);
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use serde_json::Value;
+
+    use super::*;
+
+    /// A node whose provider is a shell. It notes its requests in a file and answers with `response`.
+    fn load(dir: &tempfile::TempDir, response: &Value, more: &Value) -> Result<Providers, String> {
+        let mut provider = json!({
+            "name": "sh", "matchImages": ["*.example.com"], "defaultCacheDuration": "10m",
+            "apiVersion": "credentialprovider.kubelet.k8s.io/v1",
+            "args": ["-c", "cat >> $REQUESTS; echo \"$0\"", response.to_string()],
+            "env": [{"name": "REQUESTS", "value": dir.path().join("requests")}],
+        });
+        more.as_object().unwrap().iter().for_each(|(key, value)| provider[key] = value.clone());
+        let file = dir.path().join("config.json");
+        fs::write(&file, json!({"kind": "CredentialProviderConfig", "providers": [provider]}).to_string())
+            .unwrap();
+        Providers::load(&Options {
+            image_credential_provider_config: Some(file),
+            image_credential_provider_bin_dir: Some("/bin".into()),
+            ..Options::default()
+        })
+    }
+
+    fn response(cache_key_type: &str, cache_duration: Option<&str>) -> Value {
+        let user = |name: &str| json!({"username": name, "password": "secret"});
+        json!({
+            "apiVersion": "credentialprovider.kubelet.k8s.io/v1", "kind": "CredentialProviderResponse",
+            "cacheKeyType": cache_key_type, "cacheDuration": cache_duration,
+            "auth": {"*.example.com": user("all"), "a.example.com/team": user("team")},
+        })
+    }
+
+    #[tokio::test]
+    async fn a_provider_is_asked_for_its_images_unless_its_last_answer_still_holds() {
+        for (kind, duration, asked) in
+            [("Image", None, 3), ("Registry", None, 2), ("Global", None, 1), ("Global", Some("0s"), 4)]
+        {
+            let dir = tempfile::tempdir().unwrap();
+            let providers = load(&dir, &response(kind, duration), &json!({})).unwrap();
+            for (image, expected) in [
+                ("a.example.com/team/app:1", &["team", "all"][..]),
+                ("a.example.com/team/app:2", &["team", "all"]),
+                ("a.example.com/other", &["all"]),
+                ("b.example.com/team/app", &["all"]),
+                ("nginx", &[]),
+            ] {
+                let users: Vec<_> =
+                    providers.credentials(image).await.into_iter().map(|auth| auth.username).collect();
+                assert_eq!(users, expected, "{image}");
+            }
+            let requests = fs::read_to_string(dir.path().join("requests")).unwrap();
+            assert_eq!(requests.lines().count(), asked, "{kind} {duration:?}");
+            assert!(requests.contains(r#""image":"a.example.com/team/app""#), "{requests}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_provider_that_fails_gives_nothing_and_one_that_cannot_work_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let good = response("Image", None);
+        let fails = json!({"args": ["-c", "echo \"$0\"; exit 1", good.to_string()]});
+        for (response, more) in [(&json!({"kind": "Other"}), &json!({})), (&good, &fails)] {
+            assert!(load(&dir, response, more).unwrap().credentials("a.example.com/app").await.is_empty());
+        }
+        for (more, why) in [
+            (json!({"name": "no-such-provider"}), "is no program"),
+            (json!({"apiVersion": "v2"}), "is not supported"),
+            (json!({"defaultCacheDuration": "long"}), "is no duration"),
+            (json!({"tokenAttributes": {"requireServiceAccount": true}}), "are not supported"),
+        ] {
+            assert!(load(&dir, &good, &more).err().unwrap().contains(why), "{more}");
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Which images a pattern such as `*.dkr.ecr.*.amazonaws.com` or `registry.io:5000/team` stands for.
+
+/// An image or a pattern in its three parts.
+struct Location<'a> {
+    host: &'a str,
+    port: &'a str,
+    path: &'a str,
+}
+
+impl<'a> Location<'a> {
+    fn of(text: &'a str) -> Self {
+        let text = text.trim_start_matches("https://").trim_start_matches("http://");
+        let (authority, path) = text.split_once('/').unwrap_or((text, ""));
+        let (host, port) = authority.split_once(':').unwrap_or((authority, ""));
+        Self { host, port, path }
+    }
+}
+
+/// The name of an image with its registry, and without tag and digest.
+pub fn repository(image: &str) -> String {
+    let name = image.split('@').next().unwrap_or(image);
+    let name = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(name, _)| name);
+    match name.split_once('/') {
+        Some((first, _)) if first.contains(['.', ':']) || first == "localhost" => name.to_owned(),
+        Some(_) => format!("docker.io/{name}"),
+        None => format!("docker.io/library/{name}"),
+    }
+}
+
+/// Whether a [`repository`] matches: the labels of its host one by one, the same port, and a path that begins with that of the pattern.
+pub fn matches(pattern: &str, repository: &str) -> bool {
+    let (pattern, image) = (Location::of(pattern), Location::of(repository));
+    let (globs, labels) = (pattern.host.split('.'), image.host.split('.'));
+    globs.clone().count() == labels.clone().count()
+        && globs.zip(labels).all(|(glob, label)| is_like(glob, label))
+        && pattern.port == image.port
+        && image.path.starts_with(pattern.path)
+}
+
+/// A `*` stands for any text.
+fn is_like(glob: &str, label: &str) -> bool {
+    let Some((before, after)) = glob.split_once('*') else { return glob == label };
+    let Some(rest) = label.strip_prefix(before) else { return false };
+    (0..=rest.len()).filter_map(|at| rest.get(at..)).any(|ending| is_like(after, ending))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_star_stands_for_a_part_of_one_label() {
+        for (pattern, image, expected) in [
+            ("*.dkr.ecr.*.amazonaws.com", "12.dkr.ecr.eu-west-1.amazonaws.com/app:1", true),
+            ("*.azurecr.io", "a.b.azurecr.io/app", false),
+            ("*.azurecr.io", "a.azurecr.io.evil.com/app", false),
+            ("app*.k8s.io", "apps.k8s.io/x", true),
+            ("app*.k8s.io", "web.k8s.io/x", false),
+            ("registry.io:5000/team", "registry.io:5000/team/app@sha256:00", true),
+            ("registry.io:5000/team", "registry.io:5000/other/app", false),
+            ("registry.io", "registry.io:5000/app", false),
+            ("docker.io/library", "nginx:1", true),
+        ] {
+            assert_eq!(matches(pattern, &repository(image)), expected, "{pattern} {image}");
+        }
+    }
+}

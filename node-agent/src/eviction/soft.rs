@@ -1,0 +1,91 @@
+//! Soft thresholds: pods are evicted only when one has been crossed for its whole grace period, and then get time to end.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use jiff::{SignedDuration, Timestamp};
+
+use super::signal::{self, Observations, Signal, Threshold};
+use crate::sys::clock::after;
+
+/// The soft thresholds of a node, and since when they are crossed.
+#[derive(Clone, Debug, Default)]
+pub struct Soft {
+    thresholds: Vec<Threshold>,
+    grace: BTreeMap<Signal, Duration>,
+    since: BTreeMap<Signal, Timestamp>,
+}
+
+impl Soft {
+    /// Reads the options. Each threshold needs a grace period, such as `1m30s`.
+    pub fn parse(
+        thresholds: &BTreeMap<String, String>,
+        grace: &BTreeMap<String, String>,
+    ) -> Result<Self, String> {
+        let thresholds = Threshold::parse(thresholds)?;
+        let period = |threshold: &Threshold| {
+            let name = threshold.signal.name();
+            let text = grace
+                .get(name)
+                .ok_or_else(|| format!("the soft eviction threshold {name} has no grace period"))?;
+            let period =
+                text.parse::<SignedDuration>().ok().and_then(|period| Duration::try_from(period).ok());
+            Ok((
+                threshold.signal,
+                period.ok_or_else(|| format!("the grace period {text:?} of {name} is no duration"))?,
+            ))
+        };
+        let grace = thresholds.iter().map(period).collect::<Result<_, String>>()?;
+        Ok(Self { thresholds, grace, since: BTreeMap::new() })
+    }
+
+    /// Takes in what was observed, and answers the thresholds that are crossed now. The grace period of the others begins anew.
+    pub fn observe(&mut self, observed: &Observations, now: Timestamp) -> Vec<Threshold> {
+        let crossed = signal::crossed(&self.thresholds, observed);
+        let since = |signal: Signal| (signal, self.since.get(&signal).copied().unwrap_or(now));
+        self.since = crossed.iter().map(|threshold| since(threshold.signal)).collect();
+        crossed
+    }
+
+    /// The thresholds that have been crossed for long enough, the most urgent first.
+    pub fn due(&self, now: Timestamp) -> Vec<Threshold> {
+        let is_due =
+            |signal| self.since.get(&signal).is_some_and(|since| after(*since, self.grace[&signal]) <= now);
+        self.thresholds.iter().filter(|threshold| is_due(threshold.signal)).copied().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{signal::Observation, *};
+
+    fn parse(grace: &[(&str, &str)]) -> Result<Soft, String> {
+        let grace = grace.iter().map(|(name, text)| ((*name).into(), (*text).into())).collect();
+        Soft::parse(&[("memory.available".into(), "100".into())].into(), &grace)
+    }
+
+    #[test]
+    fn a_threshold_is_due_when_it_was_crossed_without_a_pause() {
+        let mut soft = parse(&[("memory.available", "1m30s")]).unwrap();
+        for (second, available, expected) in [
+            (0, 50, (1, 0)),
+            (80, 50, (1, 0)),
+            (85, 100, (0, 0)),
+            (90, 50, (1, 0)),
+            (179, 50, (1, 0)),
+            (180, 50, (1, 1)),
+        ] {
+            let now = Timestamp::from_second(second).unwrap();
+            let crossed =
+                soft.observe(&[(Signal::Memory, Observation { available, capacity: 1_000 })].into(), now);
+            assert_eq!((crossed.len(), soft.due(now).len()), expected, "at {second}");
+        }
+    }
+
+    #[test]
+    fn each_threshold_needs_a_grace_period() {
+        assert!(parse(&[("nodefs.available", "1m")]).unwrap_err().contains("has no grace period"));
+        assert!(
+            parse(&[("memory.available", "soon")]).is_err() && parse(&[("memory.available", "-1s")]).is_err()
+        );
+    }
+}

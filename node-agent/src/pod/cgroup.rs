@@ -1,0 +1,107 @@
+//! What the cgroups of a pod and its containers get on this node: their [`resources`], with the node's CPUs, huge pages and swap.
+
+use api::quantity::Quantity;
+use k8s_openapi::api::core::v1::{Container, Pod};
+
+use super::resources::{self, Qos};
+use crate::{
+    cri::v1::{HugepageLimit, LinuxContainerResources},
+    options::SwapBehavior,
+    shared::Shared,
+    spec,
+    sys::Facts,
+};
+
+/// The quota of who has none. On CPUs of its own a quota could only throttle a container.
+const UNLIMITED: i64 = -1;
+
+/// For a container.
+pub fn of_container(shared: &Shared, pod: &Pod, container: &Container) -> LinuxContainerResources {
+    let (uid, facts) = (spec::uid(pod), &shared.facts);
+    let mut limits = resources::of_container(pod, container, facts.memory_bytes);
+    limits.cpuset_cpus = shared.cpus.of_container(uid, &container.name);
+    if shared.cpus.exclusive(uid, &container.name).is_some() {
+        limits.cpu_quota = UNLIMITED;
+    }
+    limits.hugepage_limits = huge_pages(facts, |name| resources::limit(pod, container, name));
+    if let Some(bytes) = swap_bytes(pod, container, facts, shared.options.memory_swap.swap_behavior) {
+        limits.unified.insert("memory.swap.max".into(), bytes.to_string());
+    }
+    limits
+}
+
+/// For a pod.
+pub fn of_pod(shared: &Shared, pod: &Pod) -> LinuxContainerResources {
+    let mut limits = resources::of_pod(pod);
+    if shared.cpus.holds(spec::uid(pod)) {
+        limits.cpu_quota = UNLIMITED;
+    }
+    limits.hugepage_limits = huge_pages(&shared.facts, |name| Some(resources::pod_request(pod, name)));
+    limits
+}
+
+/// A limit for each size of which the node has pages. Who asks for none may use none.
+fn huge_pages(facts: &Facts, asked: impl Fn(&str) -> Option<Quantity>) -> Vec<HugepageLimit> {
+    let limit = |(size, _): (&u64, &u64)| {
+        let name = resources::huge_pages_name(*size);
+        HugepageLimit {
+            // The kernel's files say `2MB` for `hugepages-2Mi`.
+            page_size: name.trim_start_matches(resources::HUGE_PAGES).replace('i', "B"),
+            limit: asked(&name).and_then(|bytes| u64::try_from(bytes.units()).ok()).unwrap_or(0),
+        }
+    };
+    facts.huge_pages.iter().filter(|(_, count)| **count > 0).map(limit).collect()
+}
+
+/// How much swap a container may use, where the node has any and can limit it. Only those of Burstable pods get some, unless they have all the memory
+/// that they may use: the same share of the swap as they ask of the memory.
+fn swap_bytes(pod: &Pod, container: &Container, facts: &Facts, behavior: SwapBehavior) -> Option<u64> {
+    if facts.swap_bytes == 0 || !facts.cgroup_v2 {
+        return None;
+    }
+    let request = spec::request(container, "memory");
+    let may_swap = behavior == SwapBehavior::LimitedSwap
+        && resources::qos(pod) == Qos::Burstable
+        && !spec::is_critical(pod)
+        && request != spec::limit(container, "memory");
+    let asked =
+        request.filter(|_| may_swap).and_then(|bytes| u128::try_from(bytes.units()).ok()).unwrap_or(0);
+    let share = asked * u128::from(facts.swap_bytes) / u128::from(facts.memory_bytes.max(1));
+    Some(u64::try_from(share).unwrap_or(u64::MAX).min(facts.swap_bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_size_of_huge_pages_that_the_node_has_is_limited() {
+        let facts =
+            Facts { huge_pages: [(64 << 10, 0), (2 << 20, 8), (1 << 30, 1)].into(), ..Facts::default() };
+        let limits =
+            huge_pages(&facts, |name| (name == "hugepages-2Mi").then(|| Quantity::from_bytes(4 << 20)));
+        let limits: Vec<_> = limits.iter().map(|limit| (limit.page_size.as_str(), limit.limit)).collect();
+        assert_eq!(limits, [("2MB", 4 << 20), ("1GB", 0)]);
+    }
+
+    #[test]
+    fn only_burstable_containers_swap_and_only_where_the_node_allows_it() {
+        let node = Facts { memory_bytes: 8 << 30, swap_bytes: 2 << 30, cgroup_v2: true, ..Facts::default() };
+        let modest = json!({"requests": {"memory": "2Gi"}});
+        for (resources, priority, behavior, expected) in [
+            (&modest, 0, SwapBehavior::LimitedSwap, 512 << 20),
+            (&modest, 0, SwapBehavior::NoSwap, 0),
+            (&modest, 2_000_001_000, SwapBehavior::LimitedSwap, 0),
+            (&json!({"limits": {"memory": "2Gi"}}), 0, SwapBehavior::LimitedSwap, 0),
+            (&json!({}), 0, SwapBehavior::LimitedSwap, 0),
+        ] {
+            let spec = json!({"priority": priority, "containers": [{"name": "a", "resources": resources}]});
+            let pod: Pod = serde_json::from_value(json!({ "spec": spec })).unwrap();
+            let on = |facts: &Facts| swap_bytes(&pod, &spec::regular(&pod)[0], facts, behavior);
+            assert_eq!(on(&node), Some(expected), "{spec} {behavior:?}");
+            assert_eq!(on(&Facts { cgroup_v2: false, ..node.clone() }), None);
+        }
+    }
+}

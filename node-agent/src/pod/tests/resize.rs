@@ -1,0 +1,62 @@
+//! Resizing what is no regular container: sidecars, init containers and the pod as a whole.
+
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::{Value, json};
+
+use super::{Node, is_ready, row};
+
+fn sized(cpu: &str, memory: &str) -> Value {
+    json!({"limits": {"cpu": cpu, "memory": memory}, "requests": {"cpu": cpu, "memory": memory}})
+}
+
+#[tokio::test(start_paused = true)]
+async fn sidecars_and_init_containers_are_resized_while_they_run() {
+    let node = Node::start().await;
+    let spec = |cpu: &str| {
+        json!({"containers": [{"name": "web", "image": "web:1"}], "initContainers": [
+            {"name": "side", "image": "side:1", "restartPolicy": "Always", "resources": sized(cpu, "1Mi")},
+            {"name": "setup", "image": "setup:1", "resources": sized(cpu, "2Mi")},
+        ]})
+    };
+    let have = |pod: &Pod, cpu: &str| {
+        ["side", "setup"].iter().all(|name| json!(row(pod, name))["resources"]["limits"]["cpu"] == cpu)
+    };
+    node.create(spec("100m")).await;
+    node.wait_for_pod("they run", |pod| have(pod, "100m")).await;
+    node.client.merge::<Pod>("default", "p", &json!({"spec": spec("300m")})).await.unwrap();
+    node.wait_for_pod("they have more", |pod| have(pod, "300m")).await;
+    for call in ["update_container side 30000 1048576", "update_container setup 30000 2097152"] {
+        assert_eq!(node.count(call), 1, "{call}");
+    }
+    assert_eq!(node.count("start_container"), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_resized_as_a_whole_if_the_node_has_room() {
+    let mut node = Node::start().await;
+    node.create(
+        json!({"resources": sized("500m", "1Mi"), "containers": [{"name": "web", "image": "web:1"}]}),
+    )
+    .await;
+    let has = |pod: &Pod| json!(pod.status)["resources"].clone();
+    assert_eq!(has(&node.wait_for_pod("ready", is_ready).await), sized("500m", "1Mi"));
+    let client = node.client.clone();
+    let wants = async |cpu: &str| {
+        client
+            .merge::<Pod>("default", "p", &json!({"spec": {"resources": sized(cpu, "2Mi")}}))
+            .await
+            .unwrap();
+    };
+    wants("1").await;
+    node.wait_for_pod("has more", |pod| has(pod) == sized("1", "2Mi")).await;
+    assert_eq!(node.runtime.calls().last().unwrap(), "update_sandbox 100000 2097152");
+    assert_eq!(node.count("update_container web 100000 2097152"), 1);
+
+    // A new agent does not take the wish for what the pod has.
+    wants("3").await;
+    node.wait_for_event("ResizeInfeasible", "enough capacity: cpu").await;
+    node.stop_agent().await;
+    node.start_agent();
+    tokio::time::sleep(std::time::Duration::from_secs(300)).await;
+    assert_eq!((has(&node.pod().await.unwrap()), node.count("update_container")), (sized("1", "2Mi"), 1));
+}
