@@ -9,7 +9,7 @@ use super::Worker;
 use crate::{
     pod::{
         admission,
-        allocation::{Grant, Record},
+        allocation::{Grant, POD_LEVEL, Record},
         plan::Stop,
         resize::{self, Applied, Pending},
     },
@@ -22,13 +22,18 @@ impl Worker {
         let pod_dir = self.shared.options.pod_dir(&self.uid);
         let known = Record::load(&pod_dir);
         let has_begun = known.is_some() || spec::status(&self.pod).start_time.is_some();
-        self.record =
-            known.unwrap_or_else(|| Record { grant: Grant::wanted(&self.pod), ..Record::default() });
+        self.record = known.unwrap_or_else(|| {
+            let own = spec::of(&self.pod).resources.clone().map(|own| (POD_LEVEL.to_owned(), own));
+            Record { grant: Grant::wanted(&self.pod), applied: own.into_iter().collect() }
+        });
+        self.record.grant.complete(&self.pod);
+        self.memory.resize.pod_level = self.record.applied.get(POD_LEVEL).cloned();
         self.pod = self.as_given();
         if spec::is_terminal(&self.pod) {
             return;
         }
         if has_begun {
+            self.shared.devices.keep(&self.uid, &self.pod);
             return self.shared.allocations.keep(&self.uid, &self.pod);
         }
         let pressure = self.shared.pressure.read().clone();
@@ -38,16 +43,10 @@ impl Worker {
             apparmor: self.shared.facts.apparmor,
             sysctls: &self.shared.options.allowed_unsafe_sysctls,
         };
-        let verdict = admission::judge(&self.pod, node).and_then(|()| {
-            let taken = self.shared.allocations.admit(&self.uid, &self.pod);
-            taken.map_err(|refusal| admission::Rejection {
-                reason: refusal.reason(),
-                message: refusal.message(),
-            })
-        });
-        match verdict {
+        match admission::judge(&self.pod, node).and_then(|()| self.reserve()) {
             Ok(()) => self.save(),
             Err(rejection) => {
+                self.shared.release(&self.uid);
                 self.events().warning(&rejection.reason, rejection.message.clone());
                 let message = format!("Pod was rejected: {}", rejection.message);
                 self.memory.stopped = Some(Stop::new(&rejection.reason, message));
@@ -55,17 +54,33 @@ impl Worker {
         }
     }
 
+    /// Takes from the node what a new pod wants.
+    fn reserve(&self) -> Result<(), admission::Rejection> {
+        let Self { shared, uid, pod, .. } = self;
+        shared.devices.admit(uid, pod).map_err(admission::Rejection::unexpected)?;
+        let taken = shared.allocations.admit(uid, pod);
+        taken.map_err(|refusal| admission::Rejection {
+            reason: refusal.reason(),
+            message: refusal.message(),
+        })?;
+        shared.cpus.admit(uid, pod).map_err(admission::Rejection::unexpected)
+    }
+
     /// Gives the pod what it wants now if there is room for it. It keeps what it has otherwise.
     pub(super) fn grant(&mut self) {
         let wanted = Grant::wanted(&self.wanted);
         if wanted == self.record.grant || self.memory.stopped.is_some() {
             self.memory.resize.pending = None;
+        } else if !self.shared.cpus.allows_resize(&self.pod, &self.wanted) {
+            let why = "Resize is infeasible for Guaranteed Pods alongside CPU Manager policy \"static\"";
+            self.defer("Infeasible", why.to_owned());
         } else {
             match self.shared.allocations.take(&self.uid, &self.wanted) {
                 Ok(()) => {
                     self.record.grant = wanted;
                     self.save();
-                    self.memory.resize = resize::Memory::default();
+                    let pod_level = self.memory.resize.pod_level.take();
+                    self.memory.resize = resize::Memory { pod_level, ..resize::Memory::default() };
                     let text = resize::summary(&self.wanted, "started", None);
                     self.events().normal("ResizeStarted", text);
                 }
@@ -103,6 +118,7 @@ impl Worker {
         match outcome {
             Ok(applied) => {
                 self.record.applied.extend(applied);
+                self.memory.resize.pod_level = self.record.applied.get(POD_LEVEL).cloned();
                 self.save();
                 self.memory.resize.error = None;
                 self.memory.resize.due = None;
