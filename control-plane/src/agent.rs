@@ -26,7 +26,10 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::local::plan;
+use crate::{
+    join::upkeep::{self, Upkeep},
+    local::plan,
+};
 
 /// Options of an [`Agent`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -82,6 +85,23 @@ pub struct Options {
     pub static_pod_path: Option<PathBuf>,
     /// What has to be left of memory, disk and process ids, such as `memory.available: 100Mi`; with less, pods are evicted.
     pub eviction_hard: BTreeMap<String, String>,
+    /// The same, where pods are evicted only after a grace period.
+    pub eviction_soft: BTreeMap<String, String>,
+    /// The grace period of each, such as `memory.available: 1m30s`.
+    pub eviction_soft_grace_period: BTreeMap<String, String>,
+    /// Most seconds that a pod has to end when it is evicted for one of them.
+    pub eviction_max_pod_grace_period: u32,
+    /// With `static`, containers of Guaranteed pods that ask for whole CPUs have them to themselves.
+    pub cpu_manager_policy: node_agent::cpu::Policy,
+    /// CPUs for the system, such as `0-1`.
+    #[serde(rename = "reservedSystemCPUs")]
+    pub reserved_system_cpus: String,
+    /// Whether containers may use swap.
+    pub memory_swap: node_agent::MemorySwap,
+    /// File of kind `CredentialProviderConfig`: programs that get credentials for registries.
+    pub image_credential_provider_config: Option<PathBuf>,
+    /// Folder of those programs.
+    pub image_credential_provider_bin_dir: Option<PathBuf>,
     /// Seconds that all pods have to end when the machine shuts down; 0 leaves them to the machine.
     pub shutdown_grace_period_seconds: u64,
     /// The last part of them, for pods that the system needs.
@@ -116,6 +136,14 @@ impl Default for Options {
             allowed_unsafe_sysctls: Vec::new(),
             static_pod_path: None,
             eviction_hard: node_agent::Options::default().eviction_hard,
+            eviction_soft: BTreeMap::new(),
+            eviction_soft_grace_period: BTreeMap::new(),
+            eviction_max_pod_grace_period: 0,
+            cpu_manager_policy: node_agent::cpu::Policy::None,
+            reserved_system_cpus: String::new(),
+            memory_swap: node_agent::MemorySwap::default(),
+            image_credential_provider_config: None,
+            image_credential_provider_bin_dir: None,
             shutdown_grace_period_seconds: 0,
             shutdown_grace_period_critical_pods_seconds: 0,
         }
@@ -125,6 +153,15 @@ impl Default for Options {
 impl Options {
     fn instance(&self) -> &str {
         if self.instance.is_empty() { &self.name } else { &self.instance }
+    }
+
+    /// Takes the certificates from `ca.crt`, `client.crt`, `client.key`, `server.crt` and `server.key` in this directory.
+    pub fn use_pki_dir(&mut self, dir: &Path) {
+        self.ca = dir.join("ca.crt");
+        self.client_certificate = dir.join("client.crt");
+        self.client_key = dir.join("client.key");
+        self.server_certificate = dir.join("server.crt");
+        self.server_key = dir.join("server.key");
     }
 
     /// Refuses what cannot be meant.
@@ -150,7 +187,7 @@ impl Options {
         Ok(self)
     }
 
-    fn tls(&self) -> Result<ClientTls, Error> {
+    pub(crate) fn tls(&self) -> Result<ClientTls, Error> {
         let read =
             |path: &Path| std::fs::read(path).map_err(|source| Error::File { path: path.to_owned(), source });
         Ok(ClientTls {
@@ -210,6 +247,14 @@ impl Options {
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
             static_pod_path: self.static_pod_path.clone(),
             eviction_hard: self.eviction_hard.clone(),
+            eviction_soft: self.eviction_soft.clone(),
+            eviction_soft_grace_period: self.eviction_soft_grace_period.clone(),
+            eviction_max_pod_grace_period: self.eviction_max_pod_grace_period,
+            cpu_manager_policy: self.cpu_manager_policy,
+            reserved_system_cpus: self.reserved_system_cpus.clone(),
+            memory_swap: self.memory_swap,
+            image_credential_provider_config: self.image_credential_provider_config.clone(),
+            image_credential_provider_bin_dir: self.image_credential_provider_bin_dir.clone(),
             shutdown_grace_period: Duration::from_secs(self.shutdown_grace_period_seconds),
             shutdown_grace_period_critical_pods: Duration::from_secs(
                 self.shutdown_grace_period_critical_pods_seconds,
@@ -241,6 +286,9 @@ pub enum Error {
     /// The servers' addresses or our certificates cannot be used.
     #[error("cannot connect to the servers")]
     Connect(#[from] client::grpc::ConnectError),
+    /// What the node keeps of having joined, or it has left.
+    #[error(transparent)]
+    Join(#[from] crate::join::Error),
     /// The container runtime.
     #[error("the container runtime failed")]
     Runtime(#[from] runtime::Error),
@@ -269,6 +317,7 @@ pub struct Agent {
     parts: JoinSet<(&'static str, Result<(), Error>)>,
     stop: CancellationToken,
     handle: node_agent::agent::Handle,
+    _lock: Option<std::fs::File>,
 }
 
 /// Longest the resolver configuration may be, in bytes; the resolver of libc reads no more either.
@@ -280,6 +329,7 @@ impl Agent {
     pub async fn start(options: Options) -> Result<Self, Error> {
         crate::install_crypto();
         let options = options.settled()?;
+        let lock = upkeep::lock(&options)?;
         let objects: Arc<Remote> = Arc::new(Remote::connect(&options.servers, &options.tls()?)?);
         let stop = CancellationToken::new();
         let mut parts = JoinSet::new();
@@ -304,6 +354,9 @@ impl Agent {
         };
 
         let informers = Informers::new(objects.clone(), stop.clone());
+        let (upkeep, of, ending) = (Upkeep::new(&options, objects.clone())?, informers.clone(), stop.clone());
+        parts
+            .spawn(async move { ("certificate renewal", upkeep.run(of, ending).await.map_err(Error::from)) });
         let dns_address = plan::dns_address(options.service_cidr);
         network::address::add(dns_address).await?;
         let dns = dns::Server::bind(dns_options(&options, dns_address), &informers).await?;
@@ -353,7 +406,7 @@ impl Agent {
         let (handle, ending) = (agent.handle(), stop.clone());
         parts.spawn(async move { ("the node agent", agent.run(ending).await.map_err(Error::from)) });
         info!(node = options.name, address = %options.address, "node started");
-        Ok(Self { parts, stop, handle })
+        Ok(Self { parts, stop, handle, _lock: lock })
     }
 
     /// Waits until the node has reported that it is ready.
