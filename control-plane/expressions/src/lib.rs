@@ -36,6 +36,7 @@
 //!   how upstream evaluates them. Compile a second time against [`Type::of_kind`] for the warnings in a policy's status.
 //!   `variables` is a [`Type::record`], whose values [`Bindings::fields`] takes as they were answered;
 //!   [`Expression::reads`] tells which of them an expression needs.
+//! - **Devices:** [`devices::Selector`].
 //! - **Mutations:** [`Environment::with_mutations`], with [`Type::apply_configuration`] or a list of
 //!   [`Type::JSON_PATCH`] as the answer.
 //!
@@ -55,6 +56,7 @@ mod authorizer;
 mod bindings;
 mod check;
 mod cost;
+pub mod devices;
 mod environment;
 mod expression;
 mod library;

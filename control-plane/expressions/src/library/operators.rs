@@ -275,7 +275,7 @@ fn size<'a>(_: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
 fn within<'a>(meter: &mut Meter, args: &mut [Value<'a>]) -> Answer<'a> {
     match args {
         [value, Value::List(list)] => contains(list, value, meter).map(Value::Bool),
-        [key, Value::Map(map)] => map.find(key).map(|found| Value::Bool(found.is_some())),
+        [key, Value::Map(map)] => map.contains(key).map(Value::Bool),
         _ => Err(Failure::Overload),
     }
 }

@@ -21,6 +21,8 @@ pub enum Map<'a> {
     Built(Entries<'a>),
     /// Fields that were evaluated before; reading one that failed fails again.
     Evaluated(Arc<Vec<(String, Answer<'a>)>>),
+    /// The attributes or capacities of a device by domain. A domain that is not there reads as an empty map.
+    Domains(Arc<Vec<(String, Map<'a>)>>),
 }
 
 /// Entries by key; each has its key as it was written. `name` is that of `Name{..}`.
@@ -64,6 +66,7 @@ impl<'a> Map<'a> {
             Self::Plain(map) | Self::Typed(map, _) | Self::Object(map, _) => map.len(),
             Self::Built(entries) => entries.map.len(),
             Self::Evaluated(fields) => fields.len(),
+            Self::Domains(domains) => domains.len(),
         }
     }
 
@@ -79,6 +82,16 @@ impl<'a> Map<'a> {
         }
         let Value::String(name) = key else { return Err(Failure::Overload) };
         self.field(name)
+    }
+
+    /// Whether the key is one of [`Self::keys`].
+    pub(crate) fn contains(&self, key: &Value<'a>) -> Result<bool, Failure> {
+        match (self, key) {
+            (Self::Domains(domains), Value::String(name)) => {
+                Ok(domains.iter().any(|(known, _)| **known == **name))
+            }
+            _ => Ok(self.find(key)?.is_some()),
+        }
     }
 
     /// As [`Self::find`], for a name.
@@ -104,6 +117,10 @@ impl<'a> Map<'a> {
             Self::Evaluated(fields) => {
                 fields.iter().find(|(known, _)| known == name).map(|(_, answer)| answer.clone()).transpose()
             }
+            Self::Domains(domains) => {
+                let found = domains.iter().find(|(known, _)| known == name).map(|(_, map)| map.clone());
+                Ok(Some(Value::Map(found.unwrap_or_else(|| Self::Evaluated(Arc::default())))))
+            }
         }
     }
 
@@ -118,6 +135,7 @@ impl<'a> Map<'a> {
             }
             Self::Built(entries) => entries.map.values().map(|(key, _)| key.clone()).collect(),
             Self::Evaluated(fields) => fields.iter().map(|(name, _)| Value::text(&**name)).collect(),
+            Self::Domains(domains) => domains.iter().map(|(name, _)| Value::text(&**name)).collect(),
         }
     }
 
@@ -127,7 +145,7 @@ impl<'a> Map<'a> {
             Self::Plain(map) => Some((*map, Fields::Plain)),
             Self::Typed(map, values) => Some((*map, Fields::All(values))),
             Self::Object(map, object) => Some((*map, Fields::Named(object))),
-            Self::Built(_) | Self::Evaluated(_) => None,
+            Self::Built(_) | Self::Evaluated(_) | Self::Domains(_) => None,
         }
     }
 }

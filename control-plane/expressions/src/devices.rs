@@ -1,0 +1,193 @@
+//! Selectors of devices, as DeviceClasses and ResourceClaims have them: expressions about the variable `device`.
+//!
+//! Attributes and capacities are grouped by domain: `device.attributes["gpu.example.com"].model`. A name without a domain belongs to
+//! that of the driver. A domain of which a device says nothing is an empty map, so that `has()` can ask about any device.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use api::quantity::Quantity;
+
+use crate::limits::CALL_COST_MAX;
+use crate::notation::semver;
+use crate::types::{Form, Schema};
+use crate::value::{Failure, Map, Opaque, Value};
+use crate::{Bindings, Budget, CompileError, Environment, EvaluationError, Expression, Type};
+
+/// Attributes and capacities of one device together; upstream's. Costs are estimated from it.
+pub const ENTRIES_MAX: usize = 32;
+/// Bytes of the name of a driver; upstream's.
+pub const DRIVER_BYTES_MAX: usize = 63;
+/// Bytes of an attribute that is a text or a version; upstream's.
+pub const VALUE_BYTES_MAX: usize = 64;
+
+/// The value of an attribute.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Attribute<'a> {
+    /// True or false.
+    Bool(bool),
+    /// A number.
+    Int(i64),
+    /// A text.
+    String(&'a str),
+    /// A semantic version.
+    Version(&'a str),
+}
+
+/// What a selector sees of a device.
+#[derive(Clone, Debug, Default)]
+pub struct Device<'a> {
+    /// Name of its driver.
+    pub driver: &'a str,
+    /// Whether several requests may share it.
+    pub allows_multiple_allocations: bool,
+    /// Its attributes, by their names with or without a domain.
+    pub attributes: Vec<(&'a str, Attribute<'a>)>,
+    /// Its capacities, named in the same way.
+    pub capacity: Vec<(&'a str, Quantity)>,
+}
+
+/// A compiled selector.
+#[derive(Debug)]
+pub struct Selector(Expression);
+
+impl Selector {
+    /// Compiles an expression. The type of an attribute is known only while running, so one may be the answer.
+    pub fn compile(text: &str) -> Result<Self, CompileError> {
+        let environment = Environment::new().with_bind().variable("device", device_type());
+        let expression = Expression::compile(text, &environment, &Type::Dyn)?;
+        match expression.answers() {
+            Type::Bool | Type::Dyn => Ok(Self(expression)),
+            other => Err(CompileError::Answer { wanted: format!("bool or the unknown type, not {other}") }),
+        }
+    }
+
+    /// Whether one evaluation may cost more than is allowed.
+    pub fn is_too_complex(&self) -> bool {
+        self.0.cost() > CALL_COST_MAX
+    }
+
+    /// Whether the device is one of those meant.
+    pub fn matches(&self, device: &Device<'_>, budget: &mut Budget) -> Result<bool, EvaluationError> {
+        let attributes = device.attributes.iter().map(|(name, value)| (*name, attribute(*value)));
+        let capacity = device
+            .capacity
+            .iter()
+            .map(|(name, amount)| (*name, Ok(Value::Opaque(Opaque::Quantity(*amount)))));
+        let fields = [
+            ("driver", Value::text(device.driver)),
+            ("allowMultipleAllocations", Value::Bool(device.allows_multiple_allocations)),
+            ("attributes", by_domain(device.driver, attributes)),
+            ("capacity", by_domain(device.driver, capacity)),
+        ];
+        let bindings =
+            Bindings::new().fields("device", fields.map(|(name, value)| (name.to_owned(), Ok(value))));
+        let answer = self.0.evaluate(&bindings, budget)?;
+        answer.as_bool().ok_or_else(|| {
+            let found = answer.type_name();
+            EvaluationError::Failed(format!("CEL result of type {found} could not be converted to bool"))
+        })
+    }
+}
+
+/// Whether a text can be the value of an attribute that is a version.
+pub fn is_version(text: &str) -> bool {
+    semver::parse(text).is_ok()
+}
+
+fn attribute(attribute: Attribute<'_>) -> Result<Value<'static>, Failure> {
+    Ok(match attribute {
+        Attribute::Bool(value) => Value::Bool(value),
+        Attribute::Int(value) => Value::Int(value),
+        Attribute::String(text) => Value::text(text),
+        Attribute::Version(text) => {
+            Value::Opaque(Opaque::Semver(Arc::new(semver::parse(text).map_err(Failure::said)?)))
+        }
+    })
+}
+
+fn by_domain<'a>(
+    driver: &'a str,
+    entries: impl Iterator<Item = (&'a str, Result<Value<'static>, Failure>)>,
+) -> Value<'static> {
+    let mut domains: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+    for (name, value) in entries {
+        let (domain, name) = name.split_once('/').unwrap_or((driver, name));
+        domains.entry(domain).or_default().push((name.to_owned(), value));
+    }
+    let domains =
+        domains.into_iter().map(|(domain, entries)| (domain.to_owned(), Map::Evaluated(Arc::new(entries))));
+    Value::Map(Map::Domains(Arc::new(domains.collect())))
+}
+
+fn device_type() -> Type {
+    let sized =
+        |form, size: usize| Arc::new(Schema { form, nullable: false, size_max: size as u64, bytes_min: 1 });
+    let map = |values| sized(Form::Map { values }, ENTRIES_MAX);
+    let fields = [
+        ("driver", sized(Form::Text, DRIVER_BYTES_MAX)),
+        ("allowMultipleAllocations", sized(Form::Boolean, 1)),
+        ("attributes", map(map(sized(Form::Plain(Type::Dyn), VALUE_BYTES_MAX)))),
+        ("capacity", map(map(sized(Form::Plain(Type::Named("kubernetes.Quantity")), 1)))),
+    ];
+    Type::record("kubernetes.DRADevice", fields.map(|(name, of)| (name.to_owned(), Type::Schema(of))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(text: &str) -> Result<bool, String> {
+        let device = Device {
+            driver: "gpu.example.com",
+            allows_multiple_allocations: false,
+            attributes: vec![
+                ("model", Attribute::String("a100")),
+                ("healthy", Attribute::Bool(true)),
+                ("firmware", Attribute::Version("1.10.0")),
+                ("example.com/numa", Attribute::Int(1)),
+            ],
+            capacity: vec![("memory", "40Gi".parse().unwrap())],
+        };
+        let selector = Selector::compile(text).map_err(|why| why.to_string())?;
+        assert!(!selector.is_too_complex(), "{text}");
+        selector.matches(&device, &mut Budget::new(Budget::OBJECT)).map_err(|why| why.to_string())
+    }
+
+    #[test]
+    fn selectors_see_attributes_and_capacities_by_domain() {
+        for (text, expect) in [
+            ("device.driver == 'gpu.example.com' && !device.allowMultipleAllocations", true),
+            ("device.attributes['gpu.example.com'].model.matches('^a[0-9]+$')", true),
+            ("device.attributes['gpu.example.com'].healthy", true),
+            ("device.attributes['gpu.example.com'].firmware.isGreaterThan(semver('1.9.0'))", true),
+            ("device.attributes['example.com'].numa == 0", false),
+            ("device.capacity['gpu.example.com'].memory.compareTo(quantity('32Gi')) >= 0", true),
+            ("cel.bind(gpu, device.attributes['gpu.example.com'], gpu.healthy && gpu.model == 'a100')", true),
+            ("has(device.attributes['other.com'].model)", false),
+            ("'other.com' in device.attributes", false),
+            ("device.attributes.exists(domain, 'numa' in device.attributes[domain])", true),
+        ] {
+            assert_eq!(answer(text), Ok(expect), "{text}");
+        }
+    }
+
+    #[test]
+    fn wrong_selectors_say_what_is_wrong() {
+        for (text, part) in [
+            ("device.drivr == ''", "undefined field 'drivr'"),
+            ("device.driver", "must evaluate to bool or the unknown type, not string"),
+            ("device.attributes['other.com'].model == 'a'", "no such key: model"),
+            (
+                "device.attributes['example.com'].numa",
+                "CEL result of type int could not be converted to bool",
+            ),
+        ] {
+            let why = answer(text).unwrap_err();
+            assert!(why.contains(part), "{text}: {why}");
+        }
+        let nested =
+            (0..5).fold("true".to_owned(), |inner, n| format!("device.attributes.all(d{n}, {inner})"));
+        assert!(Selector::compile(&nested).unwrap().is_too_complex());
+    }
+}
