@@ -23,6 +23,7 @@ mod pod_resize;
 pub mod pod_security;
 pub(crate) mod policies;
 mod priority;
+mod resource_claims;
 mod runtime_class;
 mod service_account;
 mod storage_protection;
@@ -301,6 +302,7 @@ pub(crate) async fn validate(request: &Request<'_>, mutated: Mutated) -> Result<
     pod_security::check(request, &object).await?;
     priority::check(request, &object)?;
     claim_resize::check(request, &object).await?;
+    resource_claims::check(request, &object).await?;
     runtime_class::check(request, &object).await?;
     external_ips::check(request, &object)?;
     pod_resize::check(request, &object).await?;

@@ -97,6 +97,7 @@ const VIEW: &[Rule] = &[
     (DISCOVERY, &["endpointslices"], READ),
     (NETWORKING, INGRESS_VIEWED, READ),
     (POLICY, &["poddisruptionbudgets", "poddisruptionbudgets/status"], READ),
+    (DRA, &["resourceclaims", "resourceclaims/status", "resourceclaimtemplates"], READ),
 ];
 const EDIT: &[Rule] = &[
     (
@@ -112,6 +113,7 @@ const EDIT: &[Rule] = &[
     (&["batch"], &["cronjobs", "jobs"], WRITE),
     (NETWORKING, &["ingresses", "networkpolicies"], WRITE),
     (POLICY, &["poddisruptionbudgets"], WRITE),
+    (DRA, &["resourceclaims", "resourceclaimtemplates"], WRITE),
     (COORDINATION, &["leases"], ALL),
 ];
 const ADMIN: &[Rule] = &[
@@ -163,7 +165,8 @@ const SCHEDULER: &[Rule] = &[
         READ,
     ),
     (DRA, &["deviceclasses", "resourceclaims", "resourceslices"], READ),
-    (DRA, &["resourceclaims/status"], UPDATE),
+    (DRA, &["resourceclaims", "resourceclaims/binding", "resourceclaims/status"], UPDATE),
+    (&["scheduling.x-k8s.io"], &["podgroups"], READ),
     (AUTHN, &["tokenreviews"], CREATE),
     (AUTHZ, &["subjectaccessreviews"], CREATE),
 ];
@@ -227,6 +230,7 @@ const CONTROLLER_MANAGER: &[Rule] = &[
         &["create", "delete", "patch", "update"],
     ),
     (DRA, &["resourceclaims", "resourceclaims/status"], &["create", "delete", "patch", "update"]),
+    (DRA, &["resourceclaims/binding"], UPDATE),
     // It writes down what roles collect from others, whatever that is.
     (&["rbac.authorization.k8s.io"], &["clusterroles"], &["escalate", "patch", "update"]),
     (AUTHN, &["tokenreviews"], CREATE),

@@ -19,6 +19,7 @@ mod config;
 mod container;
 mod cronjob;
 pub(crate) mod definition;
+mod devices;
 mod endpoints;
 pub(crate) mod event;
 mod job;
@@ -299,9 +300,14 @@ pub fn of(group: &str, plural: &str) -> &'static dyn Strategy {
         ("networking.k8s.io", "ipaddresses") => &misc::IpAddress,
         ("certificates.k8s.io", "certificatesigningrequests") => &signing_request::SigningRequest,
         ("storage.k8s.io", "storageclasses") => &storage::StorageClass,
+        ("storage.k8s.io", "volumeattributesclasses") => &storage::VolumeAttributesClass,
         ("storage.k8s.io", "csidrivers") => &storage_driver::CsiDriver,
         ("storage.k8s.io", "csinodes") => &storage_driver::CsiNode,
         ("storage.k8s.io", "volumeattachments") => &storage_driver::VolumeAttachment,
+        ("resource.k8s.io", "deviceclasses") => &devices::DeviceClass,
+        ("resource.k8s.io", "resourceclaims") => &devices::ResourceClaim,
+        ("resource.k8s.io", "resourceclaimtemplates") => &devices::ResourceClaimTemplate,
+        ("resource.k8s.io", "resourceslices") => &devices::ResourceSlice,
         ("apiregistration.k8s.io", "apiservices") => &misc::ApiService,
         ("apiextensions.k8s.io", "customresourcedefinitions") => &definition::Definition,
         ("rbac.authorization.k8s.io", "roles" | "clusterroles") => &rbac::Role,
@@ -322,9 +328,7 @@ pub fn of(group: &str, plural: &str) -> &'static dyn Strategy {
         ("admissionregistration.k8s.io", "mutatingadmissionpolicybindings") => {
             &admission_policy::Binding { mutates: true }
         }
-        ("networking.k8s.io" | "flowcontrol.apiserver.k8s.io" | "resource.k8s.io", _) => {
-            &Plain { generation: true }
-        }
+        ("networking.k8s.io" | "flowcontrol.apiserver.k8s.io", _) => &Plain { generation: true },
         _ => &Plain { generation: false },
     }
 }

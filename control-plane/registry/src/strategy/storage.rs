@@ -1,4 +1,4 @@
-//! PersistentVolumes, PersistentVolumeClaims and StorageClasses.
+//! PersistentVolumes, PersistentVolumeClaims, StorageClasses and VolumeAttributesClasses.
 //!
 //! Rules and words are those of `pkg/apis/core/validation` and `pkg/apis/storage/validation` (v1.36).
 
@@ -17,6 +17,8 @@ pub(super) struct PersistentVolume;
 pub(super) struct PersistentVolumeClaim;
 /// See the module.
 pub(super) struct StorageClass;
+/// See the module.
+pub(super) struct VolumeAttributesClass;
 
 /// Fields of a volume that say what it is, and not where.
 const NO_SOURCES: [&str; 9] = [
@@ -93,6 +95,15 @@ impl Strategy for PersistentVolume {
             causes.push(Cause::forbidden("spec.persistentVolumeReclaimPolicy", why));
         }
         claim_spec::class("spec.storageClassName", spec, "storageClassName", causes);
+        if let Some(class) = spec.get("volumeAttributesClassName") {
+            super::rules::dns_subdomain("spec.volumeAttributesClassName", class, causes);
+            if spec.get("csi").is_none() {
+                causes.push(Cause::required(
+                    "spec.csi",
+                    "has to be specified when using volumeAttributesClassName",
+                ));
+            }
+        }
         one_of("spec.volumeMode", spec.get("volumeMode"), &["Block", "Filesystem"], causes);
     }
 
@@ -111,6 +122,13 @@ impl Strategy for PersistentVolume {
         let mode = |volume: &Value| volume.pointer("/spec/volumeMode").cloned();
         if !same(mode(old).as_ref(), mode(new).as_ref()) {
             causes.push(Cause::invalid("volumeMode", &mode(new).unwrap_or_default(), IMMUTABLE));
+        }
+        let class = "/spec/volumeAttributesClassName";
+        if old.pointer(class).is_some() && new.pointer(class).is_none() {
+            causes.push(Cause::forbidden(
+                "spec.volumeAttributesClassName",
+                "update from non-nil value to nil is forbidden",
+            ));
         }
         let affinity = "/spec/nodeAffinity";
         if old.pointer(affinity).is_some() && old.pointer(affinity) != new.pointer(affinity) {
@@ -212,24 +230,7 @@ impl Strategy for StorageClass {
     }
 
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
-        const PARAMETERS_MAX: usize = 512;
-        const PARAMETER_BYTES_MAX: usize = 256 * 1024;
-        match text(object, "/provisioner") {
-            "" => causes.push(Cause::required("provisioner", "")),
-            name => super::rules::qualified_name("provisioner", &name.to_lowercase(), causes),
-        }
-        let parameters: Vec<_> = entries(object.get("parameters")).collect();
-        if parameters.len() > PARAMETERS_MAX {
-            causes.push(Cause::too_long("parameters", PARAMETERS_MAX));
-        }
-        if parameters.iter().any(|(name, _)| name.is_empty()) {
-            causes.push(Cause::invalid("parameters", &"".into(), "field can not be empty."));
-        }
-        let bytes: usize =
-            parameters.iter().map(|(name, v)| name.len() + v.as_str().map_or(0, str::len)).sum();
-        if bytes > PARAMETER_BYTES_MAX {
-            causes.push(Cause::too_long("parameters", PARAMETER_BYTES_MAX));
-        }
+        driver_and_parameters("provisioner", object, causes);
         one_of("reclaimPolicy", object.get("reclaimPolicy"), &["Delete", "Retain"], causes);
         let modes = ["Immediate", "WaitForFirstConsumer"];
         one_of("volumeBindingMode", object.get("volumeBindingMode"), &modes, causes);
@@ -240,6 +241,43 @@ impl Strategy for StorageClass {
         for field in ["parameters", "provisioner", "reclaimPolicy", "volumeBindingMode"] {
             immutable(field, &format!("/{field}"), old, new, causes);
         }
+    }
+}
+
+impl Strategy for VolumeAttributesClass {
+    fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
+        driver_and_parameters("driverName", object, causes);
+        if entries(object.get("parameters")).next().is_none() {
+            causes.push(Cause::required("parameters", "must contain at least one key/value pair"));
+        }
+    }
+
+    /// Volumes that have the class would not change with it.
+    fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+        for field in ["driverName", "parameters"].into_iter().filter(|field| old[field] != new[field]) {
+            causes.push(Cause::forbidden(field, &format!("updates to {field} are forbidden.")));
+        }
+    }
+}
+
+/// The driver that a class names in `field`, and what is passed on to it.
+fn driver_and_parameters(field: &str, object: &Value, causes: &mut Vec<Cause>) {
+    const PARAMETERS_MAX: usize = 512;
+    const PARAMETER_BYTES_MAX: usize = 256 * 1024;
+    match text(&object[field], "") {
+        "" => causes.push(Cause::required(field, "")),
+        name => super::rules::qualified_name(field, &name.to_lowercase(), causes),
+    }
+    let parameters: Vec<_> = entries(object.get("parameters")).collect();
+    if parameters.len() > PARAMETERS_MAX {
+        causes.push(Cause::too_long("parameters", PARAMETERS_MAX));
+    }
+    if parameters.iter().any(|(name, _)| name.is_empty()) {
+        causes.push(Cause::invalid("parameters", &"".into(), "field can not be empty."));
+    }
+    let bytes: usize = parameters.iter().map(|(name, v)| name.len() + v.as_str().map_or(0, str::len)).sum();
+    if bytes > PARAMETER_BYTES_MAX {
+        causes.push(Cause::too_long("parameters", PARAMETER_BYTES_MAX));
     }
 }
 

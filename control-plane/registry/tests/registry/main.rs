@@ -9,6 +9,7 @@ mod certificates;
 mod conversions;
 mod custom;
 mod deletion;
+mod devices;
 mod encryption;
 mod errors;
 mod lists;

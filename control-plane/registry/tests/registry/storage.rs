@@ -1,5 +1,6 @@
 //! Volumes and claims, as provisioners and the scheduler write them.
 
+use api::{GroupVersionResource, objects::Target};
 use registry::PatchBody;
 use serde_json::json;
 
@@ -38,4 +39,17 @@ async fn a_claim_may_be_given_a_node_and_lose_it_again() {
             world.patch(&at("persistentvolumeclaims", "data"), PatchBody::Merge(patch)).await.unwrap();
         assert_eq!(claim["metadata"]["annotations"]["volume.kubernetes.io/selected-node"], node);
     }
+}
+
+#[tokio::test]
+async fn a_class_of_attributes_says_something_and_never_changes() {
+    let world = world().await;
+    let classes = GroupVersionResource::new("storage.k8s.io", "v1", "volumeattributesclasses");
+    let (all, fast) = (Target::new(classes.clone(), "", ""), Target::new(classes, "", "fast"));
+    let class = |parameters| json!({"metadata": {"name": "fast"}, "driverName": "disk.example.com", "parameters": parameters});
+    let why = world.create_at(&all, class(json!({}))).await.unwrap_err();
+    assert!(why.message.contains("must contain at least one key/value pair"), "{why}");
+    world.create_at(&all, class(json!({"iops": "500"}))).await.unwrap();
+    let why = world.patch(&fast, PatchBody::Merge(json!({"parameters": {"iops": "9"}}))).await.unwrap_err();
+    assert!(why.message.contains("updates to parameters are forbidden."), "{why}");
 }

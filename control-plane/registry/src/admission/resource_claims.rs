@@ -1,0 +1,120 @@
+//! Rights that ResourceClaims need besides the right to write them. Upstream checks them in its strategy and answers as it does to
+//! invalid objects; they are here because they need the namespace and the authorizer.
+
+use std::collections::BTreeSet;
+
+use api::{Status, status::Cause};
+use expressions::{Authorizer, Check};
+use serde_json::Value;
+
+use super::{Operation, Request};
+use crate::strategy::rules::{items, same, text};
+
+const GROUP: &str = "resource.k8s.io";
+/// Label of the namespaces whose pods may reach devices that others use.
+const ADMIN_ACCESS: &str = "resource.kubernetes.io/admin-access";
+/// What a token that is bound to a pod says of its node.
+const NODE_OF_TOKEN: &str = "authentication.kubernetes.io/node-name";
+
+/// Checks a write of a claim or a template.
+pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Status> {
+    if request.row.group != GROUP {
+        return Ok(());
+    }
+    let is_created = request.operation == Operation::Create;
+    let (mut causes, admin) = match (request.row.plural.as_str(), request.old) {
+        ("resourceclaims", _) if is_created => (Vec::new(), admin_request(&new["spec"])),
+        ("resourceclaimtemplates", _) if is_created => (Vec::new(), admin_request(&new["spec"]["spec"])),
+        ("resourceclaims", Some(old)) if request.subresource == "status" => {
+            (status_rights(request, old, new), admin_result(new).filter(|_| admin_result(old).is_none()))
+        }
+        _ => return Ok(()),
+    };
+    if let Some(path) = admin {
+        let namespace = request.cluster.find("", "namespaces", "", request.namespace).await?;
+        let namespace = namespace.map(|namespace| namespace.tree()).transpose()?;
+        if !namespace.is_some_and(|namespace| namespace["metadata"]["labels"][ADMIN_ACCESS] == "true") {
+            let why = format!(
+                "admin access to devices requires the `{ADMIN_ACCESS}: true` label on the containing namespace"
+            );
+            causes.push(Cause::forbidden(path, &why));
+        }
+    }
+    if causes.is_empty() {
+        Ok(())
+    } else {
+        Err(Status::invalid(GROUP, &request.row.kind, request.name, causes))
+    }
+}
+
+/// The path of the first request for admin access.
+fn admin_request(spec: &Value) -> Option<String> {
+    let at =
+        items(spec.pointer("/devices/requests")).position(|one| one["exactly"]["adminAccess"] == true)?;
+    Some(format!("spec.devices.requests[{at}].adminAccess"))
+}
+
+/// The path of the first device that is allocated with admin access.
+fn admin_result(claim: &Value) -> Option<String> {
+    let at = items(claim.pointer("/status/allocation/devices/results"))
+        .position(|one| one["adminAccess"] == true)?;
+    Some(format!("status.allocation.devices.results[{at}].adminAccess"))
+}
+
+/// Drivers may write the status, but must neither allocate devices nor speak for other drivers.
+fn status_rights(request: &Request<'_>, old: &Value, new: &Value) -> Vec<Cause> {
+    let authorizer = request.authorizer();
+    // A patch has become an update by now, so the right to either will do.
+    let may = |subresource: &str, prefix: &str, namespace: &str, name: &str| {
+        let mut check = Check::resource(&authorizer, GROUP, "resourceclaims");
+        (check.subresource, check.namespace, check.name) =
+            (subresource.into(), namespace.into(), name.into());
+        request.caller.groups.iter().any(|group| group == "system:masters")
+            || ["update", "patch"]
+                .iter()
+                .any(|verb| authorizer.authorize(&check, &format!("{prefix}{verb}")).allowed)
+    };
+    let mut causes = Vec::new();
+    let is_kept = |field: &str| same(old.pointer(field), new.pointer(field));
+    if !(is_kept("/status/allocation") && is_kept("/status/reservedFor") || may("binding", "", "", "")) {
+        let why = "changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\", verb=\"update\" permission";
+        causes.push(Cause::forbidden("status", why));
+    }
+    // Without an allocation nothing can be said of devices, and what was said goes.
+    if new["status"]["allocation"].is_null() {
+        return causes;
+    }
+    let node = request.caller.extra.get(NODE_OF_TOKEN).and_then(|nodes| nodes.first());
+    let is_there = node.is_some_and(|node| Some(node.as_str()) == allocated_node(new));
+    for driver in changed_drivers(old, new) {
+        let may = |prefix| may("driver", prefix, request.namespace, driver);
+        if !(is_there && may("associated-node:") || may("arbitrary-node:")) {
+            let verb = if is_there { "associated-node:update" } else { "arbitrary-node:update" };
+            let why = format!(
+                "changing status.devices requires resource=\"resourceclaims/driver\", verb=\"{verb}\" permission for {driver}"
+            );
+            causes.push(Cause::forbidden("status.devices", &why));
+        }
+    }
+    causes
+}
+
+/// The node of a claim whose devices only one node reaches.
+fn allocated_node(claim: &Value) -> Option<&str> {
+    let [term] = claim.pointer("/status/allocation/nodeSelector/nodeSelectorTerms")?.as_array()?.as_slice()
+    else {
+        return None;
+    };
+    let field = items(term.get("matchFields"))
+        .find(|one| one["key"] == "metadata.name" && one["operator"] == "In")?;
+    let [name] = field["values"].as_array()?.as_slice() else { return None };
+    name.as_str()
+}
+
+fn changed_drivers<'a>(old: &'a Value, new: &'a Value) -> BTreeSet<&'a str> {
+    let devices = |claim: &'a Value| items(claim.pointer("/status/devices"));
+    let only_in = |one: &'a Value, other: &'a Value| {
+        devices(one).filter(move |device| !devices(other).any(|known| known == *device))
+    };
+    only_in(old, new).chain(only_in(new, old)).map(|device| text(device, "/driver")).collect()
+}

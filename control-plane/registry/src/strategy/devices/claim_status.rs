@@ -1,0 +1,107 @@
+//! What a ResourceClaim got, who uses it, and what drivers say of its devices.
+
+use std::collections::HashSet;
+
+use api::{meta, status::Cause};
+use serde_json::{Value, json};
+
+use super::{
+    LIST_MAX, binding_conditions,
+    claim::{request_name, request_names},
+    driver_name, list, opaque, pool_name, raw_object, set,
+};
+use crate::strategy::{
+    pod_rules::node_selector,
+    rules::{dns_label, immutable, items, one_of, text},
+};
+
+/// Pods that may use one claim.
+const CONSUMERS_MAX: usize = 256;
+/// Conditions of one device.
+const CONDITIONS_MAX: usize = 8;
+/// Addresses of one device.
+const ADDRESSES_MAX: usize = 16;
+
+/// Driver, pool, device and share.
+type DeviceId<'a> = [&'a str; 4];
+
+fn id(device: &Value) -> DeviceId<'_> {
+    ["/driver", "/pool", "/device", "/shareID"].map(|field| text(device, field))
+}
+
+fn allocated(claim: &Value) -> HashSet<DeviceId<'_>> {
+    items(claim.pointer("/status/allocation/devices/results")).map(id).collect()
+}
+
+/// What drivers said of devices goes together with the allocation, so whoever deallocates need not know of it.
+pub(super) fn drop_deallocated(old: &Value, new: &mut Value) {
+    if !new["status"]["allocation"].is_null() {
+        return;
+    }
+    let Some(status) = new.get_mut("status").and_then(Value::as_object_mut) else { return };
+    let Some(devices) = status.get_mut("devices").and_then(Value::as_array_mut) else { return };
+    let gone = allocated(old);
+    devices.retain(|device| !gone.contains(&id(device)));
+    if devices.is_empty() {
+        status.remove("devices");
+    }
+}
+
+pub(super) fn validate(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    consumers(old, new, causes);
+    match (old["status"]["allocation"].is_null(), new["status"]["allocation"].is_null()) {
+        (_, true) => {}
+        (true, false) => allocation(new, causes),
+        (false, false) => immutable("status.allocation", "/status/allocation", old, new, causes),
+    }
+    let allocated = allocated(new);
+    for (path, device) in list("status.devices", &new["status"]["devices"], LIST_MAX, causes) {
+        if !allocated.contains(&id(device)) {
+            let shown = json!(id(device)[..3].join("/"));
+            causes.push(Cause::invalid(&path, &shown, "must be an allocated device in the claim"));
+        }
+        list(&format!("{path}.conditions"), &device["conditions"], CONDITIONS_MAX, causes);
+        list(&format!("{path}.networkData.ips"), &device["networkData"]["ips"], ADDRESSES_MAX, causes);
+        if !device["data"].is_null() {
+            raw_object(&format!("{path}.data"), &device["data"], causes);
+        }
+    }
+}
+
+fn consumers(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    const PATH: &str = "status.reservedFor";
+    let consumers = set(PATH, &new["status"]["reservedFor"], CONSUMERS_MAX, "/uid", causes);
+    for (path, consumer) in &consumers {
+        let missing =
+            ["resource", "name", "uid"].into_iter().filter(|field| text(&consumer[field], "").is_empty());
+        causes.extend(missing.map(|field| Cause::required(format!("{path}.{field}"), "")));
+    }
+    let is_new = |consumer: &Value| !items(old.pointer("/status/reservedFor")).any(|known| known == consumer);
+    if !consumers.is_empty() && new["status"]["allocation"].is_null() {
+        causes.push(Cause::forbidden(PATH, "may not be specified when `allocated` is not set"));
+    } else if meta::is_terminating(old) && consumers.iter().any(|(_, consumer)| is_new(consumer)) {
+        let why = "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set";
+        causes.push(Cause::forbidden(PATH, why));
+    }
+}
+
+fn allocation(claim: &Value, causes: &mut Vec<Cause>) {
+    let (asked, allocation) = (&claim["spec"]["devices"], &claim["status"]["allocation"]);
+    let devices = &allocation["devices"];
+    for (path, result) in list("status.allocation.devices.results", &devices["results"], LIST_MAX, causes) {
+        request_name(&format!("{path}.request"), &result["request"], asked, causes);
+        driver_name(&format!("{path}.driver"), text(result, "/driver"), causes);
+        pool_name(&format!("{path}.pool"), text(result, "/pool"), causes);
+        dns_label(&format!("{path}.device"), &result["device"], causes);
+        binding_conditions(&path, result, causes);
+    }
+    // Those of the classes and those of the claim.
+    for (path, config) in list("status.allocation.devices.config", &devices["config"], 2 * LIST_MAX, causes) {
+        one_of(&format!("{path}.source"), Some(&config["source"]), &["FromClaim", "FromClass"], causes);
+        request_names(&path, config, asked, causes);
+        opaque(&path, config, causes);
+    }
+    if allocation["nodeSelector"].is_object() {
+        node_selector("status.allocation.nodeSelector", &allocation["nodeSelector"], causes);
+    }
+}

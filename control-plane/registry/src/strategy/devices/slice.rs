@@ -1,0 +1,230 @@
+//! What drivers publish of their devices.
+
+use api::status::Cause;
+use expressions::devices::{ENTRIES_MAX, VALUE_BYTES_MAX, is_version};
+use serde_json::{Value, json};
+
+use super::{EFFECTS, LIST_MAX, attribute_name, binding_conditions, driver_name, list, pool_name, set};
+use crate::strategy::{
+    Context, Selectable, Strategy,
+    pod_rules::node_selector,
+    rules::{
+        dns_label, dns_subdomain, entries, immutable, items, label_value, non_negative, one_of, positive,
+        qualified_name, quantity, text,
+    },
+};
+
+/// Devices of one slice; half as many if any has taints or consumes counters.
+const DEVICES_MAX: usize = 128;
+/// Sets of counters of one slice.
+const COUNTER_SETS_MAX: usize = 8;
+/// Sets of counters from which one device takes.
+const CONSUMPTIONS_MAX: usize = 2;
+/// Taints of one device.
+const TAINTS_MAX: usize = 16;
+/// Amounts that a policy may offer.
+const VALID_VALUES_MAX: usize = 10;
+
+/// The ways to say which nodes reach a device. A slice has a fourth: to leave it to each device.
+const NODE_FIELDS: [&str; 4] = ["nodeName", "nodeSelector", "allNodes", "perDeviceNodeSelection"];
+
+const FIELDS: &[Selectable] = &[
+    Selectable::text("spec.nodeName", &["spec", "nodeName"]),
+    Selectable::text("spec.driver", &["spec", "driver"]),
+    Selectable::text("spec.pool.name", &["spec", "pool", "name"]),
+];
+
+pub(in crate::strategy) struct ResourceSlice;
+
+impl Strategy for ResourceSlice {
+    fn selectable(&self) -> &'static [Selectable] {
+        FIELDS
+    }
+
+    fn has_generation(&self) -> bool {
+        true
+    }
+
+    fn prepare_create(&self, context: Context<'_>, object: &mut Value) {
+        date_taints(context.now, &Value::Null, object);
+    }
+
+    fn prepare_update(&self, context: Context<'_>, old: &Value, new: &mut Value) {
+        date_taints(context.now, old, new);
+    }
+
+    fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
+        let spec = &object["spec"];
+        driver_name("spec.driver", text(spec, "/driver"), causes);
+        pool_name("spec.pool.name", text(spec, "/pool/name"), causes);
+        positive("spec.pool.resourceSliceCount", &spec["pool"]["resourceSliceCount"], causes);
+        non_negative("spec.pool.generation", spec.pointer("/pool/generation"), causes);
+        nodes("spec", spec, &NODE_FIELDS, causes);
+        let has = |of: &Value, field: &str| items(of.get(field)).next().is_some();
+        if has(spec, "sharedCounters") && has(spec, "devices") {
+            causes.push(Cause::invalid(
+                "spec",
+                &json!(""),
+                "only one of `sharedCounters` or `devices` is allowed",
+            ));
+        }
+        let is_large =
+            items(spec.get("devices")).any(|one| has(one, "taints") || has(one, "consumesCounters"));
+        let max = if is_large { DEVICES_MAX / 2 } else { DEVICES_MAX };
+        for (path, one) in set("spec.devices", &spec["devices"], max, "/name", causes) {
+            device(&path, one, causes);
+            if spec["perDeviceNodeSelection"] == true {
+                nodes(&path, one, &NODE_FIELDS[..3], causes);
+            } else if NODE_FIELDS.iter().any(|field| !one[field].is_null()) {
+                let why = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
+                causes.push(Cause::invalid(path, &Value::Null, why));
+            }
+        }
+        counter_sets("spec.sharedCounters", &spec["sharedCounters"], COUNTER_SETS_MAX, "name", causes);
+    }
+
+    fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+        immutable("spec.pool.name", "/spec/pool/name", old, new, causes);
+        immutable("spec.driver", "/spec/driver", old, new, causes);
+        immutable("spec.nodeName", "/spec/nodeName", old, new, causes);
+    }
+}
+
+/// Tolerations count from when a taint was added. A driver that publishes the same taint again without a time does not extend them.
+fn date_taints(now: &str, old: &Value, new: &mut Value) {
+    for device in new.pointer_mut("/spec/devices").and_then(Value::as_array_mut).into_iter().flatten() {
+        let before = items(old.pointer("/spec/devices")).find(|known| known["name"] == device["name"]);
+        let taints = device.get_mut("taints").and_then(Value::as_array_mut).into_iter().flatten();
+        for taint in taints.filter(|taint| taint.is_object() && taint["timeAdded"].is_null()) {
+            let is_it = |known: &&Value| known["key"] == taint["key"] && known["effect"] == taint["effect"];
+            let known = items(before.and_then(|before| before.get("taints"))).find(is_it);
+            taint["timeAdded"] =
+                known.and_then(|known| known.get("timeAdded")).cloned().unwrap_or_else(|| json!(now));
+        }
+    }
+}
+
+/// Exactly one of the fields must say which nodes are meant.
+fn nodes(path: &str, of: &Value, fields: &[&str], causes: &mut Vec<Cause>) {
+    let quoted =
+        |fields: &[&str]| fields.iter().map(|field| format!("`{field}`")).collect::<Vec<_>>().join(", ");
+    let used: Vec<&str> = fields.iter().copied().filter(|field| !of[field].is_null()).collect();
+    let why = format!("exactly one of {} is required", quoted(fields));
+    let field = match used[..] {
+        [field] => field,
+        [] => return causes.push(Cause::required(path, &why)),
+        _ => {
+            let shown = json!(format!("{{{}}}", quoted(&used)));
+            return causes.push(Cause::invalid(path, &shown, &format!("{why}, but multiple fields are set")));
+        }
+    };
+    let (path, value) = (format!("{path}.{field}"), &of[field]);
+    match field {
+        "nodeName" => dns_subdomain(&path, value, causes),
+        "nodeSelector" => {
+            node_selector(&path, value, causes);
+            if items(value.get("nodeSelectorTerms")).count() > 1 {
+                let (path, terms) = (format!("{path}.nodeSelectorTerms"), &value["nodeSelectorTerms"]);
+                causes.push(Cause::invalid(path, terms, "must have exactly one node selector term"));
+            }
+        }
+        _ if *value != true => {
+            causes.push(Cause::invalid(path, value, "must be either unset or set to true"))
+        }
+        _ => {}
+    }
+}
+
+fn device(path: &str, device: &Value, causes: &mut Vec<Cause>) {
+    let at = |field: &str| format!("{path}.{field}");
+    dns_label(&at("name"), &device["name"], causes);
+    let count = entries(device.get("attributes")).count() + entries(device.get("capacity")).count();
+    if count > ENTRIES_MAX {
+        let why = format!("the total number of attributes and capacities must not exceed {ENTRIES_MAX}");
+        return causes.push(Cause::invalid(path, &json!(count), &why));
+    }
+    for (name, value) in entries(device.get("attributes")) {
+        let path = format!("{path}.attributes[{name}]");
+        attribute_name(&path, name, causes);
+        attribute(&path, value, causes);
+    }
+    for (name, capacity) in entries(device.get("capacity")) {
+        let path = format!("{path}.capacity[{name}]");
+        attribute_name(&path, name, causes);
+        let (path, policy) = (format!("{path}.requestPolicy"), &capacity["requestPolicy"]);
+        if policy.is_object() && device["allowMultipleAllocations"] != true {
+            causes.push(Cause::forbidden(path, "allowMultipleAllocations must be true"));
+        } else if policy.is_object() {
+            request_policy(&path, policy, causes);
+        }
+    }
+    for (path, taint) in list(&at("taints"), &device["taints"], TAINTS_MAX, causes) {
+        qualified_name(&format!("{path}.key"), text(taint, "/key"), causes);
+        label_value(&format!("{path}.value"), &taint["value"], causes);
+        one_of(&format!("{path}.effect"), Some(&taint["effect"]), &EFFECTS, causes);
+    }
+    counter_sets(
+        &at("consumesCounters"),
+        &device["consumesCounters"],
+        CONSUMPTIONS_MAX,
+        "counterSet",
+        causes,
+    );
+    binding_conditions(path, device, causes);
+}
+
+/// Lists as values are an alpha feature that is off, so they count as no value.
+fn attribute(path: &str, value: &Value, causes: &mut Vec<Cause>) {
+    if ["bool", "int", "string", "version"].iter().filter(|field| !value[field].is_null()).count() != 1 {
+        causes.push(Cause::invalid(path, value, "exactly one value must be specified"));
+    }
+    for field in
+        ["string", "version"].into_iter().filter(|field| text(&value[field], "").len() > VALUE_BYTES_MAX)
+    {
+        causes.push(Cause::too_long(format!("{path}.{field}"), VALUE_BYTES_MAX));
+    }
+    if value["version"].as_str().is_some_and(|version| !is_version(version)) {
+        let why = "must be a string compatible with semver.org spec 2.0.0";
+        causes.push(Cause::invalid(format!("{path}.version"), &value["version"], why));
+    }
+}
+
+/// To which amounts requests for a part of a device are rounded up.
+fn request_policy(path: &str, policy: &Value, causes: &mut Vec<Cause>) {
+    let values = list(&format!("{path}.validValues"), &policy["validValues"], VALID_VALUES_MAX, causes);
+    let range = &policy["validRange"];
+    if range.is_object() && !values.is_empty() {
+        causes.push(Cause::forbidden(path, "exactly one policy can be specified"));
+    }
+    if (range.is_object() || !values.is_empty()) && policy["default"].is_null() {
+        causes.push(Cause::required(
+            format!("{path}.default"),
+            "required when validValues or validRange is defined",
+        ));
+    }
+    if range.is_object() && range["min"].is_null() {
+        causes.push(Cause::required(format!("{path}.validRange.min"), "required when validRange is defined"));
+    }
+    if quantity(&range["step"]).is_some_and(|step| step.is_zero() || step.is_negative()) {
+        causes.push(Cause::invalid(
+            format!("{path}.validRange.step"),
+            &range["step"],
+            "must be greater than zero",
+        ));
+    }
+}
+
+/// Sets of counters, as slices offer them and devices take from them. `key` is the field that names a set.
+fn counter_sets(path: &str, sets: &Value, max: usize, key: &str, causes: &mut Vec<Cause>) {
+    for (path, one) in set(path, sets, max, &format!("/{key}"), causes) {
+        dns_label(&format!("{path}.{key}"), &one[key], causes);
+        let path = format!("{path}.counters");
+        match entries(one.get("counters")).count() {
+            0 => causes.push(Cause::required(path, "")),
+            1..=LIST_MAX => {
+                entries(one.get("counters")).for_each(|(name, _)| dns_label(&path, &json!(name), causes));
+            }
+            count => causes.push(Cause::too_many(path, count, LIST_MAX)),
+        }
+    }
+}
