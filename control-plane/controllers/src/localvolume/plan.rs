@@ -50,6 +50,11 @@ pub(super) fn provision(
     if spec.volume_mode.as_deref() == Some("Block") {
         return Provision::Refuse("volumes of this class are directories, not block devices".into());
     }
+    // A populator fills a claim of its own, which we serve, and then hands that volume over to this claim.
+    let group = spec.data_source_ref.as_ref().and_then(|source| source.api_group.as_deref());
+    if group.is_some_and(|group| !matches!(group, "" | "snapshot.storage.k8s.io")) {
+        return Provision::Nothing;
+    }
     if spec.data_source.is_some() || spec.data_source_ref.is_some() {
         return Provision::Refuse("volumes of this class cannot begin with the data of others".into());
     }
@@ -167,6 +172,10 @@ mod tests {
         assert!(matches!(of(json!({}), Some(&node(None))), Provision::Elsewhere(_)));
         assert!(matches!(of(json!({selected: null}), Some(&n1)), Provision::Refuse(_)));
         assert!(matches!(of(json!({"/spec|volumeMode": "Block"}), Some(&n1)), Provision::Refuse(_)));
+        let from =
+            |group: &str| json!({"/spec|dataSourceRef": {"apiGroup": group, "kind": "K", "name": "n"}});
+        assert!(matches!(of(from("snapshot.storage.k8s.io"), Some(&n1)), Provision::Refuse(_)));
+        assert_eq!(of(from("populators.example.com"), Some(&n1)), Provision::Nothing);
         assert_eq!(of(json!({"/spec|volumeName": "v"}), Some(&n1)), Provision::Nothing);
         assert_eq!(of(json!({asked: "example.com/disk"}), Some(&n1)), Provision::Nothing);
     }
