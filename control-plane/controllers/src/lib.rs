@@ -29,6 +29,8 @@
 //! | `ephemeralvolume` | claims for the generic ephemeral volumes of pods |
 //! | `volumeprotection` | the finalizers of claims in use and volumes that are bound |
 //! | `volumeexpand` | the growth of volumes whose claims ask for more |
+//! | `resourceclaim` | ResourceClaims from templates, and the release of their devices |
+//! | `devicetainteviction` | pods whose devices are tainted |
 //! | `podgc` | pods nobody else removes |
 //! | `resourcequota` | what is enforced and used of ResourceQuotas |
 //! | `clusterrole` | rules of ClusterRoles that collect those of others |
@@ -44,6 +46,7 @@ mod clusterrole;
 mod cronjob;
 mod daemonset;
 mod deployment;
+mod devicetainteviction;
 mod disruption;
 mod endpoints;
 mod endpointslicemirroring;
@@ -69,6 +72,7 @@ mod podcontrol;
 mod podgc;
 mod pods;
 mod replicaset;
+mod resourceclaim;
 mod resourcequota;
 mod run;
 mod serviceaccount;

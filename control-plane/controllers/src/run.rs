@@ -92,6 +92,8 @@ fn start(env: &Environment) {
     crate::localvolume::start(env);
     crate::volumeexpand::start(env);
     crate::ephemeralvolume::start(env);
+    crate::resourceclaim::start(env);
+    crate::devicetainteviction::start(env);
     crate::clusterrole::start(env);
     crate::nodettl::start(env);
     // Last, because nobody else should wait for the many resources it follows.

@@ -6,6 +6,7 @@ mod jobs;
 mod namespaces;
 mod nodes;
 mod ownership;
+mod resource_claims;
 mod services;
 mod stateful_sets;
 mod volumes;

@@ -1,0 +1,101 @@
+//! Evicts the pods whose devices their driver has tainted with NoExecute, as soon as their claims tolerate that no longer.
+
+mod plan;
+
+use async_trait::async_trait;
+use client::{
+    Client, Error, Informer, ObjectKey, Queue, clock,
+    driver::{After, Reconcile},
+    events::Recorder,
+    refs,
+    typed::Deletion,
+};
+use k8s_openapi::api::{
+    core::v1::Pod,
+    resource::v1::{ResourceClaim, ResourceSlice},
+};
+
+use crate::{
+    environment::{Environment, after, enqueue, enqueue_changes},
+    pods,
+};
+
+/// Name of the indexes of slices and of claims by `driver/pool`.
+const BY_POOL: &str = "pool";
+
+struct Controller {
+    client: Client,
+    recorder: Recorder,
+    claims: Informer<ResourceClaim>,
+    slices: Informer<ResourceSlice>,
+}
+
+pub(crate) fn start(env: &Environment) {
+    let controller = Controller {
+        client: env.client.clone(),
+        recorder: env.recorder("device-taint-eviction-controller"),
+        claims: env.informers.get(),
+        slices: env.informers.get(),
+    };
+    controller.claims.add_index(BY_POOL, pools_of);
+    controller.slices.add_index(BY_POOL, |slice| vec![pool_of(slice)]);
+    let (queue, claims) = (Queue::default(), controller.claims.clone());
+    enqueue_changes(&controller.claims, &queue);
+    enqueue(&controller.slices, &queue, move |change| {
+        let affected = claims.by_index(BY_POOL, &pool_of(change.object()));
+        affected.iter().map(|claim| ObjectKey::of(&claim.metadata)).collect()
+    });
+    env.drive("device-taint-eviction", controller, queue);
+}
+
+fn pool_of(slice: &ResourceSlice) -> String {
+    format!("{}/{}", slice.spec.driver, slice.spec.pool.name)
+}
+
+fn pools_of(claim: &ResourceClaim) -> Vec<String> {
+    let mut pools: Vec<String> =
+        plan::devices(claim).iter().map(|one| format!("{}/{}", one.driver, one.pool)).collect();
+    pools.sort();
+    pools.dedup();
+    pools
+}
+
+#[async_trait]
+impl Reconcile for Controller {
+    type Key = ObjectKey;
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        let Some(claim) = self.claims.get(key) else { return Ok(After::Change) };
+        let slices: Vec<_> =
+            pools_of(&claim).iter().flat_map(|pool| self.slices.by_index(BY_POOL, pool)).collect();
+        match plan::deadline(&claim, &slices) {
+            None => return Ok(After::Change),
+            Some(at) if at > clock::now() => return Ok(after(at)),
+            Some(_) => {}
+        }
+        let consumers = claim.status.iter().flat_map(|status| status.reserved_for.iter().flatten());
+        for consumer in consumers.filter(|consumer| consumer.resource == "pods") {
+            // It is rare, and the cache of pods could lack one that the claim names already.
+            let pod = self.client.find::<Pod>(&key.namespace, &consumer.name).await?;
+            if let Some(pod) = pod.filter(|pod| refs::uid(pod) == consumer.uid && pods::is_active(pod)) {
+                self.evict(&pod).await?;
+            }
+        }
+        Ok(After::Change)
+    }
+}
+
+impl Controller {
+    async fn evict(&self, pod: &Pod) -> Result<(), Error> {
+        // Whoever owns the pod can tell this from a failure of its own.
+        let message = "Device Taint manager: deleting due to NoExecute taint";
+        self.client
+            .update_status(&pods::disrupted(pod, "DeletionByDeviceTaintManager", message, clock::now()))
+            .await?;
+        self.client
+            .delete::<Pod>(refs::namespace(pod), refs::name(pod), &Deletion::of_uid(refs::uid(pod)))
+            .await?;
+        self.recorder.normal(pod, "DeviceTaintManagerEviction", "Marking for deletion");
+        Ok(())
+    }
+}

@@ -1,0 +1,91 @@
+//! When the pods of a claim must leave its devices. Pure.
+
+use std::sync::Arc;
+
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::resource::v1::{
+    DeviceRequestAllocationResult, DeviceTaint, DeviceToleration, ResourceClaim, ResourceSlice,
+};
+
+const NO_EXECUTE: &str = "NoExecute";
+
+/// The devices that a claim has.
+pub(super) fn devices(claim: &ResourceClaim) -> &[DeviceRequestAllocationResult] {
+    let allocation = claim.status.as_ref().and_then(|status| status.allocation.as_ref());
+    allocation.and_then(|allocation| allocation.devices.as_ref()?.results.as_deref()).unwrap_or_default()
+}
+
+/// `None` if they may stay. `slices` are those of the claim's pools; only the newest generation of each counts.
+pub(super) fn deadline(claim: &ResourceClaim, slices: &[Arc<ResourceSlice>]) -> Option<Timestamp> {
+    let of_device = |allocated: &DeviceRequestAllocationResult| {
+        let specs = slices.iter().map(|slice| &slice.spec);
+        let pool = specs.filter(|spec| spec.driver == allocated.driver && spec.pool.name == allocated.pool);
+        let newest = pool.clone().map(|spec| spec.pool.generation).max()?;
+        let mut published =
+            pool.filter(|spec| spec.pool.generation == newest).flat_map(|spec| spec.devices.iter().flatten());
+        let taints = published.find(|device| device.name == allocated.device)?.taints.iter().flatten();
+        let tolerations = allocated.tolerations.as_deref().unwrap_or_default();
+        taints
+            .filter(|taint| taint.effect == NO_EXECUTE)
+            .filter_map(|taint| tolerated_until(taint, tolerations))
+            .min()
+    };
+    devices(claim).iter().filter_map(of_device).min()
+}
+
+/// `None` means for ever. Of several tolerations the longest holds.
+fn tolerated_until(taint: &DeviceTaint, tolerations: &[DeviceToleration]) -> Option<Timestamp> {
+    let mut longest = 0;
+    for toleration in tolerations.iter().filter(|toleration| covers(toleration, taint)) {
+        longest = longest.max(toleration.toleration_seconds?);
+    }
+    let added = taint.time_added.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0);
+    added.checked_add(SignedDuration::from_secs(longest)).ok()
+}
+
+fn covers(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
+    let allows =
+        |stated: Option<&str>, found: &str| stated.is_none_or(|stated| stated.is_empty() || stated == found);
+    allows(toleration.effect.as_deref(), &taint.effect)
+        && allows(toleration.key.as_deref(), &taint.key)
+        && (toleration.operator.as_deref() == Some("Exists")
+            || toleration.value.as_deref().unwrap_or("") == taint.value.as_deref().unwrap_or(""))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn slice(generation: i64, device: &str, effect: &str) -> Value {
+        let taint = json!({"key": "hot", "effect": effect, "timeAdded": "1970-01-01T00:01:40Z"});
+        json!({"spec": {"driver": "gpu.io", "pool": {"name": "n", "generation": generation, "resourceSliceCount": 1},
+            "devices": [{"name": device, "taints": [taint]}]}})
+    }
+
+    #[test]
+    fn pods_leave_when_their_toleration_is_over() {
+        let tainted = json!([slice(1, "d", NO_EXECUTE)]);
+        for (slices, tolerations, expect) in [
+            (tainted.clone(), json!([]), Some(100)),
+            (tainted.clone(), json!([{"key": "cold", "operator": "Exists"}]), Some(100)),
+            (tainted.clone(), json!([{"key": "hot", "tolerationSeconds": 60}]), Some(160)),
+            (tainted, json!([{"operator": "Exists"}]), None),
+            (json!([slice(1, "d", "NoSchedule")]), json!([]), None),
+            (json!([slice(1, "other", NO_EXECUTE)]), json!([]), None),
+            (json!([slice(1, "d", NO_EXECUTE), slice(2, "d", "None")]), json!([]), None),
+        ] {
+            let result = json!({"request": "r", "driver": "gpu.io", "pool": "n", "device": "d", "tolerations": tolerations});
+            let claim =
+                serde_json::from_value(json!({"status": {"allocation": {"devices": {"results": [result]}}}}))
+                    .unwrap();
+            let published: Vec<Arc<ResourceSlice>> = serde_json::from_value(slices.clone()).unwrap();
+            assert_eq!(
+                deadline(&claim, &published).map(Timestamp::as_second),
+                expect,
+                "{slices} {tolerations}"
+            );
+        }
+    }
+}

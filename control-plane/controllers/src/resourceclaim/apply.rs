@@ -1,0 +1,206 @@
+//! Reads pods and claims, and writes what the plans say.
+
+use std::{sync::Arc, time::Duration};
+
+use api::objects::PatchType;
+use async_trait::async_trait;
+use client::{
+    Client, Error, Informer, ObjectKey,
+    driver::{After, Reconcile},
+    error::chain,
+    events::Recorder,
+    refs,
+    typed::Deletion,
+};
+use k8s_openapi::api::{
+    core::v1::{Pod, PodResourceClaimStatus},
+    resource::v1::{ResourceClaim, ResourceClaimConsumerReference, ResourceClaimTemplate},
+};
+use serde_json::{Value, json};
+
+use super::plan::{self, Need};
+use crate::{pods, written::Written};
+
+/// When to look again whether the cache shows a claim that was just made. Its arrival usually comes first.
+const CACHE_RECHECK: Duration = Duration::from_secs(1);
+
+/// Gives pods their claims.
+pub(super) struct ForPods {
+    pub(super) client: Client,
+    pub(super) recorder: Recorder,
+    pub(super) pods: Informer<Pod>,
+    pub(super) claims: Informer<ResourceClaim>,
+    pub(super) templates: Informer<ResourceClaimTemplate>,
+    /// Names are generated, so a pass that does not see the claims of the one before would make them again.
+    pub(super) created: Written,
+}
+
+#[async_trait]
+impl Reconcile for ForPods {
+    type Key = ObjectKey;
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        let Some(pod) = self.pods.get(key).filter(|pod| pods::is_active(pod)) else {
+            self.created.forget(key);
+            return Ok(After::Change);
+        };
+        if !self.created.is_seen(key, self.claims.revision()) {
+            return Ok(After::Delay(CACHE_RECHECK));
+        }
+        self.provide(key, &pod).await?;
+        if !pods::node_name(&pod).is_empty() {
+            self.reserve(&pod).await?;
+        }
+        Ok(After::Change)
+    }
+}
+
+impl ForPods {
+    async fn provide(&self, key: &ObjectKey, pod: &Pod) -> Result<(), Error> {
+        let mut owned = self.claims.owned_by(refs::uid(pod));
+        owned.retain(|claim| {
+            refs::namespace(&**claim) == key.namespace
+                && refs::is_controlled_by(&claim.metadata, refs::uid(pod))
+        });
+        let before =
+            pod.status.as_ref().and_then(|status| status.resource_claim_statuses.clone()).unwrap_or_default();
+        let mut statuses = before.clone();
+        for wanted in plan::wanted(pod) {
+            let name = match plan::need(pod, wanted, &owned) {
+                Need::Nothing => continue,
+                Need::Record(name) => name.to_owned(),
+                Need::Create(template) => {
+                    self.create(key, pod, &wanted.name, template).await.inspect_err(|error| {
+                        let message = format!("PodResourceClaim {}: {}", wanted.name, chain(error));
+                        self.recorder.warning(pod, "FailedResourceClaimCreation", message);
+                    })?
+                }
+            };
+            statuses.retain(|status| status.name != wanted.name);
+            statuses
+                .push(PodResourceClaimStatus { name: wanted.name.clone(), resource_claim_name: Some(name) });
+        }
+        if statuses != before {
+            let patch =
+                json!({"metadata": {"uid": pod.metadata.uid}, "status": {"resourceClaimStatuses": statuses}});
+            self.client.patch::<Pod>(&key.namespace, &key.name, "status", PatchType::Merge, &patch).await?;
+        }
+        Ok(())
+    }
+
+    /// Answers the name of the new claim.
+    async fn create(&self, key: &ObjectKey, pod: &Pod, name: &str, template: &str) -> Result<String, Error> {
+        let template = match self.templates.find(&key.namespace, template) {
+            Some(template) => template,
+            // It may have been applied together with the pod.
+            None => Arc::new(self.client.get(&key.namespace, template).await?),
+        };
+        let claim = self.client.create(&plan::from_template(pod, name, &template)).await?;
+        self.created.note(key, refs::revision(&claim.metadata));
+        Ok(refs::name(&claim).to_owned())
+    }
+
+    /// A pod that named its node itself was never scheduled, so nobody has reserved its claims.
+    async fn reserve(&self, pod: &Pod) -> Result<(), Error> {
+        for wanted in plan::wanted(pod) {
+            let claim =
+                plan::claim_name(pod, wanted).and_then(|name| self.claims.find(refs::namespace(pod), name));
+            let Some(claim) = claim else { continue };
+            let mut consumers = plan::consumers(&claim).to_vec();
+            let may_use = wanted.resource_claim_name.is_some()
+                || refs::is_controlled_by(&claim.metadata, refs::uid(pod));
+            let is_open = plan::is_allocated(&claim) && !refs::is_terminating(&*claim);
+            if may_use && is_open && consumers.iter().all(|consumer| consumer.uid != refs::uid(pod)) {
+                let (name, uid) = (refs::name(pod).to_owned(), refs::uid(pod).to_owned());
+                consumers.push(ResourceClaimConsumerReference {
+                    api_group: None,
+                    resource: "pods".to_owned(),
+                    name,
+                    uid,
+                });
+                write_status(&self.client, &claim, json!({"reservedFor": consumers})).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Frees claims.
+pub(super) struct Release {
+    pub(super) client: Client,
+    pub(super) pods: Informer<Pod>,
+    pub(super) claims: Informer<ResourceClaim>,
+}
+
+#[async_trait]
+impl Reconcile for Release {
+    type Key = ObjectKey;
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        let Some(mut claim) = self.claims.get(key) else { return Ok(After::Change) };
+        let (mut remaining, mut after) = (Vec::new(), After::Change);
+        for consumer in plan::consumers(&claim) {
+            let is_pod =
+                consumer.resource == "pods" && consumer.api_group.as_deref().unwrap_or("").is_empty();
+            if !is_pod || self.is_needed_by(&key.namespace, consumer, &mut after).await? {
+                remaining.push(consumer.clone());
+            }
+        }
+        let release = plan::release(&claim, remaining.len());
+        if release.writes_status {
+            let mut status = json!({"reservedFor": Some(&remaining).filter(|all| !all.is_empty())});
+            if release.deallocates {
+                status["allocation"] = Value::Null;
+            }
+            claim = Arc::new(write_status(&self.client, &claim, status).await?);
+        }
+        if release.removes_finalizer {
+            let others: Vec<&String> =
+                claim.metadata.finalizers.iter().flatten().filter(|name| *name != plan::FINALIZER).collect();
+            self.client.merge_seen(&*claim, json!({"metadata": {"finalizers": others}})).await?;
+        }
+        // The pods of finished Jobs stay for long. The claims of pods that are gone are left to the garbage collector.
+        let owner = refs::controller_of(&claim.metadata)
+            .filter(|owner| owner.kind == "Pod" && owner.api_version == "v1");
+        let has_ended = owner.is_some_and(|owner| {
+            let pod = self.pods.find(&key.namespace, &owner.name);
+            pod.is_some_and(|pod| refs::uid(&*pod) == owner.uid && plan::is_done(&pod))
+        });
+        if has_ended && remaining.is_empty() && !refs::is_terminating(&*claim) {
+            let deletion = Deletion::of_uid(refs::uid(&*claim));
+            self.client.delete::<ResourceClaim>(&key.namespace, &key.name, &deletion).await?;
+        }
+        Ok(after)
+    }
+}
+
+impl Release {
+    /// The cache is not believed when it lacks the pod: it may be behind that of claims, and the devices would be given to another.
+    async fn is_needed_by(
+        &self,
+        namespace: &str,
+        consumer: &ResourceClaimConsumerReference,
+        after: &mut After,
+    ) -> Result<bool, Error> {
+        if let Some(pod) =
+            self.pods.find(namespace, &consumer.name).filter(|pod| refs::uid(&**pod) == consumer.uid)
+        {
+            return Ok(!plan::is_done(&pod));
+        }
+        let pod = self.client.find::<Pod>(namespace, &consumer.name).await?;
+        let is_needed = pod.is_some_and(|pod| refs::uid(&pod) == consumer.uid && !plan::is_done(&pod));
+        if is_needed {
+            // A cache that lists anew may never tell of this pod.
+            *after = After::Delay(CACHE_RECHECK);
+        }
+        Ok(is_needed)
+    }
+}
+
+/// Refused if the claim has changed since it was seen.
+async fn write_status(client: &Client, seen: &ResourceClaim, status: Value) -> Result<ResourceClaim, Error> {
+    let meta = &seen.metadata;
+    let patch =
+        json!({"metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version}, "status": status});
+    client.patch(refs::namespace(seen), refs::name(seen), "status", PatchType::Merge, &patch).await
+}

@@ -1,0 +1,57 @@
+//! ResourceClaims: made from templates for the pods that name one, and freed when their pods have ended.
+//!
+//! The scheduler allocates devices and says in `status.reservedFor` which pods use them. This controller takes pods out of that list,
+//! and gives the devices back when the last one is gone.
+
+mod apply;
+mod plan;
+
+use client::{Informer, ObjectKey, Queue, refs};
+use k8s_openapi::api::{core::v1::Pod, resource::v1::ResourceClaim};
+
+use crate::{
+    environment::{Environment, enqueue, enqueue_changes, owners},
+    written::Written,
+};
+
+/// Name of the index of pods by the ResourceClaims that they use.
+const BY_RESOURCE_CLAIM: &str = "resource-claim";
+
+pub(crate) fn start(env: &Environment) {
+    let (pods, claims): (Informer<Pod>, Informer<ResourceClaim>) = (env.informers.get(), env.informers.get());
+    pods.add_index(BY_RESOURCE_CLAIM, |pod| used_by(pod).iter().map(ObjectKey::to_string).collect());
+
+    let queue = Queue::default();
+    enqueue(&pods, &queue, |change| {
+        if plan::wanted(change.object()).is_empty() { Vec::new() } else { vec![change.key()] }
+    });
+    let users = pods.clone();
+    enqueue(&claims, &queue, move |change| {
+        let users = users.by_index(BY_RESOURCE_CLAIM, &change.key().to_string());
+        users.iter().map(|pod| ObjectKey::of(&pod.metadata)).chain(owners(change, "Pod")).collect()
+    });
+    let for_pods = apply::ForPods {
+        client: env.client.clone(),
+        recorder: env.recorder("resource_claim"),
+        pods: pods.clone(),
+        claims: claims.clone(),
+        templates: env.informers.get(),
+        created: Written::default(),
+    };
+    env.drive("resource-claim-creation", for_pods, queue);
+
+    let queue = Queue::default();
+    enqueue_changes(&claims, &queue);
+    enqueue(&pods, &queue, |change| {
+        // A pod whose name another has taken is gone, too.
+        let remains = |old: &Pod| change.new.as_ref().is_some_and(|new| refs::uid(&**new) == refs::uid(old));
+        let gone = change.old.iter().filter(|old| !remains(old));
+        gone.chain(change.new.iter().filter(|new| plan::is_done(new))).flat_map(|pod| used_by(pod)).collect()
+    });
+    env.drive("resource-claim-release", apply::Release { client: env.client.clone(), pods, claims }, queue);
+}
+
+fn used_by(pod: &Pod) -> Vec<ObjectKey> {
+    let names = plan::wanted(pod).iter().filter_map(|wanted| plan::claim_name(pod, wanted));
+    names.map(|name| ObjectKey::new(refs::namespace(pod), name)).collect()
+}

@@ -1,0 +1,183 @@
+//! What a pod lacks of its claims, and what becomes of a claim whose pods end. Pure.
+
+use std::sync::Arc;
+
+use client::refs;
+use k8s_openapi::{
+    api::{
+        core::v1::{Pod, PodResourceClaim},
+        resource::v1::{ResourceClaim, ResourceClaimConsumerReference, ResourceClaimTemplate},
+    },
+    apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
+};
+
+use crate::pods;
+
+/// On claims that the scheduler has allocated.
+pub(super) const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
+/// On claims made from a template: what their pod calls them.
+const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
+/// Bytes of a generated name without its random end, so that the whole fits into a label.
+const PREFIX_BYTES_MAX: usize = 57;
+
+/// The claims that a pod's spec names.
+pub(super) fn wanted(pod: &Pod) -> &[PodResourceClaim] {
+    pod.spec.as_ref().and_then(|spec| spec.resource_claims.as_deref()).unwrap_or_default()
+}
+
+/// The name of the ResourceClaim, unless it has yet to be made or the pod needs none.
+pub(super) fn claim_name<'a>(pod: &'a Pod, wanted: &'a PodResourceClaim) -> Option<&'a str> {
+    wanted.resource_claim_name.as_deref().or_else(|| recorded(pod, wanted)?)
+}
+
+/// What the status says of a claim from a template: its name, or that none is needed.
+fn recorded<'a>(pod: &'a Pod, wanted: &PodResourceClaim) -> Option<Option<&'a str>> {
+    let statuses = pod.status.as_ref()?.resource_claim_statuses.as_ref()?;
+    Some(statuses.iter().find(|status| status.name == wanted.name)?.resource_claim_name.as_deref())
+}
+
+/// Whether a pod will never use its devices again. One that is being deleted does until its node says otherwise.
+pub(super) fn is_done(pod: &Pod) -> bool {
+    pods::is_terminal(pod) || refs::is_terminating(pod) && pods::node_name(pod).is_empty()
+}
+
+/// What has to happen for one claim of a pod.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Need<'a> {
+    Nothing,
+    /// The claim with this name was made for it, but the pod's status does not say so.
+    Record(&'a str),
+    /// A claim must be made from this template.
+    Create(&'a str),
+}
+
+/// `owned` are the claims that the pod controls.
+pub(super) fn need<'a>(pod: &Pod, wanted: &'a PodResourceClaim, owned: &'a [Arc<ResourceClaim>]) -> Need<'a> {
+    let Some(template) = &wanted.resource_claim_template_name else { return Need::Nothing };
+    let exists = |name: &str| owned.iter().any(|claim| refs::name(&**claim) == name);
+    if recorded(pod, wanted).is_some_and(|name| name.is_none_or(exists)) {
+        return Need::Nothing;
+    }
+    let is_for_it = |claim: &&Arc<ResourceClaim>| {
+        claim.metadata.annotations.as_ref().and_then(|all| all.get(POD_CLAIM_NAME)) == Some(&wanted.name)
+    };
+    owned.iter().find(is_for_it).map_or(Need::Create(template), |claim| Need::Record(refs::name(&**claim)))
+}
+
+/// The claim that a pod gets from a template.
+pub(super) fn from_template(pod: &Pod, name: &str, template: &ResourceClaimTemplate) -> ResourceClaim {
+    let written = template.spec.metadata.clone().unwrap_or_default();
+    let mut annotations = written.annotations.unwrap_or_default();
+    annotations.insert(POD_CLAIM_NAME.to_owned(), name.to_owned());
+    ResourceClaim {
+        metadata: ObjectMeta {
+            generate_name: Some(prefix(refs::name(pod), name)),
+            namespace: pod.metadata.namespace.clone(),
+            labels: written.labels,
+            annotations: Some(annotations),
+            // A pod that is deleted in the foreground must not wait for a claim that waits for the pod.
+            owner_references: Some(vec![OwnerReference {
+                block_owner_deletion: None,
+                ..refs::controller_reference(pod)
+            }]),
+            ..ObjectMeta::default()
+        },
+        spec: template.spec.spec.clone(),
+        status: None,
+    }
+}
+
+/// Both names, each shortened by the same share if they are too long together.
+fn prefix(pod: &str, claim: &str) -> String {
+    let whole = (pod.len() + claim.len() + 2).max(PREFIX_BYTES_MAX);
+    let part = |name: &str| {
+        let kept: String = name.chars().take((name.len() * PREFIX_BYTES_MAX / whole).max(1)).collect();
+        kept.trim_end_matches(['.', '-']).to_owned()
+    };
+    format!("{}-{}-", part(pod), part(claim))
+}
+
+/// Who may use a claim.
+pub(super) fn consumers(claim: &ResourceClaim) -> &[ResourceClaimConsumerReference] {
+    claim.status.as_ref().and_then(|status| status.reserved_for.as_deref()).unwrap_or_default()
+}
+
+pub(super) fn is_allocated(claim: &ResourceClaim) -> bool {
+    claim.status.as_ref().is_some_and(|status| status.allocation.is_some())
+}
+
+/// What is written to a claim, in this order.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Release {
+    pub(super) writes_status: bool,
+    pub(super) deallocates: bool,
+    pub(super) removes_finalizer: bool,
+}
+
+/// `remaining` is how many of its consumers still need the claim. An allocation without the finalizer is somebody else's, and stays.
+pub(super) fn release(claim: &ResourceClaim, remaining: usize) -> Release {
+    let some_left = remaining < consumers(claim).len();
+    let is_ours = claim.metadata.finalizers.iter().flatten().any(|name| name == FINALIZER);
+    // The scheduler adds the finalizer before it allocates, so a claim that never had consumers keeps it until it is deleted.
+    let is_over = is_ours && remaining == 0 && (some_left || refs::is_terminating(claim));
+    let deallocates = is_over && is_allocated(claim);
+    Release { writes_status: some_left || deallocates, deallocates, removes_finalizer: is_over }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn claim(metadata: Value, status: Value) -> ResourceClaim {
+        serde_json::from_value(json!({"metadata": metadata, "spec": {}, "status": status})).unwrap()
+    }
+
+    #[test]
+    fn a_claim_is_made_once_and_found_again_after_a_crash() {
+        let made =
+            [Arc::new(claim(json!({"name": "p-gpu-x", "annotations": {POD_CLAIM_NAME: "gpu"}}), json!({})))];
+        let recorded = json!([{"name": "gpu", "resourceClaimName": "p-gpu-x"}]);
+        for (statuses, owned, expect) in [
+            (json!([]), &made[..0], Need::Create("t")),
+            (json!([]), &made[..], Need::Record("p-gpu-x")),
+            (recorded.clone(), &made[..], Need::Nothing),
+            (recorded, &made[..0], Need::Create("t")),
+            (json!([{"name": "gpu"}]), &made[..0], Need::Nothing),
+        ] {
+            let pod: Pod = serde_json::from_value(json!({"status": {"resourceClaimStatuses": statuses},
+                "spec": {"containers": [], "resourceClaims": [{"name": "gpu", "resourceClaimTemplateName": "t"}]}}))
+            .unwrap();
+            assert_eq!(need(&pod, &wanted(&pod)[0], owned), expect, "{statuses}");
+        }
+    }
+
+    #[test]
+    fn long_names_are_shortened() {
+        assert_eq!(prefix("web-0", "gpu"), "web-0-gpu-");
+        let long = prefix(&"a.".repeat(126), "b");
+        assert!(long.len() <= PREFIX_BYTES_MAX + 2 && long.ends_with("a-b-"), "{long}");
+    }
+
+    #[test]
+    fn devices_go_back_with_the_last_consumer() {
+        let used = |count: usize| json!({"allocation": {}, "reservedFor": vec![json!({"resource": "pods", "name": "p", "uid": "u"}); count]});
+        let ours = json!({"finalizers": [FINALIZER]});
+        let deleted = json!({"finalizers": [FINALIZER], "deletionTimestamp": "2026-01-01T00:00:00Z"});
+        for (metadata, status, remaining, expect) in [
+            (&ours, used(2), 2, [false, false, false]),
+            (&ours, used(2), 1, [true, false, false]),
+            (&ours, used(2), 0, [true, true, true]),
+            (&json!({}), used(1), 0, [true, false, false]),
+            (&ours, json!({}), 0, [false, false, false]),
+            (&deleted, used(1), 1, [false, false, false]),
+            (&deleted, used(0), 0, [true, true, true]),
+            (&deleted, json!({}), 0, [false, false, true]),
+        ] {
+            let found = release(&claim(metadata.clone(), status.clone()), remaining);
+            let found = [found.writes_status, found.deallocates, found.removes_finalizer];
+            assert_eq!(found, expect, "{metadata} {status} {remaining}");
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Claims for devices come and go with their pods.
+
+use api::objects::PatchType;
+use k8s_openapi::api::{
+    core::v1::{Node, Pod},
+    resource::v1::{ResourceClaim, ResourceClaimTemplate, ResourceSlice},
+};
+use serde_json::{Value, json};
+
+use super::Cluster;
+
+async fn pod(cluster: &Cluster, name: &str, claim: Value) -> Pod {
+    let spec = json!({"nodeName": name, "containers": [{"name": "c"}], "resourceClaims": [claim]});
+    cluster.create::<Node>(json!({"metadata": {"name": name}})).await;
+    cluster.create(json!({"metadata": {"name": name, "namespace": "ns"}, "spec": spec})).await
+}
+
+/// As the scheduler does.
+async fn allocate(cluster: &Cluster, name: &str) {
+    let finalizer = json!({"metadata": {"finalizers": ["resource.kubernetes.io/delete-protection"]}});
+    cluster.client.merge::<ResourceClaim>("ns", name, &finalizer).await.unwrap();
+    let status = json!({"status": {"allocation": {"devices": {"results": [
+ {"request": "r", "driver": "gpu.io", "pool": "n", "device": "d"}]}}}});
+    cluster.client.patch::<ResourceClaim>("ns", name, "status", PatchType::Merge, &status).await.unwrap();
+}
+
+async fn finish(cluster: &Cluster, name: &str) {
+    let status = json!({"status": {"phase": "Succeeded"}});
+    cluster.client.patch::<Pod>("ns", name, "status", PatchType::Merge, &status).await.unwrap();
+}
+
+async fn reserved_for(cluster: &Cluster, name: &str, count: usize) -> ResourceClaim {
+    cluster
+        .wait("the consumers of a claim", async |c| {
+            let claim = c.client.get::<ResourceClaim>("ns", name).await.unwrap();
+            (claim.status.as_ref()?.reserved_for.as_ref().map_or(0, Vec::len) == count).then_some(claim)
+        })
+        .await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_gets_one_claim_from_its_template_which_goes_when_the_pod_ends() {
+    let cluster = Cluster::start().await;
+    pod(&cluster, "p", json!({"name": "gpu", "resourceClaimTemplateName": "t"})).await;
+    cluster.wait("the complaint", async |c| c.messages("FailedResourceClaimCreation").await.pop()).await;
+    let template = json!({"metadata": {"name": "t", "namespace": "ns"}, "spec": {"metadata": {"labels": {"a": "b"}}, "spec": {}}});
+    cluster.create::<ResourceClaimTemplate>(template).await;
+    let name = cluster
+        .wait("the name of the claim", async |c| {
+            c.client
+                .get::<Pod>("ns", "p")
+                .await
+                .unwrap()
+                .status?
+                .resource_claim_statuses?
+                .pop()?
+                .resource_claim_name
+        })
+        .await;
+    assert!(name.starts_with("p-gpu-"), "{name}");
+    allocate(&cluster, &name).await;
+    reserved_for(&cluster, &name, 1).await;
+    assert_eq!(cluster.client.list::<ResourceClaim>("ns", "a=b").await.unwrap().len(), 1);
+    finish(&cluster, "p").await;
+    let is_gone =
+        async |c: &Cluster| c.client.list::<ResourceClaim>("ns", "").await.unwrap().is_empty().then_some(());
+    cluster.wait("the claim to go", is_gone).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shared_claim_keeps_its_devices_until_its_last_pod_is_gone() {
+    let cluster = Cluster::start().await;
+    cluster.create::<ResourceClaim>(json!({"metadata": {"name": "c", "namespace": "ns"}, "spec": {}})).await;
+    allocate(&cluster, "c").await;
+    for name in ["p", "q"] {
+        pod(&cluster, name, json!({"name": "gpu", "resourceClaimName": "c"})).await;
+    }
+    reserved_for(&cluster, "c", 2).await;
+    finish(&cluster, "p").await;
+    assert!(reserved_for(&cluster, "c", 1).await.status.unwrap().allocation.is_some());
+    let now = client::typed::Deletion { grace_seconds: Some(0), ..Default::default() };
+    cluster.client.delete::<Pod>("ns", "q", &now).await.unwrap();
+    assert_eq!(reserved_for(&cluster, "c", 0).await.status.unwrap().allocation, None);
+    cluster
+        .wait("the finalizer to go", async |c| {
+            let claim = c.client.get::<ResourceClaim>("ns", "c").await.unwrap();
+            claim.metadata.finalizers.unwrap_or_default().is_empty().then_some(())
+        })
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_leaves_a_device_that_gets_a_taint() {
+    let cluster = Cluster::start().await;
+    cluster.create::<ResourceClaim>(json!({"metadata": {"name": "c", "namespace": "ns"}, "spec": {}})).await;
+    allocate(&cluster, "c").await;
+    pod(&cluster, "p", json!({"name": "gpu", "resourceClaimName": "c"})).await;
+    reserved_for(&cluster, "c", 1).await;
+    let spec = json!({"driver": "gpu.io", "pool": {"name": "n", "generation": 1, "resourceSliceCount": 1},
+        "devices": [{"name": "d", "taints": [{"key": "hot", "effect": "NoExecute"}]}]});
+    cluster.create::<ResourceSlice>(json!({"metadata": {"name": "s"}, "spec": spec})).await;
+    let is_evicted = async |c: &Cluster| c.pods().await.pop().filter(client::refs::is_terminating);
+    let evicted = cluster.wait("the eviction", is_evicted).await;
+    let reason = crate::pods::condition(&evicted, "DisruptionTarget").unwrap().reason.as_deref();
+    assert_eq!(reason, Some("DeletionByDeviceTaintManager"));
+}
