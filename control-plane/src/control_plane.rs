@@ -85,6 +85,8 @@ pub struct Options {
     pub audit: apiserver::audit::Options,
     /// Whether this server stands for election as scheduler.
     pub scheduler: bool,
+    /// Profiles and extenders of the scheduler: a `KubeSchedulerConfiguration`, read once. Give all servers the same.
+    pub scheduler_config: Option<PathBuf>,
     /// Whether this server stands for election as controller manager.
     pub controllers: bool,
     /// Seconds that others wait for a silent scheduler or controller manager, at least 3. Writes are fenced, so a
@@ -122,6 +124,7 @@ impl Default for Options {
             token_auth_file: None,
             audit: apiserver::audit::Options::default(),
             scheduler: true,
+            scheduler_config: None,
             controllers: true,
             leadership_s: 3,
             node_grace_s: 40,
@@ -198,6 +201,7 @@ impl ControlPlane {
         if options.data_dir.as_os_str().is_empty() {
             return Err(Error::Options("dataDir must be set".to_owned()));
         }
+        let scheduling = crate::scheduling::options(options.scheduler_config.as_deref())?;
         let pki = Pki::open(&options.authorities())?;
         let stop = CancellationToken::new();
         let mut parts = JoinSet::new();
@@ -236,7 +240,7 @@ impl ControlPlane {
             let context = context(&options, &api, "kube-scheduler", &stop);
             let election = scheduler_election(&options.name, options.leadership_s);
             parts.spawn(async move {
-                lead_scheduler(election, context).await;
+                lead_scheduler(election, scheduling, context).await;
                 ("the scheduler", Ok(()))
             });
         }
@@ -346,11 +350,16 @@ fn context(options: &Options, api: &apiserver::Handle, name: &str, stop: &Cancel
 }
 
 /// Runs the scheduler while this server leads.
-pub(crate) async fn lead_scheduler(options: election::Options, context: Context) {
+pub(crate) async fn lead_scheduler(
+    options: election::Options,
+    scheduling: scheduler::Options,
+    context: Context,
+) {
     let (objects, stop) = (Arc::clone(&context.objects), context.shutdown.clone());
     let term = |fence, term| {
         let context = context.for_term(fence, term);
-        async move { scheduler::Scheduling::default().run(context).await }
+        let plugin = scheduler::Scheduling::new(scheduling.clone());
+        async move { plugin.run(context).await }
     };
     Elector::new(objects, options).run_while_leading(stop, term).await;
 }

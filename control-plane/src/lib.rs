@@ -27,6 +27,7 @@ pub mod pki;
 mod presence;
 pub mod program;
 pub mod roles;
+mod scheduling;
 
 pub use agent::Agent;
 pub use control_plane::{ControlPlane, Error, Options, Peer};

@@ -27,6 +27,8 @@ pub struct Options {
     pub certificate: PathBuf,
     /// Its key. No default.
     pub key: PathBuf,
+    /// For the scheduler: its profiles and extenders, a `KubeSchedulerConfiguration`.
+    pub scheduler_config: Option<PathBuf>,
     /// What the whole cluster shares: ranges, domain, patience.
     pub cluster: Shared,
 }
@@ -80,7 +82,9 @@ impl Options {
 #[boxed]
 pub async fn scheduler(options: Options, stop: CancellationToken) -> Result<(), control_plane::Error> {
     let context = options.context(&stop)?;
-    lead_scheduler(scheduler_election(&options.name, options.cluster.leadership_s), context).await;
+    let scheduling = crate::scheduling::options(options.scheduler_config.as_deref())?;
+    lead_scheduler(scheduler_election(&options.name, options.cluster.leadership_s), scheduling, context)
+        .await;
     Ok(())
 }
 

@@ -42,6 +42,9 @@ pub struct Server {
     /// Where the etcd API is served to clients with a certificate of the store's authority
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen_etcd: Option<SocketAddr>,
+    /// Profiles and extenders of the scheduler, a KubeSchedulerConfiguration of Kubernetes
+    #[arg(long, value_name = "FILE")]
+    scheduler_config: Option<PathBuf>,
     /// What is encrypted in the store, an EncryptionConfiguration of Kubernetes [default: PKI_DIR/encryption.yaml]
     #[arg(long, value_name = "FILE")]
     encryption_provider_config: Option<PathBuf>,
@@ -108,6 +111,7 @@ impl Server {
         options.advertise = self.advertise.unwrap_or(options.advertise);
         options.listen_peer = self.listen_peer.or(options.listen_peer);
         options.listen_etcd = self.listen_etcd.or(options.listen_etcd);
+        options.scheduler_config = self.scheduler_config.or(options.scheduler_config);
         options.encryption_provider_config =
             self.encryption_provider_config.or(options.encryption_provider_config);
         options.authentication_config = self.authentication_config.or(options.authentication_config);

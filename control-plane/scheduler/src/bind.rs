@@ -1,6 +1,6 @@
 //! Binds pods to their nodes, many in one call.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use api::{
     Status,
@@ -8,10 +8,13 @@ use api::{
 };
 use bytes::Bytes;
 use client::{Client, ObjectKey};
+use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::Pod as KubePod;
 use serde_json::json;
 
-use crate::{pod::Pod, storage::Decision};
+use crate::{
+    devices::Reservation, extender::Extender, limits::EXTENDER_BINDINGS_MAX, pod::Pod, storage::Decision,
+};
 
 /// A pod that was given a node.
 pub(crate) struct Placed {
@@ -19,13 +22,44 @@ pub(crate) struct Placed {
     pub(crate) node: String,
     /// What has to become of its claims first.
     pub(crate) claims: Vec<(ObjectKey, Decision)>,
+    /// What has to be written to its ResourceClaims first.
+    pub(crate) devices: Vec<Reservation>,
+    /// The extender that binds it in our place.
+    pub(crate) binder: Option<Arc<Extender>>,
+}
+
+impl Placed {
+    /// Whether anything must happen before it is bound.
+    pub(crate) fn has_claims(&self) -> bool {
+        !self.claims.is_empty() || !self.devices.is_empty()
+    }
 }
 
 /// Longest a batch of bindings may take; then the outcome is unknown and the API's watch decides.
 const BIND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Answers with what the API said to each.
+/// Answers with what the API or an extender said to each.
 pub(crate) async fn bind(client: Client, placed: Vec<Placed>) -> Vec<(Placed, Result<(), Status>)> {
+    let (ours, others): (Vec<_>, Vec<_>) = placed.into_iter().partition(|placed| placed.binder.is_none());
+    let others =
+        stream::iter(others).map(by_extender).buffer_unordered(EXTENDER_BINDINGS_MAX).collect::<Vec<_>>();
+    let (mut ours, others) = tokio::join!(by_api(client, ours), others);
+    ours.extend(others);
+    ours
+}
+
+async fn by_extender(placed: Placed) -> (Placed, Result<(), Status>) {
+    let outcome = match &placed.binder {
+        Some(extender) => extender.bind(&placed.pod, &placed.node).await.map_err(Status::unavailable),
+        None => Err(Status::internal("the pod has no extender to bind it")),
+    };
+    (placed, outcome)
+}
+
+async fn by_api(client: Client, placed: Vec<Placed>) -> Vec<(Placed, Result<(), Status>)> {
+    if placed.is_empty() {
+        return Vec::new();
+    }
     let writes = placed
         .iter()
         .map(|Placed { pod, node, .. }| {

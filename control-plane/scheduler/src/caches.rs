@@ -4,6 +4,7 @@ use client::{Informer, Informers};
 use k8s_openapi::api::{
     core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod},
     policy::v1::PodDisruptionBudget,
+    resource::v1::{DeviceClass, ResourceClaim, ResourceSlice},
     storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass},
 };
 
@@ -18,6 +19,9 @@ pub(crate) struct Caches {
     pub(crate) drivers: Informer<CSINode>,
     pub(crate) provisioners: Informer<CSIDriver>,
     pub(crate) capacities: Informer<CSIStorageCapacity>,
+    pub(crate) device_classes: Informer<DeviceClass>,
+    pub(crate) device_claims: Informer<ResourceClaim>,
+    pub(crate) slices: Informer<ResourceSlice>,
     /// Read when pods are to make room.
     pub(crate) budgets: Informer<PodDisruptionBudget>,
 }
@@ -34,6 +38,9 @@ impl Caches {
             drivers: informers.get(),
             provisioners: informers.get(),
             capacities: informers.get(),
+            device_classes: informers.get(),
+            device_claims: informers.get(),
+            slices: informers.get(),
             budgets: informers.get(),
         }
     }

@@ -4,12 +4,13 @@
 //! until its generation moves. Pods that were just given a node are *assumed* until the API confirms them.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Node as KubeNode, Taint};
 
 use crate::{
+    devices::Devices,
     plugins::default_spread::ZONE,
     pod::{HostPort, Pod, Requirements},
     resources::Resources,
@@ -47,8 +48,6 @@ pub struct Node {
     pub anti_affine: usize,
     /// How many of its pods care for other pods at all.
     pub affine: usize,
-    /// Raised by every change.
-    pub generation: u64,
     /// Whether the Node object exists; pods may be known before their node.
     pub known: bool,
 }
@@ -114,11 +113,26 @@ pub type Slot = usize;
 /// Labels of namespaces, by name.
 pub type Namespaces = HashMap<String, BTreeMap<String, String>>;
 
+/// What every cycle asks of every node, kept apart so that it need not visit them.
+#[derive(Clone, Copy, Debug, Default)]
+struct Summary {
+    /// Raised by every change.
+    generation: u64,
+    known: bool,
+    has_zone: bool,
+    has_affine: bool,
+}
+
 /// All nodes and the pods on them.
 #[derive(Debug, Default)]
 pub struct Cluster {
     /// Nodes by slot; a freed slot holds an unknown node without pods.
     pub nodes: Vec<Node>,
+    summaries: Vec<Summary>,
+    /// Of how many summaries each of these is true.
+    known: usize,
+    zoned: usize,
+    affine: usize,
     slots: HashMap<String, Slot>,
     free: Vec<Slot>,
     placed: HashMap<String, Slot>,
@@ -129,6 +143,8 @@ pub struct Cluster {
     pub namespaces: Namespaces,
     /// Volumes and claims.
     pub storage: Storage,
+    /// Devices and the claims on them.
+    pub devices: Devices,
     /// Pods that wait for others to leave a node, by UID.
     nominated: BTreeMap<String, (Slot, Arc<Pod>)>,
     /// Pods that are about to be deleted to make room, by UID; the API does not say so yet.
@@ -138,12 +154,27 @@ pub struct Cluster {
 impl Cluster {
     /// How many nodes exist.
     pub fn len(&self) -> usize {
-        self.nodes.iter().filter(|node| node.known).count()
+        self.known
     }
 
     /// Whether there are no nodes.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// The generation of each slot.
+    pub fn generations(&self) -> impl Iterator<Item = u64> {
+        self.summaries.iter().map(|summary| summary.generation)
+    }
+
+    /// Whether any node is in a zone.
+    pub fn has_zones(&self) -> bool {
+        self.zoned > 0
+    }
+
+    /// Whether any placed pod cares for other pods.
+    pub fn has_affine(&self) -> bool {
+        self.affine > 0
     }
 
     /// Whether a pod is placed somewhere.
@@ -177,7 +208,14 @@ impl Cluster {
 
     fn touch(&mut self, slot: Slot) {
         self.generation += 1;
-        self.nodes[slot].generation = self.generation;
+        let node = &self.nodes[slot];
+        let (known, has_zone, has_affine) = (node.known, node.known && node.zone.is_some(), node.affine > 0);
+        self.summaries.resize(self.nodes.len(), Summary::default());
+        let now = Summary { generation: self.generation, known, has_zone, has_affine };
+        let before = std::mem::replace(&mut self.summaries[slot], now);
+        self.known = self.known + usize::from(known) - usize::from(before.known);
+        self.zoned = self.zoned + usize::from(has_zone) - usize::from(before.has_zone);
+        self.affine = self.affine + usize::from(has_affine) - usize::from(before.has_affine);
     }
 
     /// A node appeared or changed. Answers whether anything that matters to scheduling did.
@@ -291,11 +329,13 @@ impl Cluster {
         self.nominated.get(uid).map(|(slot, _)| *slot).filter(|slot| self.nodes[*slot].known)
     }
 
-    /// Pods that wait for nodes and go before this one, by node.
-    pub fn ahead_of(&self, pod: &Pod) -> HashMap<Slot, Vec<Arc<Pod>>> {
+    /// Pods that wait for some of these nodes and go before this one, by node.
+    pub fn ahead_of(&self, pod: &Pod, slots: Range<Slot>) -> HashMap<Slot, Vec<Arc<Pod>>> {
         let mut ahead: HashMap<Slot, Vec<Arc<Pod>>> = HashMap::new();
         let goes_first = |other: &Pod| other.priority >= pod.priority && other.uid != pod.uid;
-        for (slot, other) in self.nominated.values().filter(|(_, other)| goes_first(other)) {
+        for (slot, other) in
+            self.nominated.values().filter(|(slot, other)| slots.contains(slot) && goes_first(other))
+        {
             ahead.entry(*slot).or_default().push(Arc::clone(other));
         }
         ahead

@@ -5,13 +5,23 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    ops::Range,
     sync::Arc,
 };
 
+use client::ObjectKey;
+
 use crate::{
-    cluster::{Cluster, Slot},
-    plugins::{self, Local, Prepared, Reason, volume_binding},
+    cluster::{Cluster, Node, Slot},
+    devices::request::Obstacle,
+    extender::Verdict,
+    plugins::{
+        self, Local, Normalize, Prepared, Reason,
+        dynamic_resources::{self, DynamicResources},
+        volume_binding,
+    },
     pod::{Pod, Requirements},
+    profile::Profile,
     trial::Trial,
 };
 
@@ -29,13 +39,45 @@ pub struct Unschedulable {
     pub reasons: BTreeMap<String, usize>,
     /// Nodes that might fit if pods left them.
     pub curable: Vec<Slot>,
+    /// A ResourceClaim whose devices keep the pod from a node, and that it should give up.
+    pub stranded: Option<ObjectKey>,
+    /// What went wrong, if the cycle could not be finished.
+    pub error: Option<String>,
 }
 
 impl Unschedulable {
-    /// One more node gave these reasons.
-    pub(crate) fn add(&mut self, reasons: impl IntoIterator<Item = Reason>) {
+    /// The cycle could not be finished.
+    pub(crate) fn failed(why: String) -> Self {
+        Self { error: Some(why), ..Self::default() }
+    }
+
+    /// The pod's ResourceClaims keep it from all nodes.
+    fn by(&self, obstacle: Obstacle) -> Self {
+        match obstacle {
+            Obstacle::Unschedulable(why) => Self { nodes: self.nodes, blocker: Some(why), ..Self::default() },
+            Obstacle::Error(why) => {
+                Self::failed(format!("running \"DynamicResources\" filter plugin: {why}"))
+            }
+        }
+    }
+
+    /// One more node gave this reason.
+    pub(crate) fn add(&mut self, reason: &Reason) {
+        match self.reasons.get_mut(&*reason.text) {
+            Some(count) => *count += 1,
+            None => drop(self.reasons.insert(reason.text.to_string(), 1)),
+        }
+    }
+
+    /// All that one node has said, which may be nothing.
+    fn add_node<'a>(&mut self, slot: Slot, reasons: impl Iterator<Item = &'a Reason>) {
+        let mut is_curable = None;
         for reason in reasons {
-            *self.reasons.entry(reason.text.into_owned()).or_default() += 1;
+            self.add(reason);
+            is_curable = Some(is_curable.unwrap_or(true) && reason.is_curable);
+        }
+        if is_curable == Some(true) {
+            self.curable.push(slot);
         }
     }
 }
@@ -43,6 +85,9 @@ impl Unschedulable {
 impl std::fmt::Display for Unschedulable {
     /// In kube-scheduler's words: `0/3 nodes are available: 1 Insufficient cpu, 2 Too many pods.`
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if let Some(error) = &self.error {
+            return f.write_str(error);
+        }
         if self.nodes == 0 {
             return f.write_str("no nodes available to schedule pods");
         }
@@ -57,36 +102,93 @@ impl std::fmt::Display for Unschedulable {
     }
 }
 
-#[derive(Default)]
-struct Judgement {
-    generation: u64,
-    reasons: Vec<Reason>,
-    /// Raw scores in the order of the local plugins.
-    scores: Vec<Option<i64>>,
-}
-
+/// The local judgements of one class of pods, in columns by slot: a cycle reads each of them from end to end.
 #[derive(Default)]
 struct Class {
     used: u64,
-    judgements: Vec<Judgement>,
+    generations: Vec<u64>,
+    fits: Vec<bool>,
+    reasons: Vec<Vec<Reason>>,
+    /// Raw scores, one column for each local plugin. It is empty while the plugin has no opinion of such pods.
+    scores: Vec<Vec<i64>>,
 }
 
-/// The default plugins and what they judged so far.
+/// The nodes that are left of a cycle's candidates.
+struct Feasible {
+    slots: Vec<Slot>,
+    global: Vec<Box<dyn Prepared>>,
+    /// Raw scores of DynamicResources for `slots`, or empty.
+    device_scores: Vec<i64>,
+}
+
+/// The plugins of one profile, and what they judged so far.
 pub struct Scheduler {
-    locals: Vec<Box<dyn Local>>,
+    profile: Profile,
+    /// Each with whether it may refuse nodes, and the weight of its score.
+    locals: Vec<(Box<dyn Local>, bool, i64)>,
     classes: HashMap<u64, Class>,
     clock: u64,
 }
 
 impl Default for Scheduler {
     fn default() -> Self {
-        Self { locals: plugins::locals(), classes: HashMap::new(), clock: 0 }
+        Self::new(Profile::default())
     }
 }
 
 impl Scheduler {
+    /// With the plugins of this profile.
+    pub fn new(profile: Profile) -> Self {
+        let configured = |plugin: Box<dyn Local>| {
+            let name = plugin.name();
+            (plugin, profile.filters(name), profile.weight(name))
+        };
+        let locals = plugins::locals(&profile).into_iter().map(configured).collect();
+        Self { profile, locals, classes: HashMap::new(), clock: 0 }
+    }
+
+    /// Its profile.
+    pub fn profile(&self) -> &Profile {
+        &self.profile
+    }
+
     /// Chooses a node for the pod. The cluster is as before afterwards.
     pub fn choose(&mut self, pod: &Pod, cluster: &mut Cluster) -> Result<Slot, Unschedulable> {
+        // Others made room for it there.
+        if let Some(slot) = cluster.nomination(&pod.uid)
+            && self.filter(pod, cluster, slot..slot + 1, None).is_ok()
+        {
+            return Ok(slot);
+        }
+        let feasible = self.filter(pod, cluster, 0..cluster.nodes.len(), None)?;
+        Ok(self.best(pod, feasible, cluster, None))
+    }
+
+    /// The same, after extenders have had their say.
+    pub fn choose_with(
+        &mut self,
+        pod: &Pod,
+        cluster: &mut Cluster,
+        verdict: &Verdict,
+    ) -> Result<Slot, Unschedulable> {
+        let feasible = self.filter(pod, cluster, 0..cluster.nodes.len(), Some(verdict))?;
+        let nominated = cluster.nomination(&pod.uid).filter(|slot| feasible.slots.contains(slot));
+        Ok(nominated.unwrap_or_else(|| self.best(pod, feasible, cluster, Some(verdict))))
+    }
+
+    /// All nodes that the pod fits.
+    pub fn feasible(&mut self, pod: &Pod, cluster: &mut Cluster) -> Result<Vec<Slot>, Unschedulable> {
+        Ok(self.filter(pod, cluster, 0..cluster.nodes.len(), None)?.slots)
+    }
+
+    /// At least one of the candidates, or why none fits.
+    fn filter(
+        &mut self,
+        pod: &Pod,
+        cluster: &mut Cluster,
+        candidates: Range<Slot>,
+        verdict: Option<&Verdict>,
+    ) -> Result<Feasible, Unschedulable> {
         self.clock += 1;
         let mut refused = Unschedulable { nodes: cluster.len(), ..Unschedulable::default() };
         if refused.nodes > 0 {
@@ -97,36 +199,58 @@ impl Scheduler {
         }
         self.judge(&pod.requirements, cluster);
         let class = &self.classes[&pod.requirements.class];
-        let mut global = plugins::prepare(&pod.requirements, cluster);
-        let ahead = cluster.ahead_of(pod);
-        let mut feasible = Vec::new();
-        for slot in 0..cluster.nodes.len() {
-            if !cluster.nodes[slot].known {
-                continue;
-            }
-            let mut reasons = class.judgements[slot].reasons.clone();
-            if reasons.is_empty() {
-                let (node, storage) = (&cluster.nodes[slot], &cluster.storage);
-                reasons.extend(global.iter().find_map(|plugin| plugin.filter(node, storage)));
-            }
-            if reasons.is_empty()
-                && let Some(others) = ahead.get(&slot)
-            {
-                reasons = self.refusals_beside(&mut Trial::new(pod, slot, cluster, &mut global), others);
-            }
-            if reasons.is_empty() {
-                feasible.push(slot);
-            } else if reasons.iter().all(|reason| reason.is_curable) {
-                refused.curable.push(slot);
-            }
-            refused.add(reasons);
+        let mut global = plugins::prepare(&pod.requirements, cluster, &self.profile);
+        let mut slots: Vec<Slot> = Vec::with_capacity(candidates.len());
+        slots.extend(candidates.clone().filter(|slot| class.fits[*slot]));
+        // Reasons are counted only if no node is left.
+        let mut refusals: Vec<(Slot, Reason)> = Vec::new();
+        if !global.is_empty() {
+            narrow(&mut slots, &mut refusals, |slot| {
+                global.iter().find_map(|plugin| plugin.filter(&cluster.nodes[slot], &cluster.storage))
+            });
         }
-        match cluster.nomination(&pod.uid) {
-            _ if feasible.is_empty() => Err(refused),
-            // Others made room for it there.
-            Some(slot) if feasible.contains(&slot) => Ok(slot),
-            Some(_) | None => Ok(self.best(class, &global, &feasible, cluster)),
+        let ahead = cluster.ahead_of(pod, candidates.clone());
+        if !ahead.is_empty() {
+            narrow(&mut slots, &mut refusals, |slot| match ahead.get(&slot) {
+                Some(others) => {
+                    self.refusals_beside(&mut Trial::new(pod, slot, cluster, &mut global), others)
+                }
+                None => Vec::new(),
+            });
         }
+        if let Some(verdict) = verdict {
+            narrow(&mut slots, &mut refusals, |slot| {
+                verdict.refusal(&cluster.nodes[slot].name).map(Reason::lasting)
+            });
+        }
+        let (mut devices, mut device_scores) = (None, Vec::new());
+        if !pod.device_claims.is_empty() {
+            let plugin = DynamicResources::prepare(pod, &cluster.devices).map_err(|why| refused.by(why))?;
+            let (plugin, all) = (devices.insert(plugin), std::mem::take(&mut slots));
+            for slot in all.iter().copied() {
+                match plugin.judge(&cluster.nodes[slot], all.len()).map_err(|why| refused.by(why))? {
+                    Ok(score) => {
+                        slots.push(slot);
+                        device_scores.extend(score);
+                    }
+                    Err(reason) => refusals.push((slot, reason)),
+                }
+            }
+        }
+        if !slots.is_empty() {
+            return Ok(Feasible { slots, global, device_scores });
+        }
+        candidates.for_each(|slot| refused.add_node(slot, class.reasons[slot].iter()));
+        for of_node in refusals.chunk_by(|a, b| a.0 == b.0) {
+            refused.add_node(of_node[0].0, of_node.iter().map(|(_, reason)| reason));
+        }
+        if let Some(mut plugin) = devices {
+            refused.stranded = plugin.stranded.take();
+            // Nobody should go from a node whose devices would not do anyway.
+            let count = refused.curable.len();
+            refused.curable.retain(|slot| matches!(plugin.judge(&cluster.nodes[*slot], count), Ok(Ok(_))));
+        }
+        Err(refused)
     }
 
     /// Counts cycles, for choices that are to differ from one to the next.
@@ -137,13 +261,8 @@ impl Scheduler {
     /// What speaks against a node as it would be. Judgements that are kept are neither used nor changed.
     pub(crate) fn refusals(&self, trial: &Trial<'_>) -> Vec<Reason> {
         let mut reasons = Vec::new();
-        for plugin in &self.locals {
-            plugin.filter(&trial.incoming.requirements, trial.node(), &mut reasons);
-            if !reasons.is_empty() {
-                return reasons;
-            }
-        }
-        trial.refusal().into_iter().collect()
+        filter_locally(&self.locals, &trial.incoming.requirements, trial.node(), &mut reasons);
+        if reasons.is_empty() { trial.refusal().into_iter().collect() } else { reasons }
     }
 
     /// The same, as if others were on the node that are to come there.
@@ -154,36 +273,38 @@ impl Scheduler {
         reasons
     }
 
-    fn best(
-        &self,
-        class: &Class,
-        global: &[Box<dyn Prepared>],
-        feasible: &[Slot],
-        cluster: &Cluster,
-    ) -> Slot {
-        let mut totals = vec![0i64; feasible.len()];
-        for (at, plugin) in self.locals.iter().enumerate() {
-            let raw: Option<Vec<i64>> =
-                feasible.iter().map(|slot| class.judgements[*slot].scores[at]).collect();
-            if let Some(mut scores) = raw {
+    fn best(&self, pod: &Pod, feasible: Feasible, cluster: &Cluster, verdict: Option<&Verdict>) -> Slot {
+        let Feasible { slots, global, mut device_scores } = feasible;
+        let mut totals: Vec<i64> = match verdict {
+            Some(verdict) => slots.iter().map(|slot| verdict.score(&cluster.nodes[*slot].name)).collect(),
+            None => vec![0; slots.len()],
+        };
+        let mut scores = Vec::with_capacity(slots.len());
+        for ((plugin, _, weight), column) in
+            self.locals.iter().zip(&self.classes[&pod.requirements.class].scores)
+        {
+            if !column.is_empty() {
+                scores.clear();
+                scores.extend(slots.iter().map(|slot| column[*slot]));
                 plugin.normalize().apply(&mut scores);
-                add(&mut totals, &scores, plugin.weight());
+                add(&mut totals, &scores, *weight);
             }
         }
-        for plugin in global {
-            if let Some(scores) = plugin.score(feasible, cluster) {
-                add(&mut totals, &scores, plugin.weight());
+        for plugin in &global {
+            let weight = self.profile.weight(plugin.name());
+            if weight > 0
+                && let Some(scores) = plugin.score(&slots, cluster)
+            {
+                add(&mut totals, &scores, weight);
             }
         }
+        Normalize::More.apply(&mut device_scores);
+        add(&mut totals, &device_scores, self.profile.weight(dynamic_resources::NAME));
         let best = totals.iter().copied().max().unwrap_or(0);
-        let ties: Vec<Slot> = feasible
-            .iter()
-            .zip(&totals)
-            .filter(|(_, total)| **total == best)
-            .map(|(slot, _)| *slot)
-            .collect();
+        let mut ties = slots.iter().zip(&totals).filter(|(_, total)| **total == best);
         // Equal nodes take turns; the clock stands in for a random choice and keeps runs repeatable.
-        ties[usize::try_from(self.clock).unwrap_or(0) % ties.len()]
+        let turn = usize::try_from(self.clock).unwrap_or(0) % ties.clone().count();
+        *ties.nth(turn).expect("the turn is less than the number of ties").0
     }
 
     fn judge(&mut self, pod: &Requirements, cluster: &Cluster) {
@@ -193,27 +314,69 @@ impl Scheduler {
                 self.classes.remove(&oldest);
             }
         }
-        let class = self.classes.entry(pod.class).or_default();
+        let (class, count) = (self.classes.entry(pod.class).or_default(), cluster.nodes.len());
         class.used = self.clock;
-        class.judgements.resize_with(cluster.nodes.len(), Judgement::default);
-        for (judgement, node) in class.judgements.iter_mut().zip(&cluster.nodes) {
-            if judgement.generation == node.generation || !node.known {
+        class.generations.resize(count, 0);
+        class.fits.resize(count, false);
+        class.reasons.resize_with(count, Vec::new);
+        class.scores.resize_with(self.locals.len(), Vec::new);
+        class
+            .scores
+            .iter_mut()
+            .filter(|column| !column.is_empty())
+            .for_each(|column| column.resize(count, 0));
+        for (slot, (judged, generation)) in
+            class.generations.iter_mut().zip(cluster.generations()).enumerate()
+        {
+            if *judged == generation {
                 continue;
             }
-            judgement.generation = node.generation;
-            judgement.reasons.clear();
-            for plugin in &self.locals {
-                plugin.filter(pod, node, &mut judgement.reasons);
-                if !judgement.reasons.is_empty() {
-                    break;
+            *judged = generation;
+            let (node, reasons) = (&cluster.nodes[slot], &mut class.reasons[slot]);
+            reasons.clear();
+            if node.known {
+                filter_locally(&self.locals, pod, node, reasons);
+            }
+            class.fits[slot] = node.known && reasons.is_empty();
+            for ((plugin, _, weight), column) in self.locals.iter().zip(&mut class.scores) {
+                let score =
+                    if class.fits[slot] && *weight > 0 { plugin.score(pod, node).unwrap_or(0) } else { 0 };
+                // As long as all nodes have 0, the column would change no order.
+                if score != 0 || !column.is_empty() {
+                    column.resize(count, 0);
+                    column[slot] = score;
                 }
             }
-            let feasible = judgement.reasons.is_empty();
-            let scores =
-                self.locals.iter().map(|plugin| if feasible { plugin.score(pod, node) } else { None });
-            judgement.scores = scores.collect();
         }
     }
+}
+
+/// Adds the reasons of the first plugin that has any.
+fn filter_locally(
+    locals: &[(Box<dyn Local>, bool, i64)],
+    pod: &Requirements,
+    node: &Node,
+    reasons: &mut Vec<Reason>,
+) {
+    for (plugin, ..) in locals.iter().filter(|(_, filters, _)| *filters) {
+        plugin.filter(pod, node, reasons);
+        if !reasons.is_empty() {
+            return;
+        }
+    }
+}
+
+/// Moves the nodes against which there are reasons from `slots` to `refusals`.
+fn narrow<R: IntoIterator<Item = Reason>>(
+    slots: &mut Vec<Slot>,
+    refusals: &mut Vec<(Slot, Reason)>,
+    mut reasons: impl FnMut(Slot) -> R,
+) {
+    slots.retain(|slot| {
+        let before = refusals.len();
+        refusals.extend(reasons(*slot).into_iter().map(|reason| (*slot, reason)));
+        refusals.len() == before
+    });
 }
 
 fn add(totals: &mut [i64], scores: &[i64], weight: i64) {

@@ -8,7 +8,10 @@ use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::Pod as KubePod;
 use serde_json::json;
 
-use crate::pod::{PREEMPTED, Pod};
+use crate::{
+    limits::EVICTION_TIMEOUT,
+    pod::{PREEMPTED, Pod},
+};
 
 /// Pods that are deleted at the same time for one other.
 const AT_ONCE: usize = 16;
@@ -18,8 +21,6 @@ pub(crate) struct Eviction {
     pub(crate) preemptor: Pod,
     pub(crate) node: String,
     pub(crate) victims: Vec<Arc<Pod>>,
-    /// Name of this scheduler.
-    pub(crate) scheduler: String,
 }
 
 /// What became of each victim.
@@ -31,16 +32,18 @@ pub(crate) struct Evicted {
 
 /// Tells the victims why, and deletes them with their grace. Those that end already are left alone.
 pub(crate) async fn evict(client: Client, eviction: Eviction) -> Evicted {
-    let Eviction { preemptor, node, victims, scheduler } = eviction;
+    let Eviction { preemptor, node, victims } = eviction;
     let living = victims.into_iter().filter(|victim| !victim.terminating);
     let deletions = living.map(|victim| {
-        let (client, scheduler) = (client.clone(), scheduler.clone());
+        let (client, scheduler) = (client.clone(), preemptor.scheduler.clone());
         async move {
-            let outcome = match delete(&client, &victim, &scheduler).await {
-                // Somebody was faster, or the name belongs to another pod by now.
-                Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
-                outcome => outcome,
-            };
+            let deleted = tokio::time::timeout(EVICTION_TIMEOUT, delete(&client, &victim, &scheduler)).await;
+            let outcome =
+                match deleted.unwrap_or_else(|late| Err(Error::internal("evict", victim.key(), late))) {
+                    // Somebody was faster, or the name belongs to another pod by now.
+                    Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
+                    outcome => outcome,
+                };
             (victim, outcome)
         }
     });

@@ -10,29 +10,40 @@
 //!
 //! The extension points and default plugins are kube-scheduler's, with the same feasible set for every pod:
 //! NodeUnschedulable, TaintToleration, NodeAffinity, NodePorts, NodeResourcesFit (least allocated), balanced
-//! allocation, VolumeRestrictions, NodeVolumeLimits, VolumeBinding, VolumeZone, PodTopologySpread, InterPodAffinity. A pod that fits nowhere
+//! allocation, VolumeRestrictions, NodeVolumeLimits, VolumeBinding, VolumeZone, PodTopologySpread, InterPodAffinity,
+//! DynamicResources. A pod that fits nowhere
 //! gets the condition `PodScheduled=False` and an event that says how many nodes refused it for which reason. If pods of lower
 //! priority must go for it, they are evicted ([`preemption`]), and their place is kept for it (`status.nominatedNodeName`).
 //!
 //! A pod whose claims wait for their first consumer gets its node first, then its claims are bound to volumes of that node, and
-//! only then the pod is bound.
+//! only then the pod is bound. In the same way the [`devices`] of its ResourceClaims are chosen with the node and written first.
+//!
+//! Pods choose a [`profile`] by `spec.schedulerName`. Profiles and [`extender`]s come from a KubeSchedulerConfiguration
+//! ([`configuration`]). The members of a gang get their nodes together or not at all.
 //!
 //! Promises: a pod is bound at most once (the API refuses a second binding); what was assumed and then refused
 //! is given back; a restart loses nothing, because the API is the only memory.
 //!
-//! Not done yet: dynamic resources, extenders, image locality.
+//! Not done yet: image locality, extended resources that a DeviceClass provides, preemption for gangs.
 
 mod bind;
 mod caches;
 mod claims;
 pub mod cluster;
+pub mod configuration;
 pub mod cycle;
+pub mod devices;
 mod evict;
+pub mod extender;
+mod gang;
+pub mod limits;
 pub mod plugins;
 pub mod pod;
 pub mod preemption;
+pub mod profile;
 pub mod queue;
 mod report;
+mod reserve;
 pub mod resources;
 pub mod selectors;
 mod service;

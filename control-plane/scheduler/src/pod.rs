@@ -9,10 +9,10 @@ use std::{
 use client::volumes;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    Affinity, Pod as KubePod, PodSpec, Toleration, TopologySpreadConstraint, Volume,
+    Affinity, Pod as KubePod, PodResourceClaim, PodSpec, Toleration, TopologySpreadConstraint, Volume,
 };
 
-use crate::resources::Resources;
+use crate::{profile, resources::Resources};
 
 /// Reason of the condition of pods that had to make room.
 pub const PREEMPTED: &str = "PreemptionByScheduler";
@@ -45,6 +45,27 @@ pub struct Claim {
     pub name: String,
     /// It is made for the pod alone.
     pub is_ephemeral: bool,
+}
+
+/// A ResourceClaim that a pod needs, in its namespace.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DeviceClaim {
+    /// The pod's spec names it.
+    Named(String),
+    /// It was made from a template, for this pod alone.
+    Generated(String),
+    /// It has yet to be made from a template.
+    Awaited,
+}
+
+impl DeviceClaim {
+    /// Its name, once it has one.
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Self::Named(name) | Self::Generated(name) => Some(name),
+            Self::Awaited => None,
+        }
+    }
 }
 
 /// What decides where a pod may go. Pods with equal requirements form a class and are judged once per node.
@@ -105,6 +126,8 @@ pub struct Pod {
     pub terminating: bool,
     /// Whether `status.phase` is final.
     pub finished: bool,
+    /// Whether that phase is `Succeeded`.
+    pub succeeded: bool,
     /// Whether it ends because the scheduler gave its place to another.
     pub preempted: bool,
     /// Whether it may take the place of pods with less priority.
@@ -115,8 +138,10 @@ pub struct Pod {
     pub nominated: String,
     /// Whether `spec.schedulingGates` still hold it back.
     pub gated: bool,
-    /// `spec.schedulerName`.
+    /// `spec.schedulerName`: its profile, if it is ours.
     pub scheduler: String,
+    /// Its ResourceClaims. They differ between pods of one class.
+    pub device_claims: Vec<DeviceClaim>,
     /// What decides where it may go.
     pub requirements: Arc<Requirements>,
 }
@@ -142,7 +167,19 @@ impl Pod {
             nominated: status.and_then(|status| status.nominated_node_name.clone()).unwrap_or_default(),
             finished: matches!(phase, "Succeeded" | "Failed"),
             gated: spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty()),
-            scheduler: spec.scheduler_name.clone().unwrap_or_default(),
+            succeeded: phase == "Succeeded",
+            scheduler: spec
+                .scheduler_name
+                .as_deref()
+                .filter(|name| !name.is_empty())
+                .unwrap_or(profile::DEFAULT)
+                .to_owned(),
+            device_claims: spec
+                .resource_claims
+                .iter()
+                .flatten()
+                .filter_map(|one| device_claim(pod, one))
+                .collect(),
             requirements: Arc::new(requirements(pod, spec, &namespace)),
             namespace,
         })
@@ -170,6 +207,18 @@ fn claims(pod: &KubePod, spec: &PodSpec) -> Vec<Claim> {
         Some(Claim { name: volumes::claim_of(pod, volume)?, is_ephemeral: volume.ephemeral.is_some() })
     };
     volumes.filter_map(claim).collect()
+}
+
+/// `None` if the status says that the pod needs no claim from this template.
+fn device_claim(pod: &KubePod, wanted: &PodResourceClaim) -> Option<DeviceClaim> {
+    if let Some(name) = &wanted.resource_claim_name {
+        return Some(DeviceClaim::Named(name.clone()));
+    }
+    let mut statuses = pod.status.iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
+    match statuses.find(|status| status.name == wanted.name) {
+        Some(status) => status.resource_claim_name.clone().map(DeviceClaim::Generated),
+        None => Some(DeviceClaim::Awaited),
+    }
 }
 
 fn requirements(pod: &KubePod, spec: &PodSpec, namespace: &str) -> Requirements {

@@ -63,15 +63,16 @@ impl Scheduler {
         let mut found: Vec<Candidate> = Vec::new();
         if !cluster.has_less_than(pod.priority) {
             // As each node would say; most pods that wait end here.
-            statuses.add(all.iter().map(|_| nobody()));
+            all.iter().for_each(|_| statuses.add(&nobody()));
             return Err(hopeless(refused, statuses));
         }
-        let (ahead, mut global) = (cluster.ahead_of(pod), plugins::prepare(&pod.requirements, cluster));
+        let ahead = cluster.ahead_of(pod, 0..cluster.nodes.len());
+        let mut global = plugins::prepare(&pod.requirements, cluster, self.profile());
         for slot in all[offset..].iter().chain(&all[..offset]) {
             let ahead = ahead.get(slot).map_or(&[][..], Vec::as_slice);
             match self.victims(Trial::new(pod, *slot, cluster, &mut global), *slot, ahead, budgets) {
                 Ok(candidate) => found.push(candidate),
-                Err(reasons) => statuses.add(reasons),
+                Err(reasons) => reasons.iter().for_each(|reason| statuses.add(reason)),
             }
             if found.len() >= enough && found.iter().any(|candidate| candidate.violations == 0) {
                 break;

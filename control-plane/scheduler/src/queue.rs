@@ -23,6 +23,27 @@ pub const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// A parked pod is tried again after this, whatever happened. kube-scheduler's default.
 pub const PARKED_MAX: Duration = Duration::from_secs(300);
 
+/// How long a pod waits between tries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Backoff {
+    /// After the first failure; doubles each time.
+    pub min: Duration,
+    /// At most.
+    pub max: Duration,
+}
+
+impl Default for Backoff {
+    fn default() -> Self {
+        Self { min: BACKOFF_MIN, max: BACKOFF_MAX }
+    }
+}
+
+impl Backoff {
+    fn after(self, failures: u32) -> Duration {
+        self.min.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(self.max)
+    }
+}
+
 /// Identity of a waiting pod.
 pub type Uid = String;
 
@@ -41,6 +62,17 @@ enum Place {
     Taken,
 }
 
+impl Place {
+    /// When a pod becomes active by itself.
+    fn due(self) -> Option<Instant> {
+        match self {
+            Self::BackingOff { until } => Some(until),
+            Self::Parked { since } => Some(since + PARKED_MAX),
+            Self::Active { .. } | Self::Taken => None,
+        }
+    }
+}
+
 #[derive(Debug)]
 struct Waiting {
     place: Place,
@@ -57,9 +89,17 @@ pub struct Queue {
     /// Highest priority first, then oldest.
     active: BTreeMap<(i64, u64), Uid>,
     next: u64,
+    backoff: Backoff,
+    /// No pod is due before this, so that most ticks need not look at any. `None` if none is parked or backs off.
+    due: Option<Instant>,
 }
 
 impl Queue {
+    /// An empty queue.
+    pub fn new(backoff: Backoff) -> Self {
+        Self { backoff, ..Self::default() }
+    }
+
     /// How many pods wait, wherever.
     pub fn len(&self) -> usize {
         self.waiting.len()
@@ -95,7 +135,17 @@ impl Queue {
         }
     }
 
-    fn activate(&mut self, uid: &str) {
+    /// A pod is scheduled now, out of turn.
+    pub fn take(&mut self, uid: &str) {
+        let Some(waiting) = self.waiting.get_mut(uid) else { return };
+        if let Place::Active { rank } = std::mem::replace(&mut waiting.place, Place::Taken) {
+            self.active.remove(&rank);
+        }
+        waiting.helped = false;
+    }
+
+    /// A pod gets its turn without a back-off.
+    pub fn activate(&mut self, uid: &str) {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
         if let Place::Active { rank } = waiting.place {
             self.active.remove(&rank);
@@ -127,17 +177,19 @@ impl Queue {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
         waiting.failures += 1;
         waiting.place = if waiting.helped {
-            Place::BackingOff { until: now + backoff(waiting.failures) }
+            Place::BackingOff { until: now + self.backoff.after(waiting.failures) }
         } else {
             Place::Parked { since: now }
         };
+        self.due = earlier(self.due, waiting.place.due());
     }
 
     /// Binding failed: try again after a back-off.
     pub fn retry(&mut self, uid: &str, now: Instant) {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
         waiting.failures += 1;
-        waiting.place = Place::BackingOff { until: now + backoff(waiting.failures) };
+        waiting.place = Place::BackingOff { until: now + self.backoff.after(waiting.failures) };
+        self.due = earlier(self.due, waiting.place.due());
     }
 
     /// Nodes or placed pods changed in a way that may help: parked pods are tried again after their back-off.
@@ -147,10 +199,15 @@ impl Queue {
 
     /// The same for some of them.
     pub fn help_some(&mut self, now: Instant, is_helped: impl Fn(&str) -> bool) {
-        for (_, waiting) in self.waiting.iter_mut().filter(|(uid, _)| is_helped(uid)) {
+        let can_be_helped = |waiting: &Waiting| matches!(waiting.place, Place::Parked { .. } | Place::Taken);
+        for (_, waiting) in
+            self.waiting.iter_mut().filter(|(uid, waiting)| can_be_helped(waiting) && is_helped(uid))
+        {
             match waiting.place {
                 Place::Parked { since } => {
-                    waiting.place = Place::BackingOff { until: (since + backoff(waiting.failures)).max(now) };
+                    waiting.place =
+                        Place::BackingOff { until: (since + self.backoff.after(waiting.failures)).max(now) };
+                    self.due = earlier(self.due, waiting.place.due());
                 }
                 Place::Taken => waiting.helped = true,
                 Place::Active { .. } | Place::BackingOff { .. } => {}
@@ -160,30 +217,27 @@ impl Queue {
 
     /// Activates what has waited long enough; answers when to call again.
     pub fn tick(&mut self, now: Instant) -> Option<Instant> {
+        if self.due.is_none_or(|at| at > now) {
+            return self.due;
+        }
         let mut due = Vec::new();
-        let mut next: Option<Instant> = None;
+        self.due = None;
         for (uid, waiting) in &self.waiting {
-            let at = match waiting.place {
-                Place::BackingOff { until } => until,
-                Place::Parked { since } => since + PARKED_MAX,
-                Place::Active { .. } | Place::Taken => continue,
-            };
-            if at <= now {
-                due.push(uid.clone());
-            } else {
-                next = Some(next.map_or(at, |other| other.min(at)));
+            match waiting.place.due() {
+                Some(at) if at <= now => due.push(uid.clone()),
+                later => self.due = earlier(self.due, later),
             }
         }
         due.sort();
         for uid in due {
             self.activate(&uid);
         }
-        next
+        self.due
     }
 }
 
-fn backoff(failures: u32) -> Duration {
-    BACKOFF_MIN.saturating_mul(1 << failures.saturating_sub(1).min(8)).min(BACKOFF_MAX)
+fn earlier(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
+    a.into_iter().chain(b).min()
 }
 
 #[cfg(test)]
@@ -230,7 +284,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn backoff_doubles_up_to_its_bound() {
-        let waits: Vec<u64> = (1..=6).map(|n| backoff(n).as_secs()).collect();
+        let waits: Vec<u64> = (1..=6).map(|n| Backoff::default().after(n).as_secs()).collect();
         assert_eq!(waits, [1, 2, 4, 8, 10, 10]);
     }
 

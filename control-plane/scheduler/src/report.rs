@@ -1,46 +1,77 @@
 //! Tells people and programs why a pod waits: an event, the condition PodScheduled, and the node whose pods make room for it.
 
-use std::sync::Arc;
-
-use api::{
-    Reason,
-    objects::{PatchType, Target},
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
 };
-use bytes::Bytes;
+
+use api::objects::PatchType;
 use client::{
-    Client, Context, Informer,
+    Client, Context, Error, Informer, ObjectKey,
+    error::chain,
     events::{EventType, Recorder},
+    refs,
 };
 use k8s_openapi::api::core::v1::{ObjectReference, Pod as KubePod};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
-use tokio_util::task::TaskTracker;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::warn;
 
-use crate::pod::Pod;
+use crate::{pod::Pod, profile::Profile};
 
-/// Most reports on their way at once; further ones are sent when the pod is tried again.
+/// Most reports on their way at once; further ones wait.
 const REPORTS_MAX: usize = 64;
+/// Tries of a report while others change its pod; then it is left to the pod's next cycle.
+const TRIES_MAX: usize = 5;
+
+/// What is to be written to the status of a pod.
+struct Report {
+    uid: String,
+    /// Reason and message of the condition, unless it stays as it is.
+    condition: Option<(String, String)>,
+    nominated: String,
+}
+
+/// Reports that wait: the newest for each pod, so there are no more of them than pods.
+#[derive(Default)]
+struct Backlog {
+    reports: BTreeMap<ObjectKey, Report>,
+    writers: usize,
+}
 
 /// Where it is told.
 pub(crate) struct Reporter {
-    events: Recorder,
+    /// By profile: events name the scheduler that their pod asked for.
+    events: HashMap<String, Recorder>,
     client: Client,
     pods: Informer<KubePod>,
-    under_way: Arc<Semaphore>,
+    backlog: Arc<Mutex<Backlog>>,
+    shutdown: CancellationToken,
     tasks: TaskTracker,
 }
 
 impl Reporter {
-    pub(crate) fn new(context: &Context, scheduler_name: &str, pods: Informer<KubePod>) -> Self {
-        let (events, writer) = Recorder::new(Client::new(Arc::clone(&context.objects)), scheduler_name, "");
-        let tasks = TaskTracker::new();
-        tasks.spawn(writer.run(context.shutdown.clone()));
-        let under_way = Arc::new(Semaphore::new(REPORTS_MAX));
-        Self { events, client: context.client("kube-scheduler"), pods, under_way, tasks }
+    pub(crate) fn new(context: &Context, profiles: &[Profile], pods: Informer<KubePod>) -> Self {
+        let (mut events, tasks) = (HashMap::new(), TaskTracker::new());
+        for Profile { name, .. } in profiles {
+            let (recorder, writer) = Recorder::new(Client::new(Arc::clone(&context.objects)), name, "");
+            tasks.spawn(writer.run(context.shutdown.clone()));
+            events.insert(name.clone(), recorder);
+        }
+        let (backlog, shutdown) = (Arc::default(), context.shutdown.clone());
+        Self { events, client: context.client("kube-scheduler"), pods, backlog, shutdown, tasks }
     }
 
-    pub(crate) fn event(&self, pod: &Pod, kind: EventType, reason: &str, message: impl Into<String>) {
+    /// An event about a pod, from the scheduler with this name.
+    pub(crate) fn event(
+        &self,
+        scheduler: &str,
+        pod: &Pod,
+        kind: EventType,
+        reason: &str,
+        message: impl Into<String>,
+    ) {
         let about = ObjectReference {
             api_version: Some("v1".to_owned()),
             kind: Some("Pod".to_owned()),
@@ -49,57 +80,87 @@ impl Reporter {
             uid: Some(pod.uid.clone()),
             ..ObjectReference::default()
         };
-        self.events.event(&about, kind, reason, message);
+        if let Some(recorder) = self.events.get(scheduler) {
+            recorder.event(&about, kind, reason, message);
+        }
     }
 
     /// No node has the pod, because of `why`; it waits for others to leave the node `nominated`, if that is not empty.
     pub(crate) fn unscheduled(&self, pod: &Pod, reason: &str, why: &str, nominated: &str) {
-        self.event(pod, EventType::Warning, "FailedScheduling", why);
-        let Some(cached) = self.pods.find(&pod.namespace, &pod.name) else { return };
-        let known = cached.status.iter().flat_map(|s| s.conditions.iter().flatten());
-        let is_said = known
-            .into_iter()
-            .any(|c| c.type_ == "PodScheduled" && c.status == "False" && c.message.as_deref() == Some(why));
-        let mut status = json!({});
-        if !is_said {
-            let now = k8s_openapi::jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-            status["conditions"] = json!([{"type": "PodScheduled", "status": "False", "reason": reason,
-                "message": why, "lastTransitionTime": now}]);
-        }
-        if nominated_of(&cached) != nominated {
-            status["nominatedNodeName"] = json!(Some(nominated).filter(|name| !name.is_empty()));
-        }
-        self.patch(pod, status);
+        self.event(&pod.scheduler, pod, EventType::Warning, "FailedScheduling", why);
+        self.send(pod, Some((reason.to_owned(), why.to_owned())), nominated);
     }
 
     /// The pod waits for no node any more.
     pub(crate) fn withdrawn(&self, pod: &Pod) {
-        if self.pods.find(&pod.namespace, &pod.name).is_some_and(|cached| !nominated_of(&cached).is_empty()) {
-            self.patch(pod, json!({"nominatedNodeName": null}));
-        }
+        self.send(pod, None, "");
     }
 
-    fn patch(&self, pod: &Pod, status: Value) {
-        if status.as_object().is_none_or(serde_json::Map::is_empty) {
-            return;
+    fn send(&self, pod: &Pod, condition: Option<(String, String)>, nominated: &str) {
+        let (key, mut backlog) = (ObjectKey::new(&pod.namespace, &pod.name), self.backlog.lock());
+        let earlier = backlog.reports.remove(&key).filter(|earlier| earlier.uid == pod.uid);
+        let condition = condition.or(earlier.and_then(|earlier| earlier.condition));
+        backlog
+            .reports
+            .insert(key, Report { uid: pod.uid.clone(), condition, nominated: nominated.to_owned() });
+        if backlog.writers < REPORTS_MAX {
+            backlog.writers += 1;
+            let writer = write_all(self.client.clone(), self.pods.clone(), Arc::clone(&self.backlog));
+            self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(writer));
         }
-        let Ok(permit) = Arc::clone(&self.under_way).try_acquire_owned() else { return };
-        let body = Bytes::from(json!({"metadata": {"uid": pod.uid}, "status": status}).to_string());
-        let pods = client::typed::resource_of::<KubePod>();
-        let target = Target::new(pods, &pod.namespace, &pod.name).subresource("status");
-        let (client, key) = (self.client.clone(), pod.key());
-        self.tasks.spawn(async move {
-            let _permit = permit;
-            let patched =
-                client.objects().patch(&target, PatchType::Strategic, body, client.write_options()).await;
-            if let Err(why) = patched
-                && !why.is(Reason::NotFound)
-                && !why.is(Reason::Conflict)
-            {
-                warn!(pod = %key, %why, "cannot report why the pod waits");
-            }
-        });
     }
+}
+
+async fn write_all(client: Client, pods: Informer<KubePod>, backlog: Arc<Mutex<Backlog>>) {
+    let next = || {
+        let mut backlog = backlog.lock();
+        let next = backlog.reports.pop_first();
+        backlog.writers -= usize::from(next.is_none());
+        next
+    };
+    while let Some((key, report)) = next() {
+        if let Some(pod) = pods.get(&key)
+            && let Err(error) = write(&client, pod, &report).await
+            && !error.is_not_found()
+        {
+            warn!(pod = %key, why = chain(&error), "cannot report why the pod waits");
+        }
+    }
+}
+
+/// The patch names the version that it was made for, so that a report that is late does not call a bound pod unschedulable.
+async fn write(client: &Client, mut pod: Arc<KubePod>, report: &Report) -> Result<(), Error> {
+    for _ in 0..TRIES_MAX {
+        let Some(status) = changes(&pod, report) else { break };
+        let patch = json!({"metadata": {"resourceVersion": pod.metadata.resource_version}, "status": status});
+        let (namespace, name) = (refs::namespace(&*pod), refs::name(&*pod));
+        match client.patch::<KubePod>(namespace, name, "status", PatchType::Strategic, &patch).await {
+            Err(error) if error.is_conflict() => pod = Arc::new(client.get(namespace, name).await?),
+            outcome => return outcome.map(drop),
+        }
+    }
+    Ok(())
+}
+
+/// What the status lacks of a report; `None` if nothing, or if the report is outdated.
+fn changes(pod: &KubePod, report: &Report) -> Option<Value> {
+    if refs::uid(pod) != report.uid || pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()) {
+        return None;
+    }
+    let mut status = json!({});
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let said = conditions.find(|one| one.type_ == "PodScheduled" && one.status == "False");
+    if let Some((reason, why)) = &report.condition
+        && said.is_none_or(|said| said.message.as_ref() != Some(why))
+    {
+        let since =
+            said.and_then(|said| said.last_transition_time.clone()).unwrap_or_else(client::clock::time);
+        status["conditions"] = json!([{"type": "PodScheduled", "status": "False", "reason": reason, "message": why, "lastTransitionTime": since}]);
+    }
+    if nominated_of(pod) != report.nominated {
+        status["nominatedNodeName"] = json!(Some(&report.nominated).filter(|name| !name.is_empty()));
+    }
+    (status != json!({})).then_some(status)
 }
 
 fn nominated_of(pod: &KubePod) -> &str {

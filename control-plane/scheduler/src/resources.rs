@@ -114,6 +114,24 @@ impl Resources {
         total
     }
 
+    /// The amount of one resource.
+    pub fn get(&self, name: &str) -> i64 {
+        match name {
+            "cpu" => self.cpu_m,
+            "memory" => self.memory,
+            "ephemeral-storage" => self.ephemeral_storage,
+            other => self.extended.get(other).copied().unwrap_or(0),
+        }
+    }
+
+    /// How much of a resource a node would use with this added, at most all, and how much it has. `None` if the resource is not to be
+    /// scored: the node has none, or it is an extended one that is not asked for.
+    pub fn share_after(&self, used: &Self, all: &Self, name: &str) -> Option<(i64, i64)> {
+        let (asked, all) = (self.get(name), all.get(name));
+        let matters = asked > 0 || matches!(name, "cpu" | "memory" | "ephemeral-storage");
+        (all > 0 && matters).then(|| (used.get(name).saturating_add(asked).min(all), all))
+    }
+
     /// Whether this is more than another amount, of anything.
     pub fn exceeds(&self, other: &Self) -> bool {
         let of = |name: &String| other.extended.get(name).copied().unwrap_or(0);

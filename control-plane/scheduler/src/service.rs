@@ -1,36 +1,51 @@
 //! The loop: follows the API, runs cycles, and brings what they decide to the API.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use client::{Context, Plugin};
+use client::{Context, ObjectKey, Plugin, informer::Changes};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::Instant;
 use tracing::info;
 
-use crate::{bind, evict, work::Work};
+use crate::{
+    bind::{self, Placed},
+    claims::Claims,
+    evict,
+    extender::{Consultation, Extender},
+    profile::Profile,
+    queue::Backoff,
+    reserve::Reserver,
+    work::Work,
+};
 
 /// How the scheduler behaves.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Pods are ours when `spec.schedulerName` is this, or empty.
-    pub scheduler_name: String,
+    /// Pods are ours when `spec.schedulerName` names one of these. By default `default-scheduler` and `kontiki-bin-packing`.
+    pub profiles: Vec<Profile>,
+    /// Who else is asked, in this order, for the pods of all profiles.
+    pub extenders: Vec<Arc<Extender>>,
+    /// How long a pod waits between tries.
+    pub backoff: Backoff,
     /// Most pods placed before their bindings are sent together.
     pub batch_pods_max: usize,
     /// Most batches on their way at once; beyond that placing waits.
     pub batches_max: usize,
     /// Most pods whose claims are being bound at once; further ones are tried again later.
     pub claiming_max: usize,
-    /// Most pods for which others are being evicted at once; further ones are tried again later.
+    /// Most pods for which others are being evicted at once; beyond that placing waits.
     pub evicting_max: usize,
-    /// How long a pod may wait for its claims to be bound before it is scheduled anew. kube-scheduler's default.
+    /// How long a pod may wait for its volumes, and for its devices, before it is scheduled anew. kube-scheduler's default.
     pub claims_timeout: Duration,
 }
 
 impl Default for Options {
     fn default() -> Self {
         Self {
-            scheduler_name: "default-scheduler".to_owned(),
+            profiles: vec![Profile::default(), Profile::bin_packing()],
+            extenders: Vec::new(),
+            backoff: Backoff::default(),
             batch_pods_max: 128,
             batches_max: 4,
             claiming_max: 512,
@@ -67,37 +82,54 @@ impl Plugin for Scheduling {
         let (mut classes, mut drivers) = (work.caches.classes.changes(), work.caches.drivers.changes());
         let mut provisioners = work.caches.provisioners.changes();
         let mut capacities = work.caches.capacities.changes();
+        let (mut slices, mut device_classes) =
+            (work.caches.slices.changes(), work.caches.device_classes.changes());
+        let (mut device_claims, mut pod_groups) = (work.caches.device_claims.changes(), None);
         tokio::select! {
             () = context.shutdown.cancelled() => return,
             () = context.informers.wait_synced() => {}
         }
-        info!("scheduler follows pods, nodes and volumes");
+        info!("scheduler follows pods, nodes, volumes and devices");
         work.read_all();
         let client = context.client("kube-scheduler");
         let mut bindings = FuturesUnordered::new();
         let mut claiming = FuturesUnordered::new();
         let mut evictions = FuturesUnordered::new();
+        let mut releases = FuturesUnordered::new();
+        let mut consultations = FuturesUnordered::new();
+        // Pods whose claims are ready, and members of gangs, for which no batch was free yet.
+        let mut unbound: Vec<Placed> = Vec::new();
         loop {
             let wake = work.queue.tick(Instant::now());
             while bindings.len() < work.options.batches_max {
-                let round = work.place_some();
-                claiming.extend(round.claiming.into_iter().map(|placed| work.claims().bind(placed)));
+                let round = work.place_some(work.options.batch_pods_max.saturating_sub(unbound.len()));
+                claiming.extend(
+                    round.claiming.into_iter().map(|placed| prepare(work.claims(), work.reserver(), placed)),
+                );
+                consultations.extend(round.consultation.map(Consultation::run));
+                for (pod, key) in round.releases {
+                    let reserver = work.reserver();
+                    releases.push(async move { (reserver.release(&pod, &key).await, key) });
+                }
                 evictions.extend(round.evictions.into_iter().map(|one| evict::evict(client.clone(), one)));
-                if round.placed.is_empty() {
+                unbound.extend(round.placed);
+                if unbound.is_empty() {
                     break;
                 }
-                bindings.push(bind::bind(client.clone(), round.placed));
+                let batch = unbound.drain(..unbound.len().min(work.options.batch_pods_max)).collect();
+                bindings.push(bind::bind(client.clone(), batch));
             }
-            let ready = work.queue.is_ready() && bindings.len() < work.options.batches_max;
+            if pod_groups.is_none() {
+                pod_groups = work.pod_groups.as_ref().map(client::Informer::changes);
+            }
+            let ready = work.is_ready() && bindings.len() < work.options.batches_max;
             tokio::select! {
                 biased;
                 () = context.shutdown.cancelled() => return,
                 Some(outcomes) = bindings.next() => work.bound(outcomes),
-                Some((placed, outcome)) = claiming.next() => {
-                    if let Some(placed) = work.claimed(placed, outcome) {
-                        bindings.push(bind::bind(client.clone(), vec![placed]));
-                    }
-                }
+                Some((placed, outcome)) = claiming.next() => unbound.extend(work.claimed(placed, outcome)),
+                Some((latest, key)) = releases.next() => work.released(&key, latest.as_ref()),
+                Some(verdict) = consultations.next() => work.consulted(verdict),
                 Some(outcome) = evictions.next() => work.evicted(outcome),
                 changed = nodes.next_batch() => changed.iter().for_each(|key| work.node_changed(key)),
                 changed = claims.next_batch() => work.claims_changed(&changed),
@@ -106,12 +138,33 @@ impl Plugin for Scheduling {
                 changed = drivers.next_batch() => work.drivers_changed(&changed),
                 changed = provisioners.next_batch() => work.provisioners_changed(&changed),
                 changed = capacities.next_batch() => work.capacities_changed(&changed),
+                changed = device_classes.next_batch() => work.device_classes_changed(&changed),
+                changed = slices.next_batch() => work.slices_changed(&changed),
+                changed = device_claims.next_batch() => work.device_claims_changed(&changed),
+                changed = next_if_followed(&mut pod_groups) => work.pod_groups_changed(changed),
                 changed = pods.next_batch() => changed.iter().for_each(|key| work.pod_changed(key)),
                 changed = namespaces.next_batch() => changed.iter().for_each(|key| work.namespace_changed(key)),
                 () = until(wake) => {}
                 () = std::future::ready(()), if ready => tokio::task::yield_now().await,
             }
         }
+    }
+}
+
+/// Volumes first: they may take minutes, and devices that are written to a claim are kept even if the scheduler is replaced.
+async fn prepare(claims: Claims, reserver: Reserver, placed: Placed) -> (Placed, Result<(), String>) {
+    let (mut placed, mut outcome) =
+        if placed.claims.is_empty() { (placed, Ok(())) } else { claims.bind(placed).await };
+    if outcome.is_ok() {
+        outcome = reserver.reserve(&mut placed).await;
+    }
+    (placed, outcome)
+}
+
+async fn next_if_followed(changes: &mut Option<Changes>) -> BTreeSet<ObjectKey> {
+    match changes {
+        Some(changes) => changes.next_batch().await,
+        None => std::future::pending().await,
     }
 }
 

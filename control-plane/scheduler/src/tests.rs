@@ -1,6 +1,11 @@
 //! The feasible set and the choice, as tables of clusters and pods.
 
+mod allocator;
+mod devices;
+mod extenders;
+mod gangs;
 mod preemption;
+mod profiles;
 mod service;
 mod volumes;
 

@@ -1,27 +1,32 @@
 //! What the scheduler knows and what waits: takes changes of the API in, and hands decisions out.
 
+mod devices;
 mod follow;
+mod gangs;
+mod place;
 
 use std::collections::HashMap;
 
 use api::{Reason, Status};
-use client::{Client, Context, ObjectKey, events::EventType, refs};
+use client::{Client, Context, Informer, Informers, ObjectKey, events::EventType, refs};
 use tokio::time::Instant;
-use tracing::{debug, warn};
+use tracing::warn;
 
+use self::{gangs::Attempt, place::Consulting};
 use crate::{
     Options,
     bind::Placed,
     caches::Caches,
     claims::Claims,
-    cluster::{Cluster, Slot},
-    cycle::{Scheduler, Unschedulable},
+    cluster::Cluster,
+    cycle::Scheduler,
     evict::{Evicted, Eviction},
-    plugins::volume_binding::VolumeBinding,
+    extender::Consultation,
+    gang::{Gangs, PodGroup},
     pod::Pod,
-    preemption::Candidate,
     queue::Queue,
     report::Reporter,
+    reserve::Reserver,
 };
 
 /// The state of the loop.
@@ -29,8 +34,14 @@ pub(crate) struct Work {
     pub(crate) options: Options,
     pub(crate) caches: Caches,
     pub(crate) queue: Queue,
+    pub(crate) pod_groups: Option<Informer<PodGroup>>,
+    informers: Informers,
     cluster: Cluster,
-    scheduler: Scheduler,
+    /// By the name of their profile.
+    schedulers: HashMap<String, Scheduler>,
+    gangs: Gangs,
+    attempt: Option<Attempt>,
+    consulting: Consulting,
     /// Pods by UID, as last read; those that wait for a node.
     waiting: HashMap<String, Pod>,
     /// UID of each known pod by key, since a deletion delivers only the key.
@@ -52,19 +63,32 @@ pub(crate) struct Round {
     pub(crate) claiming: Vec<Placed>,
     /// Pods to delete.
     pub(crate) evictions: Vec<Eviction>,
+    /// ResourceClaims that pods give up.
+    pub(crate) releases: Vec<(Pod, ObjectKey)>,
+    /// What extenders are asked before any further pod is placed.
+    pub(crate) consultation: Option<Consultation>,
 }
 
 impl Work {
     pub(crate) fn new(options: Options, context: &Context) -> Self {
         let caches = Caches::new(&context.informers);
         Self {
-            reporter: Reporter::new(context, &options.scheduler_name, caches.pods.clone()),
+            reporter: Reporter::new(context, &options.profiles, caches.pods.clone()),
             client: context.client("kube-scheduler"),
+            schedulers: options
+                .profiles
+                .iter()
+                .map(|one| (one.name.clone(), Scheduler::new(one.clone())))
+                .collect(),
+            queue: Queue::new(options.backoff),
             options,
             caches,
-            queue: Queue::default(),
+            pod_groups: None,
+            informers: context.informers.clone(),
             cluster: Cluster::default(),
-            scheduler: Scheduler::default(),
+            gangs: Gangs::default(),
+            attempt: None,
+            consulting: Consulting::No,
             waiting: HashMap::new(),
             uids: HashMap::new(),
             claiming: 0,
@@ -84,79 +108,14 @@ impl Work {
         }
     }
 
-    /// Runs cycles until the queue is empty or a batch is full.
-    pub(crate) fn place_some(&mut self) -> Round {
-        let mut round = Round::default();
-        while round.placed.len() + round.claiming.len() < self.options.batch_pods_max {
-            let Some(uid) = self.queue.pop() else { break };
-            let Some(pod) = self.waiting.get(&uid).cloned() else {
-                self.queue.remove(&uid);
-                continue;
-            };
-            match self.scheduler.choose(&pod, &mut self.cluster) {
-                Ok(slot) => self.place(pod, slot, &mut round),
-                Err(refused) => self.refuse(&pod, &refused, &mut round),
-            }
+    /// What is needed to write ResourceClaims.
+    pub(crate) fn reserver(&self) -> Reserver {
+        Reserver {
+            client: self.client.clone(),
+            pods: self.caches.pods.clone(),
+            claims: self.caches.device_claims.clone(),
+            timeout: self.options.claims_timeout,
         }
-        round
-    }
-
-    fn place(&mut self, pod: Pod, slot: Slot, round: &mut Round) {
-        let node = &self.cluster.nodes[slot];
-        let decided = match pod.requirements.claims.as_slice() {
-            [] => Ok(Vec::new()),
-            _ => VolumeBinding::prepare(&pod.requirements, &self.cluster.storage).decide(node),
-        };
-        let node = node.name.clone();
-        let claims = match decided {
-            Ok(claims) if claims.is_empty() || self.claiming < self.options.claiming_max => claims,
-            Ok(_) | Err(_) => return self.queue.retry(&pod.uid, Instant::now()),
-        };
-        self.cluster.withdraw(&pod.uid);
-        self.cluster.place(&pod, &node);
-        self.cluster.storage.decide(&claims);
-        self.claiming += usize::from(!claims.is_empty());
-        let list = if claims.is_empty() { &mut round.placed } else { &mut round.claiming };
-        list.push(Placed { pod, node, claims });
-    }
-
-    /// No node fits. Perhaps others must go.
-    fn refuse(&mut self, pod: &Pod, refused: &Unschedulable, round: &mut Round) {
-        let mut why = refused.to_string();
-        debug!(pod = %pod.key(), %why, "pod fits nowhere");
-        self.queue.park(&pod.uid, Instant::now());
-        if refused.nodes > 0 && self.evicting < self.options.evicting_max {
-            let budgets = self.caches.budgets.list();
-            match self.scheduler.preempt(pod, refused, &budgets, &mut self.cluster) {
-                Ok(candidate) => self.make_room(pod, candidate, round),
-                Err(nobody) => {
-                    why = format!("{why} preemption: {}", nobody.why);
-                    if !nobody.keeps_waiting {
-                        self.cluster.withdraw(&pod.uid);
-                    }
-                }
-            }
-        } else if refused.nodes > 0 {
-            self.queue.help_some(Instant::now(), |uid| uid == pod.uid);
-        }
-        let nominated = self.cluster.nomination(&pod.uid).map(|slot| self.cluster.nodes[slot].name.clone());
-        self.reporter.unscheduled(pod, "Unschedulable", &why, &nominated.unwrap_or_default());
-    }
-
-    fn make_room(&mut self, pod: &Pod, candidate: Candidate, round: &mut Round) {
-        let Candidate { slot, victims, .. } = candidate;
-        victims.iter().for_each(|victim| self.cluster.doom(&victim.uid));
-        // Who hoped for the same place must look elsewhere.
-        for other in self.cluster.behind(pod, slot) {
-            self.cluster.withdraw(&other.uid);
-            self.reporter.withdrawn(&other);
-            self.queue.add(&other.uid, other.priority);
-        }
-        self.cluster.nominate(pod, slot);
-        self.evicting += 1;
-        let (preemptor, node) = (pod.clone(), self.cluster.nodes[slot].name.clone());
-        let scheduler = self.options.scheduler_name.clone();
-        round.evictions.push(Eviction { preemptor, node, victims, scheduler });
     }
 
     /// Pods were evicted, or could not be.
@@ -167,7 +126,13 @@ impl Work {
             match outcome {
                 Ok(()) => {
                     let message = format!("Preempted by pod {} on node {node}", preemptor.uid);
-                    self.reporter.event(&victim, EventType::Normal, "Preempted", message);
+                    self.reporter.event(
+                        &preemptor.scheduler,
+                        &victim,
+                        EventType::Normal,
+                        "Preempted",
+                        message,
+                    );
                 }
                 Err(error) => {
                     let error = client::error::chain(&error);
@@ -183,13 +148,20 @@ impl Work {
     pub(crate) fn claimed(&mut self, placed: Placed, outcome: Result<(), String>) -> Option<Placed> {
         self.claiming -= 1;
         // What was decided is forgotten, so what came of it must be known before.
-        self.claims_changed(&placed.claims.iter().map(|(key, _)| key.clone()).collect());
-        self.volumes_changed(&self.volumes_of(&placed));
-        self.cluster.storage.settle(&placed.claims);
+        if !placed.claims.is_empty() {
+            self.claims_changed(&placed.claims.iter().map(|(key, _)| key.clone()).collect());
+            self.volumes_changed(&self.volumes_of(&placed));
+            self.cluster.storage.settle(&placed.claims);
+        }
+        if self.cluster.devices.settle(&placed.devices) {
+            self.devices_changed();
+        }
         let Err(why) = outcome else { return Some(placed) };
         let pod = &placed.pod;
         warn!(pod = %pod.key(), node = placed.node, why, "claims were not bound");
-        self.release(&pod.uid);
+        if !self.is_confirmed(pod) {
+            self.release(&pod.uid);
+        }
         if self.waiting.contains_key(&pod.uid) {
             self.queue.retry(&pod.uid, Instant::now());
             self.reporter.unscheduled(pod, "SchedulerError", &why, "");
@@ -210,25 +182,34 @@ impl Work {
                     self.waiting.remove(&pod.uid);
                     self.queue.remove(&pod.uid);
                     let message = format!("Successfully assigned {} to {node}", pod.key());
-                    self.reporter.event(&pod, EventType::Normal, "Scheduled", message);
+                    self.reporter.event(&pod.scheduler, &pod, EventType::Normal, "Scheduled", message);
                 }
                 Err(why) => {
                     // Unless the API meanwhile told us that the pod is bound, the assumption was wrong.
-                    let known = self.caches.pods.find(&pod.namespace, &pod.name);
-                    let confirmed = known.is_some_and(|known| {
-                        refs::uid(known.as_ref()) == pod.uid
-                            && known.spec.as_ref().is_some_and(|s| s.node_name.is_some())
-                    });
-                    if !confirmed {
+                    if !self.is_confirmed(&pod) {
                         self.release(&pod.uid);
                         self.queue.retry(&pod.uid, Instant::now());
                     }
                     if !why.is(Reason::NotFound) && !why.is(Reason::Conflict) {
                         warn!(pod = %pod.key(), %node, %why, "binding was refused");
+                        self.reporter.event(
+                            &pod.scheduler,
+                            &pod,
+                            EventType::Warning,
+                            "FailedScheduling",
+                            format!("Binding rejected: {}", why.message),
+                        );
                     }
                 }
             }
         }
+    }
+
+    /// Whether the API has told us that the pod has a node.
+    fn is_confirmed(&self, pod: &Pod) -> bool {
+        self.caches.pods.find(&pod.namespace, &pod.name).is_some_and(|known| {
+            refs::uid(known.as_ref()) == pod.uid && known.spec.as_ref().is_some_and(|s| s.node_name.is_some())
+        })
     }
 
     /// Something happened that may help those of the waiting pods.

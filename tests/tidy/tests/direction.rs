@@ -15,7 +15,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("registry", &["api", "expressions", "store-client"]),
     ("apiserver", &["api", "expressions", "registry", "proto"]),
     ("client", &["api", "proto"]),
-    ("scheduler", &["api", "client"]),
+    ("scheduler", &["api", "client", "expressions"]),
     ("routes", &["api"]),
     ("controllers", &["api", "client", "routes"]),
     ("node-agent", &["api", "client", "proto", "runtime", "network", "dns"]),

@@ -13,7 +13,7 @@ mod proxy;
 
 pub(crate) mod forwarding;
 pub(crate) mod tunnel;
-pub(crate) mod unverified;
+pub mod unverified;
 
 use api::Status;
 use http::Request;

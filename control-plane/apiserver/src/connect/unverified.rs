@@ -49,7 +49,7 @@ impl ServerCertVerifier for Any {
 }
 
 /// Believes every certificate.
-pub(crate) fn builder() -> rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert> {
+pub fn builder() -> rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()

@@ -13,7 +13,7 @@ mod destination;
 pub(crate) mod failure;
 pub(crate) mod recent;
 mod service;
-pub(crate) mod trust;
+pub mod trust;
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,10 +1,20 @@
-//! NodeResourcesBalancedAllocation: prefers nodes on which CPU and memory fill up evenly.
+//! NodeResourcesBalancedAllocation: prefers nodes whose resources the pod leaves more evenly used than they were.
 
 use super::{Local, SCORE_MAX};
 use crate::{cluster::Node, pod::Requirements};
 
 /// The plugin.
-pub struct BalancedAllocation;
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BalancedAllocation {
+    /// The resources that are to fill up evenly.
+    pub resources: Vec<String>,
+}
+
+impl Default for BalancedAllocation {
+    fn default() -> Self {
+        Self { resources: vec!["cpu".to_owned(), "memory".to_owned()] }
+    }
+}
 
 impl Local for BalancedAllocation {
     fn name(&self) -> &'static str {
@@ -12,22 +22,29 @@ impl Local for BalancedAllocation {
     }
 
     fn score(&self, pod: &Requirements, node: &Node) -> Option<i64> {
-        let (asked, used, all) = (&pod.requests, &node.requested, &node.allocatable);
-        if asked.cpu_m == 0 && asked.memory == 0 {
+        if self.resources.iter().all(|name| pod.requests.get(name) == 0) {
             return None;
         }
-        // Parts per thousand, so that no floating point is needed.
-        let share = |asked: i64, used: i64, all: i64| {
-            let used = i128::from(used) + i128::from(asked);
-            if all <= 0 {
-                1000
-            } else {
-                i64::try_from((used * 1000 / i128::from(all)).min(1000)).unwrap_or(1000)
-            }
-        };
-        let cpu = share(asked.cpu_m, used.cpu_m, all.cpu_m);
-        let memory = share(asked.memory, used.memory, all.memory);
-        // With two resources the standard deviation is half their distance.
-        Some(SCORE_MAX - (cpu - memory).abs() * SCORE_MAX / 2000)
+        let shares = self.resources.iter().filter_map(|name| {
+            let (after, all) = pod.requests.share_after(&node.requested, &node.allocatable, name)?;
+            Some((node.requested.get(name).min(all) as f64 / all as f64, after as f64 / all as f64))
+        });
+        let (before, after): (Vec<f64>, Vec<f64>) = shares.unzip();
+        // A pod that changes nothing gets three quarters. The numbers are kube-scheduler's.
+        Some(SCORE_MAX / 2 + (SCORE_MAX / 2 + balance(&after) - balance(&before)) / 2)
     }
+}
+
+/// [`SCORE_MAX`] for equal shares, less by their standard deviation.
+fn balance(shares: &[f64]) -> i64 {
+    let deviation = match shares {
+        [] | [_] => 0.0,
+        [a, b] => (a - b).abs() / 2.0,
+        _ => {
+            let count = shares.len() as f64;
+            let mean = shares.iter().sum::<f64>() / count;
+            (shares.iter().map(|share| (share - mean).powi(2)).sum::<f64>() / count).sqrt()
+        }
+    };
+    ((1.0 - deviation) * SCORE_MAX as f64) as i64
 }

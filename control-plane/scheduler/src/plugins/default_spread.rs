@@ -20,10 +20,6 @@ impl Local for NodeSpread {
         "PodTopologySpread"
     }
 
-    fn weight(&self) -> i64 {
-        2
-    }
-
     fn score(&self, pod: &Requirements, node: &Node) -> Option<i64> {
         if pod.controller.is_empty() || !pod.spread.is_empty() {
             return None;
@@ -50,12 +46,15 @@ impl ZoneSpread {
     /// Has an opinion only if there are zones.
     pub fn prepare(pod: &Requirements, cluster: &Cluster) -> Option<Self> {
         let applies = !pod.controller.is_empty() && pod.spread.is_empty();
-        let has_zones = || cluster.nodes.iter().any(|node| node.zone.is_some());
-        (applies && has_zones()).then(|| Self { controller: pod.controller.clone() })
+        (applies && cluster.has_zones()).then(|| Self { controller: pod.controller.clone() })
     }
 }
 
 impl Prepared for ZoneSpread {
+    fn name(&self) -> &'static str {
+        "PodTopologySpread"
+    }
+
     fn filter(&self, _node: &Node, _storage: &Storage) -> Option<Reason> {
         None
     }
@@ -74,9 +73,5 @@ impl Prepared for ZoneSpread {
         let mut scores: Vec<i64> = feasible.iter().map(crowd).collect();
         Normalize::Less.apply(&mut scores);
         Some(scores)
-    }
-
-    fn weight(&self) -> i64 {
-        2
     }
 }

@@ -1,6 +1,6 @@
 //! InterPodAffinity: pods that want to be near, or far from, other pods.
 
-use std::collections::{HashMap, hash_map::Entry};
+use std::collections::HashMap;
 
 use k8s_openapi::api::core::v1::PodAffinityTerm;
 
@@ -12,20 +12,33 @@ use crate::{
     storage::Storage,
 };
 
-/// What required affinity of placed pods counts for in the preference of nodes. kube-scheduler's default.
-const HARD_AFFINITY_WEIGHT: i64 = 1;
+/// Numbers by topology key and its value. There are few keys and may be a value for each node, so a node is looked up by its labels.
+#[derive(Default)]
+struct Domains(Vec<Term>);
 
-/// Value of a topology key.
-type Domain = (String, String);
+impl Domains {
+    fn add(&mut self, node: &Node, key: &str, by: i64) {
+        let at = self.0.iter().position(|term| term.key == key).unwrap_or_else(|| {
+            self.0.push(Term { key: key.to_owned(), domains: HashMap::new() });
+            self.0.len() - 1
+        });
+        self.0[at].add(node, by);
+    }
+
+    /// The numbers of the domains that a node is in.
+    fn of<'a>(&'a self, node: &'a Node) -> impl Iterator<Item = i64> {
+        self.0.iter().filter_map(|term| term.domains.get(node.labels.get(&term.key)?).copied())
+    }
+}
 
 /// What other pods mean for this pod, by domain.
 pub struct InterPodAffinity {
     near: Vec<Term>,
     far: Vec<Term>,
     /// Domains that pods already placed refuse to share with this pod.
-    refused: HashMap<Domain, i64>,
+    refused: Domains,
     /// Preference of domains, from both sides.
-    preferred: HashMap<Domain, i64>,
+    preferred: Domains,
     /// The pod is what it wants to be near to. The first of such a group may go anywhere.
     wants_itself: bool,
 }
@@ -36,12 +49,15 @@ struct Term {
     domains: HashMap<String, i64>,
 }
 
-/// Adds to a count, which is gone when it is 0.
-fn add<K: std::hash::Hash + Eq>(counts: &mut HashMap<K, i64>, key: K, by: i64) {
-    match counts.entry(key) {
-        Entry::Vacant(free) => drop(free.insert(by)),
-        Entry::Occupied(count) if count.get() + by == 0 => drop(count.remove()),
-        Entry::Occupied(mut count) => *count.get_mut() += by,
+impl Term {
+    /// Adds to the count of a node's domain, which is gone when it is 0.
+    fn add(&mut self, node: &Node, by: i64) {
+        let Some(domain) = node.labels.get(&self.key) else { return };
+        match self.domains.get_mut(domain) {
+            Some(count) if *count + by == 0 => drop(self.domains.remove(domain)),
+            Some(count) => *count += by,
+            None => drop(self.domains.insert(domain.clone(), by)),
+        }
     }
 }
 
@@ -49,7 +65,7 @@ fn add<K: std::hash::Hash + Eq>(counts: &mut HashMap<K, i64>, key: K, by: i64) {
 pub fn matters(pod: &Requirements, cluster: &Cluster) -> bool {
     pod.affinity.pod_affinity.is_some()
         || pod.affinity.pod_anti_affinity.is_some()
-        || cluster.nodes.iter().any(|node| node.affine > 0)
+        || cluster.has_affine()
         || cluster.awaits_affine()
 }
 
@@ -103,14 +119,14 @@ fn is_wanted(pod: &Requirements, other: &Requirements, namespaces: &Namespaces) 
 }
 
 impl InterPodAffinity {
-    /// Counts matching pods per domain.
-    pub fn prepare(pod: &Requirements, cluster: &Cluster) -> Self {
+    /// Counts matching pods per domain. `hard_weight` is what required affinity of placed pods counts for in the preference of nodes.
+    pub fn prepare(pod: &Requirements, cluster: &Cluster, hard_weight: i64) -> Self {
         let term = |term: &PodAffinityTerm| Term { key: term.topology_key.clone(), domains: HashMap::new() };
         let mut prepared = Self {
             near: required_near(pod).iter().map(term).collect(),
             far: required_far(pod).iter().map(term).collect(),
-            refused: HashMap::new(),
-            preferred: preferred_domains(pod, cluster),
+            refused: Domains::default(),
+            preferred: preferred_domains(pod, cluster, hard_weight),
             wants_itself: is_wanted(pod, pod, &cluster.namespaces),
         };
         let has_terms = !prepared.near.is_empty() || !prepared.far.is_empty();
@@ -124,34 +140,27 @@ impl InterPodAffinity {
 
     fn count(&mut self, moved: &Move<'_>) {
         let Move { incoming, other, node, namespaces, by } = *moved;
-        let domain = |key: &String| node.labels.get(key).cloned();
         if !self.near.is_empty() && is_wanted(incoming, other, namespaces) {
             for term in &mut self.near {
-                domain(&term.key).into_iter().for_each(|domain| add(&mut term.domains, domain, by));
+                term.add(node, by);
             }
         }
         // To be far means to be far from pods that are any of what was said.
         for (term, written) in self.far.iter_mut().zip(required_far(incoming)) {
             if term_matches(written, incoming, other, namespaces) {
-                domain(&term.key).into_iter().for_each(|domain| add(&mut term.domains, domain, by));
+                term.add(node, by);
             }
         }
         for term in required_far(other).iter().filter(|term| term_matches(term, other, incoming, namespaces))
         {
-            if let Some(domain) = domain(&term.topology_key) {
-                add(&mut self.refused, (term.topology_key.clone(), domain), by);
-            }
+            self.refused.add(node, &term.topology_key, by);
         }
     }
 }
 
-fn preferred_domains(pod: &Requirements, cluster: &Cluster) -> HashMap<Domain, i64> {
-    let (mut domains, namespaces) = (HashMap::new(), &cluster.namespaces);
-    let mut add = |node: &Node, key: &String, weight: i64| {
-        if let Some(domain) = node.labels.get(key) {
-            *domains.entry((key.clone(), domain.clone())).or_insert(0) += weight;
-        }
-    };
+fn preferred_domains(pod: &Requirements, cluster: &Cluster, hard_weight: i64) -> Domains {
+    let (mut domains, namespaces) = (Domains::default(), &cluster.namespaces);
+    let mut add = |node: &Node, key: &String, weight: i64| domains.add(node, key, weight);
     let has_wishes = preferred(pod).next().is_some();
     for node in cluster.nodes.iter().filter(|node| has_wishes || node.affine > 0) {
         for other in node.requirements() {
@@ -163,7 +172,7 @@ fn preferred_domains(pod: &Requirements, cluster: &Cluster) -> HashMap<Domain, i
             // Whoever had to be near such pods is glad of one more.
             for term in required_near(other).iter().filter(|term| term_matches(term, other, pod, namespaces))
             {
-                add(node, &term.topology_key, HARD_AFFINITY_WEIGHT);
+                add(node, &term.topology_key, hard_weight);
             }
             for (weight, term) in
                 preferred(other).filter(|(_, term)| term_matches(term, other, pod, namespaces))
@@ -176,6 +185,10 @@ fn preferred_domains(pod: &Requirements, cluster: &Cluster) -> HashMap<Domain, i
 }
 
 impl Prepared for InterPodAffinity {
+    fn name(&self) -> &'static str {
+        "InterPodAffinity"
+    }
+
     fn shift(&mut self, moved: &Move<'_>) {
         self.count(moved);
     }
@@ -192,28 +205,18 @@ impl Prepared for InterPodAffinity {
         if self.far.iter().any(has) {
             return Some(Reason::curable("node(s) didn't match pod anti-affinity rules"));
         }
-        let refused = self.refused.keys().any(|(key, domain)| node.labels.get(key) == Some(domain));
+        let refused = self.refused.of(node).next().is_some();
         refused.then(|| Reason::curable("node(s) didn't satisfy existing pods anti-affinity rules"))
     }
 
     fn score(&self, feasible: &[Slot], cluster: &Cluster) -> Option<Vec<i64>> {
-        if self.preferred.is_empty() {
+        if self.preferred.0.is_empty() {
             return None;
         }
-        let raw: Vec<i64> = feasible
-            .iter()
-            .map(|slot| {
-                let labels = &cluster.nodes[*slot].labels;
-                let fits = |(key, domain): &Domain| labels.get(key) == Some(domain);
-                self.preferred.iter().filter(|(domain, _)| fits(domain)).map(|(_, weight)| weight).sum()
-            })
-            .collect();
+        let raw: Vec<i64> =
+            feasible.iter().map(|slot| self.preferred.of(&cluster.nodes[*slot]).sum()).collect();
         let (low, high) = (raw.iter().min()?, raw.iter().max()?);
         let span = high - low;
         Some(raw.iter().map(|score| if span == 0 { 0 } else { (score - low) * SCORE_MAX / span }).collect())
-    }
-
-    fn weight(&self) -> i64 {
-        2
     }
 }

@@ -9,11 +9,13 @@ use std::borrow::Cow;
 use crate::{
     cluster::{Cluster, Namespaces, Node, Slot},
     pod::Requirements,
+    profile::Profile,
     storage::Storage,
 };
 
 pub mod balanced_allocation;
 pub mod default_spread;
+pub mod dynamic_resources;
 pub mod inter_pod_affinity;
 pub mod node_affinity;
 pub mod node_ports;
@@ -57,11 +59,6 @@ pub trait Local: Send + Sync {
 
     /// Adds the reasons why the pod cannot go there.
     fn filter(&self, _pod: &Requirements, _node: &Node, _reasons: &mut Vec<Reason>) {}
-
-    /// How much the score counts.
-    fn weight(&self) -> i64 {
-        1
-    }
 
     /// 0 to [`SCORE_MAX`], or any scale when [`Local::normalize`] says how to bring it there.
     fn score(&self, _pod: &Requirements, _node: &Node) -> Option<i64> {
@@ -116,6 +113,9 @@ pub struct Move<'a> {
 
 /// A pod's view over all nodes, prepared once per cycle.
 pub trait Prepared {
+    /// Name, as in kube-scheduler's configuration.
+    fn name(&self) -> &'static str;
+
     /// Why the pod cannot go to the node, if so.
     fn filter(&self, node: &Node, storage: &Storage) -> Option<Reason>;
 
@@ -126,28 +126,43 @@ pub trait Prepared {
     fn score(&self, _feasible: &[Slot], _cluster: &Cluster) -> Option<Vec<i64>> {
         None
     }
+}
 
-    /// How much the score counts.
-    fn weight(&self) -> i64 {
-        1
+/// A plugin whose filter the profile has switched off.
+struct ScoreOnly(Box<dyn Prepared>);
+
+impl Prepared for ScoreOnly {
+    fn name(&self) -> &'static str {
+        self.0.name()
+    }
+
+    fn filter(&self, _node: &Node, _storage: &Storage) -> Option<Reason> {
+        None
+    }
+
+    fn score(&self, feasible: &[Slot], cluster: &Cluster) -> Option<Vec<i64>> {
+        self.0.score(feasible, cluster)
     }
 }
 
 /// The local plugins, in the order in which kube-scheduler runs them.
-pub fn locals() -> Vec<Box<dyn Local>> {
-    vec![
+pub fn locals(profile: &Profile) -> Vec<Box<dyn Local>> {
+    let mut locals: Vec<Box<dyn Local>> = vec![
         Box::new(node_unschedulable::NodeUnschedulable),
         Box::new(taint_toleration::TaintToleration),
-        Box::new(node_affinity::NodeAffinity),
+        Box::new(profile.node_affinity.clone()),
         Box::new(node_ports::NodePorts),
-        Box::new(resources_fit::ResourcesFit),
-        Box::new(balanced_allocation::BalancedAllocation),
-        Box::new(default_spread::NodeSpread),
-    ]
+        Box::new(profile.fit.clone()),
+        Box::new(profile.balance.clone()),
+    ];
+    if profile.spreads_by_default {
+        locals.push(Box::new(default_spread::NodeSpread));
+    }
+    locals
 }
 
 /// The global plugins that have something to say about this pod, in the order in which kube-scheduler runs them.
-pub fn prepare(pod: &Requirements, cluster: &Cluster) -> Vec<Box<dyn Prepared>> {
+pub fn prepare(pod: &Requirements, cluster: &Cluster, profile: &Profile) -> Vec<Box<dyn Prepared>> {
     let mut prepared: Vec<Box<dyn Prepared>> = Vec::new();
     if !pod.claims.is_empty() {
         prepared.extend(volume_restrictions::prepare(pod, cluster));
@@ -158,11 +173,17 @@ pub fn prepare(pod: &Requirements, cluster: &Cluster) -> Vec<Box<dyn Prepared>> 
     if !pod.spread.is_empty() {
         prepared.push(Box::new(topology_spread::Spread::prepare(pod, cluster)));
     }
-    if let Some(spread) = default_spread::ZoneSpread::prepare(pod, cluster) {
+    if let Some(spread) =
+        default_spread::ZoneSpread::prepare(pod, cluster).filter(|_| profile.spreads_by_default)
+    {
         prepared.push(Box::new(spread));
     }
     if inter_pod_affinity::matters(pod, cluster) {
-        prepared.push(Box::new(inter_pod_affinity::InterPodAffinity::prepare(pod, cluster)));
+        let weight = profile.hard_pod_affinity_weight;
+        prepared.push(Box::new(inter_pod_affinity::InterPodAffinity::prepare(pod, cluster, weight)));
     }
-    prepared
+    let configured = |plugin: Box<dyn Prepared>| -> Box<dyn Prepared> {
+        if profile.filters(plugin.name()) { plugin } else { Box::new(ScoreOnly(plugin)) }
+    };
+    prepared.into_iter().map(configured).collect()
 }

@@ -1,20 +1,27 @@
 //! NodeAffinity: node selectors and node affinity.
 
+use k8s_openapi::api::core::v1::NodeAffinity as Written;
+
 use super::{Local, Normalize, Reason};
 use crate::{cluster::Node, pod::Requirements, selectors::term_matches};
 
 /// The plugin.
-pub struct NodeAffinity;
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct NodeAffinity {
+    /// What holds for all pods of the profile besides their own affinity.
+    pub added: Option<Written>,
+}
 
 /// Whether the node satisfies the pod's selector and required affinity.
 pub fn matches(pod: &Requirements, node: &Node) -> bool {
     let selected = pod.node_selector.iter().all(|(key, value)| node.labels.get(key) == Some(value));
-    let required = pod
-        .affinity
-        .node_affinity
-        .as_ref()
-        .and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
-    selected && required.is_none_or(|any| any.node_selector_terms.iter().any(|term| term_matches(term, node)))
+    selected && satisfies(pod.affinity.node_affinity.as_ref(), node)
+}
+
+fn satisfies(affinity: Option<&Written>, node: &Node) -> bool {
+    let required =
+        affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
+    required.is_none_or(|any| any.node_selector_terms.iter().any(|term| term_matches(term, node)))
 }
 
 impl Local for NodeAffinity {
@@ -23,21 +30,18 @@ impl Local for NodeAffinity {
     }
 
     fn filter(&self, pod: &Requirements, node: &Node, reasons: &mut Vec<Reason>) {
-        if !matches(pod, node) {
+        if !satisfies(self.added.as_ref(), node) {
+            reasons.push(Reason::lasting("node(s) didn't match scheduler-enforced node affinity"));
+        } else if !matches(pod, node) {
             reasons.push(Reason::lasting("node(s) didn't match Pod's node affinity/selector"));
         }
     }
 
-    fn weight(&self) -> i64 {
-        2
-    }
-
     fn score(&self, pod: &Requirements, node: &Node) -> Option<i64> {
+        let both = pod.affinity.node_affinity.iter().chain(&self.added);
         let preferred =
-            pod.affinity.node_affinity.as_ref().and_then(|affinity| {
-                affinity.preferred_during_scheduling_ignored_during_execution.as_ref()
-            })?;
-        let matching = preferred.iter().filter(|term| term_matches(&term.preference, node));
+            both.flat_map(|one| one.preferred_during_scheduling_ignored_during_execution.iter().flatten());
+        let matching = preferred.filter(|term| term_matches(&term.preference, node));
         Some(matching.map(|term| i64::from(term.weight)).sum())
     }
 

@@ -42,10 +42,6 @@ impl Local for TaintToleration {
         }
     }
 
-    fn weight(&self) -> i64 {
-        3
-    }
-
     fn score(&self, pod: &Requirements, node: &Node) -> Option<i64> {
         let soft = node.taints.iter().filter(|taint| taint.effect == "PreferNoSchedule");
         let refused = soft.filter(|taint| !tolerates(&pod.tolerations, taint)).count();

@@ -1,6 +1,9 @@
 //! PodTopologySpread: the constraints that a pod states itself.
 
-use std::collections::{HashMap, HashSet};
+use std::{
+    cell::OnceCell,
+    collections::{HashMap, HashSet},
+};
 
 use k8s_openapi::{
     api::core::v1::TopologySpreadConstraint, apimachinery::pkg::apis::meta::v1::LabelSelector,
@@ -27,6 +30,8 @@ struct Constraint {
     min_domains: usize,
     /// Matching pods per value of the topology key, over the nodes that count.
     domains: HashMap<String, i64>,
+    /// The least of them once it was asked for, until they change.
+    fewest: OnceCell<i64>,
     counts_itself: i64,
 }
 
@@ -77,6 +82,7 @@ fn count(
         max_skew: i64::from(written.max_skew),
         min_domains: usize::try_from(written.min_domains.unwrap_or(1)).unwrap_or(1),
         domains: HashMap::new(),
+        fewest: OnceCell::new(),
         counts_itself: i64::from(labels_match(selector.as_ref(), &pod.labels)),
         selector,
     };
@@ -84,7 +90,11 @@ fn count(
         let domain = node.labels.get(&constraint.key).filter(|_| constraint.counts(pod, node));
         let Some(domain) = domain else { continue };
         let matching = node.requirements().filter(|other| constraint.finds(pod, other)).count();
-        *constraint.domains.entry(domain.clone()).or_insert(0) += i64::try_from(matching).unwrap_or(i64::MAX);
+        let matching = i64::try_from(matching).unwrap_or(i64::MAX);
+        match constraint.domains.get_mut(domain) {
+            Some(count) => *count += matching,
+            None => drop(constraint.domains.insert(domain.clone(), matching)),
+        }
     }
     constraint
 }
@@ -113,7 +123,7 @@ impl Constraint {
         if self.domains.len() < self.min_domains {
             0
         } else {
-            self.domains.values().copied().min().unwrap_or(0)
+            *self.fewest.get_or_init(|| self.domains.values().copied().min().unwrap_or(0))
         }
     }
 
@@ -133,6 +143,10 @@ impl Constraint {
 }
 
 impl Prepared for Spread {
+    fn name(&self) -> &'static str {
+        "PodTopologySpread"
+    }
+
     fn shift(&mut self, moved: &Move<'_>) {
         for constraint in &mut self.hard {
             if constraint.finds(moved.incoming, moved.other)
@@ -140,6 +154,7 @@ impl Prepared for Spread {
                 && let Some(domain) = moved.node.labels.get(&constraint.key)
             {
                 *constraint.domains.entry(domain.clone()).or_insert(0) += moved.by;
+                constraint.fewest.take();
             }
         }
     }
@@ -179,9 +194,5 @@ impl Prepared for Spread {
             Some(crowd) => SCORE_MAX * (most + least - crowd) / most,
         };
         Some(crowds.into_iter().map(score).collect())
-    }
-
-    fn weight(&self) -> i64 {
-        2
     }
 }

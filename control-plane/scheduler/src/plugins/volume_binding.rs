@@ -249,6 +249,10 @@ fn allows(class: &StorageClass, node: &Node) -> bool {
 }
 
 impl Prepared for VolumeBinding {
+    fn name(&self) -> &'static str {
+        "VolumeBinding"
+    }
+
     fn filter(&self, node: &Node, _storage: &Storage) -> Option<Reason> {
         self.decide(node).err()
     }

@@ -62,6 +62,10 @@ impl Wanted {
 }
 
 impl Prepared for Wanted {
+    fn name(&self) -> &'static str {
+        "NodeVolumeLimits"
+    }
+
     fn filter(&self, node: &Node, storage: &Storage) -> Option<Reason> {
         self.is_too_much(node, storage).then(|| Reason::curable("node(s) exceed max volume count"))
     }

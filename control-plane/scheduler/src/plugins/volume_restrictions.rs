@@ -43,6 +43,10 @@ pub fn prepare(pod: &Requirements, cluster: &Cluster) -> Option<Box<dyn Prepared
 }
 
 impl Prepared for Exclusive {
+    fn name(&self) -> &'static str {
+        "VolumeRestrictions"
+    }
+
     fn filter(&self, _node: &Node, _storage: &Storage) -> Option<Reason> {
         let why = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
         (self.users > 0).then(|| Reason::curable(why))

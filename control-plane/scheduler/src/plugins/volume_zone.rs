@@ -41,6 +41,10 @@ pub fn prepare(pod: &Requirements, storage: &Storage) -> Option<Box<dyn Prepared
 }
 
 impl Prepared for Places {
+    fn name(&self) -> &'static str {
+        "VolumeZone"
+    }
+
     fn filter(&self, node: &Node, _storage: &Storage) -> Option<Reason> {
         // Where there is one zone only, nodes need not say so.
         if !PLACES.iter().any(|(name, _)| node.labels.contains_key(*name)) {

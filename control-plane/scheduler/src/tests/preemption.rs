@@ -148,7 +148,8 @@ fn a_pod_that_is_moved_in_thought_counts_as_if_it_were_there() {
         let incoming = labelled("incoming", spec.clone());
         let mut cluster = cluster(vec![zone("a"), zone("b")]);
         cluster.place(&labelled("first", rule("podAntiAffinity")), "a");
-        let mut global = plugins::prepare(&incoming.requirements, &cluster);
+        let mut global =
+            plugins::prepare(&incoming.requirements, &cluster, &crate::profile::Profile::default());
         let says = |cluster: &Cluster, global: &[Box<dyn Prepared>]| -> Vec<_> {
             let says = |node| global.iter().find_map(|plugin| plugin.filter(node, &cluster.storage));
             cluster.nodes.iter().map(says).collect()
@@ -161,7 +162,10 @@ fn a_pod_that_is_moved_in_thought_counts_as_if_it_were_there() {
             drop(trial);
             assert_eq!(says(&cluster, &global), before, "{spec}");
             cluster.place(other, "b");
-            let fresh = says(&cluster, &plugins::prepare(&incoming.requirements, &cluster));
+            let fresh = says(
+                &cluster,
+                &plugins::prepare(&incoming.requirements, &cluster, &crate::profile::Profile::default()),
+            );
             assert_eq!(shifted, fresh[1], "{spec} {}", other.name);
             cluster.displace(&other.uid);
         }

@@ -10,16 +10,20 @@ use k8s_openapi::api::{
 use serde_json::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{Scheduling, bind::Placed, caches::Caches, claims::Claims, storage::Decision};
+use crate::{Options, Scheduling, bind::Placed, caches::Caches, claims::Claims, storage::Decision};
 
-struct Api {
+pub(super) struct Api {
     objects: fake::Objects,
-    client: Client,
+    pub(super) client: Client,
     _stop: DropGuard,
 }
 
 impl Api {
-    async fn start() -> Self {
+    pub(super) async fn start() -> Self {
+        Self::start_with(Options::default()).await
+    }
+
+    pub(super) async fn start_with(options: Options) -> Self {
         let objects = fake::Objects::new();
         let client = Client::new(Arc::new(objects.clone()));
         let shutdown = CancellationToken::new();
@@ -29,32 +33,32 @@ impl Api {
         api.create::<Node>(json!({"metadata": {"name": "n", "labels": {"kubernetes.io/hostname": "n"}},
             "status": {"allocatable": {"cpu": "1", "pods": "10"}}}))
             .await;
-        tokio::spawn(Scheduling::default().run(context));
+        tokio::spawn(Scheduling::new(options).run(context));
         api
     }
 
-    async fn create<K: client::Object>(&self, object: Value) -> K {
+    pub(super) async fn create<K: client::Object>(&self, object: Value) -> K {
         self.client.create(&serde_json::from_value::<K>(object).unwrap()).await.unwrap()
     }
 
-    async fn pod(&self, name: &str, spec: Value) -> Pod {
+    pub(super) async fn pod(&self, name: &str, spec: Value) -> Pod {
         let mut all = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]});
         super::merge(&mut all, &spec);
         self.create(json!({"metadata": {"name": name, "namespace": "ns"}, "spec": all})).await
     }
 
-    async fn wait<T>(&self, what: &str, mut check: impl AsyncFnMut(&Self) -> Option<T>) -> T {
+    pub(super) async fn wait<T>(&self, what: &str, mut check: impl AsyncFnMut(&Self) -> Option<T>) -> T {
         let found = self.objects.wait_for(async |_| check(self).await);
         let found = tokio::time::timeout(Duration::from_secs(1_200), found).await;
         found.unwrap_or_else(|_| panic!("waited for {what}"))
     }
 
-    async fn bound(&self, name: &str) -> String {
+    pub(super) async fn bound(&self, name: &str) -> String {
         self.wait("a node", async |api| api.client.get::<Pod>("ns", name).await.unwrap().spec?.node_name)
             .await
     }
 
-    async fn event(&self, reason: &str, part: &str) {
+    pub(super) async fn event(&self, reason: &str, part: &str) {
         self.wait(part, async |api| {
             let events = api.client.list::<Event>("ns", "").await.unwrap();
             let is_it = |event: &&Event| {
@@ -148,6 +152,18 @@ async fn what_a_resized_pod_gives_back_helps_others_at_once() {
     assert!(before.elapsed() < Duration::from_secs(60), "{:?}", before.elapsed());
 }
 
+#[tokio::test(start_paused = true)]
+async fn each_of_many_pods_is_told_at_once_why_it_waits() {
+    let api = Api::start().await;
+    let spec = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "2"}}}]});
+    let pod = |at: usize| json!({"metadata": {"name": format!("p{at}"), "namespace": "ns"}, "spec": spec});
+    let pods: Vec<Pod> = (0..200).map(|at| serde_json::from_value(pod(at)).unwrap()).collect();
+    api.client.create_many(&pods).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    let pods = api.client.list::<Pod>("ns", "").await.unwrap();
+    assert_eq!(pods.into_iter().filter_map(|pod| pod.status?.conditions).count(), 200);
+}
+
 /// Binds a claim as it was decided, and says what came of it.
 async fn bind_claim(api: &Api, name: &str, decision: Decision) -> Result<(), String> {
     // No scheduler looks after it.
@@ -169,6 +185,8 @@ async fn bind_claim(api: &Api, name: &str, decision: Decision) -> Result<(), Str
         pod: crate::pod::Pod::read(&pod).unwrap(),
         node: "n".to_owned(),
         claims: vec![(ObjectKey::new("ns", name), decision)],
+        devices: Vec::new(),
+        binder: None,
     };
     claims.bind(placed).await.1
 }

@@ -22,6 +22,9 @@ impl Work {
         let drivers = caches.drivers.list().iter().map(|one| of(&one.metadata)).collect();
         let provisioners = caches.provisioners.list().iter().map(|one| of(&one.metadata)).collect();
         let capacities = caches.capacities.list().iter().map(|one| of(&one.metadata)).collect();
+        let device_classes = caches.device_classes.list().iter().map(|one| of(&one.metadata)).collect();
+        let slices = caches.slices.list().iter().map(|one| of(&one.metadata)).collect();
+        let device_claims = caches.device_claims.list().iter().map(|one| of(&one.metadata)).collect();
         let pods: Vec<ObjectKey> = caches.pods.list().iter().map(|one| of(&one.metadata)).collect();
         nodes.iter().for_each(|key| self.node_changed(key));
         namespaces.iter().for_each(|key| self.namespace_changed(key));
@@ -31,6 +34,9 @@ impl Work {
         self.drivers_changed(&drivers);
         self.provisioners_changed(&provisioners);
         self.capacities_changed(&capacities);
+        self.device_classes_changed(&device_classes);
+        self.slices_changed(&slices);
+        self.device_claims_changed(&device_claims);
         pods.iter().for_each(|key| self.pod_changed(key));
     }
 
@@ -153,6 +159,7 @@ impl Work {
             return;
         };
         self.uids.insert(key.clone(), pod.uid.clone());
+        self.gangs.put(&pod);
         if !pod.node.is_empty() {
             self.is_placed(&pod);
         } else if self.is_ours(&pod) {
@@ -186,8 +193,12 @@ impl Work {
     }
 
     fn waits(&mut self, pod: Pod) {
+        // We have bound it, and the cache still shows what was written to it before.
+        if self.cluster.is_placed(&pod.uid) && !self.waiting.contains_key(&pod.uid) {
+            return;
+        }
         // Our own report that a pod fits nowhere changes the pod, but nothing that could make it fit.
-        let judged = |known: &Pod| (known.requirements.class, known.priority);
+        let judged = |known: &Pod| (known.requirements.class, known.priority, known.device_claims.clone());
         let known = self.waiting.get(&pod.uid).map(judged);
         if known != Some(judged(&pod)) {
             self.queue.add(&pod.uid, pod.priority);
@@ -205,11 +216,11 @@ impl Work {
     }
 
     fn is_ours(&self, pod: &Pod) -> bool {
-        let named = pod.scheduler.is_empty() || pod.scheduler == self.options.scheduler_name;
-        named && !pod.terminating && !pod.finished && !pod.gated
+        self.schedulers.contains_key(&pod.scheduler) && !pod.terminating && !pod.finished && !pod.gated
     }
 
     fn forget(&mut self, uid: &str) {
+        self.gangs.remove(uid);
         self.waiting.remove(uid);
         self.queue.remove(uid);
         self.cluster.withdraw(uid);

@@ -1,0 +1,146 @@
+//! `profiles[].pluginConfig`: the settings of plugins.
+
+use k8s_openapi::api::core::v1::NodeAffinity;
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+use tracing::warn;
+
+use crate::{
+    plugins::{SCORE_MAX, resources_fit::Strategy},
+    profile::Profile,
+};
+
+/// Highest score of a point of a shape, as it is written.
+const SHAPE_SCORE_MAX: u8 = 10;
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct Fit {
+    ignored_resources: Vec<String>,
+    ignored_resource_groups: Vec<String>,
+    scoring_strategy: Scoring,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct Scoring {
+    r#type: Option<String>,
+    resources: Vec<Resource>,
+    requested_to_capacity_ratio: Ratio,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Resource {
+    name: String,
+    #[serde(default)]
+    weight: u8,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Ratio {
+    shape: Vec<Point>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Point {
+    utilization: u8,
+    score: u8,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Balance {
+    resources: Vec<Resource>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct Affinity {
+    added_affinity: Option<NodeAffinity>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct PodAffinity {
+    hard_pod_affinity_weight: Option<u8>,
+    ignore_preferred_terms_of_existing_pods: bool,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct Spread {
+    defaulting_type: Option<String>,
+    default_constraints: Vec<Value>,
+}
+
+/// Puts the settings of one plugin into a profile.
+pub(super) fn apply(plugin: &str, args: Value, profile: &mut Profile) -> Result<(), String> {
+    match plugin {
+        "NodeResourcesFit" => fit(typed(args)?, profile)?,
+        "NodeResourcesBalancedAllocation" => {
+            let Balance { resources } = typed(args)?;
+            if !resources.is_empty() {
+                profile.balance.resources = resources.into_iter().map(|one| one.name).collect();
+            }
+        }
+        "NodeAffinity" => profile.node_affinity.added = typed::<Affinity>(args)?.added_affinity,
+        "InterPodAffinity" => {
+            let written: PodAffinity = typed(args)?;
+            if written.ignore_preferred_terms_of_existing_pods {
+                return Err("ignorePreferredTermsOfExistingPods is not supported".to_owned());
+            }
+            profile.hard_pod_affinity_weight = written.hard_pod_affinity_weight.map_or(1, i64::from);
+        }
+        "PodTopologySpread" => {
+            let written: Spread = typed(args)?;
+            if !written.default_constraints.is_empty() {
+                return Err("defaultConstraints are not supported: state them in the pods".to_owned());
+            }
+            profile.spreads_by_default = written.defaulting_type.as_deref() != Some("List");
+        }
+        // What is left are timeouts, and how many nodes preemption looks at.
+        _ => warn!(plugin, profile = profile.name, "the settings of this scheduler plugin have no effect"),
+    }
+    Ok(())
+}
+
+fn typed<T: DeserializeOwned>(args: Value) -> Result<T, String> {
+    let mut args = if args.is_null() { json!({}) } else { args };
+    if let Some(fields) = args.as_object_mut() {
+        fields.retain(|name, _| name != "apiVersion" && name != "kind");
+    }
+    serde_json::from_value(args).map_err(|why| why.to_string())
+}
+
+fn fit(written: Fit, profile: &mut Profile) -> Result<(), String> {
+    let Scoring { r#type, resources, requested_to_capacity_ratio: Ratio { shape } } =
+        written.scoring_strategy;
+    profile.fit.strategy = match r#type.as_deref() {
+        None | Some("LeastAllocated") => Strategy::LeastAllocated,
+        Some("MostAllocated") => Strategy::MostAllocated,
+        Some("RequestedToCapacityRatio") => {
+            let is_rising = shape.is_sorted_by(|a, b| a.utilization < b.utilization);
+            let is_in_range =
+                shape.iter().all(|point| point.utilization <= 100 && point.score <= SHAPE_SCORE_MAX);
+            if shape.is_empty() || !is_rising || !is_in_range {
+                return Err("the shape needs points with a rising utilization up to 100 and scores up to 10"
+                    .to_owned());
+            }
+            let scale = SCORE_MAX / i64::from(SHAPE_SCORE_MAX);
+            let points =
+                shape.iter().map(|point| (i64::from(point.utilization), i64::from(point.score) * scale));
+            Strategy::RequestedToCapacityRatio(points.collect())
+        }
+        Some(other) => return Err(format!("unknown scoringStrategy.type {other:?}")),
+    };
+    if !resources.is_empty() {
+        profile.fit.resources =
+            resources.into_iter().map(|one| (one.name, i64::from(one.weight.max(1)))).collect();
+    }
+    profile.fit.ignored = written.ignored_resources;
+    profile.fit.ignored_groups = written.ignored_resource_groups;
+    Ok(())
+}

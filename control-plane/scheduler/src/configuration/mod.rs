@@ -1,0 +1,185 @@
+//! Reads kube-scheduler's configuration file, a `KubeSchedulerConfiguration`, as far as it applies.
+//!
+//! What would place pods otherwise than its writer means is refused: plugins that are not built in, and unknown fields. What only
+//! tunes kube-scheduler's process, such as `leaderElection` or `percentageOfNodesToScore`, is taken and has no effect.
+
+mod arguments;
+mod profiles;
+
+use std::{collections::HashSet, path::PathBuf, sync::Arc, time::Duration};
+
+use serde::{Deserialize, de::IgnoredAny};
+use serde_json::Value;
+
+use crate::{
+    Options,
+    extender::{Extender, Transport},
+    limits::EXTENDER_TIMEOUT,
+    profile::Profile,
+    queue::Backoff,
+};
+
+const API_VERSION: &str = "kubescheduler.config.k8s.io/v1";
+const KIND: &str = "KubeSchedulerConfiguration";
+/// Fields about the process, its connection and its speed.
+const WITHOUT_EFFECT: [&str; 7] = [
+    "clientConnection",
+    "delayCacheUntilActive",
+    "enableContentionProfiling",
+    "enableProfiling",
+    "leaderElection",
+    "parallelism",
+    "percentageOfNodesToScore",
+];
+
+/// What is wrong with a configuration.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Invalid(String);
+
+/// Where an extender is, and whom to believe there.
+#[derive(Clone, Copy, Debug)]
+pub struct Endpoint<'a> {
+    /// Its URL, without the verb.
+    pub url: &'a str,
+    /// For URLs with `https`.
+    pub tls: &'a Tls,
+}
+
+/// `tlsConfig` of an extender. Data is PEM in base64, and wins over the file.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct Tls {
+    /// Whether any certificate is believed.
+    pub insecure: bool,
+    /// The name that the certificate must have, if not the host of the URL.
+    pub server_name: Option<String>,
+    /// Our certificate.
+    pub cert_file: Option<PathBuf>,
+    /// Its key.
+    pub key_file: Option<PathBuf>,
+    /// The authorities that are believed; those of the system if there are none.
+    pub ca_file: Option<PathBuf>,
+    /// Our certificate.
+    pub cert_data: Option<String>,
+    /// Its key.
+    pub key_data: Option<String>,
+    /// The authorities that are believed.
+    pub ca_data: Option<String>,
+}
+
+/// Makes the way to an extender, or says why it cannot.
+pub type Connect<'a> = &'a dyn Fn(Endpoint<'_>) -> Result<Arc<dyn Transport>, String>;
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct File {
+    api_version: String,
+    kind: String,
+    pod_initial_backoff_seconds: Option<u32>,
+    pod_max_backoff_seconds: Option<u32>,
+    profiles: Vec<profiles::Written>,
+    extenders: Vec<WrittenExtender>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct WrittenExtender {
+    url_prefix: String,
+    filter_verb: String,
+    preempt_verb: String,
+    prioritize_verb: String,
+    bind_verb: String,
+    weight: u16,
+    /// The URL says whether TLS is spoken.
+    #[serde(rename = "enableHTTPS")]
+    _enable_https: Option<IgnoredAny>,
+    tls_config: Tls,
+    http_timeout: Option<String>,
+    node_cache_capable: bool,
+    managed_resources: Vec<ManagedResource>,
+    ignorable: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct ManagedResource {
+    name: String,
+    #[serde(default)]
+    ignored_by_scheduler: bool,
+}
+
+/// The options that a file in YAML or JSON means.
+pub fn read(text: &str, connect: Connect<'_>) -> Result<Options, Invalid> {
+    let mut tree: Value = serde_saphyr::from_str(text).map_err(|why| Invalid(why.to_string()))?;
+    if let Some(fields) = tree.as_object_mut() {
+        fields.retain(|name, value| !WITHOUT_EFFECT.contains(&name.as_str()) && !value.is_null());
+    }
+    let file: File = serde_json::from_value(tree).map_err(|why| Invalid(why.to_string()))?;
+    options(file, connect).map_err(Invalid)
+}
+
+fn options(file: File, connect: Connect<'_>) -> Result<Options, String> {
+    if file.api_version != API_VERSION || file.kind != KIND {
+        return Err(format!("expected apiVersion {API_VERSION} and kind {KIND}"));
+    }
+    let seconds = |written: Option<u32>, default| written.map_or(default, |s| Duration::from_secs(s.into()));
+    let default = Backoff::default();
+    let backoff = Backoff {
+        min: seconds(file.pod_initial_backoff_seconds, default.min),
+        max: seconds(file.pod_max_backoff_seconds, default.max),
+    };
+    if backoff.min.is_zero() || backoff.max < backoff.min {
+        return Err(
+            "podInitialBackoffSeconds must be greater than 0, and podMaxBackoffSeconds no less".to_owned()
+        );
+    }
+    let mut options = Options { backoff, ..Options::default() };
+    if !file.profiles.is_empty() {
+        let read = |(at, one)| profiles::read(one).map_err(|why| format!("profiles[{at}]: {why}"));
+        options.profiles = file.profiles.into_iter().enumerate().map(read).collect::<Result<_, _>>()?;
+    }
+    let mut names = HashSet::new();
+    if let Some(Profile { name, .. }) = options.profiles.iter().find(|one| !names.insert(&one.name)) {
+        return Err(format!("profiles: two have the schedulerName {name:?}"));
+    }
+    for (at, written) in file.extenders.iter().enumerate() {
+        let extender = extender(written, connect).map_err(|why| format!("extenders[{at}]: {why}"))?;
+        options.extenders.push(Arc::new(extender));
+        for ignored in written.managed_resources.iter().filter(|one| one.ignored_by_scheduler) {
+            options.profiles.iter_mut().for_each(|profile| profile.fit.ignored.push(ignored.name.clone()));
+        }
+    }
+    if options.extenders.iter().filter(|one| one.bind_verb.is_some()).count() > 1 {
+        return Err("extenders: only one may have a bindVerb".to_owned());
+    }
+    Ok(options)
+}
+
+fn extender(written: &WrittenExtender, connect: Connect<'_>) -> Result<Extender, String> {
+    let verb = |verb: &String| Some(verb.clone()).filter(|verb| !verb.is_empty());
+    if !written.preempt_verb.is_empty() {
+        return Err("preemptVerb is not supported: extenders are not asked who may be evicted".to_owned());
+    }
+    if !written.prioritize_verb.is_empty() && written.weight == 0 {
+        return Err("weight must be greater than 0 with a prioritizeVerb".to_owned());
+    }
+    let timeout = match written.http_timeout.as_deref().map(str::parse::<jiff::SignedDuration>) {
+        Some(Err(why)) => return Err(format!("httpTimeout: {why}")),
+        Some(Ok(timeout)) if timeout.is_positive() => timeout.unsigned_abs(),
+        Some(Ok(_)) | None => EXTENDER_TIMEOUT,
+    };
+    let url = written.url_prefix.trim_end_matches('/');
+    Ok(Extender {
+        name: url.to_owned(),
+        transport: connect(Endpoint { url, tls: &written.tls_config })?,
+        filter_verb: verb(&written.filter_verb),
+        prioritize_verb: verb(&written.prioritize_verb),
+        bind_verb: verb(&written.bind_verb),
+        weight: written.weight.into(),
+        node_cache_capable: written.node_cache_capable,
+        managed_resources: written.managed_resources.iter().map(|one| one.name.clone()).collect(),
+        ignorable: written.ignorable,
+        timeout,
+    })
+}

@@ -1,0 +1,115 @@
+//! `profiles[].plugins`: which plugins run where.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, de::IgnoredAny};
+use serde_json::Value;
+
+use super::arguments;
+use crate::profile::{self, FILTERS, Profile, WEIGHTS};
+
+const PREEMPTION: &str = "DefaultPreemption";
+/// Plugins that may be named without effect. Without most of them a pod would get a node on which it cannot start, so they always run.
+const FIXED: [&str; 8] = [
+    "Coscheduling",
+    "DefaultBinder",
+    "ImageLocality",
+    "NodeDeclaredFeatures",
+    "NodeName",
+    "PrioritySort",
+    "SchedulingGates",
+    "VolumeBinding",
+];
+/// Extension points that need no settings here: a plugin prepares whatever its filter and its score need.
+const OTHER_POINTS: [&str; 9] =
+    ["preEnqueue", "queueSort", "preFilter", "preScore", "reserve", "permit", "preBind", "bind", "postBind"];
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub(super) struct Written {
+    scheduler_name: Option<String>,
+    /// All nodes are scored.
+    #[serde(rename = "percentageOfNodesToScore")]
+    _percentage: Option<IgnoredAny>,
+    plugins: BTreeMap<String, PluginSet>,
+    plugin_config: Vec<PluginConfig>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct PluginSet {
+    enabled: Vec<Plugin>,
+    disabled: Vec<Plugin>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Plugin {
+    name: String,
+    #[serde(default)]
+    weight: u16,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PluginConfig {
+    name: String,
+    #[serde(default)]
+    args: Value,
+}
+
+impl PluginSet {
+    fn disables(&self, plugin: &str) -> bool {
+        self.disabled.iter().any(|one| one.name == "*" || one.name == plugin)
+    }
+
+    fn enables(&self, plugin: &str) -> Option<&Plugin> {
+        self.enabled.iter().find(|one| one.name == plugin)
+    }
+}
+
+pub(super) fn read(written: Written) -> Result<Profile, String> {
+    for (point, set) in &written.plugins {
+        let is_known = matches!(point.as_str(), "multiPoint" | "filter" | "postFilter" | "score");
+        if !is_known && !OTHER_POINTS.contains(&point.as_str()) {
+            return Err(format!("plugins: unknown extension point {point:?}"));
+        }
+        set.enabled
+            .iter()
+            .try_for_each(|one| known(&one.name))
+            .map_err(|why| format!("plugins.{point}: {why}"))?;
+    }
+    // The weight with which a plugin runs at a point. What the point says wins over `multiPoint`, and that over the default.
+    let weight = |point: &str, plugin: &str, default: i64| {
+        let mut weight = Some(default);
+        for set in ["multiPoint", point].into_iter().filter_map(|point| written.plugins.get(point)) {
+            let kept = weight.filter(|_| !set.disables(plugin));
+            weight = set.enables(plugin).map(|enabled| i64::from(enabled.weight.max(1))).or(kept);
+        }
+        weight
+    };
+    let mut profile = Profile {
+        name: written.scheduler_name.clone().unwrap_or_else(|| profile::DEFAULT.to_owned()),
+        disabled_filters: FILTERS.into_iter().filter(|name| weight("filter", name, 1).is_none()).collect(),
+        weights: WEIGHTS
+            .into_iter()
+            .filter_map(|(name, default)| Some((name, weight("score", name, default)?)))
+            .collect(),
+        preempts: weight("postFilter", PREEMPTION, 1).is_some(),
+        ..Profile::default()
+    };
+    for PluginConfig { name, args } in written.plugin_config {
+        known(&name)
+            .and_then(|()| arguments::apply(&name, args, &mut profile))
+            .map_err(|why| format!("pluginConfig of {name}: {why}"))?;
+    }
+    Ok(profile)
+}
+
+fn known(plugin: &str) -> Result<(), String> {
+    let mut names = FILTERS.into_iter().chain(WEIGHTS.map(|(name, _)| name)).chain(FIXED).chain([PREEMPTION]);
+    if names.any(|name| name == plugin) {
+        return Ok(());
+    }
+    Err(format!("the plugin {plugin:?} does not exist; an extender can do what the built-in ones do not"))
+}

@@ -1,0 +1,200 @@
+//! `status.allocation` of a claim: how it is made from chosen devices, and what it says.
+
+use k8s_openapi::{
+    api::{
+        core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm},
+        resource::v1::{
+            AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult,
+            DeviceRequestAllocationResult, ResourceClaim, ResourceClaimConsumerReference,
+        },
+    },
+    apimachinery::pkg::api::resource::Quantity as Written,
+};
+
+use super::{
+    allocator::Choice,
+    pool::{Reach, is_shareable},
+    request::Requests,
+};
+
+/// On claims that the scheduler has allocated: they stay until their devices are given back.
+pub(crate) const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
+/// Alternatives of one request; the API refuses more.
+const ALTERNATIVES_MAX: usize = 8;
+
+/// One allocation for each claim of the requests. `share_id` makes the identity of a share of a device.
+pub(crate) fn build(
+    requests: &Requests<'_>,
+    choices: &[Choice<'_>],
+    node: &str,
+    share_id: &dyn Fn() -> String,
+) -> Vec<AllocationResult> {
+    let of_claim = |claim: usize| {
+        let own: Vec<&Choice<'_>> =
+            choices.iter().filter(|one| requests.requests[one.request].claim == claim).collect();
+        let results = own.iter().map(|choice| result(requests, choice, share_id)).collect();
+        let config = configurations(requests, claim, &own);
+        let devices = DeviceAllocationResult { results: filled(results), config: filled(config) };
+        AllocationResult {
+            devices: Some(devices),
+            node_selector: node_selector(&own, node),
+            allocation_timestamp: None,
+        }
+    };
+    (0..requests.claims.len()).map(of_claim).collect()
+}
+
+/// How much the choices are wanted: the earlier the alternatives, the more. `None` if no request has several.
+pub(crate) fn score(requests: &Requests<'_>, choices: &[Choice<'_>]) -> Option<i64> {
+    let firsts = choices.chunk_by(|a, b| a.request == b.request).map(|of_request| &of_request[0]);
+    let ranked = firsts.filter(|choice| requests.requests[choice.request].alternatives.len() > 1);
+    let points =
+        ranked.map(|choice| ALTERNATIVES_MAX.saturating_sub(choice.alternative)).reduce(|a, b| a + b)?;
+    i64::try_from(points).ok()
+}
+
+fn filled<T>(list: Vec<T>) -> Option<Vec<T>> {
+    Some(list).filter(|list| !list.is_empty())
+}
+
+fn result(
+    requests: &Requests<'_>,
+    choice: &Choice<'_>,
+    share_id: &dyn Fn() -> String,
+) -> DeviceRequestAllocationResult {
+    let (wanted, offer) =
+        (&requests.requests[choice.request].alternatives[choice.alternative], &choice.offer);
+    let (device, consumed) = (offer.device(), offer.consumed.iter());
+    let consumed = consumed.map(|(name, amount)| (name.clone(), Written(amount.to_string())));
+    DeviceRequestAllocationResult {
+        request: wanted.name.clone(),
+        driver: offer.pool.id.driver.clone(),
+        pool: offer.pool.id.name.clone(),
+        device: device.name.clone(),
+        admin_access: wanted.has_admin_access.then_some(true),
+        tolerations: filled(wanted.tolerations.to_vec()),
+        share_id: is_shareable(device).then(share_id),
+        consumed_capacity: (!offer.consumed.is_empty()).then(|| consumed.collect()),
+        binding_conditions: device.binding_conditions.clone(),
+        binding_failure_conditions: device.binding_failure_conditions.clone(),
+    }
+}
+
+/// Those of the classes, then those of the claim: drivers let later ones win. What is about alternatives that lost is left out.
+fn configurations(
+    requests: &Requests<'_>,
+    claim: usize,
+    choices: &[&Choice<'_>],
+) -> Vec<DeviceAllocationConfiguration> {
+    let mut served: Vec<_> = choices.iter().map(|choice| (choice.request, choice.alternative)).collect();
+    served.dedup();
+    let wanted: Vec<_> =
+        served.iter().map(|(request, one)| &requests.requests[*request].alternatives[*one]).collect();
+    let mut all = Vec::new();
+    for (at, first) in wanted.iter().enumerate() {
+        if wanted[..at].iter().any(|earlier| std::ptr::eq(earlier.class, first.class)) {
+            continue;
+        }
+        let of_class = wanted.iter().filter(|other| std::ptr::eq(other.class, first.class));
+        let names: Vec<String> = of_class.map(|other| other.name.clone()).collect();
+        all.extend(first.class.spec.config.iter().flatten().map(|config| DeviceAllocationConfiguration {
+            source: "FromClass".to_owned(),
+            requests: Some(names.clone()),
+            opaque: config.opaque.clone(),
+        }));
+    }
+    for config in requests.claims[claim].spec.devices.iter().flat_map(|asked| asked.config.iter().flatten()) {
+        if served
+            .iter()
+            .any(|(request, one)| requests.requests[*request].is_among(*one, config.requests.as_deref()))
+        {
+            let (requests, opaque) = (config.requests.clone(), config.opaque.clone());
+            all.push(DeviceAllocationConfiguration { source: "FromClaim".to_owned(), requests, opaque });
+        }
+    }
+    all
+}
+
+/// The nodes that reach all of the devices; `None` if every node does.
+fn node_selector(choices: &[&Choice<'_>], node: &str) -> Option<NodeSelector> {
+    let (mut fields, mut expressions) = (Vec::new(), Vec::new());
+    for Choice { offer, .. } in choices {
+        let reach = offer.pool.reach(offer.at);
+        if matches!(reach, Reach::Node(_)) || offer.device().binds_to_node == Some(true) {
+            let (key, operator) = ("metadata.name".to_owned(), "In".to_owned());
+            fields = vec![NodeSelectorRequirement { key, operator, values: Some(vec![node.to_owned()]) }];
+            expressions.clear();
+            break;
+        }
+        // The API lets such a selector have one term.
+        if let Reach::Selected(selector) = reach
+            && let Some(term) = selector.node_selector_terms.first()
+        {
+            add_new(&mut fields, term.match_fields.as_deref());
+            add_new(&mut expressions, term.match_expressions.as_deref());
+        }
+    }
+    let term = NodeSelectorTerm { match_fields: filled(fields), match_expressions: filled(expressions) };
+    (term != NodeSelectorTerm::default()).then(|| NodeSelector { node_selector_terms: vec![term] })
+}
+
+fn add_new(all: &mut Vec<NodeSelectorRequirement>, more: Option<&[NodeSelectorRequirement]>) {
+    for requirement in more.unwrap_or_default() {
+        if !all.contains(requirement) {
+            all.push(requirement.clone());
+        }
+    }
+}
+
+/// The allocation that a claim shows.
+pub(crate) fn of(claim: &ResourceClaim) -> Option<&AllocationResult> {
+    claim.status.as_ref()?.allocation.as_ref()
+}
+
+/// Who may use a claim.
+pub(crate) fn consumers(claim: &ResourceClaim) -> &[ResourceClaimConsumerReference] {
+    claim.status.as_ref().and_then(|status| status.reserved_for.as_deref()).unwrap_or_default()
+}
+
+/// Whether a claim has the finalizer. An allocation without it is somebody else's.
+pub(crate) fn is_protected(claim: &ResourceClaim) -> bool {
+    claim.metadata.finalizers.iter().flatten().any(|name| name == FINALIZER)
+}
+
+pub(crate) fn results(allocation: &AllocationResult) -> &[DeviceRequestAllocationResult] {
+    allocation.devices.as_ref().and_then(|devices| devices.results.as_deref()).unwrap_or_default()
+}
+
+/// Whether both give the same devices to the same nodes. The API may write quantities otherwise than we did.
+pub(crate) fn is_same(a: &AllocationResult, b: &AllocationResult) -> bool {
+    fn id(one: &DeviceRequestAllocationResult) -> (&str, &str, &str, Option<&str>) {
+        (&one.driver, &one.pool, &one.device, one.share_id.as_deref())
+    }
+    a.node_selector == b.node_selector && results(a).iter().map(id).eq(results(b).iter().map(id))
+}
+
+/// Whether the drivers have reported every condition that the devices wait for; an error if they have reported a failure.
+pub(crate) fn is_ready(claim: &ResourceClaim) -> Result<bool, String> {
+    let mut is_ready = true;
+    for result in of(claim).map(results).unwrap_or_default() {
+        let reports = claim.status.iter().flat_map(|status| status.devices.iter().flatten());
+        let own = reports.filter(|report| {
+            (&report.driver, &report.pool, &report.device, &report.share_id)
+                == (&result.driver, &result.pool, &result.device, &result.share_id)
+        });
+        let holding: Vec<_> = own
+            .flat_map(|report| report.conditions.iter().flatten())
+            .filter(|one| one.status == "True")
+            .collect();
+        let holds = |name: &String| holding.iter().find(|condition| condition.type_ == *name);
+        if let Some(failure) = result.binding_failure_conditions.iter().flatten().find_map(holds) {
+            let claim = client::refs::name(claim);
+            return Err(format!(
+                "device binding failed: claim={claim}, reason={}, message={:?}",
+                failure.reason, failure.message
+            ));
+        }
+        is_ready &= result.binding_conditions.iter().flatten().all(|name| holds(name).is_some());
+    }
+    Ok(is_ready)
+}

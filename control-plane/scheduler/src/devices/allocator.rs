@@ -1,0 +1,354 @@
+//! Finds devices on one node for all requests of a pod: a depth-first search that takes a choice back when it leads nowhere.
+//!
+//! Requests are served in their order, alternatives in theirs, and devices in the order of drivers, pools and slices, as
+//! kube-scheduler does. So the first solution is the one that users and drivers expect.
+
+use api::quantity::Quantity;
+use expressions::{Budget, EvaluationError};
+use k8s_openapi::api::resource::v1::Device;
+
+use super::{
+    Devices, Usage,
+    capacity::{self, Amounts},
+    pool::{Pool, State, counters_of, is_shareable},
+    request::{Alternative, Requests},
+};
+use crate::{
+    cluster::Node,
+    limits::{CLAIM_DEVICES_MAX, SEARCH_DEPTH_MAX},
+};
+
+/// Why the claims get no devices on a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Failure {
+    /// Another node may do.
+    Unfit(&'static str),
+    /// The pod cannot be scheduled as long as this lasts.
+    Error(String),
+}
+
+const TIMED_OUT: Failure = Failure::Unfit("timed out trying to allocate devices");
+
+/// A device that matches an alternative.
+#[derive(Clone)]
+pub(super) struct Offer<'a> {
+    pub(super) pool: &'a Pool,
+    /// Its place in the pool.
+    pub(super) at: usize,
+    usage: Option<&'a Usage>,
+    /// What the alternative takes of it, if it is shared.
+    pub(super) consumed: Amounts,
+}
+
+impl<'a> Offer<'a> {
+    pub(super) fn device(&self) -> &'a Device {
+        self.pool.device(self.at)
+    }
+
+    fn is(&self, other: &Self) -> bool {
+        std::ptr::eq(self.pool, other.pool) && self.at == other.at
+    }
+
+    /// Whether other claims leave nothing of the device.
+    fn is_taken(&self) -> bool {
+        self.usage.is_some_and(|usage| usage.whole > 0 || !is_shareable(self.device()))
+    }
+}
+
+/// The devices that one alternative may have.
+struct Offers<'a> {
+    all: Vec<Offer<'a>>,
+    /// What kept the list from being complete. It matters only if those before do not suffice.
+    error: Option<Failure>,
+}
+
+/// A device that a request gets.
+#[derive(Clone)]
+pub(crate) struct Choice<'a> {
+    pub(super) request: usize,
+    pub(super) alternative: usize,
+    pub(super) offer: Offer<'a>,
+}
+
+/// The devices for all requests. `steps` bounds the search, and `budget` what selectors cost.
+pub(crate) fn allocate<'a>(
+    requests: &Requests<'_>,
+    node: &Node,
+    devices: &'a Devices,
+    steps: usize,
+    budget: &mut Budget,
+) -> Result<Vec<Choice<'a>>, Failure> {
+    let pools = pools_of(node, devices);
+    let mut offers = Vec::with_capacity(requests.requests.len());
+    for request in &requests.requests {
+        let origin = || format!("{}, request {}", requests.describe(request.claim), request.name);
+        let of = |alternative| offers_for(alternative, &pools, node, devices, budget, &origin);
+        offers.push(request.alternatives.iter().map(of).collect::<Vec<_>>());
+    }
+    let mut search = Search { requests, offers: &offers, devices, chosen: Vec::new(), steps };
+    search.check_sizes()?;
+    if search.serve(0)? {
+        let owned = |chosen: &Chosen<'_, 'a>| Choice {
+            request: chosen.request,
+            alternative: chosen.alternative,
+            offer: chosen.offer.clone(),
+        };
+        return Ok(search.chosen.iter().map(owned).collect());
+    }
+    let is_invalid = pools.iter().any(|pool| pool.state == State::Invalid);
+    Err(Failure::Unfit(if is_invalid {
+        "invalid resource pools were encountered"
+    } else {
+        "cannot allocate all claims"
+    }))
+}
+
+/// The pools that have something for a node. Those whose devices are ready at once come first.
+fn pools_of<'a>(node: &Node, devices: &'a Devices) -> Vec<&'a Pool> {
+    let listed =
+        |name: &str| devices.pools_of.get(name).into_iter().flatten().filter_map(|id| devices.pools.get(id));
+    let reaches = |pool: &&Pool| (0..pool.len()).any(|at| pool.reach(at).includes(node));
+    let mut pools: Vec<&Pool> = listed(&node.name).chain(listed("").filter(reaches)).collect();
+    pools.sort_by_key(|pool| (pool.has_binding_conditions, &pool.id));
+    pools
+}
+
+fn offers_for<'a>(
+    wanted: &Alternative<'_>,
+    pools: &[&'a Pool],
+    node: &Node,
+    devices: &'a Devices,
+    budget: &mut Budget,
+    origin: &dyn Fn() -> String,
+) -> Offers<'a> {
+    let mut all = Vec::new();
+    for pool in pools.iter().copied() {
+        match (pool.state, wanted.count) {
+            (State::Complete, _) => {}
+            (State::Incomplete | State::Invalid, Some(_)) => continue,
+            (state, None) => {
+                let state = if state == State::Invalid { "invalid" } else { "being updated" };
+                let why = format!(
+                    "{}: asks for all devices, but resource pool {} is currently {state}",
+                    origin(),
+                    pool.id
+                );
+                return Offers { all, error: Some(Failure::Error(why)) };
+            }
+        }
+        let usage = devices.usage.get(&pool.id);
+        for (at, device) in pool.devices().enumerate().filter(|(at, _)| pool.reach(*at).includes(node)) {
+            let usage = usage.and_then(|of_pool| of_pool.get(&device.name));
+            let mut offer = Offer { pool, at, usage, consumed: Amounts::new() };
+            // Who asks for all devices cannot do without one, so for them it stays in the list and fails later.
+            let is_closed = offer.is_taken() && !wanted.has_admin_access || !wanted.tolerates(device);
+            if is_closed && wanted.count.is_some() {
+                continue;
+            }
+            match is_selected(wanted, pool, at, budget) {
+                Ok(true) => {}
+                Ok(false) => continue,
+                Err(error) => return Offers { all, error: Some(error) },
+            }
+            if is_shareable(device) || !wanted.capacity.is_empty() {
+                let Some(consumed) = capacity::consumption(device, &wanted.capacity) else { continue };
+                offer.consumed = if is_shareable(device) { consumed } else { Amounts::new() };
+            }
+            all.push(offer);
+        }
+    }
+    Offers { all, error: None }
+}
+
+fn is_selected(
+    wanted: &Alternative<'_>,
+    pool: &Pool,
+    at: usize,
+    budget: &mut Budget,
+) -> Result<bool, Failure> {
+    for (origin, text, selector) in &wanted.selectors {
+        match pool.matches(at, text, selector, budget) {
+            Ok(true) => {}
+            Ok(false) => return Ok(false),
+            Err(EvaluationError::OutOfBudget) => {
+                return Err(Failure::Error(format!("{origin}: timed out trying to allocate devices")));
+            }
+            Err(why) => return Err(Failure::Error(format!("{origin}: CEL runtime error: {why}"))),
+        }
+    }
+    Ok(true)
+}
+
+/// A [`Choice`] that may still be taken back.
+#[derive(Clone, Copy)]
+struct Chosen<'s, 'a> {
+    request: usize,
+    alternative: usize,
+    offer: &'s Offer<'a>,
+}
+
+/// Everything that a choice rules out is computed from `chosen`, so taking it back is a `pop`.
+struct Search<'s, 'a> {
+    requests: &'s Requests<'s>,
+    /// By request and alternative.
+    offers: &'s [Vec<Offers<'a>>],
+    devices: &'a Devices,
+    chosen: Vec<Chosen<'s, 'a>>,
+    steps: usize,
+}
+
+impl<'s, 'a> Search<'s, 'a> {
+    fn count(&self, request: usize, alternative: usize) -> usize {
+        let asked = self.requests.requests[request].alternatives[alternative].count;
+        asked.unwrap_or(self.offers[request][alternative].all.len())
+    }
+
+    /// Refuses claims that are too large whichever alternatives are chosen.
+    fn check_sizes(&self) -> Result<(), Failure> {
+        let mut sizes = vec![0_usize; self.requests.claims.len()];
+        for (at, request) in self.requests.requests.iter().enumerate() {
+            let fewest = (0..request.alternatives.len()).map(|one| self.count(at, one)).min().unwrap_or(0);
+            sizes[request.claim] = sizes[request.claim].saturating_add(fewest);
+        }
+        match sizes.iter().enumerate().find(|(_, size)| **size > CLAIM_DEVICES_MAX) {
+            Some((claim, size)) => Err(Failure::Error(format!(
+                "{}: number of requested devices {size} exceeds the claim limit of {CLAIM_DEVICES_MAX}",
+                self.requests.describe(claim)
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Serves this request and all after it.
+    fn serve(&mut self, request: usize) -> Result<bool, Failure> {
+        let Some(asked) = self.requests.requests.get(request) else { return Ok(true) };
+        if request + self.chosen.len() > SEARCH_DEPTH_MAX {
+            return Err(Failure::Error(format!(
+                "the claims of one pod may have {SEARCH_DEPTH_MAX} requests and devices"
+            )));
+        }
+        let in_claim = self.chosen.iter().filter(|chosen| self.claim_of(chosen) == asked.claim).count();
+        for (alternative, wanted) in asked.alternatives.iter().enumerate() {
+            if let (None, Some(error)) = (wanted.count, &self.offers[request][alternative].error) {
+                return Err(error.clone());
+            }
+            let count = self.count(request, alternative);
+            if (1..=CLAIM_DEVICES_MAX - in_claim).contains(&count)
+                && self.choose(request, alternative, 0, count)?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Chooses `missing` more devices among the offers from `first` on. Their order does not matter, so each set is tried once.
+    fn choose(
+        &mut self,
+        request: usize,
+        alternative: usize,
+        first: usize,
+        missing: usize,
+    ) -> Result<bool, Failure> {
+        if missing == 0 {
+            return self.serve(request + 1);
+        }
+        let offers: &'s Offers<'a> = &self.offers[request][alternative];
+        let last = (offers.all.len() + 1).saturating_sub(missing);
+        for (at, offer) in offers.all.iter().enumerate().take(last).skip(first) {
+            // Counters are summed over the pool, which takes as long as trying each of its devices.
+            let cost = if offer.pool.counters.is_empty() { 1 } else { offer.pool.len() };
+            self.steps = self.steps.checked_sub(cost).ok_or(TIMED_OUT)?;
+            let next = Chosen { request, alternative, offer };
+            if self.is_free(&next) && self.meets_constraints(&next) && self.has_counters(&next) {
+                self.chosen.push(next);
+                if self.choose(request, alternative, at + 1, missing - 1)? {
+                    return Ok(true);
+                }
+                self.chosen.pop();
+            }
+        }
+        offers.error.clone().map_or(Ok(false), Err)
+    }
+
+    fn claim_of(&self, chosen: &Chosen<'_, '_>) -> usize {
+        self.requests.requests[chosen.request].claim
+    }
+
+    fn wanted(&self, chosen: &Chosen<'_, '_>) -> &'s Alternative<'s> {
+        &self.requests.requests[chosen.request].alternatives[chosen.alternative]
+    }
+
+    /// The choices that use up something, which those with admin access do not.
+    fn consuming(&self) -> impl Iterator<Item = &'s Offer<'a>> {
+        self.chosen.iter().filter(|chosen| !self.wanted(chosen).has_admin_access).map(|chosen| chosen.offer)
+    }
+
+    fn is_free(&self, next: &Chosen<'s, 'a>) -> bool {
+        let (offer, device) = (next.offer, next.offer.device());
+        let mut same = self.chosen.iter().filter(|chosen| chosen.offer.is(offer));
+        if !self.wanted(next).tolerates(device) {
+            return false;
+        }
+        if self.wanted(next).has_admin_access {
+            return is_shareable(device) || same.all(|chosen| self.claim_of(chosen) != self.claim_of(next));
+        }
+        if !is_shareable(device) {
+            return !offer.is_taken() && same.next().is_none();
+        }
+        !offer.is_taken()
+            && device.capacity.iter().flatten().all(|(name, all)| {
+                let ours =
+                    self.consuming().filter(|other| other.is(offer)).chain([offer]).map(|one| &one.consumed);
+                let shares = ours.chain(offer.usage.map(|usage| &usage.consumed));
+                sum(shares.filter_map(|share| share.get(name).copied())) <= capacity::read(&all.value)
+            })
+    }
+
+    fn meets_constraints(&self, next: &Chosen<'s, 'a>) -> bool {
+        let claim = self.claim_of(next);
+        self.requests.constraints(claim).iter().all(|constraint| {
+            let is_bound = |one: &Chosen<'s, 'a>| {
+                let request = &self.requests.requests[one.request];
+                request.claim == claim && request.is_among(one.alternative, constraint.requests.as_deref())
+            };
+            let name = constraint
+                .match_attribute
+                .as_deref()
+                .or(constraint.distinct_attribute.as_deref())
+                .unwrap_or("");
+            let value = |one: &Chosen<'s, 'a>| one.offer.pool.attribute(one.offer.at, name);
+            if !is_bound(next) {
+                return true;
+            }
+            let own = value(next);
+            let mut others = self.chosen.iter().filter(|one| is_bound(one));
+            own.is_some() && others.all(|one| (value(one) == own) == constraint.match_attribute.is_some())
+        })
+    }
+
+    /// Devices that are parts of the same hardware take from the same counters. Each does so once, however often it is allocated.
+    fn has_counters(&self, next: &Chosen<'s, 'a>) -> bool {
+        let Offer { pool, usage, .. } = *next.offer;
+        let is_counted = || usage.is_some() || self.consuming().any(|other| other.is(next.offer));
+        if pool.counters.is_empty() || self.wanted(next).has_admin_access || is_counted() {
+            return true;
+        }
+        let allocated = self.devices.usage.get(&pool.id);
+        let is_used = |(at, device): &(usize, &Device)| {
+            *at == next.offer.at
+                || allocated.is_some_and(|all| all.contains_key(&device.name))
+                || self.consuming().any(|other| std::ptr::eq(other.pool, pool) && other.at == *at)
+        };
+        let taken: Vec<_> =
+            pool.devices().enumerate().filter(is_used).flat_map(|(_, device)| counters_of(device)).collect();
+        counters_of(next.offer.device()).all(|(set, name, _)| {
+            let amounts = taken.iter().filter(|one| one.0 == set && one.1 == name).map(|one| one.2);
+            pool.counters.get(set).and_then(|set| set.get(name)).is_some_and(|all| sum(amounts) <= *all)
+        })
+    }
+}
+
+fn sum(amounts: impl Iterator<Item = Quantity>) -> Quantity {
+    amounts.fold(Quantity::default(), Quantity::plus)
+}

@@ -1,0 +1,80 @@
+//! How much a request takes of a device's capacities.
+
+use std::collections::BTreeMap;
+
+use api::quantity::Quantity;
+use k8s_openapi::{
+    api::resource::v1::{Device, DeviceCapacity},
+    apimachinery::pkg::api::resource::Quantity as Written,
+};
+
+/// Amounts by the name of a capacity.
+pub(super) type Amounts = BTreeMap<String, Quantity>;
+
+/// What cannot be parsed counts as zero, since the API has validated it.
+pub(super) fn read(written: &Written) -> Quantity {
+    written.0.parse().unwrap_or_default()
+}
+
+/// What a request would take of each capacity; `None` if the device could not serve it even while nobody else uses it.
+pub(super) fn consumption(device: &Device, asked: &Amounts) -> Option<Amounts> {
+    let has = |name: &String| device.capacity.as_ref().is_some_and(|all| all.contains_key(name));
+    if !asked.keys().all(has) {
+        return None;
+    }
+    let taken = |(name, capacity): (&String, &DeviceCapacity)| {
+        let amount = rounded(asked.get(name).copied(), capacity)?;
+        (amount <= read(&capacity.value)).then(|| (name.clone(), amount))
+    };
+    device.capacity.iter().flatten().map(taken).collect()
+}
+
+/// The next amount that the device's policy allows. Who does not say how much gets the default, or all.
+fn rounded(asked: Option<Quantity>, capacity: &DeviceCapacity) -> Option<Quantity> {
+    let policy = capacity.request_policy.as_ref();
+    let Some(asked) = asked else {
+        return Some(read(policy.and_then(|policy| policy.default.as_ref()).unwrap_or(&capacity.value)));
+    };
+    if let Some(values) = policy.and_then(|policy| policy.valid_values.as_ref()).filter(|all| !all.is_empty())
+    {
+        return values.iter().map(read).filter(|value| *value >= asked).min();
+    }
+    let Some(range) = policy.and_then(|policy| policy.valid_range.as_ref()) else { return Some(asked) };
+    let min = read(&range.min);
+    let amount = match range.step.as_ref().map(|step| read(step).units()) {
+        Some(step @ 1..) if asked > min => {
+            let steps = (asked.minus(min).units() - 1) / step + 1;
+            min.plus(Quantity::from_bytes(steps.checked_mul(step)?))
+        }
+        Some(_) | None => asked.max(min),
+    };
+    range.max.as_ref().is_none_or(|max| amount <= read(max)).then_some(amount)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn requests_are_rounded_up_as_the_policy_says() {
+        let range = json!({"default": "2Gi", "validRange": {"min": "2Gi", "step": "2Gi", "max": "6Gi"}});
+        let values = json!({"default": "1Gi", "validValues": ["1Gi", "4Gi"]});
+        for (policy, asked, expect) in [
+            (&json!(null), None, Some("8Gi")),
+            (&json!(null), Some("3Gi"), Some("3Gi")),
+            (&range, None, Some("2Gi")),
+            (&range, Some("1Gi"), Some("2Gi")),
+            (&range, Some("3Gi"), Some("4Gi")),
+            (&range, Some("4Gi"), Some("4Gi")),
+            (&range, Some("7Gi"), None),
+            (&values, Some("2Gi"), Some("4Gi")),
+            (&values, Some("5Gi"), None),
+        ] {
+            let capacity = serde_json::from_value(json!({"value": "8Gi", "requestPolicy": policy})).unwrap();
+            let amount = |text: Option<&str>| text.map(|text| text.parse::<Quantity>().unwrap());
+            assert_eq!(rounded(amount(asked), &capacity), amount(expect), "{policy} {asked:?}");
+        }
+    }
+}

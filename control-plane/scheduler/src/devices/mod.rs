@@ -1,0 +1,217 @@
+//! Dynamic resource allocation: which devices there are, which are in use, and which ones a claim gets. No I/O.
+//!
+//! ```text
+//!   ResourceSlices --> pool ---+
+//!   DeviceClasses --+          +--> allocator (one node; backtracking) --> allocation (what is written to the claim)
+//!   ResourceClaims -+> request +
+//! ```
+//!
+//! A device is in use from the moment a pod is given a node: its allocation is *assumed* until the claim shows it.
+
+pub(crate) mod allocation;
+pub(crate) mod allocator;
+mod capacity;
+mod pool;
+pub(crate) mod request;
+
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    sync::Arc,
+};
+
+use client::{ObjectKey, refs};
+use k8s_openapi::api::resource::v1::{AllocationResult, DeviceClass, ResourceClaim, ResourceSlice};
+
+use self::{
+    capacity::Amounts,
+    pool::{Pool, PoolId},
+    request::Selectors,
+};
+
+/// A claim of a pod that was given a node, and the devices that it has or is to get.
+#[derive(Clone, Debug)]
+pub(crate) struct Reservation {
+    pub(crate) key: ObjectKey,
+    pub(crate) uid: String,
+    pub(crate) allocation: Arc<AllocationResult>,
+    /// The claim as the API last answered. The cache may not show that yet.
+    pub(crate) latest: Option<Arc<ResourceClaim>>,
+}
+
+/// How one device is used. Admin access does not count.
+#[derive(Debug, Default)]
+struct Usage {
+    /// Allocations that have it for themselves.
+    whole: usize,
+    /// Allocations that share it.
+    shares: usize,
+    /// What the shares take of its capacities.
+    consumed: Amounts,
+}
+
+/// Devices, their classes, and the claims on them.
+#[derive(Debug, Default)]
+pub struct Devices {
+    classes: HashMap<String, Arc<DeviceClass>>,
+    claims: HashMap<ObjectKey, Arc<ResourceClaim>>,
+    /// The pool of each slice, since a deletion delivers only the name.
+    slices: HashMap<String, PoolId>,
+    pools: HashMap<PoolId, Pool>,
+    /// Pools whose slices all name one node, by that node. All other pools are under the empty name.
+    pools_of: HashMap<String, BTreeSet<PoolId>>,
+    /// Allocations that are being written, with the number of pods that count on each.
+    assumed: HashMap<ObjectKey, (Arc<AllocationResult>, usize)>,
+    /// The allocations that `usage` is the sum of.
+    counted: HashMap<ObjectKey, Arc<AllocationResult>>,
+    usage: HashMap<PoolId, HashMap<String, Usage>>,
+    selectors: Selectors,
+    /// Claims that a pod is giving up. Nobody may count on their devices meanwhile.
+    pub(crate) releasing: HashSet<ObjectKey>,
+}
+
+impl Devices {
+    /// A class appeared, changed or, with `None`, went.
+    pub fn put_class(&mut self, name: &str, class: Option<Arc<DeviceClass>>) {
+        match class {
+            Some(class) => drop(self.classes.insert(name.to_owned(), class)),
+            None => drop(self.classes.remove(name)),
+        }
+    }
+
+    /// The same for a slice.
+    pub fn put_slice(&mut self, name: &str, slice: Option<Arc<ResourceSlice>>) {
+        if let Some(id) = self.slices.remove(name) {
+            self.rebuild(&id, name, None);
+        }
+        if let Some(slice) = slice {
+            let id = PoolId { driver: slice.spec.driver.clone(), name: slice.spec.pool.name.clone() };
+            self.rebuild(&id, name, Some(slice));
+            self.slices.insert(name.to_owned(), id);
+        }
+    }
+
+    fn rebuild(&mut self, id: &PoolId, name: &str, slice: Option<Arc<ResourceSlice>>) {
+        let old = self.pools.remove(id);
+        if let Some(old) = &old
+            && let Some(neighbours) = self.pools_of.get_mut(old.node())
+        {
+            neighbours.remove(id);
+            if neighbours.is_empty() {
+                self.pools_of.remove(old.node());
+            }
+        }
+        let mut slices = old.map(Pool::into_slices).unwrap_or_default();
+        slices.remove(name);
+        slices.extend(slice.map(|slice| (name.to_owned(), slice)));
+        if !slices.is_empty() {
+            let pool = Pool::new(id.clone(), slices);
+            self.pools_of.entry(pool.node().to_owned()).or_default().insert(id.clone());
+            self.pools.insert(id.clone(), pool);
+        }
+    }
+
+    /// The same for a claim; an older version than the known one changes nothing. Answers whether devices became free.
+    pub fn put_claim(&mut self, key: &ObjectKey, claim: Option<Arc<ResourceClaim>>) -> bool {
+        match claim {
+            Some(claim) => {
+                let revision = refs::revision(&claim.metadata);
+                if self.claims.get(key).is_some_and(|known| refs::revision(&known.metadata) > revision) {
+                    return false;
+                }
+                self.claims.insert(key.clone(), claim);
+            }
+            None => drop(self.claims.remove(key)),
+        }
+        self.recount(key)
+    }
+
+    /// Takes in what the API answered to a write, unless the claim has gone since.
+    pub(crate) fn refresh(&mut self, claim: &Arc<ResourceClaim>) -> bool {
+        let key = ObjectKey::of(&claim.metadata);
+        let is_known = self.claims.get(&key).is_some_and(|known| known.metadata.uid == claim.metadata.uid);
+        is_known && self.put_claim(&key, Some(Arc::clone(claim)))
+    }
+
+    pub(crate) fn claim(&self, key: &ObjectKey) -> Option<&Arc<ResourceClaim>> {
+        self.claims.get(key)
+    }
+
+    /// The devices that a claim has, or is about to get.
+    pub(crate) fn allocation(&self, key: &ObjectKey) -> Option<&Arc<AllocationResult>> {
+        self.counted.get(key)
+    }
+
+    /// How many pods are being written into a claim.
+    pub(crate) fn arriving(&self, key: &ObjectKey) -> usize {
+        self.assumed.get(key).map_or(0, |(_, pods)| *pods)
+    }
+
+    /// Counts devices as used until [`Devices::settle`].
+    pub(crate) fn assume(&mut self, reservations: &[Reservation]) {
+        for Reservation { key, allocation, .. } in reservations {
+            self.assumed.entry(key.clone()).or_insert_with(|| (Arc::clone(allocation), 0)).1 += 1;
+            self.recount(key);
+        }
+    }
+
+    /// The reservations are written, or came to nothing. Answers whether devices became free.
+    pub(crate) fn settle(&mut self, reservations: &[Reservation]) -> bool {
+        let mut is_freed = false;
+        for Reservation { key, latest, .. } in reservations {
+            is_freed |= latest.as_ref().is_some_and(|claim| self.refresh(claim));
+            match self.assumed.get_mut(key) {
+                Some((_, pods @ 2..)) => *pods -= 1,
+                Some(_) | None => drop(self.assumed.remove(key)),
+            }
+            is_freed |= self.recount(key);
+        }
+        is_freed
+    }
+
+    /// Brings the usage up to date with one claim. Answers whether an allocation has ended.
+    fn recount(&mut self, key: &ObjectKey) -> bool {
+        let written = self.claims.get(key).and_then(|claim| allocation::of(claim));
+        let now = written.or_else(|| self.assumed.get(key).map(|(allocation, _)| &**allocation));
+        let before = self.counted.get(key).map(|allocation| &**allocation);
+        let is_same = match (before, now) {
+            (Some(before), Some(now)) => allocation::is_same(before, now),
+            (before, now) => before.is_none() && now.is_none(),
+        };
+        if is_same {
+            return false;
+        }
+        let now = now.cloned().map(Arc::new);
+        let before = self.counted.remove(key);
+        if let Some(before) = &before {
+            self.count(before, false);
+        }
+        if let Some(now) = now {
+            self.count(&now, true);
+            self.counted.insert(key.clone(), now);
+        }
+        before.is_some()
+    }
+
+    fn count(&mut self, allocation: &AllocationResult, is_added: bool) {
+        for result in
+            allocation::results(allocation).iter().filter(|result| result.admin_access != Some(true))
+        {
+            let id = PoolId { driver: result.driver.clone(), name: result.pool.clone() };
+            let pool = self.usage.entry(id.clone()).or_default();
+            let usage = pool.entry(result.device.clone()).or_default();
+            let count = if result.share_id.is_some() { &mut usage.shares } else { &mut usage.whole };
+            *count = if is_added { *count + 1 } else { count.saturating_sub(1) };
+            for (name, written) in result.consumed_capacity.iter().flatten() {
+                let (sum, amount) =
+                    (usage.consumed.entry(name.clone()).or_default(), capacity::read(written));
+                *sum = if is_added { sum.plus(amount) } else { sum.minus(amount) };
+            }
+            if usage.whole + usage.shares == 0 {
+                pool.remove(&result.device);
+            }
+            if pool.is_empty() {
+                self.usage.remove(&id);
+            }
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! The bounds of the scheduler that are no options, with unit, value and reason.
+
+use std::time::Duration;
+
+/// How long cycles may follow each other before changes of the API are taken in and leadership is renewed.
+pub const ROUND_MAX: Duration = Duration::from_millis(100);
+/// Devices of one claim; the API refuses more.
+pub const CLAIM_DEVICES_MAX: usize = 32;
+/// Requests and devices of one pod together. The search recurses once for each, on a stack of 2 MiB.
+pub const SEARCH_DEPTH_MAX: usize = 512;
+/// Devices that are tried for one pod, on all nodes together: a fraction of a second. Constraints can make the search exponential.
+pub const SEARCH_STEPS_MAX: usize = 2_000_000;
+/// Devices that may be tried on each node however many nodes share the bound above. Honest claims need a few dozen.
+pub const SEARCH_STEPS_MIN: usize = 10_000;
+/// What selectors may cost for one pod, in CEL's units: about half a second. Answers are kept, so the next try gets further.
+pub const SELECTOR_COST_MAX: u64 = 10_000_000;
+/// Compiled selectors that are kept, and selectors whose answers one pool keeps. At the bound all are forgotten.
+pub const SELECTORS_MAX: usize = 64;
+/// Time between two tries to write a claim while the API fails.
+pub const CLAIM_RETRY: Duration = Duration::from_millis(500);
+/// How often a pod that waits for its devices is looked at. Claims are followed.
+pub const DEVICES_RECHECK: Duration = Duration::from_secs(1);
+/// Longest that giving up a claim may take; then the pod is tried again.
+pub const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest that the deletion of one victim may take; then its preemptor is tried again.
+pub const EVICTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest that a call of an extender may take unless it is configured. kube-scheduler's default.
+pub const EXTENDER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes of an extender's answer. One that keeps no nodes itself sends all of them back: 5,000 nodes of 12 KiB.
+pub const EXTENDER_ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Pods that extenders are asked to bind at the same time, for each batch.
+pub const EXTENDER_BINDINGS_MAX: usize = 16;

@@ -1,0 +1,154 @@
+//! DynamicResources: a pod goes where the devices of its ResourceClaims are, or where enough are free.
+//!
+//! It is the most expensive filter, so it runs last, on the nodes that all others have left. Pods are not preempted for devices.
+
+use std::sync::Arc;
+
+use client::{ObjectKey, refs};
+use expressions::Budget;
+use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
+
+use super::Reason;
+use crate::{
+    cluster::Node,
+    devices::{
+        Devices, Reservation, allocation,
+        allocator::{self, Failure},
+        request::{Obstacle, Requests},
+    },
+    limits::{SEARCH_STEPS_MAX, SEARCH_STEPS_MIN, SELECTOR_COST_MAX},
+    pod::{DeviceClaim, Pod},
+};
+
+/// Name, as in kube-scheduler's configuration.
+pub const NAME: &str = "DynamicResources";
+/// Pods that may use one claim; the API refuses more.
+const CONSUMERS_MAX: usize = 256;
+
+/// Whether the controller has yet to make a claim for the pod. That takes a moment and is not worth a complaint.
+pub(crate) fn awaits_claims(pod: &Pod, devices: &Devices) -> bool {
+    pod.device_claims.iter().any(|claim| match claim {
+        DeviceClaim::Awaited => true,
+        DeviceClaim::Generated(name) => devices.claim(&ObjectKey::new(&pod.namespace, name)).is_none(),
+        DeviceClaim::Named(_) => false,
+    })
+}
+
+/// The claims of one pod.
+pub(crate) struct DynamicResources<'a> {
+    pod: &'a Pod,
+    devices: &'a Devices,
+    allocated: Vec<(&'a Arc<ResourceClaim>, &'a Arc<AllocationResult>)>,
+    unallocated: Vec<&'a ResourceClaim>,
+    requests: Requests<'a>,
+    budget: Budget,
+    /// A claim that kept the pod from a node, and that the pod could give up.
+    pub(crate) stranded: Option<ObjectKey>,
+}
+
+impl<'a> DynamicResources<'a> {
+    pub(crate) fn prepare(pod: &'a Pod, devices: &'a Devices) -> Result<Self, Obstacle> {
+        let (mut allocated, mut unallocated, mut seen) = (Vec::new(), Vec::new(), Vec::new());
+        for wanted in pod.device_claims.iter() {
+            let claim = find(pod, wanted, devices).map_err(Obstacle::Unschedulable)?;
+            let key = ObjectKey::of(&claim.metadata);
+            // A pod may name one claim twice.
+            if seen.contains(&key) {
+                continue;
+            }
+            match devices.allocation(&key) {
+                Some(allocation) => allocated.push((claim, allocation)),
+                None => unallocated.push(&**claim),
+            }
+            seen.push(key);
+        }
+        let requests = Requests::read(unallocated.clone(), devices)?;
+        Ok(Self {
+            pod,
+            devices,
+            allocated,
+            unallocated,
+            requests,
+            budget: Budget::new(SELECTOR_COST_MAX),
+            stranded: None,
+        })
+    }
+
+    /// The raw score of one of so many `nodes`, or why it does not fit. An error ends the cycle.
+    pub(crate) fn judge(
+        &mut self,
+        node: &Node,
+        nodes: usize,
+    ) -> Result<Result<Option<i64>, Reason>, Obstacle> {
+        let is_elsewhere = |allocation: &AllocationResult| {
+            let nodes = allocation.node_selector.as_ref();
+            nodes.is_some_and(|selector| !client::nodes::selects(selector, &node.name, &node.labels))
+        };
+        let elsewhere: Vec<_> =
+            self.allocated.iter().filter(|(_, allocation)| is_elsewhere(allocation)).collect();
+        if !elsewhere.is_empty() {
+            let given_up = elsewhere.iter().find(|(claim, _)| self.can_give_up(claim));
+            let given_up = given_up.map(|(claim, _)| ObjectKey::of(&claim.metadata));
+            self.stranded = self.stranded.take().or(given_up);
+            return Ok(Err(Reason::lasting("resourceclaim not available on the node")));
+        }
+        let steps = (SEARCH_STEPS_MAX / nodes.max(1)).max(SEARCH_STEPS_MIN);
+        match allocator::allocate(&self.requests, node, self.devices, steps, &mut self.budget) {
+            Ok(choices) => Ok(Ok(allocation::score(&self.requests, &choices))),
+            Err(Failure::Unfit(why)) => Ok(Err(Reason::lasting(why))),
+            Err(Failure::Error(why)) => Err(Obstacle::Error(why)),
+        }
+    }
+
+    /// Whether giving up changes the claim: the pod leaves it, or nobody is left who needs its devices.
+    fn can_give_up(&self, claim: &ResourceClaim) -> bool {
+        let consumers = allocation::consumers(claim);
+        self.devices.arriving(&ObjectKey::of(&claim.metadata)) == 0
+            && (consumers.is_empty() && allocation::is_protected(claim)
+                || consumers.iter().any(|one| one.uid == self.pod.uid))
+    }
+
+    /// What has to be written to the claims if the pod goes to this node; `None` if it does not fit there.
+    pub(crate) fn decide(mut self, node: &Node) -> Option<Vec<Reservation>> {
+        let choices =
+            allocator::allocate(&self.requests, node, self.devices, SEARCH_STEPS_MAX, &mut self.budget)
+                .ok()?;
+        let made =
+            allocation::build(&self.requests, &choices, &node.name, &|| uuid::Uuid::new_v4().to_string());
+        let kept = self.allocated.iter().map(|(claim, allocation)| (&***claim, Arc::clone(allocation)));
+        let all = kept.chain(self.unallocated.iter().copied().zip(made.into_iter().map(Arc::new)));
+        let reservation = |(claim, allocation): (&ResourceClaim, _)| Reservation {
+            key: ObjectKey::of(&claim.metadata),
+            uid: refs::uid(claim).to_owned(),
+            allocation,
+            latest: None,
+        };
+        Some(all.map(reservation).collect())
+    }
+}
+
+/// A claim of the pod, or why the pod cannot use it now.
+fn find<'a>(pod: &Pod, wanted: &DeviceClaim, devices: &'a Devices) -> Result<&'a Arc<ResourceClaim>, String> {
+    let Some(name) = wanted.name() else {
+        return Err(format!("pod {:?}: ResourceClaim not created yet", pod.key()));
+    };
+    let key = ObjectKey::new(&pod.namespace, name);
+    let claim =
+        devices.claim(&key).ok_or_else(|| format!("could not find ResourceClaim {:?}", key.to_string()))?;
+    if refs::is_terminating(&**claim) {
+        return Err(format!("resourceclaim {name:?} is being deleted"));
+    }
+    if matches!(wanted, DeviceClaim::Generated(_)) && !refs::is_controlled_by(&claim.metadata, &pod.uid) {
+        return Err(format!("ResourceClaim {key} was not created for Pod {} (Pod is not owner)", pod.key()));
+    }
+    if devices.releasing.contains(&key) {
+        return Err(format!("resource claim {key} is in the process of being deallocated"));
+    }
+    let consumers = allocation::consumers(claim);
+    if consumers.len() + devices.arriving(&key) >= CONSUMERS_MAX
+        && consumers.iter().all(|one| one.uid != pod.uid)
+    {
+        return Err("resourceclaim in use".to_owned());
+    }
+    Ok(claim)
+}

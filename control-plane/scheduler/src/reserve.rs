@@ -1,0 +1,169 @@
+//! Writes devices and consumers into the ResourceClaims of a pod before the pod is bound: a node refuses a pod whose claims do not
+//! name it.
+//!
+//! Every write names the version of the claim that it was computed from, so it cannot undo what the controller or another scheduler did.
+
+use std::{sync::Arc, time::Duration};
+
+use api::objects::PatchType;
+use client::{Client, Error, Informer, ObjectKey, error::chain, refs};
+use k8s_openapi::api::{
+    core::v1::Pod as KubePod,
+    resource::v1::{AllocationResult, ResourceClaim, ResourceClaimConsumerReference},
+};
+use serde_json::{Value, json};
+use tracing::debug;
+
+use crate::{
+    bind::Placed,
+    devices::{Reservation, allocation},
+    limits::{CLAIM_RETRY, DEVICES_RECHECK, RELEASE_TIMEOUT},
+    pod::Pod,
+};
+
+/// What is needed for it. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Reserver {
+    pub(crate) client: Client,
+    pub(crate) pods: Informer<KubePod>,
+    pub(crate) claims: Informer<ResourceClaim>,
+    pub(crate) timeout: Duration,
+}
+
+impl Reserver {
+    /// Returns when the pod may use all its devices, or says why it may not. Then it has left its claims again, if that was possible.
+    pub(crate) async fn reserve(&self, placed: &mut Placed) -> Result<(), String> {
+        let Placed { pod, devices, .. } = placed;
+        let outcome = tokio::time::timeout(self.timeout, self.reserve_all(pod, devices)).await;
+        let Err(why) = outcome.unwrap_or_else(|_| Err("device binding timeout".to_owned())) else {
+            return Ok(());
+        };
+        for reservation in devices {
+            if let Some(claim) = self.release(pod, &reservation.key).await {
+                reservation.latest = Some(claim);
+            }
+        }
+        Err(format!("running PreBind plugin \"DynamicResources\": {why}"))
+    }
+
+    async fn reserve_all(&self, pod: &Pod, reservations: &mut [Reservation]) -> Result<(), String> {
+        for reservation in reservations.iter_mut() {
+            // A write without an answer may have happened. Its devices must stay assumed until that is known, so it is not given up.
+            loop {
+                match self.write(pod, reservation).await {
+                    Ok(outcome) => break outcome?,
+                    Err(error) if error.is_conflict() => tokio::task::yield_now().await,
+                    Err(error) if error.status().is_some_and(|status| status.code >= 429) => {
+                        tokio::time::sleep(CLAIM_RETRY).await
+                    }
+                    Err(error) => return Err(chain(&error)),
+                }
+            }
+        }
+        if self.are_ready(reservations)? {
+            return Ok(());
+        }
+        let mut changes = self.claims.changes();
+        while !self.are_ready(reservations)? {
+            let known = self.pods.find(&pod.namespace, &pod.name);
+            if known.is_none_or(|known| refs::uid(&*known) != pod.uid || refs::is_terminating(&*known)) {
+                return Err("pod does not exist any more".to_owned());
+            }
+            tokio::select! {
+                _ = changes.next_batch() => {}
+                () = tokio::time::sleep(DEVICES_RECHECK) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// One try. The inner error says why the reservation has become impossible.
+    async fn write(&self, pod: &Pod, reservation: &mut Reservation) -> Result<Result<(), String>, Error> {
+        let key = &reservation.key;
+        let mut claim: ResourceClaim = self.client.get(&key.namespace, &key.name).await?;
+        if refs::uid(&claim) != reservation.uid || refs::is_terminating(&claim) {
+            return Ok(Err(format!("claim {key} got deleted in the meantime")));
+        }
+        let mut status = json!({});
+        match allocation::of(&claim) {
+            Some(present) if allocation::is_same(present, &reservation.allocation) => {}
+            Some(_) => return Ok(Err(format!("claim {key} got allocated elsewhere in the meantime"))),
+            None => {
+                if !allocation::is_protected(&claim) {
+                    let mut finalizers = claim.metadata.finalizers.clone().unwrap_or_default();
+                    finalizers.push(allocation::FINALIZER.to_owned());
+                    claim = self
+                        .client
+                        .merge_seen(&claim, json!({"metadata": {"finalizers": finalizers}}))
+                        .await?;
+                }
+                let allocation_timestamp = Some(client::clock::time());
+                status["allocation"] =
+                    json!(AllocationResult { allocation_timestamp, ..(*reservation.allocation).clone() });
+            }
+        }
+        let mut consumers = allocation::consumers(&claim).to_vec();
+        if consumers.iter().all(|consumer| consumer.uid != pod.uid) {
+            let (name, uid) = (pod.name.clone(), pod.uid.clone());
+            consumers.push(ResourceClaimConsumerReference {
+                api_group: None,
+                resource: "pods".to_owned(),
+                name,
+                uid,
+            });
+            status["reservedFor"] = json!(consumers);
+            claim = self.write_status(&claim, status).await?;
+        }
+        reservation.latest = Some(Arc::new(claim));
+        Ok(Ok(()))
+    }
+
+    /// Whether the drivers are done with devices that must be attached or set up first.
+    fn are_ready(&self, reservations: &[Reservation]) -> Result<bool, String> {
+        let mut are_ready = true;
+        for Reservation { key, latest, .. } in reservations {
+            let newest = self.claims.get(key).into_iter().chain(latest.clone());
+            let newest = newest.max_by_key(|claim| refs::revision(&claim.metadata));
+            let Some(claim) = newest.filter(|claim| allocation::of(claim).is_some()) else {
+                return Err(format!("claim {key} got deallocated elsewhere in the meantime"));
+            };
+            are_ready &= allocation::is_ready(&claim)?;
+        }
+        Ok(are_ready)
+    }
+
+    /// Takes a pod that has no node out of a claim, and gives the devices back if nobody else needs them. Answers the claim as it is
+    /// then, or nothing if that failed: the pod's next cycle will ask again.
+    pub(crate) async fn release(&self, pod: &Pod, key: &ObjectKey) -> Option<Arc<ResourceClaim>> {
+        let released = tokio::time::timeout(RELEASE_TIMEOUT, self.leave(pod, key)).await.ok()?;
+        released
+            .inspect_err(|error| debug!(claim = %key, error = chain(error), "a claim was not given up"))
+            .ok()
+            .map(Arc::new)
+    }
+
+    async fn leave(&self, pod: &Pod, key: &ObjectKey) -> Result<ResourceClaim, Error> {
+        let claim: ResourceClaim = self.client.get(&key.namespace, &key.name).await?;
+        // A binding that was not answered may have happened.
+        let known = self
+            .client
+            .find::<KubePod>(&pod.namespace, &pod.name)
+            .await?
+            .filter(|known| refs::uid(known) == pod.uid);
+        if known.is_some_and(|known| known.spec.is_some_and(|spec| spec.node_name.is_some())) {
+            return Ok(claim);
+        }
+        let others: Vec<_> = allocation::consumers(&claim).iter().filter(|one| one.uid != pod.uid).collect();
+        let mut status = json!({"reservedFor": Some(&others).filter(|all| !all.is_empty())});
+        if others.is_empty() && allocation::is_protected(&claim) {
+            status["allocation"] = Value::Null;
+        }
+        self.write_status(&claim, status).await
+    }
+
+    async fn write_status(&self, seen: &ResourceClaim, status: Value) -> Result<ResourceClaim, Error> {
+        let meta = &seen.metadata;
+        let patch = json!({"metadata": {"uid": meta.uid, "resourceVersion": meta.resource_version}, "status": status});
+        self.client.patch(refs::namespace(seen), refs::name(seen), "status", PatchType::Merge, &patch).await
+    }
+}

@@ -1,0 +1,260 @@
+//! Which devices claims get, as tables of slices and requests.
+
+use std::sync::Arc;
+
+use client::ObjectKey;
+use k8s_openapi::api::resource::v1::AllocationResult;
+use serde_json::{Value, json};
+
+use super::{cluster, merge, node, pod};
+use crate::{
+    cluster::Cluster, cycle::Scheduler, devices::allocation, plugins::dynamic_resources::DynamicResources,
+};
+
+const NOT_ALL: &str = "0/2 nodes are available: 2 cannot allocate all claims.";
+
+/// The nodes `a` and `b`, and the class `gpu`.
+fn two_nodes() -> Cluster {
+    let mut cluster = cluster(vec![node("a", json!({})), node("b", json!({}))]);
+    let class = json!({"spec": {"selectors": [{"cel": {"expression": "device.driver == 'gpu.io'"}}],
+        "config": [{"opaque": {"driver": "gpu.io", "parameters": {"from": "class"}}}]}});
+    cluster.devices.put_class("gpu", Some(Arc::new(serde_json::from_value(class).unwrap())));
+    cluster
+}
+
+fn publish(cluster: &mut Cluster, name: &str, node: &str, more: Value) {
+    let mut spec = json!({"driver": "gpu.io", "nodeName": node, "pool": {"name": node, "generation": 1, "resourceSliceCount": 1}});
+    merge(&mut spec, &more);
+    cluster.devices.put_slice(name, Some(Arc::new(serde_json::from_value(json!({"spec": spec})).unwrap())));
+}
+
+/// Devices `d0`, `d1` and so on, on these NUMA nodes.
+fn gpus(numa: &[i64]) -> Value {
+    let device =
+        |(at, numa): (usize, &i64)| json!({"name": format!("d{at}"), "attributes": {"numa": {"int": numa}}});
+    json!({"devices": numa.iter().enumerate().map(device).collect::<Vec<_>>()})
+}
+
+fn asking(more: Value) -> Value {
+    let mut request = json!({"deviceClassName": "gpu"});
+    merge(&mut request, &more);
+    request
+}
+
+fn exactly(more: Value) -> Value {
+    json!({"requests": [{"name": "r", "exactly": asking(more)}]})
+}
+
+fn selecting(expression: &str) -> Value {
+    json!({"selectors": [{"cel": {"expression": expression}}]})
+}
+
+/// Schedules a pod with a new claim of this name, and assumes what it gets.
+fn allocation(
+    cluster: &mut Cluster,
+    name: &str,
+    devices: Value,
+) -> Result<(String, AllocationResult), String> {
+    let claim = json!({"metadata": {"namespace": "default", "name": name}, "spec": {"devices": devices}});
+    cluster
+        .devices
+        .put_claim(&ObjectKey::new("default", name), Some(Arc::new(serde_json::from_value(claim).unwrap())));
+    let pod = pod(name, json!({"spec": {"resourceClaims": [{"name": "c", "resourceClaimName": name}]}}));
+    let slot = Scheduler::default().choose(&pod, cluster).map_err(|why| why.to_string())?;
+    let node = &cluster.nodes[slot];
+    let reservations = DynamicResources::prepare(&pod, &cluster.devices).unwrap().decide(node).unwrap();
+    cluster.devices.assume(&reservations);
+    Ok((node.name.clone(), (*reservations[0].allocation).clone()))
+}
+
+/// `node: request=device ...`, or why there is none.
+fn allocate(cluster: &mut Cluster, name: &str, devices: Value) -> String {
+    let shown = |(node, found): (String, AllocationResult)| {
+        let devices =
+            allocation::results(&found).iter().map(|one| format!(" {}={}", one.request, one.device));
+        format!("{node}:{}", devices.collect::<String>())
+    };
+    allocation(cluster, name, devices).map_or_else(|why| why, shown)
+}
+
+#[test]
+fn a_device_goes_to_one_claim_and_comes_back() {
+    let mut cluster = two_nodes();
+    publish(&mut cluster, "s", "b", gpus(&[0, 0, 1]));
+    publish(&mut cluster, "t", "a", json!({"driver": "nic.io", "devices": [{"name": "eth"}]}));
+    assert_eq!(allocate(&mut cluster, "1", exactly(json!({"count": 2}))), "b: r=d0 r=d1");
+    assert_eq!(allocate(&mut cluster, "2", exactly(json!({"count": 2}))), NOT_ALL);
+    assert_eq!(allocate(&mut cluster, "3", exactly(json!({"allocationMode": "All"}))), NOT_ALL);
+    let admin = exactly(json!({"allocationMode": "All", "adminAccess": true}));
+    assert_eq!(allocate(&mut cluster, "4", admin), "b: r=d0 r=d1 r=d2");
+    let held = json!({"status": {"allocation": {"devices": {"results": [
+        {"request": "r", "driver": "gpu.io", "pool": "b", "device": "d2"}]}}}});
+    let key = ObjectKey::new("default", "held");
+    cluster.devices.put_claim(&key, Some(Arc::new(serde_json::from_value(held).unwrap())));
+    assert_eq!(allocate(&mut cluster, "5", exactly(json!({}))), NOT_ALL);
+    assert!(cluster.devices.put_claim(&key, None));
+    assert_eq!(allocate(&mut cluster, "5", exactly(json!({}))), "b: r=d2");
+}
+
+#[test]
+fn requests_get_what_selectors_constraints_and_alternatives_say() {
+    let pair = |constraint: Value| {
+        json!({"requests": [{"name": "x", "exactly": asking(json!({}))}, {"name": "y", "exactly": asking(json!({}))}],
+            "constraints": [constraint]})
+    };
+    let alternatives = |first: i64| {
+        json!({"requests": [{"name": "r", "firstAvailable": [
+            asking(json!({"name": "many", "count": first})), asking(json!({"name": "one"}))]}]})
+    };
+    let on_one = "device.attributes['gpu.io'].numa == 1";
+    // The first choice of `x` is the only device that `y` can have.
+    let crossed = json!({"requests": [{"name": "x", "exactly": asking(json!({}))},
+        {"name": "y", "exactly": asking(selecting("device.attributes['gpu.io'].numa == 0"))}]});
+    for (devices, expect) in [
+        (exactly(selecting(on_one)), "b: r=d1"),
+        (crossed, "b: x=d1 y=d0"),
+        (pair(json!({"matchAttribute": "gpu.io/numa"})), "b: x=d1 y=d2"),
+        (pair(json!({"matchAttribute": "gpu.io/numa", "requests": ["y"]})), "b: x=d0 y=d1"),
+        (pair(json!({"distinctAttribute": "gpu.io/numa"})), "b: x=d0 y=d1"),
+        (pair(json!({"matchAttribute": "gpu.io/model"})), NOT_ALL),
+        (alternatives(2), "b: r/many=d0 r/many=d1"),
+        (alternatives(4), "b: r/one=d0"),
+        (
+            exactly(json!({"deviceClassName": "tpu"})),
+            "0/2 nodes are available: request r: device class tpu does not exist.",
+        ),
+        (
+            exactly(selecting("device.attributes['gpu.io'].model == 'x'")),
+            "running \"DynamicResources\" filter plugin: claim default/c: selector #0: CEL runtime error: no such key: model",
+        ),
+        (
+            exactly(json!({"count": 33})),
+            "running \"DynamicResources\" filter plugin: claim default/c: number of requested devices 33 exceeds the claim limit of 32",
+        ),
+    ] {
+        let mut cluster = two_nodes();
+        publish(&mut cluster, "s", "b", gpus(&[0, 1, 1]));
+        assert_eq!(allocate(&mut cluster, "c", devices.clone()), expect, "{devices}");
+    }
+    for (large, small) in [("a", "b"), ("b", "a")] {
+        let mut cluster = two_nodes();
+        publish(&mut cluster, "s", large, gpus(&[0, 0]));
+        publish(&mut cluster, "t", small, gpus(&[0]));
+        assert_eq!(allocate(&mut cluster, "c", alternatives(2)), format!("{large}: r/many=d0 r/many=d1"));
+    }
+}
+
+#[test]
+fn only_complete_pools_of_the_newest_generation_count() {
+    let slice = |generation: i64, device: &str| json!({"pool": {"generation": generation, "resourceSliceCount": 2}, "devices": [{"name": device}]});
+    let mut cluster = two_nodes();
+    publish(&mut cluster, "1", "a", slice(1, "old"));
+    publish(&mut cluster, "2", "a", slice(1, "older"));
+    publish(&mut cluster, "3", "a", slice(2, "new"));
+    assert_eq!(allocate(&mut cluster, "c", exactly(json!({}))), NOT_ALL);
+    let all = allocate(&mut cluster, "c", exactly(json!({"allocationMode": "All"})));
+    assert!(all.ends_with("resource pool gpu.io/a is currently being updated"), "{all}");
+    publish(&mut cluster, "4", "a", slice(2, "new"));
+    assert!(
+        allocate(&mut cluster, "c", exactly(json!({}))).contains("1 invalid resource pools were encountered")
+    );
+    publish(&mut cluster, "4", "a", slice(2, "newer"));
+    assert_eq!(allocate(&mut cluster, "c", exactly(json!({"allocationMode": "All"}))), "a: r=new r=newer");
+}
+
+#[test]
+fn partitions_take_from_shared_counters() {
+    let mut cluster = two_nodes();
+    let counters = |memory: &str| json!({"memory": {"value": memory}});
+    let part = |name: &str, memory: &str| json!({"name": name, "consumesCounters": [{"counterSet": "card", "counters": counters(memory)}]});
+    let pool = json!({"resourceSliceCount": 2});
+    publish(
+        &mut cluster,
+        "1",
+        "a",
+        json!({"pool": pool, "sharedCounters": [{"name": "card", "counters": counters("8Gi")}]}),
+    );
+    publish(
+        &mut cluster,
+        "2",
+        "a",
+        json!({"pool": pool, "devices": [part("whole", "8Gi"), part("left", "4Gi"), part("right", "4Gi")]}),
+    );
+    assert_eq!(allocate(&mut cluster, "1", exactly(json!({"count": 2}))), "a: r=left r=right");
+    assert_eq!(allocate(&mut cluster, "2", exactly(json!({}))), NOT_ALL);
+}
+
+#[test]
+fn a_shareable_device_is_given_out_until_its_capacity_is_used() {
+    let mut cluster = two_nodes();
+    let link =
+        json!({"name": "link", "allowMultipleAllocations": true, "capacity": {"rate": {"value": "10G"}}});
+    publish(&mut cluster, "s", "a", json!({"devices": [link]}));
+    let rate = |rate: &str| exactly(json!({"capacity": {"requests": {"rate": rate}}}));
+    let (_, first) = allocation(&mut cluster, "1", rate("6G")).unwrap();
+    let first = &allocation::results(&first)[0];
+    assert!(first.share_id.is_some());
+    assert_eq!(json!(first.consumed_capacity), json!({"rate": "6G"}));
+    assert_eq!(allocate(&mut cluster, "2", rate("5G")), NOT_ALL);
+    assert_eq!(allocate(&mut cluster, "3", rate("4G")), "a: r=link");
+}
+
+#[test]
+fn a_tainted_device_goes_only_to_who_tolerates_it() {
+    let mut cluster = two_nodes();
+    publish(
+        &mut cluster,
+        "s",
+        "a",
+        json!({"devices": [{"name": "d", "taints": [{"key": "hot", "effect": "NoSchedule"}]}]}),
+    );
+    let tolerating = |key: &str| exactly(json!({"tolerations": [{"key": key, "operator": "Exists"}]}));
+    assert_eq!(allocate(&mut cluster, "c", tolerating("cold")), NOT_ALL);
+    assert_eq!(allocate(&mut cluster, "c", tolerating("hot")), "a: r=d");
+}
+
+#[test]
+fn an_allocation_says_where_it_holds_and_carries_the_configuration() {
+    let mut cluster = two_nodes();
+    let rack = json!({"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["b"]}]}]});
+    publish(
+        &mut cluster,
+        "s",
+        "rack",
+        json!({"nodeName": null, "nodeSelector": rack, "devices": [{"name": "d"}]}),
+    );
+    let config = |request: &str| json!({"requests": [request], "opaque": {"driver": "gpu.io", "parameters": {"for": request}}});
+    let devices = json!({"config": [config("r/two"), config("r/one")], "requests": [{"name": "r", "firstAvailable": [
+        asking(json!({"name": "two", "count": 2})), asking(json!({"name": "one"}))]}]});
+    let (node, found) = allocation(&mut cluster, "c", devices).unwrap();
+    assert_eq!((node.as_str(), json!(found.node_selector)), ("b", rack));
+    let expect = json!([
+        {"source": "FromClass", "requests": ["r/one"], "opaque": {"driver": "gpu.io", "parameters": {"from": "class"}}},
+        {"source": "FromClaim", "requests": ["r/one"], "opaque": {"driver": "gpu.io", "parameters": {"for": "r/one"}}},
+    ]);
+    assert_eq!(json!(found.devices.unwrap().config), expect);
+}
+
+#[test]
+fn a_search_that_would_take_years_ends() {
+    let mut cluster = cluster((0..200).map(|at| node(&format!("n{at}"), json!({}))).collect());
+    cluster.devices.put_class("gpu", Some(Arc::default()));
+    publish(&mut cluster, "s", "n0", gpus(&[0; 20]));
+    // One more request than devices: every order of them would be tried.
+    let requests: Vec<Value> =
+        (0..21).map(|at| json!({"name": format!("r{at}"), "exactly": asking(json!({}))})).collect();
+    let why = allocate(&mut cluster, "c", json!({"requests": requests}));
+    assert!(why.contains("1 timed out trying to allocate devices"), "{why}");
+}
+
+#[test]
+fn nobody_is_preempted_where_the_devices_would_not_do() {
+    let mut cluster = two_nodes();
+    publish(&mut cluster, "s", "b", gpus(&[0]));
+    let full = json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "4"}}}]}});
+    ["a", "b"].into_iter().for_each(|node| cluster.place(&pod(node, full.clone()), node));
+    assert!(allocate(&mut cluster, "c", exactly(json!({}))).contains("2 Insufficient cpu"));
+    let incoming = pod("p", json!({"spec": {"resourceClaims": [{"name": "c", "resourceClaimName": "c"}]}}));
+    let refused = Scheduler::default().choose(&incoming, &mut cluster).unwrap_err();
+    assert_eq!(refused.curable, [cluster.slot_of("b").unwrap()]);
+}

@@ -1,0 +1,103 @@
+//! Claims are written before their pods are bound, on an API in memory.
+
+use api::objects::PatchType;
+use k8s_openapi::api::{
+    core::v1::{Node, Pod},
+    resource::v1::{DeviceClass, ResourceClaim, ResourceSlice},
+};
+use serde_json::{Value, json};
+
+use super::service::Api;
+use crate::devices::allocation;
+
+async fn with_device(device: Value) -> Api {
+    let api = Api::start().await;
+    api.create::<DeviceClass>(json!({"metadata": {"name": "gpu"}, "spec": {}})).await;
+    publish(&api, "n", device).await;
+    api
+}
+
+async fn publish(api: &Api, node: &str, device: Value) {
+    let spec = json!({"driver": "gpu.io", "nodeName": node, "devices": [device],
+        "pool": {"name": node, "generation": 1, "resourceSliceCount": 1}});
+    api.create::<ResourceSlice>(json!({"metadata": {"name": node}, "spec": spec})).await;
+}
+
+async fn claim(api: &Api, name: &str) {
+    let spec = json!({"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu"}}]}});
+    api.create::<ResourceClaim>(json!({"metadata": {"name": name, "namespace": "ns"}, "spec": spec})).await;
+}
+
+fn using(claim: &str) -> Value {
+    json!({"containers": [{"name": "c"}], "resourceClaims": [{"name": "gpu", "resourceClaimName": claim}]})
+}
+
+async fn write_status(api: &Api, name: &str, status: Value) {
+    api.client
+        .patch::<ResourceClaim>("ns", name, "status", PatchType::Merge, &json!({"status": status}))
+        .await
+        .unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn pods_share_a_claim_and_others_wait_for_its_device() {
+    let api = with_device(json!({"name": "d"})).await;
+    for name in ["p", "q"] {
+        api.pod(name, using("shared")).await;
+    }
+    api.event("FailedScheduling", "could not find ResourceClaim \"ns/shared\"").await;
+    claim(&api, "shared").await;
+    assert_eq!([api.bound("p").await, api.bound("q").await], ["n", "n"]);
+    let shared: ResourceClaim = api.client.get("ns", "shared").await.unwrap();
+    assert!(allocation::is_protected(&shared));
+    assert_eq!(allocation::consumers(&shared).len(), 2);
+    assert_eq!(allocation::results(allocation::of(&shared).unwrap())[0].device, "d");
+
+    claim(&api, "other").await;
+    api.pod("r", using("other")).await;
+    api.event("FailedScheduling", "1 cannot allocate all claims").await;
+    let before = tokio::time::Instant::now();
+    write_status(&api, "shared", json!({"allocation": null, "reservedFor": null})).await;
+    assert_eq!(api.bound("r").await, "n");
+    assert!(before.elapsed().as_secs() < 60, "{:?}", before.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_whose_node_will_not_do_is_allocated_anew() {
+    let api = with_device(json!({"name": "d"})).await;
+    claim(&api, "c").await;
+    let finalizer = json!({"metadata": {"finalizers": [allocation::FINALIZER]}});
+    api.client.merge::<ResourceClaim>("ns", "c", &finalizer).await.unwrap();
+    let gone = json!({"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["gone"]}]}]});
+    write_status(&api, "c", json!({"allocation": {"nodeSelector": gone}})).await;
+    api.pod("p", using("c")).await;
+    api.event("FailedScheduling", "1 resourceclaim not available on the node").await;
+    assert_eq!(api.bound("p").await, "n");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_waits_for_its_device_to_be_attached_and_goes_elsewhere_if_that_fails() {
+    let device =
+        json!({"name": "d", "bindingConditions": ["Attached"], "bindingFailureConditions": ["Broken"]});
+    let api = with_device(device.clone()).await;
+    claim(&api, "c").await;
+    api.pod("p", using("c")).await;
+    let report = async |pool: &str, condition: &str| {
+        api.wait("the allocation", async |api| {
+            let claim: ResourceClaim = api.client.get("ns", "c").await.unwrap();
+            (allocation::results(allocation::of(&claim)?)[0].pool == pool).then_some(())
+        })
+        .await;
+        tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+        assert_eq!(api.client.get::<Pod>("ns", "p").await.unwrap().spec.unwrap().node_name, None);
+        let condition = json!({"type": condition, "status": "True", "reason": "Said", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
+        write_status(&api, "c", json!({"devices": [{"driver": "gpu.io", "pool": pool, "device": "d", "conditions": [condition]}]})).await;
+    };
+    report("n", "Broken").await;
+    api.client.delete::<ResourceSlice>("", "n", &Default::default()).await.unwrap();
+    api.event("FailedScheduling", "device binding failed: claim=c, reason=Said").await;
+    api.create::<Node>(json!({"metadata": {"name": "m"}, "status": {"allocatable": {"pods": "10"}}})).await;
+    publish(&api, "m", device).await;
+    report("m", "Attached").await;
+    assert_eq!(api.bound("p").await, "m");
+}

@@ -1,0 +1,91 @@
+//! Extenders, with one in memory in the place of HTTP.
+
+use std::sync::{Arc, Mutex};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use k8s_openapi::api::core::v1::Node;
+use serde_json::{Value, json};
+
+use super::service::Api;
+use crate::{configuration, extender::Transport};
+
+/// Refuses the node `n`, prefers `best`, and remembers whom it was asked to bind.
+#[derive(Debug, Default)]
+struct Picky {
+    bound: Mutex<Vec<Value>>,
+}
+
+#[async_trait]
+impl Transport for Picky {
+    async fn post(&self, verb: &str, body: Bytes) -> Result<Bytes, String> {
+        let mut asked: Value = serde_json::from_slice(&body).unwrap();
+        let answer = match verb {
+            "filter" => {
+                asked["Nodes"]["items"]
+                    .as_array_mut()
+                    .unwrap()
+                    .retain(|node| node["metadata"]["name"] != "n");
+                json!({"nodes": asked["Nodes"], "failedNodes": {"n": "no licence here"}})
+            }
+            "prioritize" => json!([{"Host": "best", "Score": 10}]),
+            "bind" => {
+                self.bound.lock().unwrap().push(asked);
+                json!({"Error": ""})
+            }
+            _ => return Err("code 404".to_owned()),
+        };
+        Ok(answer.to_string().into())
+    }
+}
+
+async fn start(mut extender: Value) -> (Api, Arc<Picky>) {
+    let picky = Arc::new(Picky::default());
+    extender["urlPrefix"] = json!("http://picky/");
+    let file = json!({"apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration", "extenders": [extender]});
+    let options = configuration::read(&file.to_string(), &|_| Ok(picky.clone())).unwrap();
+    (Api::start_with(options).await, picky)
+}
+
+async fn add_node(api: &Api, name: &str, cpu: &str) {
+    api.create::<Node>(
+        json!({"metadata": {"name": name}, "status": {"allocatable": {"cpu": cpu, "pods": "10"}}}),
+    )
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_extender_refuses_and_scores_nodes() {
+    let (api, _) = start(json!({"filterVerb": "filter", "prioritizeVerb": "prioritize", "weight": 2})).await;
+    api.pod("p", json!({})).await;
+    api.event("FailedScheduling", "0/1 nodes are available: 1 no licence here.").await;
+    add_node(&api, "emptier", "64").await;
+    assert_eq!(api.bound("p").await, "emptier");
+    add_node(&api, "best", "1").await;
+    api.pod("q", json!({})).await;
+    assert_eq!(api.bound("q").await, "best");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_extender_binds_the_pods_whose_resources_it_manages() {
+    let managed = json!([{"name": "example.com/licence", "ignoredByScheduler": true}]);
+    let (api, picky) = start(json!({"bindVerb": "bind", "managedResources": managed})).await;
+    let licensed =
+        json!({"containers": [{"name": "c", "resources": {"requests": {"example.com/licence": "1"}}}]});
+    let uid = api.pod("licensed", licensed).await.metadata.uid;
+    api.pod("plain", json!({})).await;
+    assert_eq!(api.bound("plain").await, "n");
+    api.event("Scheduled", "ns/licensed").await;
+    let expect = json!({"PodName": "licensed", "PodNamespace": "ns", "PodUID": uid, "Node": "n"});
+    assert_eq!(*picky.bound.lock().unwrap(), [expect]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_extender_that_fails_holds_pods_back_unless_it_may_be_ignored() {
+    let (api, _) = start(json!({"filterVerb": "missing"})).await;
+    api.pod("p", json!({})).await;
+    api.event("FailedScheduling", "failed missing with extender at URL http://picky: code 404").await;
+    let (api, _) = start(json!({"filterVerb": "missing", "ignorable": true})).await;
+    api.pod("p", json!({})).await;
+    assert_eq!(api.bound("p").await, "n");
+}

@@ -1,0 +1,63 @@
+//! Gangs on an API in memory, whose one node has room for four of their pods.
+
+use std::time::Duration;
+
+use api::objects::Target;
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::{Value, json};
+
+use super::service::Api;
+use crate::gang::PodGroup;
+
+fn gang(name: &str, min: usize) -> Value {
+    json!({"pod-group.scheduling.sigs.k8s.io/name": name, "pod-group.scheduling.sigs.k8s.io/min-available": min.to_string()})
+}
+
+async fn member(api: &Api, name: &str, labels: &Value) {
+    let containers = json!([{"name": "c", "resources": {"requests": {"cpu": "250m"}}}]);
+    api.create::<Pod>(json!({"metadata": {"name": name, "namespace": "ns", "labels": labels}, "spec": {"containers": containers}})).await;
+}
+
+/// The pods that have a node once the scheduler has had time for all that it would do.
+async fn bound(api: &Api) -> Vec<String> {
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    let pods = api.client.list::<Pod>("ns", "").await.unwrap().into_iter();
+    pods.filter(|pod| pod.spec.as_ref().unwrap().node_name.is_some())
+        .map(|pod| pod.metadata.name.unwrap())
+        .collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn gangs_get_their_nodes_whole_or_not_at_all() {
+    let api = Api::start().await;
+    for (name, group) in [("a1", "a"), ("b1", "b"), ("a2", "a"), ("b2", "b")] {
+        member(&api, name, &gang(group, 3)).await;
+    }
+    api.event("FailedScheduling", "pod group ns/a has fewer than its minMember of 3 pods").await;
+    assert_eq!(bound(&api).await, [""; 0]);
+    member(&api, "a3", &gang("a", 3)).await;
+    assert_eq!(bound(&api).await, ["a1", "a2", "a3"]);
+    member(&api, "b3", &gang("b", 3)).await;
+    api.event("FailedScheduling", "of 3 pods together: 0/1 nodes are available: 1 Insufficient cpu.").await;
+    // The place that the second gang tried is free again, and a gang that runs may grow by one.
+    member(&api, "a4", &gang("a", 3)).await;
+    assert_eq!(bound(&api).await, ["a1", "a2", "a3", "a4"]);
+    let now = client::typed::Deletion { grace_seconds: Some(0), ..Default::default() };
+    for name in ["a1", "a2", "a3"] {
+        api.client.delete::<Pod>("ns", name, &now).await.unwrap();
+    }
+    assert_eq!(bound(&api).await, ["a4", "b1", "b2", "b3"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_group_says_how_many_are_enough() {
+    let api = Api::start().await;
+    for at in 0..5 {
+        member(&api, &format!("p{at}"), &json!({"scheduling.x-k8s.io/pod-group": "g"})).await;
+    }
+    api.event("FailedScheduling", "PodGroup ns/g not found").await;
+    let group = json!({"metadata": {"name": "g", "namespace": "ns"}, "spec": {"minMember": 2}});
+    let target = Target::new(PodGroup::resource(), "ns", "g");
+    api.client.objects().create(&target, group.to_string().into(), &Default::default()).await.unwrap();
+    assert_eq!(bound(&api).await.len(), 4);
+}

@@ -1,0 +1,56 @@
+//! Changes of devices and of the claims on them.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use client::ObjectKey;
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use tokio::time::Instant;
+
+use super::Work;
+use crate::pod::Pod;
+
+impl Work {
+    pub(crate) fn device_classes_changed(&mut self, keys: &BTreeSet<ObjectKey>) {
+        keys.iter()
+            .for_each(|key| self.cluster.devices.put_class(&key.name, self.caches.device_classes.get(key)));
+        self.devices_changed();
+    }
+
+    pub(crate) fn slices_changed(&mut self, keys: &BTreeSet<ObjectKey>) {
+        keys.iter().for_each(|key| self.cluster.devices.put_slice(&key.name, self.caches.slices.get(key)));
+        self.devices_changed();
+    }
+
+    pub(crate) fn device_claims_changed(&mut self, keys: &BTreeSet<ObjectKey>) {
+        let mut is_freed = false;
+        for key in keys {
+            is_freed |= self.cluster.devices.put_claim(key, self.caches.device_claims.get(key));
+        }
+        // Their own pods need not wait for their back-off: most have only waited for the claim to be made.
+        for pod in self.waiting.values().filter(|pod| uses(pod, keys)) {
+            self.queue.add(&pod.uid, pod.priority);
+        }
+        if is_freed {
+            self.devices_changed();
+        }
+    }
+
+    /// A pod has given up a claim, which is as `latest` says now, or has failed to.
+    pub(crate) fn released(&mut self, key: &ObjectKey, latest: Option<&Arc<ResourceClaim>>) {
+        self.cluster.devices.releasing.remove(key);
+        if latest.is_some_and(|claim| self.cluster.devices.refresh(claim)) {
+            self.devices_changed();
+        }
+        let (keys, waiting) = (BTreeSet::from([key.clone()]), &self.waiting);
+        self.queue.help_some(Instant::now(), |uid| waiting.get(uid).is_some_and(|pod| uses(pod, &keys)));
+    }
+
+    pub(super) fn devices_changed(&mut self) {
+        self.help(|pod| !pod.device_claims.is_empty());
+    }
+}
+
+fn uses(pod: &Pod, keys: &BTreeSet<ObjectKey>) -> bool {
+    let mut names = pod.device_claims.iter().filter_map(|claim| claim.name());
+    names.any(|name| keys.contains(&ObjectKey::new(&pod.namespace, name)))
+}

@@ -1,0 +1,211 @@
+//! Takes pods from the queue through their cycles, and turns what comes out into work for the API.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+use tracing::debug;
+
+use super::{Round, Work};
+use crate::{
+    bind::Placed,
+    cluster::Slot,
+    cycle::Unschedulable,
+    evict::Eviction,
+    extender::{Consultation, Verdict},
+    limits::ROUND_MAX,
+    plugins::{
+        dynamic_resources::{self, DynamicResources},
+        volume_binding::VolumeBinding,
+    },
+    pod::Pod,
+    preemption::Candidate,
+};
+
+/// What extenders said, or why they did not.
+type Answer = Result<Verdict, String>;
+
+/// Extenders count on being asked about one pod at a time, so no pod is placed while they think.
+pub(super) enum Consulting {
+    No,
+    /// They were asked about the pod with this UID.
+    Asked(String),
+    Answered(String, Answer),
+}
+
+impl Work {
+    /// Whether [`Work::place_some`] would do anything.
+    pub(crate) fn is_ready(&self) -> bool {
+        match self.consulting {
+            Consulting::No => {
+                self.attempt.is_some() || self.queue.is_ready() && self.evicting < self.options.evicting_max
+            }
+            Consulting::Asked(_) => false,
+            Consulting::Answered(..) => true,
+        }
+    }
+
+    /// Runs cycles until the queue is empty, so many `pods` are placed, or others have waited long enough for their turn.
+    pub(crate) fn place_some(&mut self, pods: usize) -> Round {
+        let (mut round, deadline) = (Round::default(), Instant::now() + ROUND_MAX);
+        while round.placed.len() + round.claiming.len() < pods && self.is_ready() && Instant::now() < deadline
+        {
+            if let Some((pod, answer)) = self.next(&mut round) {
+                self.schedule(pod, answer, &mut round);
+            }
+        }
+        round
+    }
+
+    /// The extenders have answered.
+    pub(crate) fn consulted(&mut self, answer: Answer) {
+        if let Consulting::Asked(uid) = std::mem::replace(&mut self.consulting, Consulting::No) {
+            self.consulting = Consulting::Answered(uid, answer);
+        }
+    }
+
+    /// The pod whose turn it is, unless it turns out to need no cycle.
+    fn next(&mut self, round: &mut Round) -> Option<(Pod, Option<Answer>)> {
+        if let Consulting::Answered(uid, answer) = std::mem::replace(&mut self.consulting, Consulting::No) {
+            return Some((self.waiting.get(&uid)?.clone(), Some(answer)));
+        }
+        if self.attempt.is_some() {
+            return Some((self.next_member(round)?, None));
+        }
+        let uid = self.queue.pop()?;
+        let Some(pod) = self.waiting.get(&uid).cloned() else {
+            self.queue.remove(&uid);
+            return None;
+        };
+        if dynamic_resources::awaits_claims(&pod, &self.cluster.devices) {
+            self.queue.park(&uid, Instant::now());
+            return None;
+        }
+        self.goes_alone(&pod).then_some((pod, None))
+    }
+
+    fn schedule(&mut self, pod: Pod, answer: Option<Answer>, round: &mut Round) {
+        let scheduler = self.schedulers.get_mut(&pod.scheduler).expect("only pods of our profiles wait");
+        let extenders = self.options.extenders.iter().filter(|one| one.judges() && one.cares_for(&pod));
+        let extenders: Vec<_> = extenders.cloned().collect();
+        let chosen = match answer {
+            Some(Ok(verdict)) => scheduler.choose_with(&pod, &mut self.cluster, &verdict),
+            Some(Err(why)) => Err(Unschedulable::failed(why)),
+            None if extenders.is_empty() => scheduler.choose(&pod, &mut self.cluster),
+            None => match (
+                scheduler.feasible(&pod, &mut self.cluster),
+                self.caches.pods.find(&pod.namespace, &pod.name),
+            ) {
+                (Ok(slots), Some(whole)) => {
+                    let nodes = slots
+                        .iter()
+                        .filter_map(|slot| self.caches.nodes.find("", &self.cluster.nodes[*slot].name));
+                    round.consultation = Some(Consultation { extenders, pod: whole, nodes: nodes.collect() });
+                    self.consulting = Consulting::Asked(pod.uid);
+                    return;
+                }
+                (Ok(_), None) => Err(Unschedulable::failed("pod does not exist any more".to_owned())),
+                (Err(refused), _) => Err(refused),
+            },
+        };
+        match chosen {
+            Ok(slot) => self.place(pod, slot, round),
+            Err(refused) => self.refuse(&pod, &refused, round),
+        }
+    }
+
+    fn place(&mut self, pod: Pod, slot: Slot, round: &mut Round) {
+        let (node, uid) = (&self.cluster.nodes[slot], pod.uid.clone());
+        let claims = match pod.requirements.claims.as_slice() {
+            [] => Some(Vec::new()),
+            _ => VolumeBinding::prepare(&pod.requirements, &self.cluster.storage).decide(node).ok(),
+        };
+        let devices = match pod.device_claims.as_slice() {
+            [] => Some(Vec::new()),
+            _ => DynamicResources::prepare(&pod, &self.cluster.devices)
+                .ok()
+                .and_then(|plugin| plugin.decide(node)),
+        };
+        let binder = self.options.extenders.iter().find(|one| one.bind_verb.is_some() && one.cares_for(&pod));
+        let (node, binder) = (node.name.clone(), binder.map(Arc::clone));
+        let placed =
+            claims.zip(devices).map(|(claims, devices)| Placed { pod, node, claims, devices, binder });
+        // A gang may be larger than the bound, and would never be placed if it had to keep it.
+        let has_room = self.claiming < self.options.claiming_max || self.attempt.is_some();
+        let Some(placed) = placed.filter(|placed| has_room || !placed.has_claims()) else {
+            return self.queue.retry(&uid, Instant::now());
+        };
+        self.cluster.withdraw(&uid);
+        self.cluster.place(&placed.pod, &placed.node);
+        self.cluster.storage.decide(&placed.claims);
+        self.cluster.devices.assume(&placed.devices);
+        match &mut self.attempt {
+            Some(attempt) => attempt.held.push(placed),
+            None => self.dispatch(placed, round),
+        }
+    }
+
+    /// Sends a pod on its way to its node.
+    pub(super) fn dispatch(&mut self, placed: Placed, round: &mut Round) {
+        self.claiming += usize::from(placed.has_claims());
+        let list = if placed.has_claims() { &mut round.claiming } else { &mut round.placed };
+        list.push(placed);
+    }
+
+    /// No node fits. Perhaps the pod must give up its devices, or others must go.
+    fn refuse(&mut self, pod: &Pod, refused: &Unschedulable, round: &mut Round) {
+        let mut why = refused.to_string();
+        debug!(pod = %pod.key(), %why, "pod fits nowhere");
+        let releasing = &mut self.cluster.devices.releasing;
+        if let Some(key) = &refused.stranded
+            && releasing.len() < self.options.claiming_max
+            && releasing.insert(key.clone())
+        {
+            round.releases.push((pod.clone(), key.clone()));
+        }
+        if let Some(attempt) = &mut self.attempt {
+            // Nobody is evicted for a gang, since the rest of it may not fit.
+            attempt.refusal = why;
+            attempt.has_failed |= refused.error.is_some();
+            return;
+        }
+        if refused.error.is_some() {
+            self.queue.retry(&pod.uid, Instant::now());
+        } else {
+            self.queue.park(&pod.uid, Instant::now());
+        }
+        let scheduler = &self.schedulers[&pod.scheduler];
+        if refused.nodes > 0 && refused.stranded.is_none() && scheduler.profile().preempts {
+            let budgets = self.caches.budgets.list();
+            match scheduler.preempt(pod, refused, &budgets, &mut self.cluster) {
+                Ok(candidate) => self.make_room(pod, candidate, round),
+                Err(nobody) => {
+                    why = format!("{why} preemption: {}", nobody.why);
+                    if !nobody.keeps_waiting {
+                        self.cluster.withdraw(&pod.uid);
+                    }
+                }
+            }
+        }
+        let nominated = self.cluster.nomination(&pod.uid).map(|slot| self.cluster.nodes[slot].name.clone());
+        let reason = if refused.error.is_some() { "SchedulerError" } else { "Unschedulable" };
+        self.reporter.unscheduled(pod, reason, &why, &nominated.unwrap_or_default());
+    }
+
+    fn make_room(&mut self, pod: &Pod, candidate: Candidate, round: &mut Round) {
+        let Candidate { slot, victims, .. } = candidate;
+        victims.iter().for_each(|victim| self.cluster.doom(&victim.uid));
+        // Who hoped for the same place must look elsewhere.
+        for other in self.cluster.behind(pod, slot) {
+            self.cluster.withdraw(&other.uid);
+            self.reporter.withdrawn(&other);
+            self.queue.add(&other.uid, other.priority);
+        }
+        self.cluster.nominate(pod, slot);
+        self.evicting += 1;
+        round.evictions.push(Eviction {
+            preemptor: pod.clone(),
+            node: self.cluster.nodes[slot].name.clone(),
+            victims,
+        });
+    }
+}

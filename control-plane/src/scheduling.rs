@@ -1,0 +1,137 @@
+//! The scheduler's configuration file, and the HTTP by which it reaches the extenders that are named there.
+
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use apiserver::{connect::unverified, webhook::trust};
+use async_trait::async_trait;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use http::{Request, StatusCode, Uri, header};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper_util::rt::TokioIo;
+use rustls::{
+    ClientConfig,
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
+};
+use scheduler::{
+    configuration::{self, Endpoint, Tls},
+    extender::Transport,
+    limits::EXTENDER_ANSWER_BYTES_MAX,
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+};
+
+use crate::Error;
+
+/// What a `KubeSchedulerConfiguration` says, or the defaults if there is none.
+pub(crate) fn options(file: Option<&Path>) -> Result<scheduler::Options, Error> {
+    let Some(file) = file else { return Ok(scheduler::Options::default()) };
+    let wrong =
+        |why: &dyn fmt::Display| Error::Options(format!("scheduler configuration {}: {why}", file.display()));
+    let text = std::fs::read_to_string(file).map_err(|why| wrong(&why))?;
+    configuration::read(&text, &Http::to).map_err(|why| wrong(&why))
+}
+
+/// One extender. Each call has a connection of its own, so an extender that was restarted fails none.
+#[derive(Debug)]
+struct Http {
+    host: String,
+    port: u16,
+    /// Host and port as the URL has them.
+    authority: String,
+    path: String,
+    tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
+}
+
+impl Http {
+    fn to(endpoint: Endpoint<'_>) -> Result<Arc<dyn Transport>, String> {
+        let url: Uri = endpoint.url.parse().map_err(|why| format!("urlPrefix: {why}"))?;
+        let (Some(scheme @ ("http" | "https")), Some(authority)) = (url.scheme_str(), url.authority()) else {
+            return Err("urlPrefix must begin with http:// or https://".to_owned());
+        };
+        let host = authority.host().trim_matches(['[', ']']).to_owned();
+        let tls = (scheme == "https").then(|| secure(endpoint.tls, &host)).transpose();
+        let tls = tls.map_err(|why| format!("tlsConfig: {why}"))?;
+        let port = authority.port_u16().unwrap_or(if tls.is_some() { 443 } else { 80 });
+        let path = url.path().trim_end_matches('/').to_owned();
+        Ok(Arc::new(Self { host, port, authority: authority.to_string(), path, tls }))
+    }
+}
+
+#[async_trait]
+impl Transport for Http {
+    async fn post(&self, verb: &str, body: Bytes) -> Result<Bytes, String> {
+        let request = Request::post(format!("{}/{verb}", self.path)).header(header::HOST, &self.authority);
+        let request =
+            request.header(header::CONTENT_TYPE, "application/json").body(Full::new(body)).map_err(said)?;
+        let stream = TcpStream::connect((self.host.as_str(), self.port)).await.map_err(said)?;
+        stream.set_nodelay(true).map_err(said)?;
+        let Some((config, name)) = &self.tls else { return exchange(stream, request).await };
+        let connector = tokio_rustls::TlsConnector::from(Arc::clone(config));
+        exchange(connector.connect(name.clone(), stream).await.map_err(said)?, request).await
+    }
+}
+
+async fn exchange<S>(stream: S, request: Request<Full<Bytes>>) -> Result<Bytes, String>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(said)?;
+    let answer = async move {
+        let response = sender.send_request(request).await.map_err(said)?;
+        if response.status() != StatusCode::OK {
+            return Err(format!("code {}", response.status().as_u16()));
+        }
+        Ok(Limited::new(response.into_body(), EXTENDER_ANSWER_BYTES_MAX)
+            .collect()
+            .await
+            .map_err(said)?
+            .to_bytes())
+    };
+    // The connection ends when the sender is dropped, and a failure of it reaches the answer.
+    tokio::join!(answer, connection).0
+}
+
+fn secure(tls: &Tls, host: &str) -> Result<(Arc<ClientConfig>, ServerName<'static>), String> {
+    let builder = match pem(tls.ca_data.as_ref(), tls.ca_file.as_ref())? {
+        Some(_) if tls.insecure => return Err("an authority and `insecure` exclude each other".to_owned()),
+        Some(authorities) => trust::of_bundle(&authorities)?,
+        None if tls.insecure => unverified::builder(),
+        None => trust::of_system(),
+    };
+    let certificate = pem(tls.cert_data.as_ref(), tls.cert_file.as_ref())?;
+    let config = match (certificate, pem(tls.key_data.as_ref(), tls.key_file.as_ref())?) {
+        (Some(certificate), Some(key)) => {
+            let chain =
+                CertificateDer::pem_slice_iter(&certificate).collect::<Result<_, _>>().map_err(said)?;
+            builder
+                .with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(&key).map_err(said)?)
+                .map_err(said)?
+        }
+        (None, None) => builder.with_no_client_auth(),
+        _ => return Err("a certificate and its key are needed together".to_owned()),
+    };
+    let name = ServerName::try_from(tls.server_name.as_deref().unwrap_or(host).to_owned()).map_err(said)?;
+    Ok((Arc::new(config), name))
+}
+
+fn pem(data: Option<&String>, file: Option<&PathBuf>) -> Result<Option<Vec<u8>>, String> {
+    match (data, file) {
+        (Some(data), _) => STANDARD.decode(data).map(Some).map_err(said),
+        (None, Some(file)) => {
+            std::fs::read(file).map(Some).map_err(|why| format!("{}: {why}", file.display()))
+        }
+        (None, None) => Ok(None),
+    }
+}
+
+fn said(why: impl fmt::Display) -> String {
+    why.to_string()
+}
