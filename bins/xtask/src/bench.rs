@@ -8,7 +8,7 @@ pub struct Options {
     /// Measure what is made for other machines (`make dist`), and not what `make up` builds.
     #[arg(long)]
     dist: bool,
-    /// Which program: start, pod, failover, api or store.
+    /// Which program: start, pod, failover, api, scheduler or store.
     name: String,
     /// What the program is told, such as --quick or --help.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -18,7 +18,10 @@ pub struct Options {
 /// Builds and runs.
 pub fn run(options: &Options) -> anyhow::Result<()> {
     // Both in one target directory, so that the program finds `kontiki` beside itself.
-    let packages = ["--package", "kontiki-cli", "--package", "bench", "--bins"];
+    let mut packages = vec!["--package", "kontiki-cli", "--package", "bench", "--bins"];
+    if options.name == "scheduler" {
+        packages.extend(["--package", "kontiki-scheduler-bin"]);
+    }
     let profile = ["--profile", if options.dist { "dist" } else { "release" }];
     cargo(&[&["build"], &profile[..], &packages].concat())?;
     let program = ["--quiet", "--package", "bench", "--bin", "kontiki-bench", "--"];

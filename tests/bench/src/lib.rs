@@ -31,6 +31,7 @@ pub mod machine;
 pub mod pod;
 pub mod process;
 pub mod samples;
+pub mod scheduler;
 pub mod start;
 pub mod store;
 pub mod table;

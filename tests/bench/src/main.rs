@@ -24,6 +24,7 @@ enum Program {
     Failover(failover::Options),
     Api(api::Options),
     Store(store::Options),
+    Scheduler(bench::scheduler::Options),
     /// A gRPC server that does nothing, for the floor of `store`
     #[command(hide = true)]
     NoOpServer,
@@ -69,6 +70,7 @@ async fn run(program: Program) -> anyhow::Result<()> {
         Program::Failover(options) => failover::run(options).await,
         Program::Api(options) => api::run(options).await,
         Program::Store(options) => store::run(options).await,
+        Program::Scheduler(options) => bench::scheduler::run(options).await,
         Program::NoOpServer | Program::InProcessTxns { .. } => unreachable!("they were run above"),
     }
 }
