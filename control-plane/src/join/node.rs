@@ -131,8 +131,8 @@ pub fn last_options(data_dir: &Path) -> Result<Option<Options>, Error> {
     Ok(Some(joined.configure(Options { data_dir, ..options })))
 }
 
-/// Ends the agent, removes its containers and networks, has the Node deleted, and forgets the node's keys. Volumes stay.
-/// If this fails it can be done again.
+/// Ends the agent, removes its containers and networks, has the Node deleted, and removes the node's certificates. Volumes stay,
+/// and so do the keys, by which the cluster knows the machine if it joins again. If this fails it can be done again.
 #[boxed]
 pub async fn leave(options: Options, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
     let (dir, name) = (&options.data_dir, &options.name);
@@ -157,8 +157,8 @@ pub async fn leave(options: Options, progress: &(dyn Fn(&str) + Sync)) -> Result
         ))
     })?;
     remove(&dir.join(JOINED))?;
-    let keys = [Usage::Client, Usage::Serving].map(|usage| usage.files(&options));
-    keys.into_iter().flat_map(|(certificate, key)| [certificate, key]).try_for_each(remove)
+    remove(&options.client_certificate)?;
+    remove(&options.server_certificate)
 }
 
 /// A node may not delete its Node, but may ask the controllers to.

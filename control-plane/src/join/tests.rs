@@ -119,6 +119,9 @@ async fn a_node_renews_its_certificates_and_does_not_come_back_once_it_has_left(
     let mut again = Node::default();
     again.metadata.name = Some("n1".to_owned());
     assert_says(client.create(&again).await, "has left the cluster");
-    cluster.join(2, "n1", &token).await.unwrap();
+    assert_says(cluster.join(2, "n1", &token).await, "another machine was the node n1");
+    std::fs::remove_file(options.data_dir.join(super::JOINED)).unwrap();
+    cluster.join(1, "n1", &token).await.unwrap();
+    assert!(client.create(&again).await.unwrap_err().is_already_exists());
     cluster.server.stop().await.unwrap();
 }

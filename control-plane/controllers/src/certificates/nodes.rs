@@ -4,10 +4,7 @@
 
 use std::net::IpAddr;
 
-use api::{
-    Reason,
-    certificates::{Name, SigningRequest},
-};
+use api::certificates::{Name, SigningRequest};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use client::{Client, Error, refs, typed::Deletion};
 use k8s_openapi::{
@@ -57,12 +54,20 @@ fn joining(name: &str, request: &SigningRequest, is_server: bool) -> Node {
 /// Makes the Node, which only one of all who ask for a name can do. The same key may ask again.
 async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> {
     let name = refs::name(node);
+    if !api::selector::is_dns_subdomain(name) {
+        return Ok(Some(format!("{name:?} cannot be the name of a node")));
+    }
     let key = |node: &Node| annotation(&node.metadata, JOIN_KEY).map(str::to_owned);
+    // A machine that has left may have kept its certificate, and could pass for the next one of its name.
+    let left = client.find::<ConfigMap>(LEFT_NAMESPACE, name).await?;
+    if left.as_ref().is_some_and(|left| annotation(&left.metadata, JOIN_KEY) != key(node).as_deref()) {
+        return Ok(Some(format!(
+            "another machine was the node {name} and may still have its certificate: choose another name, or free this one \
+             with `kubectl -n {LEFT_NAMESPACE} delete configmap {name}`"
+        )));
+    }
     let stored = match client.create(node).await {
         Err(error) if error.is_already_exists() => client.get::<Node>("", name).await?,
-        Err(error) if error.is(Reason::Invalid) => {
-            return Ok(Some(format!("{name:?} cannot be the name of a node")));
-        }
         made => made?,
     };
     if key(&stored) != key(node) {
@@ -70,7 +75,8 @@ async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> 
             "the cluster has a node {name} already: choose another name, or remove that one with `kubectl delete node {name}`"
         )));
     }
-    match client.delete::<ConfigMap>(LEFT_NAMESPACE, name, &Deletion::default()).await {
+    let Some(left) = left else { return Ok(None) };
+    match client.delete::<ConfigMap>(LEFT_NAMESPACE, name, &Deletion::of_uid(refs::uid(&left))).await {
         Err(error) if !error.is_not_found() => Err(error),
         Ok(()) | Err(_) => Ok(None),
     }

@@ -1,8 +1,8 @@
 //! Deletes the Nodes of machines that leave the cluster (`kontiki leave`).
 //!
 //! A node may not delete its Node, because it could come back without its taints. So it asks by an annotation, and
-//! its departure is recorded first: NodeRestriction lets no node register that has such a record. Joining with a token
-//! removes the record.
+//! its departure is recorded first: NodeRestriction lets no node register that has such a record. The record is removed
+//! when the same machine joins again with a token, or by people.
 
 use async_trait::async_trait;
 use client::{
@@ -18,7 +18,7 @@ use k8s_openapi::{
 
 use crate::{
     environment::{Environment, enqueue_changes},
-    joining::{LEAVING, LEFT_NAMESPACE},
+    joining::{JOIN_KEY, LEAVING, LEFT_NAMESPACE},
 };
 
 struct Controller {
@@ -43,7 +43,9 @@ impl Reconcile for Controller {
         if !is_leaving || node.metadata.deletion_timestamp.is_some() {
             return Ok(After::Change);
         }
+        let joined_with = node.metadata.annotations.iter().flatten().filter(|(name, _)| *name == JOIN_KEY);
         let metadata = ObjectMeta {
+            annotations: Some(joined_with.map(|(name, key)| (name.clone(), key.clone())).collect()),
             namespace: Some(LEFT_NAMESPACE.to_owned()),
             name: Some(key.name.clone()),
             ..ObjectMeta::default()
