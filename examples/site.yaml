@@ -74,7 +74,7 @@ spec:
                 port:
                   name: http
 ---
-# Pods of other namespaces are kept out. It takes effect once network policies are on: see docs/security.md.
+# Pods of other namespaces are kept out.
 # A node always reaches its own pods. With several nodes, let the others in as well, or the Ingress there cannot reach
 # these pods: uncomment `ipBlock` and write the network of your nodes.
 apiVersion: networking.k8s.io/v1

@@ -15,22 +15,15 @@ use crate::request::Attributes;
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// Whether a kind is decided about here alone, so that no role can widen what a node reaches.
-///
-/// Lists of pods are not: who enforces network policies must know the addresses and labels of all pods, as every network
-/// plugin does, and is given a role for that.
 pub fn governs(what: &Attributes) -> bool {
-    let lists_pods = (what.group.as_str(), what.resource.as_str()) == ("", "pods")
-        && what.subresource.is_empty()
-        && verb_is(what, "list watch");
-    !lists_pods
-        && matches!(
-            (what.group.as_str(), what.resource.as_str()),
-            ("", "nodes" | "pods" | "secrets" | "configmaps" | "serviceaccounts")
-                | ("", "persistentvolumeclaims" | "persistentvolumes")
-                | ("coordination.k8s.io", "leases")
-                | ("storage.k8s.io", "csinodes" | "volumeattachments")
-                | ("resource.k8s.io", "resourceclaims" | "resourceslices")
-        )
+    matches!(
+        (what.group.as_str(), what.resource.as_str()),
+        ("", "nodes" | "pods" | "secrets" | "configmaps" | "serviceaccounts")
+            | ("", "persistentvolumeclaims" | "persistentvolumes")
+            | ("coordination.k8s.io", "leases")
+            | ("storage.k8s.io", "csinodes" | "volumeattachments")
+            | ("resource.k8s.io", "resourceclaims" | "resourceslices")
+    )
 }
 
 /// Decides for the node `name`.
@@ -73,6 +66,7 @@ const SHARED: &[(&str, &str, &str)] = &[
     ("", "endpoints", "get list watch"),
     ("discovery.k8s.io", "endpointslices", "get list watch"),
     ("networking.k8s.io", "networkpolicies", "get list watch"),
+    ("networking.kontiki.io", "podaddresses", "list watch"),
     ("networking.k8s.io", "servicecidrs", "get list watch"),
     ("networking.k8s.io", "ingresses", "get list watch"),
     ("networking.k8s.io", "ingressclasses", "get list watch"),

@@ -4,6 +4,7 @@
 //! when it starts. Failures carry the Kubernetes `Status` as JSON in the binary metadata `kontiki-status-bin`.
 
 mod convert;
+mod pod_addresses;
 mod read;
 mod service;
 mod watch;

@@ -4,10 +4,9 @@ use api::Status;
 use bytes::Bytes;
 use http::Method;
 use proto::objects as wire;
-use registry::{Encoded, ListOptions, Listed};
-use std::sync::Arc;
+use registry::{ListOptions, Listed};
 
-use super::{Call, convert};
+use super::{Call, convert, pod_addresses::View};
 use crate::{
     aggregation, limits,
     query::Query,
@@ -55,11 +54,12 @@ pub async fn list(
         resource_version: request.resource_version,
         resource_version_match: request.resource_version_match,
     };
-    let listed = call.perform(&what, call.gateway.registry.list(&what.scope(), &options)).await?;
-    Ok(chunks(listed))
+    let (view, scope) = View::of(&what)?;
+    let listed = call.perform(&what, call.gateway.registry.list(&scope, &options)).await?;
+    Ok(chunks(listed, view))
 }
 
-fn chunks(listed: Listed) -> impl Iterator<Item = Result<wire::ListChunk, tonic::Status>> + Send {
+fn chunks(listed: Listed, view: View) -> impl Iterator<Item = Result<wire::ListChunk, tonic::Status>> + Send {
     let Listed { revision, continue_token, remaining, items } = listed;
     let mut head = Some(wire::ListChunk {
         resource_version: revision.to_string(),
@@ -67,7 +67,7 @@ fn chunks(listed: Listed) -> impl Iterator<Item = Result<wire::ListChunk, tonic:
         remaining: remaining.and_then(|n| i64::try_from(n).ok()).unwrap_or(0),
         items: Vec::new(),
     });
-    let mut items = items.into_iter().peekable();
+    let mut items = items.into_iter().map(move |item| view.show(&item.json)).peekable();
     std::iter::from_fn(move || {
         let mut chunk = match head.take() {
             Some(head) => head,
@@ -80,16 +80,20 @@ fn chunks(listed: Listed) -> impl Iterator<Item = Result<wire::ListChunk, tonic:
 }
 
 /// Takes items up to the size of a chunk, but at least one.
-fn fill(chunk: &mut Vec<Bytes>, items: &mut std::iter::Peekable<impl Iterator<Item = Arc<Encoded>>>) {
+fn fill(chunk: &mut Vec<Bytes>, items: &mut std::iter::Peekable<impl Iterator<Item = Bytes>>) {
     let mut size = 0;
-    while let Some(item) = items.next_if(|i| size == 0 || size + i.json.len() <= limits::GRPC_CHUNK_BYTES) {
-        size += item.json.len();
-        chunk.push(item.json.clone());
+    while let Some(item) = items.next_if(|i| size == 0 || size + i.len() <= limits::GRPC_CHUNK_BYTES) {
+        size += item.len();
+        chunk.push(item);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use registry::Encoded;
+
     use super::*;
 
     #[test]
@@ -108,7 +112,7 @@ mod tests {
         let half = limits::GRPC_CHUNK_BYTES / 2;
         let items = vec![item(half), item(half), item(1), item(3 * half), item(1)];
         let listed = Listed { revision: 7, continue_token: "c".into(), remaining: Some(2), items };
-        let chunks: Vec<_> = chunks(listed).map(Result::unwrap).collect();
+        let chunks: Vec<_> = chunks(listed, View::Whole).map(Result::unwrap).collect();
         assert_eq!(chunks.iter().map(|c| c.items.len()).collect::<Vec<_>>(), [2, 1, 1, 1]);
         assert_eq!((chunks[0].resource_version.as_str(), chunks[1].resource_version.as_str()), ("7", ""));
     }

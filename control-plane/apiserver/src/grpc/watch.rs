@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Streaming;
 
-use super::{Call, convert};
+use super::{Call, convert, pod_addresses::View};
 use crate::{audit, limits, request::Attributes, rest::Review};
 
 type Answers = mpsc::Sender<Result<wire::WatchResponse, tonic::Status>>;
@@ -115,7 +115,7 @@ async fn send_end(answers: &Answers, id: u64, status: Option<&Status>) {
 
 async fn one(call: Call, id: u64, start: wire::WatchStart, answers: Answers, stop: CancellationToken) {
     // The record of the watch ends with this function.
-    let (events, review, _record) = match open(&call, start).await {
+    let (events, view, review, _record) = match open(&call, start).await {
         Ok(opened) => opened,
         Err(status) => return send_end(&answers, id, Some(&status)).await,
     };
@@ -123,7 +123,7 @@ async fn one(call: Call, id: u64, start: wire::WatchStart, answers: Answers, sto
     let end = tokio::select! {
         () = stop.cancelled() => None,
         () = review.refused() => Some(Status::failure(api::Reason::Forbidden, "the right to watch was taken away")),
-        failure = forward(id, events, &answers) => failure,
+        failure = forward(id, events, view, &answers) => failure,
     };
     call.gateway.metrics.watches.dec();
     send_end(&answers, id, end.as_ref()).await;
@@ -132,7 +132,7 @@ async fn one(call: Call, id: u64, start: wire::WatchStart, answers: Answers, sto
 async fn open(
     call: &Call,
     start: wire::WatchStart,
-) -> Result<(WatchStream, Review, Option<audit::Open>), Status> {
+) -> Result<(WatchStream, View, Review, Option<audit::Open>), Status> {
     let asked = convert::scope(start.resource, start.namespace)?;
     let what = Attributes::of_many("watch", &asked, &start.field_selector, &start.label_selector);
     let options = WatchOptions {
@@ -142,14 +142,14 @@ async fn open(
         bookmarks: start.bookmarks,
         send_initial_events: start.send_initial_events,
     };
-    let scope = what.scope();
+    let (view, scope) = View::of(&what)?;
     let watch = call.gateway.registry.watch(&scope, &options);
     let (events, record) = call.begin_lasting(&what, watch).await?;
-    Ok((events, Review::new(call.gateway.authorizer.clone(), call.who.clone(), what), record))
+    Ok((events, view, Review::new(call.gateway.authorizer.clone(), call.who.clone(), what), record))
 }
 
 /// Forwards events, several in one message when they are ready together, until the watch ends by itself.
-async fn forward(id: u64, events: WatchStream, answers: &Answers) -> Option<Status> {
+async fn forward(id: u64, events: WatchStream, view: View, answers: &Answers) -> Option<Status> {
     let mut batches = events.ready_chunks(limits::WATCH_BATCH_EVENTS);
     while let Some(batch) = batches.next().await {
         let mut events = Vec::with_capacity(batch.len());
@@ -158,7 +158,7 @@ async fn forward(id: u64, events: WatchStream, answers: &Answers) -> Option<Stat
         for event in batch {
             match event {
                 Ok(event) => {
-                    let event = encode(&event);
+                    let event = encode(&event, view);
                     if size > 0 && size + event.object.len() > limits::GRPC_CHUNK_BYTES {
                         send(answers, id, std::mem::take(&mut events)).await?;
                         size = 0;
@@ -185,7 +185,7 @@ async fn send(answers: &Answers, id: u64, events: Vec<wire::WatchEvent>) -> Opti
     answers.send(Ok(message)).await.ok()
 }
 
-fn encode(event: &Event) -> wire::WatchEvent {
+fn encode(event: &Event, view: View) -> wire::WatchEvent {
     use wire::watch_event::Type;
     let kind = match event.kind {
         EventKind::Added => Type::Added,
@@ -195,7 +195,7 @@ fn encode(event: &Event) -> wire::WatchEvent {
     };
     wire::WatchEvent {
         r#type: kind.into(),
-        object: event.object.as_ref().map(|o| o.json.clone()).unwrap_or_default(),
+        object: event.object.as_ref().map(|o| view.show(&o.json)).unwrap_or_default(),
         resource_version: if event.object.is_none() { event.revision.to_string() } else { String::new() },
         initial_events_end: event.kind == EventKind::InitialEventsEnd,
     }

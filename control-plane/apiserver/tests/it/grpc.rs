@@ -189,3 +189,63 @@ async fn without_credentials_there_is_no_answer() {
     let mut client = ObjectsClient::new(endpoint.connect().await.unwrap());
     assert_eq!(client.get(get("a")).await.unwrap_err().code(), tonic::Code::Unauthenticated);
 }
+
+#[tokio::test]
+async fn a_node_sees_of_the_pods_of_others_only_what_network_policies_need() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
+    admin.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
+    let mut create_pod = async |name: &str| {
+        let ports = json!([{"name": "web", "containerPort": 80}, {"containerPort": 81}]);
+        let container = json!({"name": "hidden", "image": "hidden", "env": [{"name": "A", "value": "hidden"}], "ports": ports});
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": {"nodeName": "n2", "containers": [container]},
+            "metadata": {"name": name, "labels": {"app": "shop"}, "annotations": {"a": "hidden"}}});
+        let answer = admin.post("/api/v1/namespaces/default/pods", &pod).await;
+        assert_eq!(answer.code, 201, "{}", answer.message());
+    };
+    let check = |shown: &[u8], name: &str| {
+        let pod: Value = serde_json::from_slice(shown).unwrap();
+        assert!(!pod.to_string().contains("hidden"), "{pod}");
+        assert_eq!(
+            (&pod["metadata"]["name"], &pod["metadata"]["labels"]),
+            (&json!(name), &json!({"app": "shop"}))
+        );
+        let ports = json!([{"name": "web", "protocol": "TCP", "containerPort": 80}]);
+        assert_eq!(pod["spec"]["containers"], json!([{"ports": ports}]));
+    };
+    let client = |user: &str, group: &str| {
+        let caller = Caller { user: user.into(), groups: vec![group.into()], ..Caller::default() };
+        ObjectsClient::new(cluster.handle.local_channel(caller))
+    };
+    let list = |group: &str, resource: &str| wire::ListRequest {
+        resource: Some(wire::Resource {
+            group: group.into(),
+            version: "v1".into(),
+            resource: resource.into(),
+        }),
+        ..wire::ListRequest::default()
+    };
+    let addresses = list("networking.kontiki.io", "podaddresses");
+    let mut node = client("system:node:n1", "system:nodes");
+
+    create_pod("first").await;
+    let listed = node.list(addresses.clone()).await.unwrap().into_inner().message().await.unwrap().unwrap();
+    check(&listed.items[0], "first");
+    let start = wire::WatchStart {
+        resource: addresses.resource.clone(),
+        resource_version: listed.resource_version,
+        ..wire::WatchStart::default()
+    };
+    let requests = tokio_stream::once(wire::WatchRequest { watch_id: 1, action: Some(Action::Start(start)) });
+    let mut watch = node.watch(requests).await.unwrap().into_inner();
+    create_pod("second").await;
+    let seen = tokio::time::timeout(DEADLINE, watch.message()).await.unwrap().unwrap().unwrap();
+    check(&seen.events[0].object, "second");
+
+    let by_field =
+        wire::ListRequest { field_selector: "spec.serviceAccountName=a".into(), ..addresses.clone() };
+    assert_eq!(status(&node.list(by_field).await.unwrap_err()).code, 400);
+    assert_eq!(status(&node.list(list("", "pods")).await.unwrap_err()).code, 403);
+    assert_eq!(status(&client("ann", "people").list(addresses).await.unwrap_err()).code, 403);
+}

@@ -252,11 +252,6 @@ const DNS: &[Rule] = &[
     (CORE, &["endpoints", "services", "pods", "namespaces"], &["list", "watch"]),
     (DISCOVERY, &["endpointslices"], &["list", "watch"]),
 ];
-/// What a network plugin reads to enforce network policies. Nodes get it when somebody binds it to them: it shows them the pods of all others.
-const NETWORK_POLICIES: &[Rule] = &[
-    (CORE, &["pods", "namespaces"], &["list", "watch"]),
-    (NETWORKING, &["networkpolicies"], &["list", "watch"]),
-];
 const KUBELET_API: &[Rule] = &[
     (CORE, &["nodes"], &["get", "list", "proxy", "watch"]),
     (
@@ -448,7 +443,6 @@ const ROLES: &[(&str, &[Rule])] = &[
     ("system:auth-delegator", DELEGATOR),
     ("system:node-proxier", NODE_PROXIER),
     ("system:kube-dns", DNS),
-    ("kontiki:network-policies", NETWORK_POLICIES),
     ("system:kubelet-api-admin", KUBELET_API),
     ("system:node-bootstrapper", BOOTSTRAPPER),
     ("system:persistent-volume-provisioner", PROVISIONER),

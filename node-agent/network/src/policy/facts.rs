@@ -1,12 +1,18 @@
-//! What policies know of pods. Every node follows the pods of the whole cluster, so it keeps no more of them than this.
+//! What policies know of pods. Every node follows the pods of the whole cluster, and the API server shows it no more of them than this.
 
 use std::net::IpAddr;
 
+use api::GroupVersionResource;
 use client::{informer::Cached, labels::Labels};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Deserialize;
 
 use super::rules::Protocol;
+
+/// The resource under which the API server shows all pods to nodes, each as a [`Manifest`].
+pub fn resource() -> GroupVersionResource {
+    GroupVersionResource::new("networking.kontiki.io", "v1", "podaddresses")
+}
 
 /// A pod as the API has it, reduced to what policies ask for.
 #[derive(Clone, Debug, Default, Deserialize)]

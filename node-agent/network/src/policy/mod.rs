@@ -1,7 +1,7 @@
 //! Network policies, enforced on the node of the pods that they select.
 //!
 //! ```text
-//!   informers (NetworkPolicy, Namespace, Pod) --> Cluster --> plan (pure) --> RuleSet --> difference --> one `nft -f -`
+//!   informers (NetworkPolicy, Namespace, pods) -> Cluster --> plan (pure) --> RuleSet --> difference --> one `nft -f -`
 //!   node agent: a pod has its addresses --------^                                                          |
 //!          ^-------------------------------- the pod's containers may start -------------------------------+
 //!
@@ -142,7 +142,7 @@ impl Enforcer {
                 }
             }
         }
-        let pods = informers.custom::<Manifest>(&resource_of::<Pod>(), Selection::default());
+        let pods = informers.custom::<Manifest>(&facts::resource(), Selection::default());
         let namespaces = informers.partial(&resource_of::<Namespace>());
         let (mut pod_changes, mut namespace_changes) = (pods.changes(), namespaces.changes());
         self.until_known(async {
@@ -195,15 +195,14 @@ impl Enforcer {
         }
     }
 
-    /// Waits until pods and namespaces are known. A node that may not see them cannot enforce anything, and holds up no container for it.
+    /// Waits until pods and namespaces are known. A node that does not know them cannot enforce anything, and holds up no container for it.
     async fn until_known(&mut self, known: impl Future<Output = ()>) {
         tokio::pin!(known);
         if timeout(limits::ISOLATION_TIMEOUT, &mut known).await.is_ok() {
             return;
         }
         warn!(
-            "network policies are not enforced: this node cannot list pods and namespaces. \
-             Is the ClusterRole kontiki:network-policies bound to the group system:nodes?"
+            "network policies are not enforced yet: the addresses of pods and the namespaces cannot be listed"
         );
         loop {
             tokio::select! {
