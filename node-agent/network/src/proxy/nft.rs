@@ -91,6 +91,8 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
     let Options { table, service_cidr, cluster_cidr, .. } = options;
     let key = "ip daddr . meta l4proto . th dport";
     let node_key = "meta l4proto . th dport";
+    // In a set of ranges, nft 1.0.6 swaps the bytes of `meta l4proto` in a way that new kernels refuse.
+    let source_key = "ip daddr . ip protocol . th dport . ip saddr";
     let _ = write!(
         text,
         "table ip {table} {{
@@ -159,7 +161,7 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
 \t}}
 \tchain guard {{
 \t\ttype filter hook prerouting priority mangle; policy accept;
-\t\tct state new {key} @guarded {key} . ip saddr != @sources drop
+\t\tct state new {key} @guarded {source_key} != @sources drop
 \t}}
 \tchain martian {{
 \t\ttype filter hook prerouting priority raw; policy accept;
