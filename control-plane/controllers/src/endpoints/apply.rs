@@ -1,6 +1,6 @@
 //! Writes what the plans say.
 
-use std::{collections::HashMap, sync::Arc};
+use std::sync::Arc;
 
 use client::{Error, ObjectKey, refs, typed::Deletion};
 use k8s_openapi::api::{
@@ -8,11 +8,8 @@ use k8s_openapi::api::{
     discovery::v1::EndpointSlice,
 };
 
-use super::{Controller, legacy, slices};
+use super::{Controller, hints::Topology, legacy, slices};
 use crate::podcontrol::why;
-
-/// Node label that names the zone.
-const ZONE: &str = "topology.kubernetes.io/zone";
 
 impl Controller {
     pub(super) async fn apply_slices(
@@ -21,7 +18,8 @@ impl Controller {
         service: &Service,
         pods: &[Arc<Pod>],
     ) -> Result<(), Error> {
-        let plan = slices::plan(service, pods, &self.managed_slices(service), &self.zones());
+        let topology = Topology::of(&self.nodes.list());
+        let plan = slices::plan(service, pods, &self.managed_slices(service), &topology);
         let result = self.write_slices(key, plan).await;
         if let Err(error) = &result
             && !error.is_conflict()
@@ -64,14 +62,6 @@ impl Controller {
                 && !refs::is_terminating(&**slice)
         };
         self.slices.owned_by(refs::uid(service)).into_iter().filter(ours).collect()
-    }
-
-    fn zones(&self) -> HashMap<String, String> {
-        let zone = |node: &Arc<k8s_openapi::api::core::v1::Node>| {
-            let zone = node.metadata.labels.as_ref()?.get(ZONE)?.clone();
-            Some((refs::name(&**node).to_owned(), zone))
-        };
-        self.nodes.list().iter().filter_map(zone).collect()
     }
 
     pub(super) async fn apply_endpoints(

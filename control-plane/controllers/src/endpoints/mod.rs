@@ -5,6 +5,7 @@
 
 mod apply;
 mod backends;
+mod hints;
 mod legacy;
 mod slices;
 
@@ -63,6 +64,10 @@ pub(crate) fn start(env: &Environment) {
         let services = controller.services.clone();
         move |change| concerned(&services, change)
     });
+    enqueue(&controller.nodes, &queue, {
+        let services = controller.services.clone();
+        move |change| moved(&services, change)
+    });
     env.drive("endpoints", controller, queue);
 }
 
@@ -81,6 +86,20 @@ fn concerned(services: &Informer<Service>, change: &Change<Pod>) -> Vec<ObjectKe
     };
     let all = services.in_namespace(refs::namespace(&**change.object()));
     all.iter().filter(|s| selects(s)).map(|s| ObjectKey::of(&s.metadata)).collect()
+}
+
+/// Services whose endpoints get another zone or other hints by the change of a node.
+fn moved(services: &Informer<Service>, change: &Change<Node>) -> Vec<ObjectKey> {
+    let [old, new] =
+        [&change.old, &change.new].map(|node| node.as_deref().map(hints::facts).unwrap_or_default());
+    if old == new {
+        return Vec::new();
+    }
+    // A node that comes or goes has no pods, or they change too.
+    let is_relabeled = change.old.is_some() && change.new.is_some() && old.0 != new.0;
+    let concerned =
+        services.list().into_iter().filter(|service| is_relabeled || hints::is_automatic(service));
+    concerned.map(|service| ObjectKey::of(&service.metadata)).collect()
 }
 
 /// What a Service sees of a pod.

@@ -16,7 +16,10 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
-use super::backends::{self, Port};
+use super::{
+    backends::{self, Port},
+    hints::{self, Topology},
+};
 use crate::{limits, pods};
 
 pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
@@ -34,20 +37,22 @@ pub(super) struct Plan {
 
 type Group = (&'static str, Vec<Port>);
 
-/// Compares slices wanted with slices there are; `zones` maps nodes to zones.
+/// Compares slices wanted with slices there are.
 pub(super) fn plan(
     service: &Service,
     selected: &[Arc<Pod>],
     existing: &[Arc<EndpointSlice>],
-    zones: &HashMap<String, String>,
+    topology: &Topology,
 ) -> Plan {
     let mut wanted: BTreeMap<Group, Vec<Endpoint>> = BTreeMap::new();
     for family in backends::families(service) {
         for pod in selected.iter().filter(|p| backends::counts(p, true)) {
             let Some(address) = backends::address(pod, family) else { continue };
             let group = (family, backends::ports(service, pod));
-            wanted.entry(group).or_default().push(endpoint(service, pod, address, zones));
+            wanted.entry(group).or_default().push(endpoint(service, pod, address, &topology.zones));
         }
+        let of_family = wanted.iter_mut().filter(|((of, _), _)| *of == family);
+        hints::add(service, topology, of_family.flat_map(|(_, endpoints)| endpoints));
         // A Service without pods has one empty slice, which says so.
         if !wanted.keys().any(|(f, _)| *f == family) {
             wanted.insert((family, Vec::new()), Vec::new());
@@ -231,8 +236,9 @@ mod tests {
         let mut ending = (*pod(3, true)).clone();
         ending.metadata.deletion_timestamp = Some(client::clock::time());
         let pods = [pod(1, true), pod(2, false), Arc::new(ending)];
-        let zones = HashMap::from([("n".to_owned(), "z".to_owned())]);
-        let plan = plan(&service(), &pods, &[], &zones);
+        let node = json!({"metadata": {"name": "n", "labels": {"topology.kubernetes.io/zone": "z"}}});
+        let topology = Topology::of(&[Arc::new(serde_json::from_value(node).unwrap())]);
+        let plan = plan(&service(), &pods, &[], &topology);
         let slice = &plan.create[0];
         assert_eq!(slice.ports.as_ref().unwrap()[0].port, Some(8080));
         let conditions: Vec<_> = slice
@@ -253,23 +259,24 @@ mod tests {
     #[test]
     fn what_is_as_it_should_be_is_not_written() {
         let pods: Vec<_> = (1..=150).map(|i| pod(i, true)).collect();
-        let first = plan(&service(), &pods, &[], &HashMap::new());
+        let first = plan(&service(), &pods, &[], &Topology::default());
         let sizes: Vec<usize> = first.create.iter().map(|s| s.endpoints.as_ref().unwrap().len()).collect();
         assert_eq!(sizes, [100, 50]);
         let slices = stored(&first);
-        assert_eq!(plan(&service(), &pods, &slices, &HashMap::new()), Plan::default());
-        let fewer = plan(&service(), &pods[..100], &slices, &HashMap::new());
+        assert_eq!(plan(&service(), &pods, &slices, &Topology::default()), Plan::default());
+        let fewer = plan(&service(), &pods[..100], &slices, &Topology::default());
         assert_eq!((fewer.create.len(), fewer.update.len(), fewer.delete.len()), (0, 0, 1));
-        let changed = plan(&service(), &[&pods[1..], &[pod(200, true)]].concat(), &slices, &HashMap::new());
+        let changed =
+            plan(&service(), &[&pods[1..], &[pod(200, true)]].concat(), &slices, &Topology::default());
         assert_eq!((changed.create.len(), changed.update.len(), changed.delete.len()), (0, 1, 0));
     }
 
     #[test]
     fn a_service_without_pods_keeps_one_empty_slice() {
-        let first = plan(&service(), &[], &[], &HashMap::new());
+        let first = plan(&service(), &[], &[], &Topology::default());
         assert_eq!(first.create.len(), 1);
-        assert_eq!(plan(&service(), &[], &stored(&first), &HashMap::new()), Plan::default());
-        let with_pod = plan(&service(), &[pod(1, true)], &stored(&first), &HashMap::new());
+        assert_eq!(plan(&service(), &[], &stored(&first), &Topology::default()), Plan::default());
+        let with_pod = plan(&service(), &[pod(1, true)], &stored(&first), &Topology::default());
         assert_eq!((with_pod.create.len(), with_pod.delete.len()), (1, 1));
     }
 }
