@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -13,10 +13,9 @@ use client::{
     Informers,
     grpc::{ClientTls, Remote},
 };
-use ipnet::{IpNet, Ipv4Net};
-use k8s_openapi::api::core::v1::Node;
 use network::{
-    pod::PodNetwork,
+    Cidrs, Family, firewall,
+    pod::Encapsulation,
     policy::{self, Enforcer},
     proxy::{self, Proxy},
 };
@@ -26,7 +25,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::local::plan;
+use crate::{local::plan, peers};
 
 /// Options of an [`Agent`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -36,6 +35,8 @@ pub struct Options {
     pub name: String,
     /// Address by which servers and other nodes reach this one.
     pub address: IpAddr,
+    /// Its address of the other family, in a cluster that has both.
+    pub secondary_address: Option<IpAddr>,
     /// Port of the agent's HTTPS server.
     pub port: u16,
     /// Where the node keeps its state. No default.
@@ -66,10 +67,12 @@ pub struct Options {
     pub container_runtime_endpoint: Option<PathBuf>,
     /// Program and first arguments that become a pod's shim; this program's `shim` when empty.
     pub shim_command: Vec<String>,
-    /// Addresses of pods.
-    pub cluster_cidr: Ipv4Net,
-    /// Addresses of Services.
-    pub service_cidr: Ipv4Net,
+    /// Addresses of pods: one range, or one of each family.
+    pub cluster_cidr: Cidrs,
+    /// Addresses of Services, in the same families.
+    pub service_cidr: Cidrs,
+    /// When packets to the pods of other nodes go through VXLAN; when a router is between the nodes.
+    pub encapsulation: Encapsulation,
     /// DNS suffix of the cluster.
     pub domain: String,
     /// Pods the node takes.
@@ -94,6 +97,7 @@ impl Default for Options {
         Self {
             name: String::new(),
             address: IpAddr::V4(Ipv4Addr::LOCALHOST),
+            secondary_address: None,
             port: 10250,
             data_dir: PathBuf::new(),
             instance: String::new(),
@@ -110,6 +114,7 @@ impl Default for Options {
             shim_command: Vec::new(),
             cluster_cidr: defaults.cluster_cidr,
             service_cidr: defaults.service_cidr,
+            encapsulation: Encapsulation::default(),
             domain: defaults.domain,
             pods_max: 110,
             seccomp_default: false,
@@ -139,7 +144,22 @@ impl Options {
         if self.servers.is_empty() {
             return refuse("the node must know at least one server");
         }
-        Ok(())
+        if self.secondary_address.is_some_and(|other| Family::of(other) == Family::of(self.address)) {
+            return refuse("the two addresses of a node must be of different families");
+        }
+        crate::ranges::check(self.cluster_cidr, self.service_cidr).map_err(Error::Options)
+    }
+
+    fn addresses(&self) -> Vec<IpAddr> {
+        [self.address].into_iter().chain(self.secondary_address).collect()
+    }
+
+    /// Where to listen for all addresses of the node. A socket of IPv6 takes IPv4 too.
+    fn wildcard(&self) -> IpAddr {
+        match self.addresses().iter().any(IpAddr::is_ipv6) {
+            true => Ipv6Addr::UNSPECIFIED.into(),
+            false => Ipv4Addr::UNSPECIFIED.into(),
+        }
     }
 
     /// The same with the data directory by its real name: mounts in it are known by that.
@@ -170,17 +190,26 @@ impl Options {
         };
         let mut options = runtime::Options::in_dir(&self.data_dir, self.instance(), shim);
         options.image_dirs.extend(self.image_dirs.iter().cloned());
-        options.network.no_masquerade = vec![IpNet::V4(self.cluster_cidr), IpNet::V4(self.service_cidr)];
+        options.network.no_masquerade = self.cluster_cidr.iter().chain(self.service_cidr.iter()).collect();
+        options.network.node_addresses = self.addresses();
+        options.network.encapsulation = self.encapsulation;
         Ok(options)
     }
 
-    fn proxy(&self) -> proxy::Options {
-        proxy::Options {
+    /// One for each family.
+    fn proxies(&self) -> Vec<Proxy> {
+        let options = |(service_cidr, cluster_cidr)| proxy::Options {
             table: format!("kontiki-services-{}", self.instance()),
             node_name: self.name.clone(),
-            service_cidr: self.service_cidr,
-            cluster_cidr: self.cluster_cidr,
-        }
+            service_cidr,
+            cluster_cidr,
+        };
+        self.service_cidr.iter().zip(self.cluster_cidr.iter()).map(options).map(Proxy::new).collect()
+    }
+
+    fn firewall(&self) -> firewall::Needs {
+        let ports = vec![format!("{}/tcp", self.port), format!("{}/udp", network::pod::VXLAN_PORT)];
+        firewall::Needs { ranges: self.cluster_cidr.iter().collect(), ports }
     }
 
     fn policy(&self) -> policy::Options {
@@ -194,13 +223,14 @@ impl Options {
         node_agent::Options {
             node_name: self.name.clone(),
             node_ip: self.address,
+            secondary_node_ip: self.secondary_address,
             root_dir: self.data_dir.join("agent"),
             runtime_endpoint: socket,
-            cluster_dns: vec![IpAddr::V4(plan::dns_address(self.service_cidr))],
+            cluster_dns: vec![plan::dns_address(self.service_cidr)],
             cluster_domain: self.domain.clone(),
             resolv_conf: resolv_conf(),
             pods_max: self.pods_max,
-            server_addr: SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), self.port),
+            server_addr: SocketAddr::new(self.wildcard(), self.port),
             server_tls: Some(node_agent::ServerTls {
                 certificate: self.server_certificate.clone(),
                 key: self.server_key.clone(),
@@ -312,13 +342,20 @@ impl Agent {
             dns.run(ending).await;
             ("cluster DNS", Ok(()))
         });
-        let (proxy, of, ending) = (Proxy::new(options.proxy()), informers.clone(), stop.clone());
+        for proxy in options.proxies() {
+            let (of, ending) = (informers.clone(), stop.clone());
+            parts.spawn(async move {
+                proxy.run(of, ending).await;
+                ("the service proxy", Ok(()))
+            });
+        }
+        let (needs, ending) = (options.firewall(), stop.clone());
         parts.spawn(async move {
-            proxy.run(of, ending).await;
-            ("the service proxy", Ok(()))
+            ending.run_until_cancelled(warn_of_firewalls(needs)).await;
+            ("the check of firewalls", Ok(()))
         });
         let of = ingress::Options {
-            address: Ipv4Addr::UNSPECIFIED.into(),
+            address: options.wildcard(),
             ports: options.ingress_ports,
             reserved: vec![options.port],
             node_name: options.name.clone(),
@@ -339,7 +376,7 @@ impl Agent {
         if let Some(network) = pod_network {
             let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
             parts.spawn(async move {
-                routes(&name, &network, &of, ending).await;
+                ending.run_until_cancelled(peers::follow(&name, &network, &of)).await;
                 ("routes", Ok(()))
             });
         }
@@ -406,10 +443,10 @@ fn resolv_conf() -> PathBuf {
     PathBuf::from(if stubs().is_empty() { RESOLV_CONF } else { RESOLV_CONF_BEHIND })
 }
 
-fn dns_options(options: &Options, address: Ipv4Addr) -> dns::Options {
+fn dns_options(options: &Options, address: IpAddr) -> dns::Options {
     let mut resolv_conf = std::fs::read_to_string(resolv_conf()).unwrap_or_default();
     resolv_conf.truncate(RESOLV_CONF_BYTES_MAX);
-    let mut listen = vec![address.into()];
+    let mut listen = vec![address];
     if options.network_namespace.is_some() {
         // Who pulls images asks where the machine does, and nobody else answers there.
         listen.extend(stubs());
@@ -460,57 +497,22 @@ fn archives(dirs: &[PathBuf]) -> std::collections::BTreeMap<PathBuf, (std::time:
         .collect()
 }
 
-/// First wait after routes could not be set; doubles up to [`ROUTE_RETRY_MAX`].
-const ROUTE_RETRY_MIN: Duration = Duration::from_millis(200);
-/// Longest such wait.
-const ROUTE_RETRY_MAX: Duration = Duration::from_secs(30);
+/// How often the machine's firewalls are looked at: Docker may start after us.
+const FIREWALL_CHECK: Duration = Duration::from_secs(300);
 
-/// Keeps routes to the pods of the other nodes.
-async fn routes(own: &str, network: &PodNetwork, informers: &Informers, stop: CancellationToken) {
-    let nodes = informers.get::<Node>();
-    let mut changes = nodes.changes();
-    if stop.run_until_cancelled(nodes.wait_synced()).await.is_none() {
-        return;
-    }
-    let mut applied = None;
-    let mut retry = ROUTE_RETRY_MIN;
+/// Says in the log when a firewall begins to be in the way, and how to open it.
+async fn warn_of_firewalls(needs: firewall::Needs) {
+    let mut known = Vec::new();
     loop {
-        let mut wanted: Vec<(IpNet, IpAddr)> = nodes
-            .list()
-            .iter()
-            .filter(|node| node.metadata.name.as_deref() != Some(own))
-            .flat_map(|n| peer(n))
-            .collect();
-        wanted.sort();
-        let mut failed = false;
-        if applied.as_ref() != Some(&wanted) {
-            match network.set_peers(wanted.clone()).await {
-                Ok(()) => applied = Some(wanted),
-                Err(why) => {
-                    warn!(error = %why, "routes to other nodes could not be set");
-                    failed = true;
-                }
-            }
+        let needs = needs.clone();
+        let found =
+            tokio::task::spawn_blocking(move || firewall::obstacles(&needs)).await.unwrap_or_default();
+        for firewall::Obstacle { firewall, command } in found.iter().filter(|one| !known.contains(*one)) {
+            warn!("the firewall of {firewall} drops the traffic of pods; to open it, run: {command}");
         }
-        retry = if failed { (retry * 2).min(ROUTE_RETRY_MAX) } else { ROUTE_RETRY_MIN };
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(retry), if failed => {}
-            _ = changes.next_batch() => {}
-        }
+        known = found;
+        tokio::time::sleep(FIREWALL_CHECK).await;
     }
-}
-
-/// Pod ranges of a node with the address they are reached by.
-fn peer(node: &Node) -> Vec<(IpNet, IpAddr)> {
-    let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-    let mut internal =
-        addresses.filter(|address| address.type_ == "InternalIP").filter_map(|a| a.address.parse().ok());
-    let Some(via) = internal.next() else { return Vec::new() };
-    let spec = node.spec.as_ref();
-    let ranges =
-        spec.and_then(|spec| spec.pod_cidrs.clone().or_else(|| spec.pod_cidr.clone().map(|one| vec![one])));
-    ranges.into_iter().flatten().filter_map(|range| Some((range.parse().ok()?, via))).collect()
 }
 
 /// Removes everything a stopped agent left in the kernel: containers, mounts, cgroups, interfaces, rules.
@@ -531,7 +533,9 @@ pub async fn clean_up(options: Options) -> Result<(), Error> {
         network.remove().await.map_err(|why| Error::Network(why.to_string()))?;
         runtime::remove::leftovers(&options.data_dir, &of.cgroup_parent)?;
     }
-    Proxy::new(options.proxy()).remove().await.map_err(|why| Error::Network(why.to_string()))?;
+    for proxy in options.proxies() {
+        proxy.remove().await.map_err(|why| Error::Network(why.to_string()))?;
+    }
     Enforcer::new(options.policy()).remove().await.map_err(|why| Error::Network(why.to_string()))?;
     network::address::remove(plan::dns_address(options.service_cidr)).await?;
     Ok(())

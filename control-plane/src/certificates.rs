@@ -61,8 +61,7 @@ impl Shown {
     pub(crate) fn issue(self, options: &Options, pki: &Pki) -> Result<Files, Error> {
         let Issued { certificate, key } = match self {
             Self::Clients => {
-                let service = crate::local::plan::host(options.service_cidr, 1);
-                let addresses = addresses(options, &[options.listen], &[IpAddr::V4(service)]);
+                let addresses = addresses(options, &[options.listen], &[options.service_cidr.host(1)]);
                 pki.server(&options.name, &addresses, &options.domain)?
             }
             Self::Nodes => pki.client("kube-apiserver-kubelet-client", &["system:masters"])?,

@@ -16,7 +16,8 @@ use client::{
     election::{self, Elector},
     grpc::Remote,
 };
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::Ipv4Net;
+use network::{Cidrs, Family};
 use registry::{Caller, Registry, encryption::Encryption};
 use serde::{Deserialize, Serialize};
 use store_client::{
@@ -68,10 +69,10 @@ pub struct Options {
     pub etcd_servers: Vec<String>,
     /// Tells clusters with the same addresses apart.
     pub cluster_token: String,
-    /// Addresses of pods.
-    pub cluster_cidr: Ipv4Net,
-    /// Addresses of Services.
-    pub service_cidr: Ipv4Net,
+    /// Addresses of pods: one range, or one of each family.
+    pub cluster_cidr: Cidrs,
+    /// Addresses of Services, in the same families.
+    pub service_cidr: Cidrs,
     /// DNS suffix of the cluster.
     pub domain: String,
     /// An `EncryptionConfiguration`, as upstream has it; `encryption.yaml` among the shared keys when not set. It is read again while the
@@ -114,8 +115,8 @@ impl Default for Options {
             listen_etcd: None,
             etcd_servers: Vec::new(),
             cluster_token: "kontiki".to_owned(),
-            cluster_cidr: cidr(10, 244),
-            service_cidr: cidr(10, 96),
+            cluster_cidr: cidr(10, 244).into(),
+            service_cidr: cidr(10, 96).into(),
             domain: "cluster.local".to_owned(),
             encryption_provider_config: None,
             authentication_config: None,
@@ -136,6 +137,18 @@ impl Options {
     /// A cluster of one server with its state in `data_dir`.
     pub fn in_dir(data_dir: impl Into<PathBuf>) -> Self {
         Self { data_dir: data_dir.into(), ..Self::default() }
+    }
+
+    fn check_ranges(&self) -> Result<(), String> {
+        crate::ranges::check(self.cluster_cidr, self.service_cidr)?;
+        let (services, advertise) = (self.service_cidr.primary(), self.advertise);
+        if Family::of(services.addr()) != Family::of(advertise) {
+            // The Service `kubernetes` has an address of that range, and leads to the advertised one.
+            return Err(format!(
+                "the advertised address {advertise} must be of the family of the service CIDR {services}"
+            ));
+        }
+        Ok(())
     }
 
     /// Where the keys are that all servers share.
@@ -198,6 +211,7 @@ impl ControlPlane {
         if options.data_dir.as_os_str().is_empty() {
             return Err(Error::Options("dataDir must be set".to_owned()));
         }
+        options.check_ranges().map_err(Error::Options)?;
         let pki = Pki::open(&options.authorities())?;
         let stop = CancellationToken::new();
         let mut parts = JoinSet::new();
@@ -241,7 +255,7 @@ impl ControlPlane {
             });
         }
         if options.controllers {
-            let cluster = IpNet::V4(options.cluster_cidr);
+            let cluster = options.cluster_cidr;
             let settings = controllers::Options {
                 signing_key: controllers::Secret(pki.ca_key().to_owned()),
                 ..controller_options(cluster, options.node_grace_s, options.leadership_s, pki.ca().to_owned())
@@ -452,7 +466,7 @@ fn store_tls(options: &Options) -> Result<remote::Tls, Error> {
 
 fn registry_options(options: &Options) -> registry::Options {
     registry::Options {
-        service_cidrs: vec![IpNet::V4(options.service_cidr)],
+        service_cidrs: options.service_cidr.iter().collect(),
         cluster_domain: options.domain.clone(),
         pod_security: options.pod_security.clone(),
         deny_service_external_ips: options.deny_service_external_ips,
@@ -493,13 +507,13 @@ fn api_options(options: &Options, pki: &Pki) -> Result<apiserver::Options, Error
 }
 
 pub(crate) fn controller_options(
-    cluster: IpNet,
+    cluster: Cidrs,
     node_grace_s: u64,
     leadership_s: u64,
     ca: String,
 ) -> controllers::Options {
     controllers::Options {
-        cluster_cidr: cluster,
+        cluster_cidrs: cluster.iter().collect(),
         node_grace_seconds: node_grace_s,
         root_ca: ca,
         lease_seconds: leadership_s,

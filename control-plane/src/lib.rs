@@ -23,13 +23,16 @@ mod certificates;
 pub mod control_plane;
 mod http;
 pub mod local;
+mod peers;
 pub mod pki;
 mod presence;
 pub mod program;
+mod ranges;
 pub mod roles;
 
 pub use agent::Agent;
 pub use control_plane::{ControlPlane, Error, Options, Peer};
+pub use network::Cidrs;
 
 /// Chooses the process's cryptography. TLS stacks that find no choice, or two, panic at first use; so this is the first
 /// thing every entry point does. Doing it twice is harmless.

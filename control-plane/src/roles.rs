@@ -7,7 +7,7 @@ use client::{
     Context, Plugin,
     grpc::{ClientTls, Remote},
 };
-use ipnet::IpNet;
+use network::Cidrs;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
@@ -36,7 +36,7 @@ pub struct Options {
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Shared {
     /// Addresses of pods.
-    pub cluster_cidr: ipnet::Ipv4Net,
+    pub cluster_cidr: Cidrs,
     /// Seconds that others wait for a silent leader, at least 3.
     pub leadership_s: u64,
     /// Seconds after which a silent node is not ready.
@@ -90,12 +90,8 @@ pub async fn controllers(options: Options, stop: CancellationToken) -> Result<()
     let context = options.context(&stop)?;
     let ca = String::from_utf8_lossy(&Options::read(&options.ca)?).into_owned();
     let shared = &options.cluster;
-    let settings = control_plane::controller_options(
-        IpNet::V4(shared.cluster_cidr),
-        shared.node_grace_s,
-        shared.leadership_s,
-        ca,
-    );
+    let settings =
+        control_plane::controller_options(shared.cluster_cidr, shared.node_grace_s, shared.leadership_s, ca);
     let plugin = controllers::Controllers::new(settings)
         .map_err(|why| control_plane::Error::Options(why.to_string()))?;
     plugin.run(context).await;

@@ -25,7 +25,7 @@ use crate::{
     pod::{allocation::Allocations, report, status, supervisor::Supervisor},
     references::References,
     server::Server,
-    shared::{Isolate, Shared},
+    shared::{Isolate, Shared, WriteMetrics},
     sys::{Clock, Facts, Kernel, Linux},
 };
 
@@ -35,6 +35,7 @@ pub struct Agent {
     objects: Arc<dyn Objects>,
     runtime: Arc<dyn cri::Runtime>,
     isolate: Option<Isolate>,
+    metrics: Vec<WriteMetrics>,
     kernel: Arc<dyn Kernel>,
     clock: Clock,
     server: Option<Server>,
@@ -85,12 +86,28 @@ impl Agent {
         };
         let ready = watch::Sender::new(false);
         let (kernel, clock) = (Arc::new(Linux), Clock::System);
-        Ok(Self { options, objects, runtime, isolate: None, kernel, clock, server, ready })
+        Ok(Self {
+            options,
+            objects,
+            runtime,
+            isolate: None,
+            metrics: Vec::new(),
+            kernel,
+            clock,
+            server,
+            ready,
+        })
     }
 
     /// Starts containers only after this was asked.
     pub fn isolated_by(mut self, isolate: Isolate) -> Self {
         self.isolate = Some(isolate);
+        self
+    }
+
+    /// Shows these under `/metrics` too.
+    pub fn with_metrics(mut self, metrics: WriteMetrics) -> Self {
+        self.metrics.push(metrics);
         self
     }
 
@@ -128,10 +145,7 @@ impl Agent {
             references: References::new(self.objects, shutdown.clone()),
             csi: csi::Drivers::new(&self.options.root_dir, informers.get::<CSIDriver>()),
             services: informers.get::<Service>(),
-            node: RwLock::new(status::Node {
-                ips: vec![self.options.node_ip.to_string()],
-                runtime: runtime_name,
-            }),
+            node: RwLock::new(status::Node { ips: self.options.node_ips(), runtime: runtime_name }),
             statics: RwLock::default(),
             pressure: RwLock::default(),
             shutting_down: watch::Sender::new(false),
@@ -140,6 +154,7 @@ impl Agent {
             options: self.options,
             runtime: self.runtime,
             isolate: self.isolate,
+            metrics: self.metrics,
             kernel: self.kernel,
             clock: self.clock,
             client: client.clone(),

@@ -66,4 +66,4 @@ pub use volume::csi;
 pub use agent::{Agent, Handle};
 pub use error::Error;
 pub use options::{Options, ServerTls};
-pub use shared::Isolate;
+pub use shared::{Isolate, WriteMetrics};

@@ -24,6 +24,8 @@ pub struct Options {
     pub node_name: String,
     /// InternalIP of the node: where the API server reaches the agent, and what pods see as host IP.
     pub node_ip: IpAddr,
+    /// A second InternalIP, of the other address family.
+    pub secondary_node_ip: Option<IpAddr>,
     /// Labels put on the Node besides the well-known ones.
     pub labels: BTreeMap<String, String>,
     /// Everything of the agent: pods' files below `pods/`, the data of node-local volumes below `volumes/`.
@@ -87,6 +89,7 @@ impl Default for Options {
         Self {
             node_name: String::new(),
             node_ip: IpAddr::V4(Ipv4Addr::LOCALHOST),
+            secondary_node_ip: None,
             labels: BTreeMap::new(),
             root_dir: PathBuf::from("/var/lib/kontiki/agent"),
             log_dir: None,
@@ -114,6 +117,11 @@ impl Default for Options {
 }
 
 impl Options {
+    /// The node's addresses, the primary one first.
+    pub fn node_ips(&self) -> Vec<String> {
+        [self.node_ip].iter().chain(&self.secondary_node_ip).map(ToString::to_string).collect()
+    }
+
     /// Says what is wrong, if anything.
     pub fn validate(&self) -> Result<(), Error> {
         let fault = |text: &str| Err(Error::Options(text.to_owned()));

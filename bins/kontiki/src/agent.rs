@@ -9,6 +9,7 @@ use std::{
 use anyhow::Context;
 use clap::Args;
 use kontiki::{
+    Cidrs,
     agent::{self, Options},
     program,
 };
@@ -38,6 +39,15 @@ pub struct Agent {
     /// Directory with ca.crt, client.crt, client.key, server.crt and server.key
     #[arg(long, value_name = "DIR")]
     pki_dir: Option<PathBuf>,
+    /// The node's address of the other family, in a cluster that has both
+    #[arg(long, value_name = "ADDRESS")]
+    secondary_address: Option<IpAddr>,
+    /// Addresses of pods, as the servers have them [default: 10.244.0.0/16]
+    #[arg(long, value_name = "CIDRS")]
+    cluster_cidr: Option<Cidrs>,
+    /// Addresses of Services, as the servers have them [default: 10.96.0.0/16]
+    #[arg(long, value_name = "CIDRS")]
+    service_cidr: Option<Cidrs>,
     /// Socket of another CRI runtime, such as containerd's
     #[arg(long, value_name = "SOCKET")]
     container_runtime_endpoint: Option<PathBuf>,
@@ -82,6 +92,9 @@ impl Agent {
             options.server_certificate = dir.join("server.crt");
             options.server_key = dir.join("server.key");
         }
+        options.secondary_address = self.secondary_address.or(options.secondary_address);
+        options.cluster_cidr = self.cluster_cidr.unwrap_or(options.cluster_cidr);
+        options.service_cidr = self.service_cidr.unwrap_or(options.service_cidr);
         options.container_runtime_endpoint =
             self.container_runtime_endpoint.or(options.container_runtime_endpoint);
         Ok(options)

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use kontiki::{ControlPlane, Options, Peer, program};
+use kontiki::{Cidrs, ControlPlane, Options, Peer, program};
 
 /// Run one server in the foreground: store, API server, scheduler and controllers.
 ///
@@ -42,6 +42,12 @@ pub struct Server {
     /// Where the etcd API is served to clients with a certificate of the store's authority
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen_etcd: Option<SocketAddr>,
+    /// Addresses of pods: a range of IPv4, of IPv6, or both with a comma between them [default: 10.244.0.0/16]
+    #[arg(long, value_name = "CIDRS")]
+    cluster_cidr: Option<Cidrs>,
+    /// Addresses of Services, in the same families [default: 10.96.0.0/16]
+    #[arg(long, value_name = "CIDRS")]
+    service_cidr: Option<Cidrs>,
     /// What is encrypted in the store, an EncryptionConfiguration of Kubernetes [default: PKI_DIR/encryption.yaml]
     #[arg(long, value_name = "FILE")]
     encryption_provider_config: Option<PathBuf>,
@@ -99,6 +105,10 @@ impl Server {
     fn options(self) -> anyhow::Result<Options> {
         let mut options: Options = match &self.config {
             Some(path) => program::read_config(path)?,
+            // A socket of IPv6 takes IPv4 too.
+            None if self.advertise.is_some_and(|address| address.is_ipv6()) => {
+                Options { listen: SocketAddr::from(([0_u8; 16], 6443)), ..Options::default() }
+            }
             None => Options { listen: SocketAddr::from(([0, 0, 0, 0], 6443)), ..Options::default() },
         };
         options.name = self.name.unwrap_or(options.name);
@@ -108,6 +118,8 @@ impl Server {
         options.advertise = self.advertise.unwrap_or(options.advertise);
         options.listen_peer = self.listen_peer.or(options.listen_peer);
         options.listen_etcd = self.listen_etcd.or(options.listen_etcd);
+        options.cluster_cidr = self.cluster_cidr.unwrap_or(options.cluster_cidr);
+        options.service_cidr = self.service_cidr.unwrap_or(options.service_cidr);
         options.encryption_provider_config =
             self.encryption_provider_config.or(options.encryption_provider_config);
         options.authentication_config = self.authentication_config.or(options.authentication_config);

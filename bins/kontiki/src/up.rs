@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::Args;
-use kontiki::{local, program};
+use kontiki::{Cidrs, local, program};
 
 /// In the sources; who installed the program does not have it.
 const EXAMPLE: &str = "examples/hello.yaml";
@@ -32,6 +32,12 @@ pub struct Up {
     /// Give even a single node a network namespace of its own (several always have one)
     #[arg(long)]
     isolated: bool,
+    /// Addresses of pods: a range of IPv4, of IPv6, or both with a comma between them [default: 10.244.0.0/16, if it is free]
+    #[arg(long, value_name = "CIDRS")]
+    cluster_cidr: Option<Cidrs>,
+    /// Addresses of Services, in the same families [default: 10.96.0.0/16, if it is free, and fd00:10:96::/112]
+    #[arg(long, value_name = "CIDRS")]
+    service_cidr: Option<Cidrs>,
     /// Image archive to import on every node; may be repeated
     #[arg(long = "image", value_name = "FILE")]
     images: Vec<PathBuf>,
@@ -54,6 +60,7 @@ impl Up {
             servers: self.servers,
             agents: self.agents,
             isolated: self.isolated,
+            ranges: local::plan::Ranges { cluster_cidr: self.cluster_cidr, service_cidr: self.service_cidr },
             images: self.images,
             program: std::env::current_exe()?,
         };

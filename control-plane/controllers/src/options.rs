@@ -20,10 +20,12 @@ impl std::fmt::Debug for Secret {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Options {
-    /// Addresses of all pods; each node gets a part of it. Default 10.244.0.0/16.
-    pub cluster_cidr: IpNet,
-    /// Prefix length of a node's part. Default 24 (254 pods).
+    /// Addresses of all pods; each node gets a part of each range. One range, or one of each family. Default 10.244.0.0/16.
+    pub cluster_cidrs: Vec<IpNet>,
+    /// Prefix length of a node's part of an IPv4 range. Default 24 (254 pods).
     pub node_cidr_prefix: u8,
+    /// The same for IPv6. Default 64, as upstream.
+    pub node_cidr_prefix_ipv6: u8,
     /// Seconds without a renewal of a node's Lease after which its state is unknown. Default 40, as upstream.
     pub node_grace_seconds: u64,
     /// Seconds between looks at the nodes. Default 5, as upstream.
@@ -61,8 +63,9 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
-            cluster_cidr: "10.244.0.0/16".parse().expect("a constant CIDR parses"),
+            cluster_cidrs: vec!["10.244.0.0/16".parse().expect("a constant CIDR parses")],
             node_cidr_prefix: 24,
+            node_cidr_prefix_ipv6: 64,
             node_grace_seconds: 40,
             node_period_seconds: 5,
             terminated_pods_max: 12_500,
@@ -95,6 +98,9 @@ pub enum OptionsError {
         /// The longest that makes sense.
         max: u8,
     },
+    /// A node has one part of each family at most.
+    #[error("clusterCidrs must be one range, or one of each address family")]
+    Families,
     /// The leader must give up before others take over.
     #[error("retrySeconds < renewSeconds < leaseSeconds must hold")]
     Lease,
@@ -115,12 +121,23 @@ impl Options {
         }
     }
 
+    /// Prefix length of a node's part of a range.
+    pub(crate) fn node_prefix(&self, cluster: IpNet) -> u8 {
+        if cluster.addr().is_ipv4() { self.node_cidr_prefix } else { self.node_cidr_prefix_ipv6 }
+    }
+
     /// Refuses settings that cannot work.
     pub fn validate(&self) -> Result<(), OptionsError> {
-        let (cluster, prefix, max) =
-            (self.cluster_cidr, self.node_cidr_prefix, self.cluster_cidr.max_prefix_len() - 2);
-        if prefix < cluster.prefix_len() || prefix > max {
-            return Err(OptionsError::NodePrefix { prefix, cluster, max });
+        match self.cluster_cidrs[..] {
+            [_] => {}
+            [first, second] if first.addr().is_ipv4() != second.addr().is_ipv4() => {}
+            _ => return Err(OptionsError::Families),
+        }
+        for cluster in self.cluster_cidrs.iter().copied() {
+            let (prefix, max) = (self.node_prefix(cluster), cluster.max_prefix_len() - 2);
+            if prefix < cluster.prefix_len() || prefix > max {
+                return Err(OptionsError::NodePrefix { prefix, cluster, max });
+            }
         }
         if self.retry_seconds >= self.renew_seconds || self.renew_seconds >= self.lease_seconds {
             return Err(OptionsError::Lease);

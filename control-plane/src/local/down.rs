@@ -23,7 +23,7 @@ pub async fn down(data_dir: &Path, delete: bool, progress: &(dyn Fn(&str) + Sync
     let was_started = |agent: &plan::Agent| layout.agent(&agent.name).join("config.json").exists();
     if let Some(segment) = cluster.segment.as_ref().filter(|_| cluster.agents.iter().any(was_started)) {
         // What is left of a node is removed from within its namespace, which may be gone, as after a restart of the machine.
-        machine::prepare(segment, &cluster.agents)?;
+        machine::prepare(segment, &cluster)?;
     }
     for planned in &cluster.agents {
         let dir = layout.agent(&planned.name);

@@ -10,11 +10,12 @@ use std::{
     process::{Command, Stdio},
 };
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
+use network::firewall;
 
 use super::{
     Error,
-    plan::{Agent, Offer, Segment},
+    plan::{Agent, Cluster, Offer, Segment, ipv6_beside},
 };
 
 /// Port of the first server when it is free, as everywhere.
@@ -97,7 +98,7 @@ fn hostname() -> String {
 }
 
 /// Makes the bridge, and a namespace with a cable to it for each agent.
-pub fn prepare(segment: &Segment, agents: &[Agent]) -> Result<(), Error> {
+pub fn prepare(segment: &Segment, cluster: &Cluster) -> Result<(), Error> {
     let Segment { bridge, subnet } = segment;
     let gateway = segment.gateway();
     if !exists(bridge) {
@@ -111,7 +112,31 @@ pub fn prepare(segment: &Segment, agents: &[Agent]) -> Result<(), Error> {
         source,
     })?;
     masquerade(bridge, *subnet)?;
-    agents.iter().try_for_each(|agent| connect(agent, bridge, gateway, subnet.prefix_len()))
+    cluster.agents.iter().try_for_each(|agent| connect(agent, bridge, gateway, subnet.prefix_len()))?;
+    if cluster.has_ipv6() { add_ipv6(segment, &cluster.agents) } else { Ok(()) }
+}
+
+/// IPv6 joins the nodes and the machine, and leads no further: images are pulled by IPv4.
+fn add_ipv6(segment: &Segment, agents: &[Agent]) -> Result<(), Error> {
+    let gateway = ipv6_beside(segment.gateway());
+    run(&["ip", "addr", "replace", &gateway.to_string(), "dev", &segment.bridge, "nodad"])?;
+    for agent in agents {
+        let Some(namespace) = &agent.namespace else { continue };
+        let address = ipv6_beside(agent.address).to_string();
+        run(&["ip", "-n", namespace, "addr", "replace", &address, "dev", "eth0", "nodad"])?;
+        run(&["ip", "-n", namespace, "route", "replace", "default", "via", &gateway.addr().to_string()])?;
+    }
+    Ok(())
+}
+
+/// The firewalls of the machine that would drop the cluster's traffic.
+pub fn firewalls(cluster: &Cluster) -> Vec<firewall::Obstacle> {
+    let mut ranges: Vec<IpNet> = cluster.cluster_cidr.iter().collect();
+    if let Some(segment) = &cluster.segment {
+        ranges.push(segment.subnet.into());
+        ranges.extend(cluster.has_ipv6().then(|| IpNet::V6(ipv6_beside(segment.gateway()).trunc())));
+    }
+    firewall::obstacles(&firewall::Needs { ranges, ports: Vec::new() })
 }
 
 fn connect(agent: &Agent, bridge: &str, gateway: Ipv4Addr, prefix: u8) -> Result<(), Error> {
@@ -135,7 +160,12 @@ fn connect(agent: &Agent, bridge: &str, gateway: Ipv4Addr, prefix: u8) -> Result
 pub fn route(agents: &[Agent], pods: &BTreeMap<String, Vec<String>>) -> Result<(), Error> {
     for agent in agents.iter().filter(|agent| agent.namespace.is_some()) {
         for range in pods.get(&agent.name).into_iter().flatten() {
-            run(&["ip", "route", "replace", range, "via", &agent.address.to_string()])?;
+            let node: IpAddr = if range.contains(':') {
+                ipv6_beside(agent.address).addr().into()
+            } else {
+                agent.address.into()
+            };
+            run(&["ip", "route", "replace", range, "via", &node.to_string()])?;
         }
     }
     Ok(())

@@ -175,7 +175,7 @@ pub async fn status(data_dir: &Path) -> Result<Status, Error> {
     let agents = cluster.agents.iter().map(|agent| AgentStatus {
         name: agent.name.clone(),
         pid: process::running(&layout.agent(&agent.name)),
-        address: agent.address.to_string(),
+        address: cluster.addresses(agent.address)[0].to_string(),
         ready: ready.contains_key(&agent.name),
     });
     let agents = agents.collect();

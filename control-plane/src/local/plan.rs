@@ -1,8 +1,9 @@
 //! What a local cluster consists of. Pure, but for the free ports and ranges that are passed in.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use network::{Cidrs, Family};
 use serde::{Deserialize, Serialize};
 
 /// Format of `cluster.json`; raised when old files can no longer be read.
@@ -20,10 +21,10 @@ pub struct Cluster {
     pub format: u32,
     /// Tells the names this cluster gives to things on the machine from those of others: four hex digits.
     pub id: String,
-    /// Addresses of pods; every node gets a /24 of it.
-    pub cluster_cidr: Ipv4Net,
+    /// Addresses of pods; every node gets a /24 of IPv4 and a /64 of IPv6.
+    pub cluster_cidr: Cidrs,
     /// Addresses of Services.
-    pub service_cidr: Ipv4Net,
+    pub service_cidr: Cidrs,
     /// DNS suffix.
     pub domain: String,
     /// Where nodes talk to each other when they have namespaces of their own.
@@ -32,6 +33,65 @@ pub struct Cluster {
     pub servers: Vec<Server>,
     /// The agents.
     pub agents: Vec<Agent>,
+}
+
+impl Cluster {
+    /// The addresses in the cluster's families, the primary one first, of whoever has this IPv4 address on the machine.
+    pub fn addresses(&self, address: Ipv4Addr) -> Vec<IpAddr> {
+        let in_family = |family| match family {
+            Family::V4 => address.into(),
+            Family::V6 => ipv6_beside(address).addr().into(),
+        };
+        self.service_cidr.families().into_iter().map(in_family).collect()
+    }
+
+    /// Whether pods have IPv6 addresses.
+    pub fn has_ipv6(&self) -> bool {
+        self.cluster_cidr.of(Family::V6).is_some()
+    }
+}
+
+/// The IPv6 address that goes with an IPv4 address of a [`Segment`]: `fd4b:ac1e:1::b/64` with 172.30.1.11. A free
+/// range of IPv4 thus gives a free one of IPv6.
+pub fn ipv6_beside(address: Ipv4Addr) -> Ipv6Net {
+    let [a, b, c, d] = address.octets();
+    let address = Ipv6Addr::new(0xfd4b, u16::from_be_bytes([a, b]), c.into(), 0, 0, 0, 0, d.into());
+    Ipv6Net::new(address, 64).expect("64 is a prefix length of IPv6")
+}
+
+/// The ranges that were asked for.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Ranges {
+    /// Of pods.
+    pub cluster_cidr: Option<Cidrs>,
+    /// Of Services.
+    pub service_cidr: Option<Cidrs>,
+}
+
+impl Ranges {
+    /// Those of pods and of Services. One that is not given is chosen in the families of the other.
+    fn complete(self, routed: &[Ipv4Net]) -> Result<(Cidrs, Cidrs), String> {
+        let families = self.cluster_cidr.or(self.service_cidr).map_or(vec![Family::V4], Cidrs::families);
+        let choose = |given: Option<Cidrs>, first: (u8, u8), prefix_ipv6: u8, what: &str| {
+            if let Some(given) = given {
+                return Ok(given);
+            }
+            let free = free_range(routed, first, 16).ok_or_else(|| format!("no free range for {what}"))?;
+            let [a, b, ..] = free.addr().octets();
+            let in_family = |family: &Family| match family {
+                Family::V4 => Ok(IpNet::V4(free)),
+                Family::V6 => {
+                    format!("fd00:{a}:{b}::/{prefix_ipv6}").parse::<IpNet>().map_err(|why| why.to_string())
+                }
+            };
+            let ranges = families.iter().map(in_family).collect::<Result<Vec<_>, _>>()?;
+            Cidrs::try_from(ranges.as_slice()).map_err(|why| why.to_string())
+        };
+        let pods = choose(self.cluster_cidr, (10, 244), 56, "pods")?;
+        let services = choose(self.service_cidr, (10, 96), 112, "services")?;
+        crate::ranges::check(pods, services)?;
+        Ok((pods, services))
+    }
 }
 
 /// The bridge that joins the nodes' namespaces.
@@ -114,19 +174,27 @@ pub fn host(range: Ipv4Net, n: u32) -> Ipv4Addr {
 }
 
 /// Address of cluster DNS: the tenth of the service range, as kubeadm has it.
-pub fn dns_address(service_cidr: Ipv4Net) -> Ipv4Addr {
-    host(service_cidr, 10)
+pub fn dns_address(service_cidr: Cidrs) -> IpAddr {
+    service_cidr.host(10)
 }
 
-/// Puts a cluster together. `isolated` gives every agent a namespace of its own; several agents always have one.
-pub fn cluster(servers: u16, agents: u16, isolated: bool, offer: &Offer) -> Result<Cluster, String> {
+/// Puts a cluster together. `isolated` gives every agent a namespace of its own; several agents always have one, and so
+/// do agents with IPv6, which the machine itself may not have.
+pub fn cluster(
+    servers: u16,
+    agents: u16,
+    isolated: bool,
+    ranges: Ranges,
+    offer: &Offer,
+) -> Result<Cluster, String> {
     if servers == 0 || servers > SERVERS_MAX {
         return Err(format!("a local cluster has 1 to {SERVERS_MAX} servers, not {servers}"));
     }
     if agents > AGENTS_MAX {
         return Err(format!("a local cluster has at most {AGENTS_MAX} agents, not {agents}"));
     }
-    let isolated = agents > 1 || isolated && agents == 1;
+    let (cluster_cidr, service_cidr) = ranges.complete(&offer.routed)?;
+    let isolated = agents > 1 || agents == 1 && (isolated || cluster_cidr.of(Family::V6).is_some());
     let mut ports = offer.ports.iter().copied();
     let mut port = || ports.next().ok_or("the machine has no free ports left");
     let mut planned_servers = Vec::new();
@@ -167,8 +235,8 @@ pub fn cluster(servers: u16, agents: u16, isolated: bool, offer: &Offer) -> Resu
     Ok(Cluster {
         format: FORMAT,
         id: offer.id.clone(),
-        cluster_cidr: free_range(&offer.routed, (10, 244), 16).ok_or("no free range for pods")?,
-        service_cidr: free_range(&offer.routed, (10, 96), 16).ok_or("no free range for services")?,
+        cluster_cidr,
+        service_cidr,
         domain: "cluster.local".to_owned(),
         segment,
         servers: planned_servers,
@@ -204,7 +272,7 @@ mod tests {
 
     #[test]
     fn one_agent_is_the_machine_itself() {
-        let cluster = cluster(1, 1, false, &offer()).unwrap();
+        let cluster = cluster(1, 1, false, Ranges::default(), &offer()).unwrap();
         assert_eq!(cluster.segment, None);
         assert_eq!(
             (cluster.agents[0].name.as_str(), cluster.agents[0].address),
@@ -215,7 +283,7 @@ mod tests {
 
     #[test]
     fn several_agents_live_in_namespaces_of_their_own() {
-        let cluster = cluster(3, 2, false, &offer()).unwrap();
+        let cluster = cluster(3, 2, false, Ranges::default(), &offer()).unwrap();
         let segment = cluster.segment.unwrap();
         assert!(
             segment.bridge.len() <= 15
@@ -234,16 +302,27 @@ mod tests {
     fn a_second_cluster_keeps_clear_of_the_first() {
         let mut offer = offer();
         offer.routed.extend(["10.244.1.0/24".parse::<Ipv4Net>().unwrap(), "172.30.0.0/24".parse().unwrap()]);
-        let cluster = cluster(1, 1, true, &offer).unwrap();
+        let cluster = cluster(1, 1, true, Ranges::default(), &offer).unwrap();
         assert_eq!(cluster.cluster_cidr.to_string(), "10.245.0.0/16");
         assert_eq!(cluster.segment.unwrap().subnet.to_string(), "172.30.1.0/24");
     }
 
     #[test]
+    fn one_range_says_which_families_the_cluster_has() {
+        let ranges = Ranges { cluster_cidr: "fd01::/56,10.1.0.0/16".parse().ok(), service_cidr: None };
+        let cluster = cluster(1, 1, false, ranges, &offer()).unwrap();
+        assert_eq!(cluster.service_cidr.to_string(), "fd00:10:96::/112,10.96.0.0/16");
+        assert_eq!(dns_address(cluster.service_cidr).to_string(), "fd00:10:96::a");
+        let addresses: Vec<_> =
+            cluster.addresses(cluster.agents[0].address).iter().map(ToString::to_string).collect();
+        assert_eq!(addresses, ["fd4b:ac1e::b", "172.30.0.11"]);
+    }
+
+    #[test]
     fn nonsense_is_refused() {
-        assert!(cluster(0, 1, false, &offer()).is_err());
-        assert!(cluster(8, 1, false, &offer()).is_err());
-        assert!(cluster(1, 101, false, &offer()).is_err());
-        assert!(cluster(40, 0, false, &Offer { ports: vec![], ..offer() }).is_err());
+        assert!(cluster(0, 1, false, Ranges::default(), &offer()).is_err());
+        assert!(cluster(8, 1, false, Ranges::default(), &offer()).is_err());
+        assert!(cluster(1, 101, false, Ranges::default(), &offer()).is_err());
+        assert!(cluster(40, 0, false, Ranges::default(), &Offer { ports: vec![], ..offer() }).is_err());
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -42,6 +43,8 @@ pub struct Request {
     pub agents: Option<u16>,
     /// Give even a single agent a network namespace of its own.
     pub isolated: bool,
+    /// The ranges of pods and Services, as far as they are said.
+    pub ranges: plan::Ranges,
     /// Image archives that every node gets.
     pub images: Vec<PathBuf>,
     /// The program that becomes servers and agents: `kontiki` itself.
@@ -73,7 +76,14 @@ pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<St
     copy_images(&layout, &request.images)?;
     if let Some(segment) = &cluster.segment {
         progress(&format!("preparing the network of {} nodes on {}", cluster.agents.len(), segment.bridge));
-        machine::prepare(segment, &cluster.agents)?;
+        machine::prepare(segment, &cluster)?;
+    }
+    if !cluster.agents.is_empty() {
+        for network::firewall::Obstacle { firewall, command } in machine::firewalls(&cluster) {
+            progress(&format!(
+                "the firewall of {firewall} drops the traffic of pods; to open it, run: {command}"
+            ));
+        }
     }
     for server in &cluster.servers {
         start_server(&layout, &cluster, server, &request.program, progress)?;
@@ -102,7 +112,8 @@ fn create(layout: &Layout, request: &Request, progress: &dyn Fn(&str)) -> Result
         agents = 0;
     }
     let offer = machine::offer(servers, agents)?;
-    let cluster = plan::cluster(servers, agents, request.isolated, &offer).map_err(Error::Refused)?;
+    let cluster =
+        plan::cluster(servers, agents, request.isolated, request.ranges, &offer).map_err(Error::Refused)?;
     state::make_dir(layout.root())?;
     Pki::open(&layout.pki()).map_err(pki_failed)?;
     layout.write(&cluster)?;
@@ -124,6 +135,17 @@ async fn reuse(
             layout.root().display(),
             cluster.servers.len(),
             cluster.agents.len()
+        )));
+    }
+    let plan::Ranges { cluster_cidr, service_cidr } = request.ranges;
+    if cluster_cidr.is_some_and(|asked| asked != cluster.cluster_cidr)
+        || service_cidr.is_some_and(|asked| asked != cluster.service_cidr)
+    {
+        return Err(Error::Refused(format!(
+            "{} holds a cluster with pods in {} and Services in {}; its ranges cannot be changed",
+            layout.root().display(),
+            cluster.cluster_cidr,
+            cluster.service_cidr
         )));
     }
     progress(&format!("cluster of {}", layout.root().display()));
@@ -156,7 +178,11 @@ fn brought_up_to_date(
     }
     if let (true, Some(agents @ 1..)) = (cluster.agents.is_empty() && machine::is_root(), request.agents) {
         let offer = plan::Offer { id: cluster.id.clone(), ..machine::offer(1, agents)? };
-        let planned = plan::cluster(1, agents, request.isolated, &offer).map_err(Error::Refused)?;
+        let ranges = plan::Ranges {
+            cluster_cidr: Some(cluster.cluster_cidr),
+            service_cidr: Some(cluster.service_cidr),
+        };
+        let planned = plan::cluster(1, agents, request.isolated, ranges, &offer).map_err(Error::Refused)?;
         (cluster.segment, cluster.agents) = (planned.segment, planned.agents);
     }
     Ok(cluster)
@@ -216,13 +242,15 @@ fn start_server(
         (None, Some(agent)) => agent.address,
         (None, None) => std::net::Ipv4Addr::LOCALHOST,
     };
+    let advertise = cluster.addresses(advertise)[0];
+    let everywhere = if advertise.is_ipv6() { IpAddr::from([0_u8; 16]) } else { IpAddr::from([0_u8; 4]) };
     let peer = |s: &Server| Peer { name: s.name.clone(), url: s.peer_url() };
     let options = control_plane::Options {
         name: server.name.clone(),
         data_dir: dir.join("data"),
         pki_dir: Some(layout.pki()),
-        listen: ([0, 0, 0, 0], server.api_port).into(),
-        advertise: advertise.into(),
+        listen: (everywhere, server.api_port).into(),
+        advertise,
         cluster_token: cluster.id.clone(),
         peers: cluster.servers.iter().map(peer).collect(),
         listen_peer: Some(([127, 0, 0, 1], server.peer_port).into()),
@@ -251,9 +279,10 @@ fn start_agent(
         return Ok(());
     }
     let address = cluster.segment.as_ref().map_or(std::net::Ipv4Addr::LOCALHOST, plan::Segment::gateway);
+    let (address, own) = (cluster.addresses(address)[0], cluster.addresses(agent.address));
     let user = format!("system:node:{}", agent.name);
     let client = pki.client(&user, &["system:nodes"]).map_err(pki_failed)?;
-    let server = pki.node_server(&agent.name, agent.address.into()).map_err(pki_failed)?;
+    let server = pki.node_server(&agent.name, own[0]).map_err(pki_failed)?;
     let keys = dir.join("pki");
     state::write_private(&keys.join("ca.crt"), pki.ca().as_bytes())?;
     let save = |issued: &Issued, name: &str| -> Result<(PathBuf, PathBuf), Error> {
@@ -266,14 +295,15 @@ fn start_agent(
     let (server_certificate, server_key) = save(&server, "server")?;
     let options = agent::Options {
         name: agent.name.clone(),
-        address: agent.address.into(),
+        address: own[0],
+        secondary_address: own.get(1).copied(),
         port: agent.port,
         data_dir: dir.join("data"),
         instance: format!("{}-{}", cluster.id, agent.name),
         servers: cluster
             .servers
             .iter()
-            .map(|server| format!("https://{address}:{}", server.api_port))
+            .map(|server| format!("https://{}", SocketAddr::new(address, server.api_port)))
             .collect(),
         ca: keys.join("ca.crt"),
         client_certificate,
@@ -295,7 +325,7 @@ fn start_agent(
     };
     let config = write_config(&dir, &options)?;
     let pid = process::start(program, &["agent".into(), "--config".into(), config], &dir)?;
-    progress(&format!("{} started (pid {pid}, address {})", agent.name, agent.address));
+    progress(&format!("{} started (pid {pid}, address {})", agent.name, own[0]));
     Ok(())
 }
 

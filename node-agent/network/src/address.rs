@@ -1,11 +1,11 @@
 //! Addresses that this node answers on for the whole cluster, such as that of cluster DNS. They sit on the loopback
 //! interface, where every packet that reaches the node finds them.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use async_recursion::async_recursion as boxed;
 use futures::TryStreamExt;
-use rtnetlink::packet_route::address::AddressAttribute;
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags};
 
 /// Why an address could not be added or removed.
 #[derive(Debug, thiserror::Error)]
@@ -19,7 +19,7 @@ pub enum Error {
         /// What was being done.
         action: &'static str,
         /// To which address.
-        address: Ipv4Addr,
+        address: IpAddr,
         /// The cause.
         #[source]
         source: rtnetlink::Error,
@@ -31,25 +31,31 @@ const LOOPBACK: u32 = 1;
 
 /// Makes the node answer on `address`, in the network namespace of the calling process. Idempotent.
 #[boxed]
-pub async fn add(address: Ipv4Addr) -> Result<(), Error> {
+pub async fn add(address: IpAddr) -> Result<(), Error> {
     let (connection, handle, _) = rtnetlink::new_connection().map_err(Error::Connection)?;
     let driver = tokio::spawn(connection);
-    let added = handle.address().add(LOOPBACK, address.into(), 32).replace().execute().await;
+    let host_mask = if address.is_ipv4() { 32 } else { 128 };
+    let mut request = handle.address().add(LOOPBACK, address, host_mask).replace();
+    // Otherwise an address of IPv6 cannot be listened on at once.
+    request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
+    let added = request.execute().await;
     driver.abort();
     added.map_err(|source| Error::Kernel { action: "add", address, source })
 }
 
 /// Ends that. That the address is not there is success.
 #[boxed]
-pub async fn remove(address: Ipv4Addr) -> Result<(), Error> {
+pub async fn remove(address: IpAddr) -> Result<(), Error> {
     let (connection, handle, _) = rtnetlink::new_connection().map_err(Error::Connection)?;
     let driver = tokio::spawn(connection);
     let failed = |source| Error::Kernel { action: "remove", address, source };
     let removed = async {
         let mut addresses = handle.address().get().set_link_index_filter(LOOPBACK).execute();
         while let Some(message) = addresses.try_next().await.map_err(failed)? {
-            let ours =
-                message.attributes.iter().any(|a| matches!(a, AddressAttribute::Local(ip) if *ip == address));
+            let ours = message
+                .attributes
+                .iter()
+                .any(|a| matches!(a, AddressAttribute::Address(ip) if *ip == address));
             if ours {
                 handle.address().del(message).execute().await.map_err(failed)?;
             }

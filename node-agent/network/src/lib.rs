@@ -1,13 +1,21 @@
 //! Pod network, the service proxy and network policies.
 //!
 //! [`pod`] gives every pod of a node an address and connects nodes. Behind the feature `proxy`, services are translated
-//! to pods, and pods are closed to whom policies do not name.
+//! to pods, and pods are closed to whom policies do not name. All of it works with IPv4, with IPv6 and with both.
 
 pub mod address;
-#[cfg(feature = "proxy")]
+mod conntrack;
+mod family;
+pub mod firewall;
+pub mod forwarding;
 mod limits;
 pub mod pod;
 #[cfg(feature = "proxy")]
 pub mod policy;
 #[cfg(feature = "proxy")]
 pub mod proxy;
+#[cfg(test)]
+#[cfg(feature = "proxy")]
+mod tests;
+
+pub use family::{Cidrs, CidrsError, Family};

@@ -62,7 +62,8 @@ fn of_service(name: &str, service: &Service, out: &mut BTreeMap<String, String>)
 
 fn url(address: &str, port: &ServicePort) -> String {
     let protocol = port.protocol.as_deref().unwrap_or("TCP").to_lowercase();
-    format!("{protocol}://{address}:{}", port.port)
+    let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
+    format!("{protocol}://{host}:{}", port.port)
 }
 
 fn upper(name: &str) -> String {

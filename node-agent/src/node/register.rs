@@ -137,7 +137,10 @@ impl Registrar {
 
     /// Hands the node's pod network to the runtime.
     async fn take_pod_cidr(&mut self, node: &Node) {
-        let cidr = node.spec.as_ref().and_then(|s| s.pod_cidr.clone()).filter(|c| !c.is_empty());
+        let Some(spec) = &node.spec else { return };
+        // CRI takes the ranges of both families with a comma between them.
+        let all = spec.pod_cidrs.as_ref().filter(|all| !all.is_empty()).map(|all| all.join(","));
+        let cidr = all.or_else(|| spec.pod_cidr.clone()).filter(|c| !c.is_empty());
         let Some(cidr) = cidr.filter(|c| self.pod_cidr.as_ref() != Some(c)) else { return };
         match self.shared.runtime.update_pod_cidr(&cidr).await {
             Ok(()) => {
@@ -174,13 +177,27 @@ impl Registrar {
     }
 }
 
-/// The fields that changed. Conditions and addresses are merged by type, so they are sent as they are.
+/// The addresses as a patch that replaces the list: merging by type would make one of two InternalIPs. Those of types
+/// that only others write, such as the ExternalIP of a cloud, stay.
+fn addresses_patch(before: &NodeStatus, after: &NodeStatus) -> Value {
+    let ours = after.addresses.as_deref().unwrap_or_default();
+    let others =
+        before.addresses.iter().flatten().filter(|one| ours.iter().all(|own| own.type_ != one.type_));
+    ours.iter().chain(others).map(|address| json!(address)).chain([json!({"$patch": "replace"})]).collect()
+}
+
+/// The fields that changed. Conditions are merged by type, so they are sent as they are.
 fn diff(before: &NodeStatus, after: &NodeStatus) -> Value {
+    let addresses = addresses_patch(before, after);
     let encode = |status: &NodeStatus| match serde_json::to_value(status) {
         Ok(Value::Object(map)) => map,
         _ => Map::new(),
     };
     let before = encode(before);
     let changed = encode(after).into_iter().filter(|(key, value)| before.get(key) != Some(value));
-    Value::Object(changed.collect())
+    let mut changed: Map<String, Value> = changed.collect();
+    if let Some(sent) = changed.get_mut("addresses") {
+        *sent = addresses;
+    }
+    Value::Object(changed)
 }

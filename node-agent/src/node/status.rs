@@ -148,7 +148,8 @@ fn capacity(options: &Options, facts: &Facts) -> BTreeMap<String, Quantity> {
 
 fn addresses(options: &Options) -> Vec<NodeAddress> {
     let address = |r#type: &str, address: String| NodeAddress { type_: r#type.to_owned(), address };
-    vec![address("InternalIP", options.node_ip.to_string()), address("Hostname", options.node_name.clone())]
+    let internal = options.node_ips().into_iter().map(|ip| address("InternalIP", ip));
+    internal.chain([address("Hostname", options.node_name.clone())]).collect()
 }
 
 fn node_info(options: &Options, inputs: &Inputs) -> NodeSystemInfo {

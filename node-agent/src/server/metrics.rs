@@ -41,6 +41,7 @@ pub async fn of_agent(shared: &Shared, pods: &Informer<Pod>) -> String {
     let names =
         pods.list().into_iter().map(|pod| (spec::uid(&pod).to_owned(), spec::namespace(&pod).to_owned()));
     volumes(&mut text, &shared.csi.usages(), &names.collect());
+    shared.metrics.iter().for_each(|write| write(&mut text));
     text
 }
 

@@ -136,7 +136,7 @@ async fn to_pod(
         _ => nodes.connect_plain(ip, port).await,
     };
     let sender = sender.map_err(unreached)?;
-    forward(context, request, sender, &format!("{ip}:{port}")).await
+    forward(context, request, sender, &std::net::SocketAddr::new(ip, port).to_string()).await
 }
 
 /// A failure on the way, in the words that upstream has for proxies.

@@ -1,4 +1,4 @@
-//! Addresses of pods: each node gets its part of the cluster's network.
+//! Addresses of pods: each node gets its part of the cluster's network, in each address family.
 //!
 //! Owns `spec.podCIDR` and `spec.podCIDRs` of nodes that have none. A Node that no agent speaks for gets no part: there are not many, and nobody
 //! could run pods there.
@@ -25,9 +25,10 @@ struct Controller {
     client: Client,
     recorder: Recorder,
     nodes: Informer<Node>,
-    parts: Parts,
+    /// Of each family.
+    parts: Vec<Parts>,
     /// Parts promised to nodes whose change the cache may not show yet, by node.
-    promised: Mutex<BTreeMap<String, u64>>,
+    promised: Mutex<BTreeMap<String, Vec<String>>>,
 }
 
 pub(crate) fn start(env: &Environment) {
@@ -35,7 +36,12 @@ pub(crate) fn start(env: &Environment) {
         client: env.client.clone(),
         recorder: env.recorder("cidrAllocator"),
         nodes: env.informers.get(),
-        parts: Parts::new(env.options.cluster_cidr, env.options.node_cidr_prefix),
+        parts: env
+            .options
+            .cluster_cidrs
+            .iter()
+            .map(|all| Parts::new(*all, env.options.node_prefix(*all)))
+            .collect(),
         promised: Mutex::default(),
     };
     let queue = Queue::default();
@@ -53,14 +59,14 @@ impl Reconcile for Controller {
             self.promised.lock().remove(&key.name);
             return Ok(After::Change);
         };
-        let Some(part) = self.promise(&key.name) else {
+        let Some(cidrs) = self.promise(&key.name) else {
             let message = format!("Node {} status is now: CIDRNotAvailable", key.name);
             self.recorder.normal(&*node, "CIDRNotAvailable", message);
             return Err(Error::internal("allocate a pod network for node", &key.name, "none is left"));
         };
-        let cidr = self.parts.cidr(part).to_string();
-        match patch_seen(&self.client, &*node, json!({"spec": {"podCIDR": cidr, "podCIDRs": [cidr]}})).await {
-            Ok(_) => tracing::info!(node = refs::name(&*node), cidr, "pod network allocated"),
+        let patch = json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
+        match patch_seen(&self.client, &*node, patch).await {
+            Ok(_) => tracing::info!(node = refs::name(&*node), ?cidrs, "pod network allocated"),
             // The next pass makes the same promise again.
             Err(error) => return Err(error),
         }
@@ -69,17 +75,23 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
-    /// The part for a node: the one promised before, or the first that is free.
-    fn promise(&self, node: &str) -> Option<u64> {
+    /// The parts for a node: those promised before, or the first of each family that is free.
+    fn promise(&self, node: &str) -> Option<Vec<String>> {
         let mut promised = self.promised.lock();
-        if let Some(part) = promised.get(node) {
-            return Some(*part);
+        if let Some(cidrs) = promised.get(node) {
+            return Some(cidrs.clone());
         }
         let nodes = self.nodes.list();
-        let taken = nodes.iter().filter_map(|n| pod_cidr(n)).filter_map(|cidr| self.parts.index(cidr));
-        let part = self.parts.first_free(taken.chain(promised.values().copied()))?;
-        promised.insert(node.to_owned(), part);
-        Some(part)
+        let specs = nodes.iter().filter_map(|node| node.spec.as_ref());
+        let given = specs.flat_map(|spec| spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()));
+        let taken: Vec<&String> = given.chain(promised.values().flatten()).collect();
+        let free = |parts: &Parts| {
+            let part = parts.first_free(taken.iter().filter_map(|cidr| parts.index(cidr)))?;
+            Some(parts.cidr(part).to_string())
+        };
+        let cidrs: Vec<String> = self.parts.iter().map(free).collect::<Option<_>>()?;
+        promised.insert(node.to_owned(), cidrs.clone());
+        Some(cidrs)
     }
 }
 

@@ -27,7 +27,9 @@ pub async fn publish_servers(registry: &Registry, endpoints: &[SocketAddr]) -> R
 }
 
 fn service(registry: &Registry, port: u16) -> Value {
-    let first = registry.options().service_cidrs.first().and_then(|cidr| cidr.hosts().next());
+    // The hosts of an IPv6 range begin with the address of the network, which no service may have.
+    let ranges = &registry.options().service_cidrs;
+    let first = ranges.first().and_then(|cidr| cidr.hosts().find(|host| *host != cidr.network()));
     let mut service = json!({"apiVersion": "v1", "kind": "Service",
         "metadata": {"name": NAME, "namespace": NAMESPACE, "labels": {"component": "apiserver", "provider": NAME}},
         "spec": {"type": "ClusterIP", "sessionAffinity": "None",

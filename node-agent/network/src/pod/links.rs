@@ -1,20 +1,22 @@
 //! The bridge, and the cables between it and pods.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
 use futures::TryStreamExt;
 use ipnet::IpNet;
+use rtnetlink::packet_route::address::AddressHeaderFlags;
 use rtnetlink::packet_route::link::LinkMessage;
 use rtnetlink::packet_route::route::RouteScope;
 use rtnetlink::{Handle, LinkBridge, LinkBridgePort, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
 use super::error::{Error, Result};
 use super::ipam::gateway;
-use super::options::Options;
+use super::options::{Options, fnv1a};
 use super::thread;
+use crate::{Family, forwarding};
 
 /// What a pod calls its interface.
 const POD_INTERFACE: &str = "eth0";
@@ -29,23 +31,30 @@ fn pod_end(id: &str) -> String {
     format!("kp{}", id.chars().filter(char::is_ascii_alphanumeric).take(12).collect::<String>())
 }
 
+/// A MAC address that is always the same for a name. Its first byte says that no manufacturer gave it out.
+pub fn mac_address(name: &str) -> [u8; 6] {
+    let [_, _, _, a, b, c, d, e] = fnv1a(name.as_bytes()).to_be_bytes();
+    [0x02, a, b, c, d, e]
+}
+
 /// Makes the bridge, with the first address of each CIDR, and lets the host forward.
-pub async fn ensure_bridge(options: &Options, cidrs: &[IpNet]) -> Result<()> {
-    let (name, mtu, cidrs) = (options.bridge.clone(), options.mtu, cidrs.to_vec());
-    let bridge = name.clone();
+pub async fn ensure_bridge(options: &Options, cidrs: &[IpNet], mtu: Option<u32>) -> Result<()> {
+    let (name, cidrs) = (options.bridge.clone(), cidrs.to_vec());
     thread::run(None, move |handle| async move {
         let index = match find(&handle, &name).await? {
             Some(link) => link.header.index,
             None => {
+                // Without an address of its own a bridge takes that of a port, and changes it when that pod ends.
                 handle
                     .link()
-                    .add(LinkBridge::new(&name).build())
+                    .add(LinkBridge::new(&name).address(mac_address(&name).to_vec()).build())
                     .execute()
                     .await
                     .map_err(Error::netlink(format!("making bridge {name}")))?;
                 require(&handle, &name).await?
             }
         };
+        forward(&name, &cidrs)?;
         let mut change = LinkUnspec::new_with_index(index).up();
         if let Some(mtu) = mtu {
             change = change.mtu(mtu);
@@ -59,41 +68,43 @@ pub async fn ensure_bridge(options: &Options, cidrs: &[IpNet]) -> Result<()> {
         for cidr in &cidrs {
             let address =
                 gateway(cidr).ok_or_else(|| Error::Invalid(format!("{cidr} has no first address")))?;
-            handle
-                .address()
-                .add(index, address, cidr.prefix_len())
-                .replace()
-                .execute()
-                .await
-                .map_err(Error::netlink(format!("giving {address} to {name}")))?;
+            let network = IpNet::new(address, cidr.prefix_len()).expect("both are of the same CIDR");
+            add_address(&handle, index, network).await?;
         }
         Ok(())
     })
-    .await?;
-    forward(&bridge)
+    .await
 }
 
-/// Kernel settings of the host for forwarding. A redirect would tell pods to bypass the node's address translation.
-fn forward(bridge: &str) -> Result<()> {
-    for (name, value) in [
-        ("ipv4/ip_forward".to_string(), "1"),
-        ("ipv4/conf/all/send_redirects".into(), "0"),
-        (format!("ipv4/conf/{bridge}/send_redirects"), "0"),
-    ] {
-        set(&name, value)?;
+/// Gives an interface an address that can be used at once: we know that nobody else has it.
+pub async fn add_address(handle: &Handle, index: u32, address: IpNet) -> Result<()> {
+    let mut request = handle.address().add(index, address.addr(), address.prefix_len()).replace();
+    request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
+    request.execute().await.map_err(Error::netlink(format!("adding address {address}")))
+}
+
+/// Kernel settings of the host for forwarding.
+fn forward(bridge: &str, cidrs: &[IpNet]) -> Result<()> {
+    for family in cidrs.iter().map(|cidr| Family::of(cidr.addr())) {
+        forwarding::enable(family).map_err(Error::file("switching forwarding on in", "/proc/sys/net"))?;
     }
-    if Path::new("/proc/sys/net/ipv6").exists() {
-        set("ipv6/conf/all/forwarding", "1")?;
+    // A redirect would tell pods to bypass the node's address translation.
+    set("ipv4/conf/all/send_redirects", "0")?;
+    set(&format!("ipv4/conf/{bridge}/send_redirects"), "0")?;
+    // The first pod should not wait for the bridge's link-local address, and no pod is a router of the node.
+    set_ipv6(bridge, &[("accept_dad", "0"), ("accept_ra", "0")])
+}
+
+/// Settings of an interface, if the kernel has IPv6.
+fn set_ipv6(interface: &str, settings: &[(&str, &str)]) -> Result<()> {
+    if !Path::new("/proc/sys/net/ipv6/conf").join(interface).exists() {
+        return Ok(());
     }
-    Ok(())
+    settings.iter().try_for_each(|(name, value)| set(&format!("ipv6/conf/{interface}/{name}"), value))
 }
 
 fn set(name: &str, value: &str) -> Result<()> {
-    let path = Path::new("/proc/sys/net").join(name);
-    if fs::read_to_string(&path).is_ok_and(|current| current.trim() == value) {
-        return Ok(());
-    }
-    fs::write(&path, value).map_err(Error::file("setting", path))
+    forwarding::set(name, value).map_err(Error::file("setting", Path::new("/proc/sys/net").join(name)))
 }
 
 /// Takes the bridge away.
@@ -108,9 +119,10 @@ pub async fn connect(
     namespace: &Path,
     addresses: &[IpAddr],
     cidrs: &[IpNet],
+    mtu: Option<u32>,
 ) -> Result<()> {
     disconnect(id).await?;
-    let (host, pod, bridge, mtu) = (host_end(id), pod_end(id), options.bridge.clone(), options.mtu);
+    let (host, pod, bridge) = (host_end(id), pod_end(id), options.bridge.clone());
     let target = File::open(namespace).map_err(Error::file("opening", namespace))?;
     thread::run(None, move |handle| async move {
         lay(&handle, &host, &pod, mtu).await?;
@@ -170,23 +182,15 @@ async fn configure_pod(handle: &Handle, pod: &str, addresses: &[IpAddr], gateway
     let up = LinkUnspec::new_with_index(loopback).up().build();
     handle.link().set(up).execute().await.map_err(Error::netlink("starting loopback"))?;
     let index = require(handle, pod).await?;
-    // Nobody else has the address, and a pod should not wait a second to find that out.
-    let dad = Path::new("/proc/sys/net/ipv6/conf").join(pod).join("accept_dad");
-    if dad.exists() {
-        fs::write(&dad, "0").map_err(Error::file("setting", dad))?;
-    }
+    // Everything must go through the node, which translates services and enforces policies. So a pod follows no
+    // redirects and no other router, and has no link-local address at which its neighbours would reach it directly.
+    set_ipv6(pod, &[("accept_redirects", "0"), ("accept_ra", "0"), ("addr_gen_mode", "1")])?;
     let change = LinkUnspec::new_with_index(index).name(POD_INTERFACE).build();
     handle.link().set(change).execute().await.map_err(Error::netlink("naming the pod's interface"))?;
     let up = LinkUnspec::new_with_index(index).up().build();
     handle.link().set(up).execute().await.map_err(Error::netlink("starting the pod's interface"))?;
     for address in addresses {
-        let host_mask = if address.is_ipv4() { 32 } else { 128 };
-        handle
-            .address()
-            .add(index, *address, host_mask)
-            .execute()
-            .await
-            .map_err(Error::netlink(format!("giving {address} to the pod")))?;
+        add_address(handle, index, IpNet::from(*address)).await?;
     }
     for gateway in gateways {
         add_default_route(handle, index, *gateway)
@@ -227,26 +231,28 @@ pub async fn disconnect(id: &str) -> Result<()> {
 }
 
 async fn delete(name: String) -> Result<()> {
-    thread::run(None, move |handle| async move {
-        match find(&handle, &name).await? {
-            Some(link) => match handle.link().del(link.header.index).execute().await {
-                Err(error) if !is_gone(&error) => Err(Error::netlink(format!("removing {name}"))(error)),
-                _ => Ok(()),
-            },
-            None => Ok(()),
-        }
-    })
-    .await
+    thread::run(None, move |handle| async move { delete_with(&handle, &name).await }).await
 }
 
-async fn require(handle: &Handle, name: &str) -> Result<u32> {
+/// Removes an interface. That it is not there is success.
+pub async fn delete_with(handle: &Handle, name: &str) -> Result<()> {
+    let Some(link) = find(handle, name).await? else { return Ok(()) };
+    match handle.link().del(link.header.index).execute().await {
+        Err(error) if !is_gone(&error) => Err(Error::netlink(format!("removing {name}"))(error)),
+        _ => Ok(()),
+    }
+}
+
+/// The index of an interface that must be there.
+pub async fn require(handle: &Handle, name: &str) -> Result<u32> {
     let found = find(handle, name).await?;
     found
         .map(|link| link.header.index)
         .ok_or_else(|| Error::Invalid(format!("network interface {name} vanished")))
 }
 
-async fn find(handle: &Handle, name: &str) -> Result<Option<LinkMessage>> {
+/// An interface by its name.
+pub async fn find(handle: &Handle, name: &str) -> Result<Option<LinkMessage>> {
     let found = {
         let links = handle.link().get().match_name(name.to_string()).execute();
         futures::pin_mut!(links);

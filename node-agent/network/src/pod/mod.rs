@@ -6,7 +6,7 @@
 //!      │ veth                   │ veth
 //!   ───┴────────── bridge ──────┴───   10.1.0.1, routes 10.1.0.0/24
 //!                    │
-//!              routes to other nodes' pod CIDRs
+//!              routes to other nodes' pod CIDRs: to the node itself if it is on the same link, else through VXLAN
 //! ```
 //!
 //! A pod's address has a host mask and its only route leads to the bridge's own address. So every packet between pods
@@ -22,20 +22,27 @@ mod ipam;
 mod links;
 mod nft;
 mod options;
+mod peers;
 mod routes;
 mod thread;
+mod underlay;
+mod vxlan;
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use async_recursion::async_recursion as boxed;
 use ipnet::IpNet;
 use parking_lot::Mutex;
+use tracing::warn;
 
 pub use error::{Error, Result};
 pub use options::Options;
+pub use peers::{Encapsulation, Peer};
+pub use vxlan::PORT as VXLAN_PORT;
 
+use crate::{Family, conntrack};
 use ipam::Ipam;
 
 /// How a pod is reached.
@@ -58,12 +65,23 @@ pub struct PortMapping {
     pub container_port: u16,
 }
 
+impl PortMapping {
+    /// Whether it is about this address and port of the host.
+    fn takes(&self, destination: SocketAddr) -> bool {
+        let is_address = |host: IpAddr| host.is_unspecified() || host == destination.ip();
+        self.host_port == destination.port() && self.host_ip.is_none_or(is_address)
+    }
+}
+
 /// The pod network of one node, in the network namespace of the process that makes it.
 #[derive(Debug)]
 pub struct PodNetwork {
     options: Options,
     cidrs: Mutex<Vec<IpNet>>,
-    peers: Mutex<Vec<(IpNet, IpAddr)>>,
+    /// None until they are known: what an earlier process left in the kernel goes on working until then.
+    peers: Mutex<Option<Vec<Peer>>>,
+    /// Of pods, as it was found when the bridge was prepared.
+    mtu: Mutex<Option<u32>>,
     /// Held while the shared parts (bridge, tables) are changed. True when they are as they should be.
     prepared: tokio::sync::Mutex<bool>,
 }
@@ -73,7 +91,13 @@ impl PodNetwork {
     pub fn new(options: Options) -> Result<Self> {
         options.validate()?;
         let cidrs = Mutex::new(options.pod_cidrs.clone());
-        Ok(Self { options, cidrs, peers: Mutex::default(), prepared: tokio::sync::Mutex::default() })
+        Ok(Self {
+            options,
+            cidrs,
+            peers: Mutex::default(),
+            mtu: Mutex::default(),
+            prepared: tokio::sync::Mutex::default(),
+        })
     }
 
     /// The pod CIDRs of this node, at most one of each family.
@@ -115,9 +139,20 @@ impl PodNetwork {
         if *prepared || cidrs.is_empty() {
             return Ok(());
         }
-        links::ensure_bridge(&self.options, &cidrs).await?;
+        let mtu = match self.options.mtu {
+            Some(mtu) => Some(mtu),
+            None => underlay::mtu_of(&self.options.node_addresses).await?,
+        };
+        *self.mtu.lock() = mtu;
+        links::ensure_bridge(&self.options, &cidrs, mtu).await?;
         let peers = self.peers.lock().clone();
-        nft::apply(&self.options, &cidrs, &peers).await?;
+        nft::apply(&self.options, &cidrs, peers.as_deref().unwrap_or_default()).await?;
+        if let Some(peers) = peers
+            && let Err(why) = self.route(cidrs, peers).await
+        {
+            // Pods can start without them, and `set_peers` tries again.
+            warn!(error = %why, "routes to other nodes could not be set");
+        }
         *prepared = true;
         Ok(())
     }
@@ -135,11 +170,12 @@ impl PodNetwork {
         }
         self.ensure_prepared().await?;
         let addresses = self.ipam().reserve(id, &cidrs)?;
-        let mut connected = links::connect(&self.options, id, namespace, &addresses, &cidrs).await;
+        let mtu = *self.mtu.lock();
+        let mut connected = links::connect(&self.options, id, namespace, &addresses, &cidrs, mtu).await;
         if connected.is_err() {
             // Somebody may have taken the bridge away.
             self.prepare().await?;
-            connected = links::connect(&self.options, id, namespace, &addresses, &cidrs).await;
+            connected = links::connect(&self.options, id, namespace, &addresses, &cidrs, mtu).await;
         }
         match connected {
             Ok(()) => Ok(Attachment { addresses }),
@@ -170,7 +206,21 @@ impl PodNetwork {
             return Ok(());
         }
         let _changing = self.prepared.lock().await;
-        nft::map_ports(&self.options, id, addresses, mappings).await
+        nft::map_ports(&self.options, id, addresses, mappings).await?;
+        // Clients that never pause would go on sending to the pod that had the port before.
+        let udp: Vec<PortMapping> = mappings.iter().filter(|port| port.protocol == "udp").cloned().collect();
+        for pod in addresses.iter().copied().filter(|_| !udp.is_empty()) {
+            let udp = udp.clone();
+            let is_stale = move |flow: &conntrack::Flow| {
+                flow.to_node
+                    && flow.endpoint.ip() != pod
+                    && udp.iter().any(|port| port.takes(flow.destination))
+            };
+            if let Err(why) = conntrack::delete_udp(Family::of(pod), is_stale).await {
+                warn!(error = %why, "UDP flows to the last owner of a host port could not be deleted");
+            }
+        }
+        Ok(())
     }
 
     /// Releases addresses of pods that are no longer known: after a crash between reserving and attaching.
@@ -178,21 +228,34 @@ impl PodNetwork {
         self.ipam().retain(known)
     }
 
-    /// Other nodes' pod CIDRs and the node address each is reached by. Replaces all earlier ones.
+    /// The other nodes. Replaces all earlier ones. They are routed to once this node has pod CIDRs itself.
     #[boxed]
-    pub async fn set_peers(&self, peers: Vec<(IpNet, IpAddr)>) -> Result<()> {
+    pub async fn set_peers(&self, peers: Vec<Peer>) -> Result<()> {
         let _changing = self.prepared.lock().await;
-        routes::set(&peers).await?;
-        *self.peers.lock() = peers.clone();
+        *self.peers.lock() = Some(peers.clone());
         let cidrs = self.pod_cidrs();
-        if cidrs.is_empty() { Ok(()) } else { nft::apply(&self.options, &cidrs, &peers).await }
+        if cidrs.is_empty() {
+            return Ok(());
+        }
+        nft::apply(&self.options, &cidrs, &peers).await?;
+        self.route(cidrs, peers).await
     }
 
-    /// Removes everything from the kernel: bridge, tables, routes.
+    async fn route(&self, pod_cidrs: Vec<IpNet>, peers: Vec<Peer>) -> Result<()> {
+        // A CNI plugin that connects networks brings its own tunnels.
+        let has_plugin = cni::Plugins::load(&self.options.cni).is_some();
+        let encapsulation = if has_plugin { Encapsulation::Never } else { self.options.encapsulation };
+        nft::guard_tunnels(&self.options, &peers).await?;
+        routes::set(Peer { addresses: self.options.node_addresses.clone(), pod_cidrs }, peers, encapsulation)
+            .await
+    }
+
+    /// Removes everything from the kernel: bridge, tables, routes, tunnels.
     #[boxed]
     pub async fn remove(&self) -> Result<()> {
         *self.prepared.lock().await = false;
-        routes::set(&[]).await?;
+        let nobody = Peer { addresses: Vec::new(), pod_cidrs: Vec::new() };
+        routes::set(nobody, Vec::new(), Encapsulation::Never).await?;
         nft::remove(&self.options).await?;
         links::remove_bridge(&self.options).await
     }

@@ -1,4 +1,4 @@
-//! Masquerading and host ports, in one nftables table named after the bridge. Each change is one transaction.
+//! Masquerading, host ports and the rules around tunnels, in one nftables table named after the bridge. Each change is one transaction.
 
 use std::fmt::Write;
 use std::net::IpAddr;
@@ -11,16 +11,19 @@ use tokio::process::Command;
 use super::PortMapping;
 use super::error::{Error, Result};
 use super::options::Options;
+use super::peers::Peer;
+use super::vxlan;
+use crate::Family;
 
 /// Bytes of a pod id that name its chain: nftables allows 127 in all.
 const CHAIN_ID_BYTES: usize = 40;
 
 /// Makes the table, and the masquerading in it, what it should be. Host ports stay.
-pub async fn apply(options: &Options, cidrs: &[IpNet], peers: &[(IpNet, IpAddr)]) -> Result<()> {
+pub async fn apply(options: &Options, cidrs: &[IpNet], peers: &[Peer]) -> Result<()> {
     run(&rules(options, cidrs, peers)).await
 }
 
-fn rules(options: &Options, cidrs: &[IpNet], peers: &[(IpNet, IpAddr)]) -> String {
+fn rules(options: &Options, cidrs: &[IpNet], peers: &[Peer]) -> String {
     let (table, bridge) = (options.table(), &options.bridge);
     let mut text = format!(
         "add table inet {table}\n\
@@ -28,8 +31,9 @@ fn rules(options: &Options, cidrs: &[IpNet], peers: &[(IpNet, IpAddr)]) -> Strin
          flush chain inet {table} postrouting\n"
     );
     for cidr in cidrs {
-        let family = family(cidr.addr());
-        let inside = cidrs.iter().chain(peers.iter().map(|(cidr, _)| cidr)).chain(&options.no_masquerade);
+        let family = Family::of(cidr.addr()).nft();
+        let inside =
+            cidrs.iter().chain(peers.iter().flat_map(|peer| &peer.pod_cidrs)).chain(&options.no_masquerade);
         let inside: Vec<String> = inside
             .filter(|other| other.addr().is_ipv4() == cidr.addr().is_ipv4())
             .map(|cidr| cidr.trunc().to_string())
@@ -62,8 +66,54 @@ fn line(text: &mut String, arguments: std::fmt::Arguments<'_>) {
     text.push('\n');
 }
 
-fn family(address: IpAddr) -> &'static str {
-    if address.is_ipv4() { "ip" } else { "ip6" }
+/// Makes the rules around tunnels what they should be for these peers.
+pub async fn guard_tunnels(options: &Options, peers: &[Peer]) -> Result<()> {
+    run(&tunnel_rules(options, peers)).await
+}
+
+/// A wrapped packet may claim to come from any pod, so only nodes may send one. A pod's own packets leave with the
+/// address of its node, and so do those that a service leads elsewhere: both are stopped before they leave.
+fn tunnel_rules(options: &Options, peers: &[Peer]) -> String {
+    let (table, bridge) = (options.table(), &options.bridge);
+    // The identifier follows the 64 bits of the UDP header and 32 bits of flags.
+    let wrapped = format!("udp dport {} @th,96,24 {}", vxlan::PORT, vxlan::VNI);
+    let devices = format!("{{ \"{}\", \"{}\" }}", vxlan::device(Family::V4), vxlan::device(Family::V6));
+    let mut text = format!("add table inet {table}\n");
+    for (chain, hook) in [
+        ("tunnel-input", "filter hook input priority filter"),
+        ("tunnel-forward", "filter hook forward priority filter"),
+        ("tunnel-source", "nat hook postrouting priority srcnat"),
+    ] {
+        line(&mut text, format_args!("add chain inet {table} {chain} {{ type {hook}; policy accept; }}"));
+        line(&mut text, format_args!("flush chain inet {table} {chain}"));
+    }
+    for family in [Family::V4, Family::V6] {
+        let (ip, address) = (family.nft(), family.nft_address());
+        line(&mut text, format_args!("add set inet {table} nodes-{ip} {{ type {address}; }}"));
+        line(&mut text, format_args!("flush set inet {table} nodes-{ip}"));
+        line(
+            &mut text,
+            format_args!("add rule inet {table} tunnel-input {wrapped} {ip} saddr != @nodes-{ip} drop"),
+        );
+    }
+    for node in peers.iter().flat_map(|peer| &peer.addresses) {
+        line(
+            &mut text,
+            format_args!("add element inet {table} nodes-{} {{ {node} }}", Family::of(*node).nft()),
+        );
+    }
+    for rule in [
+        format!("tunnel-input {wrapped} iifname \"{bridge}\" drop"),
+        format!("tunnel-forward {wrapped} iifname \"{bridge}\" drop"),
+        format!("tunnel-forward {wrapped} ct status dnat drop"),
+        // Pods have the MTU of the node's link. TCP is told at its start that less fits through a tunnel.
+        format!("tunnel-forward oifname {devices} tcp flags syn tcp option maxseg size set rt mtu"),
+        // Answers to the node's own address would not come back through the tunnel.
+        format!("tunnel-source oifname {devices} fib saddr type local masquerade"),
+    ] {
+        line(&mut text, format_args!("add rule inet {table} {rule}"));
+    }
+    text
 }
 
 /// Removes the table.
@@ -110,11 +160,13 @@ fn port_rules(options: &Options, id: &str, addresses: &[IpAddr], mappings: &[Por
 }
 
 fn port_rule(mapping: &PortMapping, address: IpAddr) -> Option<String> {
-    let (name, kind) = if address.is_ipv4() { ("ip", "ipv4") } else { ("ip6", "ipv6") };
+    let name = Family::of(address).nft();
     let host = match mapping.host_ip {
         Some(host) if host.is_ipv4() != address.is_ipv4() => return None,
         Some(host) if !host.is_unspecified() => format!("{name} daddr {host} "),
-        _ => format!("meta nfproto {kind} fib daddr type local "),
+        // The kernel lets no packet from `::1` leave the node.
+        _ if address.is_ipv6() => "ip6 daddr != ::1 fib daddr type local ".to_owned(),
+        _ => "meta nfproto ipv4 fib daddr type local ".to_owned(),
     };
     let target = if address.is_ipv4() { format!("{address}") } else { format!("[{address}]") };
     let PortMapping { protocol, host_port, container_port, .. } = mapping;
@@ -171,7 +223,7 @@ mod tests {
     fn pods_keep_their_address_inside_the_cluster_only() {
         let mut options = Options::new("n1", "/state".into());
         options.no_masquerade = vec!["10.99.0.0/16".parse().unwrap()];
-        let peers = [("10.1.1.0/24".parse().unwrap(), "192.168.0.2".parse().unwrap())];
+        let peers = [Peer { addresses: Vec::new(), pod_cidrs: vec!["10.1.1.0/24".parse().unwrap()] }];
         let text = rules(&options, &["10.1.0.0/24".parse().unwrap()], &peers);
         let rules: Vec<_> = text
             .lines()

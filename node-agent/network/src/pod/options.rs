@@ -1,11 +1,13 @@
 //! What the pod network can be told.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::error::{Error, Result};
+use super::peers::Encapsulation;
 
 /// Longest name of a network interface.
 const INTERFACE_NAME_BYTES_MAX: usize = 15;
@@ -19,7 +21,13 @@ pub struct Options {
     /// Pod CIDRs of this node, if they are known already; else [`super::PodNetwork::set_pod_cidrs`].
     #[serde(default)]
     pub pod_cidrs: Vec<IpNet>,
-    /// Largest packet, in bytes; none is the kernel's 1500. Lower it when nodes talk through a tunnel.
+    /// Addresses by which other nodes reach this one, at most one of each family.
+    #[serde(default)]
+    pub node_addresses: Vec<IpAddr>,
+    /// When packets to other nodes go through a tunnel.
+    #[serde(default)]
+    pub encapsulation: Encapsulation,
+    /// Largest packet of a pod, in bytes; none is that of the interface with the node's address.
     #[serde(default)]
     pub mtu: Option<u32>,
     /// Directory of address reservations.
@@ -57,6 +65,8 @@ impl Options {
         Self {
             bridge: interface_name("kt-", name),
             pod_cidrs: Vec::new(),
+            node_addresses: Vec::new(),
+            encapsulation: Encapsulation::default(),
             mtu: None,
             state_dir,
             no_masquerade: Vec::new(),
@@ -106,7 +116,7 @@ fn interface_name(prefix: &str, name: &str) -> String {
 }
 
 /// Fowler, Noll and Vo's hash: the same in every version of this program, unlike the standard library's.
-fn fnv1a(bytes: &[u8]) -> u64 {
+pub(super) fn fnv1a(bytes: &[u8]) -> u64 {
     bytes
         .iter()
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))

@@ -1,5 +1,6 @@
 //! Routes to the pods of other nodes. Ours carry a protocol number of their own, which is how they are found again.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use futures::TryStreamExt;
@@ -8,61 +9,87 @@ use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage,
 use rtnetlink::{Handle, RouteMessageBuilder};
 
 use super::error::{Error, Result};
-use super::thread;
+use super::peers::{self, Encapsulation, Peer, Route};
+use super::{links, thread, underlay, vxlan};
+use crate::Family;
 
 /// Who made a route, as in `/etc/iproute2/rt_protos`; numbers from 128 up are free for programs.
 const PROTOCOL: u8 = 177;
 
-/// Makes the routes with our protocol number exactly these.
-pub async fn set(peers: &[(IpNet, IpAddr)]) -> Result<()> {
-    let peers = peers.to_vec();
+/// Makes our routes and tunnels lead from the node `own` to exactly these peers. When one of them cannot be made, the
+/// others still are.
+pub async fn set(own: Peer, peers: Vec<Peer>, encapsulation: Encapsulation) -> Result<()> {
     thread::run(None, move |handle| async move {
-        let wanted: Vec<_> =
-            peers.iter().filter(|(cidr, via)| cidr.addr().is_ipv4() == via.is_ipv4()).collect();
-        for route in ours(&handle).await? {
-            let stale = destination(&route).is_none_or(|cidr| !wanted.iter().any(|(wish, _)| *wish == cidr));
-            if stale {
-                handle
-                    .route()
-                    .del(route)
-                    .execute()
-                    .await
-                    .map_err(Error::netlink("removing a route to a node"))?;
-            }
+        let mut paths = BTreeMap::new();
+        for address in peers.iter().flat_map(|peer| &peer.addresses) {
+            paths.extend(underlay::path(&handle, *address).await.map(|path| (*address, path)));
         }
-        for (cidr, via) in wanted {
-            handle
-                .route()
-                .add(message(cidr, *via))
-                .replace()
-                .execute()
-                .await
-                .map_err(Error::netlink(format!("routing {cidr} to {via}")))?;
+        let is_on_link = |address| paths.get(&address).is_some_and(|path| path.on_link);
+        let routes = peers::plan(&own.addresses, &peers, encapsulation, is_on_link);
+        let (tunneled, direct): (Vec<Route>, Vec<Route>) = routes.iter().partition(|route| route.tunneled);
+        let mut outcome = remove_others(&handle, &routes).await;
+        for route in &direct {
+            outcome = outcome.and(add(&handle, route, None).await);
         }
-        Ok(())
+        for family in [Family::V4, Family::V6] {
+            let routes: Vec<Route> =
+                tunneled.iter().copied().filter(|to| Family::of(to.node) == family).collect();
+            let mtu = routes.iter().filter_map(|route| paths.get(&route.node)?.mtu).min();
+            outcome = outcome.and(tunnel(&handle, family, &own, mtu, &routes).await);
+        }
+        outcome
     })
     .await
 }
 
-fn message(cidr: &IpNet, via: IpAddr) -> RouteMessage {
-    let protocol = RouteProtocol::from(PROTOCOL);
-    match (cidr, via) {
-        (IpNet::V4(cidr), IpAddr::V4(via)) => RouteMessageBuilder::<Ipv4Addr>::new()
-            .destination_prefix(cidr.network(), cidr.prefix_len())
-            .gateway(via)
-            .protocol(protocol)
-            .build(),
-        (cidr, via) => {
-            let (IpAddr::V6(network), IpAddr::V6(via)) = (cidr.network(), via) else {
-                unreachable!("peers of mixed families were filtered out")
-            };
-            RouteMessageBuilder::<Ipv6Addr>::new()
-                .destination_prefix(network, cidr.prefix_len())
-                .gateway(via)
-                .protocol(protocol)
-                .build()
+async fn tunnel(
+    handle: &Handle,
+    family: Family,
+    own: &Peer,
+    mtu: Option<u32>,
+    routes: &[Route],
+) -> Result<()> {
+    let address = own.addresses.iter().find(|address| Family::of(**address) == family);
+    let Some(address) = address.filter(|_| !routes.is_empty()) else {
+        return links::delete_with(handle, vxlan::device(family)).await;
+    };
+    let device = vxlan::ensure(handle, *address, &own.pod_cidrs, mtu, routes).await?;
+    let mut outcome = Ok(());
+    for route in routes {
+        outcome = outcome.and(add(handle, route, Some(device)).await);
+    }
+    outcome
+}
+
+async fn add(handle: &Handle, route: &Route, tunnel: Option<u32>) -> Result<()> {
+    let Route { cidr, node, .. } = route;
+    let gateway = if tunnel.is_some() { vxlan::next_hop(route) } else { *node };
+    let message = RouteMessageBuilder::<IpAddr>::new()
+        .protocol(RouteProtocol::from(PROTOCOL))
+        .destination_prefix(cidr.network(), cidr.prefix_len())
+        .and_then(|message| message.gateway(gateway))
+        .map_err(|error| Error::Invalid(format!("no route leads to {cidr} by {gateway}: {error}")))?;
+    let message = match tunnel {
+        Some(device) => message.output_interface(device).onlink(),
+        None => message,
+    };
+    let added = handle.route().add(message.build()).replace().execute().await;
+    added.map_err(Error::netlink(format!("routing {cidr} to {node}")))
+}
+
+async fn remove_others(handle: &Handle, wanted: &[Route]) -> Result<()> {
+    let wanted: BTreeSet<IpNet> = wanted.iter().map(|route| route.cidr).collect();
+    for route in ours(handle).await? {
+        if destination(&route).is_none_or(|cidr| !wanted.contains(&cidr)) {
+            handle
+                .route()
+                .del(route)
+                .execute()
+                .await
+                .map_err(Error::netlink("removing a route to a node"))?;
         }
     }
+    Ok(())
 }
 
 async fn ours(handle: &Handle) -> Result<Vec<RouteMessage>> {

@@ -6,7 +6,7 @@ use std::{
     net::IpAddr,
 };
 
-use super::rules::{Chain, Direction, Element, Family, Kind, Ports, Protocol, Rule, RuleSet, Set};
+use super::rules::{Chain, Direction, Element, Family, Kind, Ports, Rule, RuleSet, Set};
 use crate::proxy::nft::ELEMENTS_PER_STATEMENT;
 
 /// A transaction that leaves nothing of ours behind.
@@ -148,10 +148,7 @@ impl Writer<'_> {
 const FAMILIES: [(Family, &str); 2] = [(Family::V4, "4"), (Family::V6, "6")];
 
 fn set_type(set: &Set) -> String {
-    let address = match set.family {
-        Family::V4 => "ipv4_addr",
-        Family::V6 => "ipv6_addr",
-    };
+    let address = set.family.nft_address();
     match set.kind {
         Kind::Addresses => format!("type {address};"),
         Kind::Ranges => format!("type {address}; flags interval;"),
@@ -165,16 +162,8 @@ fn element(element: &Element) -> String {
         Element::Range(first, last) if first == last => first.to_string(),
         Element::Range(first, last) => format!("{first}-{last}"),
         Element::Endpoint(address, protocol, port) => {
-            format!("{address} . {} . {port}", protocol_name(*protocol))
+            format!("{address} . {} . {port}", protocol.name())
         }
-    }
-}
-
-fn protocol_name(protocol: Protocol) -> &'static str {
-    match protocol {
-        Protocol::Tcp => "tcp",
-        Protocol::Udp => "udp",
-        Protocol::Sctp => "sctp",
     }
 }
 
@@ -182,21 +171,18 @@ fn protocol_name(protocol: Protocol) -> &'static str {
 fn rule_text(rule: &Rule, chain: &Chain, sets: &BTreeMap<String, Set>) -> String {
     let ports = match rule.ports {
         Ports::Any => String::new(),
-        Ports::Of(protocol) => format!("meta l4proto {} ", protocol_name(protocol)),
+        Ports::Of(protocol) => format!("meta l4proto {} ", protocol.name()),
         // A range of one is an error.
         Ports::Range(protocol, first, last) if first == last => {
-            format!("meta l4proto {} th dport {first} ", protocol_name(protocol))
+            format!("meta l4proto {} th dport {first} ", protocol.name())
         }
         Ports::Range(protocol, first, last) => {
-            format!("meta l4proto {} th dport {first}-{last} ", protocol_name(protocol))
+            format!("meta l4proto {} th dport {first}-{last} ", protocol.name())
         }
     };
     let Some(name) = &rule.set else { return format!("{ports}return") };
     let set = &sets[name];
-    let family = match set.family {
-        Family::V4 => "ip",
-        Family::V6 => "ip6",
-    };
+    let family = set.family.nft();
     let side = match chain.direction {
         Direction::Ingress => "saddr",
         Direction::Egress => "daddr",

@@ -28,34 +28,49 @@
 //! failed transaction the whole table is written anew. Bounds: one transaction at a time, changes in between are
 //! merged.
 //!
-//! Not done: IPv6, SCTP, topology-aware routing, health-check node ports.
+//! A proxy serves one address family; a node with both runs two. After a transaction, UDP flows that lead to an endpoint
+//! that is gone are deleted from connection tracking (see [`flows`]).
+//!
+//! Not done: health-check node ports.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
-use client::{Informers, ObjectKey};
-use ipnet::Ipv4Net;
-use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
+use client::{Informers, ObjectKey, informer::Selection};
+use ipnet::IpNet;
+use k8s_openapi::api::{
+    core::v1::{Node, Service},
+    discovery::v1::EndpointSlice,
+};
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
+pub mod flows;
 pub mod nft;
 pub mod plan;
 
 pub use plan::Desired;
 
+use crate::{Family, conntrack};
+
 /// How the proxy behaves.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Name of the nftables table; one proxy per table and network namespace.
+    /// Name of the nftables table; one proxy per table, family and network namespace.
     pub table: String,
     /// This node's name: decides which endpoints are local.
     pub node_name: String,
     /// Range of the cluster addresses.
-    pub service_cidr: Ipv4Net,
-    /// Range of all pods; other sources are masqueraded when they reach a pod through a service.
-    pub cluster_cidr: Ipv4Net,
+    pub service_cidr: IpNet,
+    /// Range of all pods, in the same family; other sources are masqueraded when they reach a pod through a service.
+    pub cluster_cidr: IpNet,
+}
+
+impl Options {
+    fn family(&self) -> Family {
+        Family::of(self.service_cidr.addr())
+    }
 }
 
 /// Loads rule sets into the kernel.
@@ -67,6 +82,9 @@ pub trait Loader: Send + Sync + 'static {
 
 /// Lets packets from `localhost` be led to pods. Our raw chain drops what would come in for 127.0.0.0/8 instead.
 const ROUTE_LOCALNET: &str = "/proc/sys/net/ipv4/conf/all/route_localnet";
+
+/// Label of a node that names its zone.
+const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// First wait after a transaction failed; doubles up to [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_millis(200);
@@ -94,18 +112,25 @@ impl Proxy {
     /// restarted; [`Proxy::remove`] takes them away.
     #[boxed]
     pub async fn run(self, informers: Informers, shutdown: CancellationToken) {
-        if let Err(why) = std::fs::write(ROUTE_LOCALNET, "1") {
+        if self.options.family() == Family::V4
+            && let Err(why) = std::fs::write(ROUTE_LOCALNET, "1")
+        {
             warn!(error = %why, "node ports will not answer on localhost");
         }
         let services = informers.get::<Service>();
         let slices = informers.get::<EndpointSlice>();
+        let name = &self.options.node_name;
+        let node = informers.select::<Node>(Selection::of_fields(&format!("metadata.name={name}")));
+        let zone = || node.find("", name)?.metadata.labels.as_ref()?.get(ZONE).cloned();
         let (mut service_changes, mut slice_changes) = (services.changes(), slices.changes());
+        let mut node_changes = node.changes();
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = async { services.wait_synced().await; slices.wait_synced().await } => {}
         }
-        info!(table = %self.options.table, "service proxy follows services and endpoints");
+        info!(table = %self.options.table, family = self.options.family().name(), "service proxy follows services and endpoints");
         let mut planner = plan::Planner::new(self.options.clone());
+        planner.put_zone(zone());
         for slice in slices.list() {
             planner.put_slice(&ObjectKey::of(&slice.metadata), Some(&slice));
         }
@@ -113,13 +138,18 @@ impl Proxy {
             planner.put_service(&ObjectKey::of(&service.metadata), Some(&service));
         }
         let mut applied: Option<Desired> = None;
+        let mut cleaned: Option<flows::Udp> = None;
         let mut retry = RETRY_MIN;
         loop {
             let failed = !self.apply(&planner, &mut applied).await;
+            if let Some(applied) = &applied {
+                self.delete_stale_flows(&applied.udp, &mut cleaned).await;
+            }
             retry = if failed { (retry * 2).min(RETRY_MAX) } else { RETRY_MIN };
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(retry), if failed => {}
+                _ = node_changes.next_batch() => planner.put_zone(zone()),
                 keys = service_changes.next_batch() => take(&keys, |key| planner.put_service(key, services.get(key).as_deref())),
                 keys = slice_changes.next_batch() => take(&keys, |key| planner.put_slice(key, slices.get(key).as_deref())),
             }
@@ -133,6 +163,7 @@ impl Proxy {
             None => nft::whole(&self.options, &desired),
         };
         if transaction.is_empty() {
+            *applied = Some(desired);
             return true;
         }
         match self.loader.load(transaction).await {
@@ -145,6 +176,24 @@ impl Proxy {
                 *applied = None;
                 false
             }
+        }
+    }
+
+    /// `cleaned` is what the flows were last compared with. After a failure it stays, so the next change tries again.
+    async fn delete_stale_flows(&self, udp: &flows::Udp, cleaned: &mut Option<flows::Udp>) {
+        if cleaned.as_ref() == Some(udp) {
+            return;
+        }
+        let (now, before, range) =
+            (udp.clone(), cleaned.clone().unwrap_or_default(), self.options.service_cidr);
+        match conntrack::delete_udp(self.options.family(), move |flow| now.is_stale(&before, range, flow))
+            .await
+        {
+            Ok(deleted) => {
+                debug!(deleted, "stale UDP flows were deleted");
+                *cleaned = Some(udp.clone());
+            }
+            Err(why) => warn!(error = %why, "UDP flows to endpoints that are gone could not be deleted"),
         }
     }
 

@@ -1,15 +1,16 @@
 //! Writes desired maps, and differences between them, in the language of `nft -f`.
 
-use std::{collections::BTreeMap, fmt::Write as _, net::Ipv4Addr, process::Stdio, time::Duration};
+use std::{collections::BTreeMap, fmt::Write as _, net::IpAddr, process::Stdio, time::Duration};
 
 use async_trait::async_trait;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use tokio::{io::AsyncWriteExt, process::Command, time::timeout};
 
 use super::{
     Loader, Options,
     plan::{Back, Desired, Front, NodeFront, Pick, SLOTS},
 };
+use crate::Family;
 
 /// Why rules could not be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -63,7 +64,7 @@ impl Loader for Program {
 /// A transaction that leaves nothing of ours behind.
 pub fn removal(options: &Options) -> String {
     // Adding first makes the deletion succeed when there is nothing to delete.
-    format!("add table ip {0}\ndelete table ip {0}\n", options.table)
+    format!("add table {0} {1}\ndelete table {0} {1}\n", options.family().nft(), options.table)
 }
 
 /// A transaction that replaces whatever is there.
@@ -86,26 +87,42 @@ fn chains(desired: &Desired) -> usize {
 
 /// Marks what may be masqueraded: what others translate, as for ports of the host, keeps its source. The bit is that of kube-proxy.
 const MARK: &str = "meta mark set meta mark | 0x4000";
+/// The packet of a tunnel inherits the mark of what it carries, and would be masqueraded too.
+const UNMARK: &str = "meta mark set meta mark ^ 0x4000";
 
 fn skeleton(text: &mut String, options: &Options, chains: usize) {
     let Options { table, service_cidr, cluster_cidr, .. } = options;
-    let key = "ip daddr . meta l4proto . th dport";
+    let (ip, address) = (options.family().nft(), options.family().nft_address());
+    // With IPv4, node ports answer on localhost. With IPv6 the kernel has no way to let such packets leave the node.
+    let (icmp, node, localhost_source, localhost_destination) = match options.family() {
+        Family::V4 => (
+            "icmp",
+            "fib daddr type local",
+            "ct status dnat ip saddr 127.0.0.0/8 masquerade",
+            "iifname != \"lo\" ip daddr 127.0.0.0/8 drop",
+        ),
+        Family::V6 => ("icmpv6", "ip6 daddr != ::1 fib daddr type local", "", ""),
+    };
+    let key = format!("{ip} daddr . meta l4proto . th dport");
     let node_key = "meta l4proto . th dport";
     // In a set of ranges, nft 1.0.6 swaps the bytes of `meta l4proto` in a way that new kernels refuse.
-    let source_key = "ip daddr . ip protocol . th dport . ip saddr";
+    let source_key = match options.family() {
+        Family::V4 => "ip daddr . ip protocol . th dport . ip saddr",
+        Family::V6 => "ip6 daddr . ip6 nexthdr . th dport . ip6 saddr",
+    };
     let _ = write!(
         text,
-        "table ip {table} {{
-\tmap services {{ type ipv4_addr . inet_proto . inet_service : verdict; }}
-\tmap endpoints {{ typeof {key} . numgen random mod 2 : ip daddr . th dport; }}
+        "table {ip} {table} {{
+\tmap services {{ type {address} . inet_proto . inet_service : verdict; }}
+\tmap endpoints {{ typeof {key} . numgen random mod 2 : {ip} daddr . th dport; }}
 \tmap node-ports {{ type inet_proto . inet_service : verdict; }}
-\tmap node-endpoints {{ typeof {node_key} . numgen random mod 2 : ip daddr . th dport; }}
-\tset hairpin {{ type ipv4_addr . ipv4_addr; }}
+\tmap node-endpoints {{ typeof {node_key} . numgen random mod 2 : {ip} daddr . th dport; }}
+\tset hairpin {{ type {address} . {address}; }}
 \tset keep-source {{ type inet_proto . inet_service; }}
 \tset dead-node-ports {{ type inet_proto . inet_service; }}
-\tset keep-source-of {{ type ipv4_addr . inet_proto . inet_service; }}
-\tset guarded {{ type ipv4_addr . inet_proto . inet_service; }}
-\tset sources {{ type ipv4_addr . inet_proto . inet_service . ipv4_addr; flags interval; }}
+\tset keep-source-of {{ type {address} . inet_proto . inet_service; }}
+\tset guarded {{ type {address} . inet_proto . inet_service; }}
+\tset sources {{ type {address} . inet_proto . inet_service . {address}; flags interval; }}
 "
     );
     let by_client = SLOTS.map(|count| Pick { count, by_client: true });
@@ -113,22 +130,22 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
         let count = pick.count;
         // Without a seed the kernel would choose another one for each rule.
         let choice = match pick.by_client {
-            true => format!("jhash ip saddr mod {count} seed 0x6b6f6e74"),
+            true => format!("jhash {ip} saddr mod {count} seed 0x6b6f6e74"),
             false => format!("numgen random mod {count}"),
         };
         let (inside, outside) = (chain("", pick), chain("node-", pick));
         let _ = write!(
             text,
-            "\tchain {inside} {{\n\t\t{key} != @keep-source-of {MARK}\n\t\tdnat ip to {key} . {choice} map @endpoints\n\t}}\n\
+            "\tchain {inside} {{\n\t\t{key} != @keep-source-of {MARK}\n\t\tdnat {ip} to {key} . {choice} map @endpoints\n\t}}\n\
              \tchain {outside} {{\n\t\t{node_key} != @keep-source {MARK}\n\
-             \t\tdnat ip to {node_key} . {choice} map @node-endpoints\n\t}}\n"
+             \t\tdnat {ip} to {node_key} . {choice} map @node-endpoints\n\t}}\n"
         );
     }
     let _ = write!(
         text,
         "\tchain dispatch {{
 \t\t{key} vmap @services
-\t\tfib daddr type local {node_key} vmap @node-ports
+\t\t{node} {node_key} vmap @node-ports
 \t}}
 \tchain prerouting {{
 \t\ttype nat hook prerouting priority dstnat; policy accept;
@@ -140,12 +157,12 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
 \t}}
 \tchain postrouting {{
 \t\ttype nat hook postrouting priority srcnat; policy accept;
-\t\tmeta mark & 0x4000 != 0 ip saddr != {cluster_cidr} masquerade
-\t\tct status dnat ip saddr 127.0.0.0/8 masquerade
-\t\tct status dnat ip saddr . ip daddr @hairpin masquerade
+\t\tmeta mark & 0x4000 != 0 {ip} saddr != {cluster_cidr} {UNMARK} masquerade
+\t\t{localhost_source}
+\t\tct status dnat {ip} saddr . {ip} daddr @hairpin masquerade
 \t}}
 \tchain refuse {{
-\t\tip daddr {service_cidr} fib daddr type != local reject with icmp type port-unreachable
+\t\t{ip} daddr {service_cidr} fib daddr type != local reject with {icmp} type port-unreachable
 \t}}
 \tchain forward {{
 \t\ttype filter hook forward priority filter; policy accept;
@@ -157,7 +174,7 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
 \t}}
 \tchain input {{
 \t\ttype filter hook input priority filter; policy accept;
-\t\tct state new {node_key} @dead-node-ports reject with icmp type port-unreachable
+\t\tct state new {node_key} @dead-node-ports reject with {icmp} type port-unreachable
 \t}}
 \tchain guard {{
 \t\ttype filter hook prerouting priority mangle; policy accept;
@@ -165,7 +182,7 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
 \t}}
 \tchain martian {{
 \t\ttype filter hook prerouting priority raw; policy accept;
-\t\tiifname != \"lo\" ip daddr 127.0.0.0/8 drop
+\t\t{localhost_destination}
 \t}}
 }}
 "
@@ -182,7 +199,7 @@ pub fn difference(options: &Options, before: &Desired, after: &Desired) -> Strin
 
 fn elements(options: &Options, before: &Desired, after: &Desired) -> String {
     let mut text = String::new();
-    let mut writer = Writer { text: &mut text, table: &options.table };
+    let mut writer = Writer { text: &mut text, family: options.family().nft(), table: &options.table };
     // Old elements go before new ones come: a key can be added only when it is free. Maps that decide go last
     // when adding and first when removing, so that no decision points at an endpoint that is not there.
     writer.elements("delete", "services", changed(&before.services, &after.services), service);
@@ -252,7 +269,7 @@ fn front((address, protocol, port): &Front) -> String {
     format!("{address} . {} . {port}", protocol.name())
 }
 
-fn source((to, range): &(Front, Ipv4Net)) -> String {
+fn source((to, range): &(Front, IpNet)) -> String {
     format!("{} . {range}", front(to))
 }
 
@@ -268,7 +285,7 @@ fn node_endpoint((((protocol, port), at), (pod, target)): (&(NodeFront, usize), 
     format!("{} . {port} . {at} : {pod} . {target}", protocol.name())
 }
 
-fn hairpin(address: &Ipv4Addr) -> String {
+fn hairpin(address: &IpAddr) -> String {
     format!("{address} . {address}")
 }
 
@@ -281,6 +298,7 @@ pub(crate) const ELEMENTS_PER_STATEMENT: usize = 1000;
 
 struct Writer<'a> {
     text: &'a mut String,
+    family: &'a str,
     table: &'a str,
 }
 
@@ -294,7 +312,13 @@ impl Writer<'_> {
     ) {
         let items: Vec<String> = items.map(shown).collect();
         for part in items.chunks(ELEMENTS_PER_STATEMENT) {
-            let _ = writeln!(self.text, "{verb} element ip {} {set} {{ {} }}", self.table, part.join(", "));
+            let _ = writeln!(
+                self.text,
+                "{verb} element {} {} {set} {{ {} }}",
+                self.family,
+                self.table,
+                part.join(", ")
+            );
         }
     }
 }

@@ -2,25 +2,28 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    net::Ipv4Addr,
+    net::IpAddr,
 };
 
 use client::ObjectKey;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use k8s_openapi::api::{
     core::v1::{Service, ServicePort},
     discovery::v1::EndpointSlice,
 };
 
-use super::Options;
+use super::{Options, flows::Udp};
+use crate::Family;
 
-/// Transport protocol of a service.
+/// Transport protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Protocol {
     /// TCP.
     Tcp,
     /// UDP.
     Udp,
+    /// SCTP.
+    Sctp,
 }
 
 impl Protocol {
@@ -29,24 +32,27 @@ impl Protocol {
         match self {
             Self::Tcp => "tcp",
             Self::Udp => "udp",
+            Self::Sctp => "sctp",
         }
     }
 
-    fn read(text: Option<&str>) -> Option<Self> {
+    /// As the API writes it; nothing is TCP.
+    pub fn read(text: Option<&str>) -> Option<Self> {
         match text.unwrap_or("TCP") {
             "TCP" => Some(Self::Tcp),
             "UDP" => Some(Self::Udp),
+            "SCTP" => Some(Self::Sctp),
             _ => None,
         }
     }
 }
 
 /// An address, protocol and port that clients connect to.
-pub type Front = (Ipv4Addr, Protocol, u16);
+pub type Front = (IpAddr, Protocol, u16);
 /// A port of the node that clients connect to.
 pub type NodeFront = (Protocol, u16);
 /// Where a pod listens.
-pub type Back = (Ipv4Addr, u16);
+pub type Back = (IpAddr, u16);
 
 /// How a connection finds its endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,13 +79,15 @@ pub struct Desired {
     /// Set `dead-node-ports`.
     pub dead_node_ports: BTreeSet<NodeFront>,
     /// Set `hairpin`.
-    pub hairpin: BTreeSet<Ipv4Addr>,
+    pub hairpin: BTreeSet<IpAddr>,
     /// Set `keep-source-of`.
     pub keep_source_of: BTreeSet<Front>,
     /// Set `guarded`.
     pub guarded: BTreeSet<Front>,
     /// Set `sources`.
-    pub sources: BTreeSet<(Front, Ipv4Net)>,
+    pub sources: BTreeSet<(Front, IpNet)>,
+    /// Where connection tracking may lead UDP.
+    pub udp: Udp,
 }
 
 /// A service port with everything that can be known without its endpoints.
@@ -94,12 +102,12 @@ struct Port {
 #[derive(Clone, Debug)]
 struct Fronts {
     /// For pods.
-    cluster: Vec<Ipv4Addr>,
+    cluster: Vec<IpAddr>,
     /// For others: external addresses and those of load balancers.
-    external: Vec<Ipv4Addr>,
-    balanced: Vec<Ipv4Addr>,
-    /// Who may use the balancers' addresses; everybody when empty.
-    sources: Vec<Ipv4Net>,
+    external: Vec<IpAddr>,
+    balanced: Vec<IpAddr>,
+    /// Who may use the balancers' addresses; everybody when there is no list.
+    sources: Option<Vec<IpNet>>,
     ports: Vec<Port>,
     by_client: bool,
     local_outside: bool,
@@ -108,10 +116,14 @@ struct Fronts {
 
 #[derive(Clone, Debug)]
 struct Endpoint {
-    address: Ipv4Addr,
+    address: IpAddr,
     ready: bool,
     serving_while_terminating: bool,
     local: bool,
+    /// What its hints say about this node; none without hints for nodes.
+    for_this_node: Option<bool>,
+    /// The zones that its hints name.
+    for_zones: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -125,6 +137,7 @@ struct Slice {
 /// Keeps services and slices in the form the plan needs, so that a change costs what changed.
 pub struct Planner {
     options: Options,
+    zone: Option<String>,
     services: BTreeMap<ObjectKey, Fronts>,
     slices: BTreeMap<ObjectKey, Slice>,
     by_service: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
@@ -133,12 +146,23 @@ pub struct Planner {
 impl Planner {
     /// With nothing yet.
     pub fn new(options: Options) -> Self {
-        Self { options, services: BTreeMap::new(), slices: BTreeMap::new(), by_service: BTreeMap::new() }
+        Self {
+            options,
+            zone: None,
+            services: BTreeMap::new(),
+            slices: BTreeMap::new(),
+            by_service: BTreeMap::new(),
+        }
+    }
+
+    /// The zone of this node changed.
+    pub fn put_zone(&mut self, zone: Option<String>) {
+        self.zone = zone;
     }
 
     /// A service appeared, changed or went away.
     pub fn put_service(&mut self, key: &ObjectKey, service: Option<&Service>) {
-        match service.and_then(fronts) {
+        match service.and_then(|service| fronts(service, self.options.family())) {
             Some(fronts) => {
                 self.services.insert(key.clone(), fronts);
             }
@@ -164,7 +188,7 @@ impl Planner {
     }
 
     fn read(&self, slice: &EndpointSlice) -> Option<Slice> {
-        if slice.address_type != "IPv4" {
+        if slice.address_type != self.options.family().name() {
             return None;
         }
         let labels = slice.metadata.labels.as_ref()?;
@@ -178,9 +202,17 @@ impl Planner {
             let conditions = endpoint.conditions.clone().unwrap_or_default();
             let terminating = conditions.terminating.unwrap_or(false);
             let local = endpoint.node_name.as_deref() == Some(self.options.node_name.as_str());
+            let hints = endpoint.hints.clone().unwrap_or_default();
+            let nodes = hints.for_nodes.filter(|nodes| !nodes.is_empty());
+            let for_this_node =
+                nodes.map(|nodes| nodes.iter().any(|node| node.name == self.options.node_name));
+            let for_zones: Vec<String> =
+                hints.for_zones.into_iter().flatten().map(|zone| zone.name).collect();
             endpoint.addresses.iter().filter_map(move |address| {
                 Some(Endpoint {
-                    address: address.parse().ok()?,
+                    address: address_of(address, self.options.family())?,
+                    for_this_node,
+                    for_zones: for_zones.clone(),
                     ready: conditions.ready.unwrap_or(true),
                     serving_while_terminating: terminating && conditions.serving.unwrap_or(false),
                     local,
@@ -194,21 +226,57 @@ impl Planner {
         })
     }
 
-    /// Ready endpoints of a port or, when none is ready, those that still serve while they terminate.
+    /// The endpoints of a port, each with where it listens.
+    fn endpoints(&self, service: &ObjectKey, port: &Port) -> Vec<(&Endpoint, Back)> {
+        let mut all = Vec::new();
+        for slice in self.by_service.get(service).into_iter().flatten().filter_map(|key| self.slices.get(key))
+        {
+            let Some(target) = slice.ports.get(&(port.name.clone(), port.protocol)) else { continue };
+            all.extend(slice.endpoints.iter().map(|endpoint| (endpoint, (endpoint.address, *target))));
+        }
+        all
+    }
+
+    /// Who gets new connections: the closest ready endpoints or, when none is ready, those that still serve while they
+    /// terminate.
     fn backs(&self, service: &ObjectKey, port: &Port, local_only: bool) -> Vec<Back> {
-        let slices =
-            || self.by_service.get(service).into_iter().flatten().filter_map(|key| self.slices.get(key));
-        let gather = |wanted: fn(&Endpoint) -> bool| -> Vec<Back> {
-            let mut backs: BTreeSet<Back> = BTreeSet::new();
-            for slice in slices() {
-                let Some(target) = slice.ports.get(&(port.name.clone(), port.protocol)) else { continue };
-                let usable = slice.endpoints.iter().filter(|e| wanted(e) && (!local_only || e.local));
-                backs.extend(usable.map(|e| (e.address, *target)));
+        let mut usable = self.endpoints(service, port);
+        usable.retain(|(endpoint, _)| !local_only || endpoint.local);
+        if usable.iter().any(|(endpoint, _)| endpoint.ready) {
+            usable.retain(|(endpoint, _)| endpoint.ready);
+            if !local_only {
+                self.follow_hints(&mut usable);
             }
-            backs.into_iter().collect()
+        } else {
+            usable.retain(|(endpoint, _)| endpoint.serving_while_terminating);
+        }
+        usable.into_iter().map(|(_, back)| back).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Keeps the endpoints that are meant for this node, or else those for its zone. Hints count only if every endpoint
+    /// has them: otherwise they are just being written, and a few endpoints would get everything.
+    fn follow_hints(&self, ready: &mut Vec<(&Endpoint, Back)>) {
+        let by_node = |endpoint: &Endpoint| endpoint.for_this_node;
+        let by_zone = |endpoint: &Endpoint| {
+            let zone = self.zone.as_ref().filter(|_| !endpoint.for_zones.is_empty())?;
+            Some(endpoint.for_zones.contains(zone))
         };
-        let ready = gather(|e| e.ready);
-        if ready.is_empty() { gather(|e| e.serving_while_terminating) } else { ready }
+        for is_for_us in [&by_node as &dyn Fn(&Endpoint) -> Option<bool>, &by_zone] {
+            let hints: Option<Vec<bool>> = ready.iter().map(|(endpoint, _)| is_for_us(endpoint)).collect();
+            if hints.is_some_and(|hints| hints.contains(&true)) {
+                return ready.retain(|(endpoint, _)| is_for_us(endpoint) == Some(true));
+            }
+        }
+    }
+
+    /// A UDP flow stays with its endpoint as long as that serves, also while it terminates.
+    fn allow_flows(&self, udp: &mut Udp, service: &ObjectKey, fronts: &Fronts, port: &Port) {
+        let endpoints = self.endpoints(service, port).into_iter();
+        let serving = endpoints.filter(|(endpoint, _)| endpoint.ready || endpoint.serving_while_terminating);
+        let serving: BTreeSet<Back> = serving.map(|(_, back)| back).collect();
+        let addresses = fronts.cluster.iter().chain(&fronts.external).chain(&fronts.balanced);
+        udp.services.extend(addresses.map(|address| ((*address, port.port), serving.clone())));
+        udp.node_ports.extend(port.node_port.map(|node_port| (node_port, serving)));
     }
 
     /// Everything the kernel should hold.
@@ -224,7 +292,7 @@ impl Planner {
                     true => (slots(&inside), slots(&outside)),
                     false => (inside, outside),
                 };
-                let front = |address: &Ipv4Addr| (*address, port.protocol, port.port);
+                let front = |address: &IpAddr| (*address, port.protocol, port.port);
                 let for_others = || fronts.external.iter().chain(&fronts.balanced).map(front);
                 let all = fronts.cluster.iter().map(front).map(|front| (front, &inside));
                 for (front, backs) in all.chain(for_others().map(|front| (front, &outside))) {
@@ -237,9 +305,12 @@ impl Planner {
                 if fronts.local_outside {
                     desired.keep_source_of.extend(for_others());
                 }
-                for front in fronts.balanced.iter().map(front).filter(|_| !fronts.sources.is_empty()) {
+                for front in fronts.balanced.iter().map(front).filter(|_| fronts.sources.is_some()) {
                     desired.guarded.insert(front);
-                    desired.sources.extend(fronts.sources.iter().map(|range| (front, *range)));
+                    desired.sources.extend(fronts.sources.iter().flatten().map(|range| (front, *range)));
+                }
+                if port.protocol == Protocol::Udp {
+                    self.allow_flows(&mut desired.udp, key, fronts, port);
                 }
                 let Some(node_port) = port.node_port else { continue };
                 let front = (port.protocol, node_port);
@@ -279,7 +350,11 @@ fn slots(backs: &[Back]) -> Vec<Back> {
 /// FNV-1a, and the last step of splitmix64, as neighbours differ in few bits. It must be the same for ever, or a new agent would move everybody.
 fn weight(slot: usize, (address, port): Back) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64;
-    for byte in (slot as u64).to_le_bytes().into_iter().chain(address.octets()).chain(port.to_le_bytes()) {
+    let octets = match address {
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
+    };
+    for byte in (slot as u64).to_le_bytes().into_iter().chain(octets).chain(port.to_le_bytes()) {
         hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     }
     hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -287,38 +362,45 @@ fn weight(slot: usize, (address, port): Back) -> u64 {
     hash ^ (hash >> 31)
 }
 
-/// What clients connect to; `None` for services that need no proxy (headless, external names).
-fn fronts(service: &Service) -> Option<Fronts> {
+fn address_of(text: &str, family: Family) -> Option<IpAddr> {
+    text.parse().ok().filter(|address| Family::of(*address) == family)
+}
+
+/// What clients connect to in a family; `None` for services that need no proxy (headless, external names) or have
+/// another one.
+fn fronts(service: &Service, family: Family) -> Option<Fronts> {
     let spec = service.spec.as_ref()?;
-    if spec.type_.as_deref() == Some("ExternalName") {
+    let labels = service.metadata.labels.as_ref();
+    let has_other_proxy =
+        labels.is_some_and(|all| all.contains_key("service.kubernetes.io/service-proxy-name"));
+    if has_other_proxy || spec.type_.as_deref() == Some("ExternalName") {
         return None;
     }
-    let cluster: Vec<Ipv4Addr> = match &spec.cluster_ips {
-        Some(ips) => ips.iter().filter_map(|ip| ip.parse().ok()).collect(),
-        None => spec.cluster_ip.iter().filter_map(|ip| ip.parse().ok()).collect(),
+    let cluster: Vec<IpAddr> = match &spec.cluster_ips {
+        Some(ips) => ips.iter().filter_map(|ip| address_of(ip, family)).collect(),
+        None => spec.cluster_ip.iter().filter_map(|ip| address_of(ip, family)).collect(),
     };
     if cluster.is_empty() {
         return None;
     }
     let ranges = spec.load_balancer_source_ranges.iter().flatten();
-    let ranges: Vec<Ipv4Net> = ranges.filter_map(|range| range.trim().parse().ok()).collect();
-    let external = spec.external_ips.iter().flatten().filter_map(|ip| ip.parse().ok());
+    let ranges: Vec<IpNet> = ranges.filter_map(|range| range.trim().parse().ok()).collect();
+    let is_guarded = !ranges.is_empty();
+    let ranges: Vec<IpNet> = ranges.into_iter().filter(|range| Family::of(range.addr()) == family).collect();
+    let external = spec.external_ips.iter().flatten().filter_map(|ip| address_of(ip, family));
     let status = service.status.as_ref().and_then(|s| s.load_balancer.as_ref());
     let balanced = status
         .into_iter()
         .flat_map(|lb| lb.ingress.iter().flatten())
-        .filter_map(|i| i.ip.as_ref()?.parse().ok());
+        .filter_map(|i| address_of(i.ip.as_ref()?, family));
     let is = |policy: &Option<String>| policy.as_deref() == Some("Local");
     Some(Fronts {
         cluster,
         external: external.collect(),
         balanced: balanced.collect(),
         // What overlaps is one range in the kernel's set.
-        sources: if ranges.iter().any(|range| range.prefix_len() == 0) {
-            Vec::new()
-        } else {
-            Ipv4Net::aggregate(&ranges)
-        },
+        sources: (is_guarded && ranges.iter().all(|range| range.prefix_len() > 0))
+            .then(|| IpNet::aggregate(&ranges)),
         ports: spec.ports.iter().flatten().filter_map(port).collect(),
         by_client: spec.session_affinity.as_deref() == Some("ClientIP"),
         local_outside: is(&spec.external_traffic_policy),

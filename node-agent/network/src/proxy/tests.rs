@@ -147,15 +147,63 @@ fn clients_stay_with_their_endpoint_when_others_come() {
     let mut backs = |count: u8| -> Vec<_> {
         let endpoints = (1..=count).map(|n| json!({"addresses": [format!("10.244.1.{n}")]})).collect();
         put_slice(&mut planner, "web", 80, endpoints);
-        planner.desired().endpoints.into_values().map(|(address, _)| address.octets()[3]).collect()
+        planner.desired().endpoints.into_values().map(|(address, _)| address.to_string()).collect()
     };
     let (three, four) = (backs(3), backs(4));
     let moved: Vec<_> = three.iter().zip(&four).filter(|(before, after)| before != after).collect();
-    assert!(moved.iter().all(|(_, after)| **after == 4), "{moved:?}");
+    assert!(moved.iter().all(|(_, after)| **after == "10.244.1.4"), "{moved:?}");
     for endpoint in 1..=4 {
-        let share = four.iter().filter(|back| **back == endpoint).count();
+        let share = four.iter().filter(|back| **back == format!("10.244.1.{endpoint}")).count();
         assert!((6..=28).contains(&share), "endpoint {endpoint} has {share} of {}", four.len());
     }
+}
+
+#[test]
+fn hints_keep_traffic_close_when_every_endpoint_has_them() {
+    let check = |zone: Option<&str>, hints: [Value; 3], expect: &[u8]| {
+        let mut planner = Planner::new(options());
+        planner.put_zone(zone.map(str::to_owned));
+        web(&mut planner, json!({}));
+        let endpoints = (1..)
+            .zip(&hints)
+            .map(|(n, hints)| json!({"addresses": [format!("10.244.1.{n}")], "hints": hints}));
+        put_slice(&mut planner, "web", 80, endpoints.collect());
+        let backs: Vec<_> = planner.desired().endpoints.into_values().map(|(address, _)| address).collect();
+        let expect: Vec<_> = expect.iter().map(|n| std::net::IpAddr::from([10, 244, 1, *n])).collect();
+        assert_eq!(backs, expect, "{zone:?} {hints:?}");
+    };
+    let zone = |zone: &str| json!({"forZones": [{"name": zone}]});
+    let both = |zone: &str, node: &str| json!({"forZones": [{"name": zone}], "forNodes": [{"name": node}]});
+    check(Some("a"), [zone("a"), zone("a"), zone("b")], &[1, 2]);
+    check(Some("c"), [zone("a"), zone("a"), zone("b")], &[1, 2, 3]);
+    check(None, [zone("a"), zone("a"), zone("b")], &[1, 2, 3]);
+    check(Some("a"), [zone("a"), Value::Null, zone("b")], &[1, 2, 3]);
+    check(Some("a"), [both("a", "n1"), both("a", "n2"), both("b", "n3")], &[1]);
+    check(Some("a"), [both("a", "n4"), both("a", "n2"), both("b", "n3")], &[1, 2]);
+}
+
+#[test]
+fn the_internal_policy_local_falls_back_to_no_other_node() {
+    let mut planner = Planner::new(options());
+    web(&mut planner, json!({"internalTrafficPolicy": "Local"}));
+    let remote = json!({"addresses": ["10.244.2.2"], "nodeName": "n2"});
+    put_slice(&mut planner, "web", 80, json!([remote]));
+    assert!(planner.desired().services.is_empty());
+    let ending = json!({"addresses": ["10.244.1.2"], "nodeName": "n1",
+        "conditions": {"ready": false, "serving": true, "terminating": true}});
+    put_slice(&mut planner, "web", 80, json!([remote, ending]));
+    assert_eq!(planner.desired().endpoints.into_values().collect::<Vec<_>>(), [([10, 244, 1, 2].into(), 80)]);
+}
+
+#[test]
+fn source_ranges_of_one_family_do_not_open_the_other() {
+    let mut planner = Planner::new(options());
+    let service = json!({"metadata": {"namespace": "default", "name": "web"},
+        "spec": {"clusterIPs": ["fd00::5", "10.96.0.5"], "ports": [{"port": 80}], "loadBalancerSourceRanges": ["::/0"]},
+        "status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.2"}, {"ip": "2001:db8::2"}]}}});
+    planner.put_service(&key("web"), Some(&serde_json::from_value(service).unwrap()));
+    let desired = planner.desired();
+    assert_eq!((desired.guarded.len(), desired.sources.len()), (1, 0));
 }
 
 /// Runs nft inside a network namespace of the test's own.

@@ -86,6 +86,7 @@ impl Node {
             },
             runtime: self.runtime.clone() as Arc<dyn cri::Runtime>,
             isolate: Some(self.isolate()),
+            metrics: Vec::new(),
             client: self.client.clone(),
             recorder,
             kernel: self.kernel.clone(),

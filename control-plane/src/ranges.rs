@@ -1,0 +1,52 @@
+//! The ranges of pods and Services, and whether they go together.
+
+use network::{Cidrs, Family};
+
+/// Fewest bits that tell Services apart: cluster DNS has the tenth address.
+const SERVICE_BITS_MIN: u8 = 4;
+
+/// Refuses ranges that no cluster can have, in words for whoever gave them.
+pub(crate) fn check(pods: Cidrs, services: Cidrs) -> Result<(), String> {
+    if pods.families() != services.families() {
+        return Err(format!(
+            "the cluster CIDR {pods} and the service CIDR {services} must have the same address families, in the same order"
+        ));
+    }
+    let defaults = controllers::Options::default();
+    for (pods, services) in pods.iter().zip(services.iter()) {
+        let of_node = match Family::of(pods.addr()) {
+            Family::V4 => defaults.node_cidr_prefix,
+            Family::V6 => defaults.node_cidr_prefix_ipv6,
+        };
+        if pods.prefix_len() > of_node {
+            return Err(format!("the cluster CIDR {pods} is too small: every node gets a /{of_node} of it"));
+        }
+        if services.max_prefix_len() - services.prefix_len() < SERVICE_BITS_MIN {
+            return Err(format!("the service CIDR {services} is too small: it needs 16 addresses at least"));
+        }
+        if pods.contains(&services) || services.contains(&pods) {
+            return Err(format!("the cluster CIDR {pods} and the service CIDR {services} overlap"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_that_do_not_go_together_are_refused() {
+        let check = |pods: &str, services: &str| check(pods.parse().unwrap(), services.parse().unwrap());
+        check("10.244.0.0/16,fd01::/56", "10.96.0.0/16,fd02::/112").unwrap();
+        for (pods, services, why) in [
+            ("10.244.0.0/16,fd01::/56", "10.96.0.0/16", "same address families"),
+            ("10.244.0.0/16,fd01::/56", "fd02::/112,10.96.0.0/16", "same order"),
+            ("fd01::/112", "fd02::/112", "every node gets a /64"),
+            ("10.244.0.0/16", "10.96.0.0/29", "16 addresses"),
+            ("10.0.0.0/8", "10.96.0.0/16", "overlap"),
+        ] {
+            assert!(check(pods, services).unwrap_err().contains(why), "{pods} {services}");
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! VXLAN (RFC 7348) to nodes behind routers. There is one device for each family of node addresses, while it is needed.
+//!
+//! ```text
+//!   route: their pods -> next hop     neighbour: next hop -> MAC address     forwarding entry: MAC address -> their node
+//! ```
+//!
+//! Nothing is learned or flooded. The MAC address of a device is computed from the address of its node, so nodes have
+//! nothing to tell each other.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv6Addr};
+
+use futures::TryStreamExt;
+use ipnet::IpNet;
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::link::LinkAttribute;
+use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags};
+use rtnetlink::{Handle, LinkUnspec, LinkVxlan};
+
+use super::error::{Error, Result};
+use super::ipam::gateway;
+use super::links::{self, mac_address};
+use super::peers::Route;
+use crate::Family;
+
+/// The UDP port that IANA has assigned to VXLAN.
+pub const PORT: u16 = 4789;
+/// Our network identifier, "KT" in ASCII. Other users of the port have others.
+pub const VNI: u32 = 0x4b54;
+/// The MTU of Ethernet, for paths that the kernel does not know yet.
+const USUAL_MTU: u32 = 1500;
+
+/// Name of the device that sends packets of a family.
+pub fn device(family: Family) -> &'static str {
+    match family {
+        Family::V4 => "kontiki-vxlan4",
+        Family::V6 => "kontiki-vxlan6",
+    }
+}
+
+/// Bytes that wrapping adds to a packet: the headers of IP, UDP, VXLAN and Ethernet.
+fn overhead(family: Family) -> u32 {
+    match family {
+        Family::V4 => 20 + 8 + 8 + 14,
+        Family::V6 => 40 + 8 + 8 + 14,
+    }
+}
+
+/// What a tunneled route names as its gateway. No packet ever has this address: it only stands for a MAC address.
+pub fn next_hop(route: &Route) -> IpAddr {
+    match route.cidr {
+        IpNet::V4(cidr) => cidr.network().into(),
+        IpNet::V6(_) => {
+            let [a, b, c, d, e, f] = mac_address(&route.node.to_string());
+            Ipv6Addr::from([0xfe, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, a, b, c, d, e, f]).into()
+        }
+    }
+}
+
+/// Makes the device for the node's address `own`, leading to exactly these nodes. Answers its index.
+pub async fn ensure(
+    handle: &Handle,
+    own: IpAddr,
+    pod_cidrs: &[IpNet],
+    path_mtu: Option<u32>,
+    routes: &[Route],
+) -> Result<u32> {
+    let (name, mac) = (device(Family::of(own)), mac_address(&own.to_string()).to_vec());
+    let present = links::find(handle, name).await?;
+    // Another MAC address means that the node had another address when the device was made.
+    if !present.is_some_and(|link| link.attributes.contains(&LinkAttribute::Address(mac.clone()))) {
+        links::delete_with(handle, name).await?;
+        let new = LinkVxlan::new(name, VNI).port(PORT).learning(false).address(mac);
+        let new = match own {
+            IpAddr::V4(own) => new.local(own),
+            IpAddr::V6(own) => new.local6(own),
+        };
+        handle.link().add(new.build()).execute().await.map_err(Error::netlink(format!("making {name}")))?;
+    }
+    let index = links::require(handle, name).await?;
+    let mtu = path_mtu.unwrap_or(USUAL_MTU).saturating_sub(overhead(Family::of(own)));
+    let change = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
+    handle.link().set(change).execute().await.map_err(Error::netlink(format!("starting {name}")))?;
+    // What the node itself sends gets an address of its pods' range, so that answers come back through the tunnel.
+    for address in pod_cidrs.iter().filter_map(gateway) {
+        links::add_address(handle, index, address.into()).await?;
+    }
+    set_neighbours(handle, index, routes)
+        .await
+        .map_err(Error::netlink(format!("telling {name} of other nodes")))?;
+    Ok(index)
+}
+
+async fn set_neighbours(
+    handle: &Handle,
+    index: u32,
+    routes: &[Route],
+) -> std::result::Result<(), rtnetlink::Error> {
+    let neighbours = handle.neighbours();
+    let mut wanted = BTreeSet::new();
+    for route in routes {
+        let mac = mac_address(&route.node.to_string());
+        let forwarding =
+            neighbours.add_bridge(index, &mac).flags(NeighbourFlags::Own).destination(route.node);
+        forwarding.replace().execute().await?;
+        neighbours.add(index, next_hop(route)).link_layer_address(&mac).replace().execute().await?;
+        wanted.insert(mac.to_vec());
+    }
+    for family in [AddressFamily::Inet, AddressFamily::Inet6, AddressFamily::Bridge] {
+        let all: Vec<_> = neighbours.get().set_address_family(family).execute().try_collect().await?;
+        for entry in all.into_iter().filter(|entry| entry.header.ifindex == index) {
+            // The kernel keeps entries of its own for multicast, whose MAC addresses are odd in the first byte.
+            let is_stale = |attribute: &NeighbourAttribute| {
+                matches!(attribute, NeighbourAttribute::LinkLayerAddress(mac)
+                    if mac.first().is_some_and(|byte| byte % 2 == 0) && !wanted.contains(mac))
+            };
+            if entry.attributes.iter().any(is_stale) {
+                neighbours.del(entry).execute().await?;
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,80 @@
+//! Decides which UDP flows must be forgotten after the rules have changed. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnet::IpNet;
+
+use super::plan::Back;
+use crate::conntrack::Flow;
+
+/// Where UDP flows may lead: for each port of a service, the endpoints that still serve.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Udp {
+    /// By address and port of the service.
+    pub services: BTreeMap<Back, BTreeSet<Back>>,
+    /// By node port.
+    pub node_ports: BTreeMap<u16, BTreeSet<Back>>,
+}
+
+impl Udp {
+    /// Whether a flow leads where it no longer should, now that these rules have replaced `before`.
+    pub fn is_stale(&self, before: &Self, service_cidr: IpNet, flow: &Flow) -> bool {
+        let is_translated = flow.endpoint != flow.destination;
+        match self.serving(flow) {
+            // A flow that began before the service had endpoints passes the rules untranslated.
+            Some(serving) if !is_translated => !serving.is_empty(),
+            Some(serving) => !serving.contains(&(flow.endpoint.ip(), flow.endpoint.port())),
+            // The service is gone. Only its range says so if that happened while the agent was away.
+            None => {
+                is_translated
+                    && (before.serving(flow).is_some() || service_cidr.contains(&flow.destination.ip()))
+            }
+        }
+    }
+
+    fn serving(&self, flow: &Flow) -> Option<&BTreeSet<Back>> {
+        let (address, port) = (flow.destination.ip(), flow.destination.port());
+        self.services.get(&(address, port)).or_else(|| self.node_ports.get(&port).filter(|_| flow.to_node))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_flows_of_services_that_lead_astray_are_stale() {
+        let at = |address: &str, port: u16| (address.parse().unwrap(), port);
+        let serving = BTreeSet::from([at("10.244.0.2", 53)]);
+        let now = Udp {
+            services: [(at("10.96.0.5", 53), serving.clone()), (at("10.96.0.6", 53), BTreeSet::new())].into(),
+            node_ports: [(30053, serving.clone())].into(),
+        };
+        let before = Udp { node_ports: [(30054, serving)].into(), ..Udp::default() };
+        for (destination, endpoint, expect) in [
+            ("10.96.0.5:53", "10.244.0.2:53", false),
+            ("10.96.0.5:53", "10.244.0.3:53", true),
+            ("10.96.0.5:53", "10.244.0.2:54", true),
+            ("10.96.0.5:53", "10.96.0.5:53", true),
+            ("10.96.0.6:53", "10.244.0.2:53", true),
+            ("10.96.0.7:53", "10.244.0.2:53", true),
+            // Cluster DNS answers on an address of this range, and is no service.
+            ("10.96.0.10:53", "10.96.0.10:53", false),
+            ("192.0.2.1:30053", "10.244.0.2:53", false),
+            ("192.0.2.1:30053", "10.244.0.3:53", true),
+            ("192.0.2.1:30053", "192.0.2.1:30053", true),
+            ("192.0.2.1:30054", "10.244.0.2:53", true),
+            // Another machine's port, and a host port.
+            ("192.0.2.9:30053", "192.0.2.9:30053", false),
+            ("192.0.2.1:5353", "10.244.0.3:53", false),
+        ] {
+            let to_node = destination.starts_with("192.0.2.1:");
+            let flow = Flow {
+                destination: destination.parse().unwrap(),
+                to_node,
+                endpoint: endpoint.parse().unwrap(),
+            };
+            assert_eq!(now.is_stale(&before, "10.96.0.0/16".parse().unwrap(), &flow), expect, "{flow:?}");
+        }
+    }
+}

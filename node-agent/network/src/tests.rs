@@ -1,0 +1,360 @@
+//! Real packets between pods of three nodes, in both families. Needs root.
+//!
+//! ```text
+//!   node 1 ──┬── router ── node 3         every link carries 1400 bytes
+//!   node 2 ──┘                            pod N is on node N
+//! ```
+
+use std::{
+    io::{Read, Write},
+    net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket},
+    os::fd::AsFd,
+    path::Path,
+    process::Command,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use client::{Client, Informers, fake};
+use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
+use rustix::net::{AddressFamily, SocketType, ipproto};
+use serde_json::{Value, json};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::{
+    Family,
+    pod::{self, Peer, PodNetwork, PortMapping},
+    proxy::{
+        self, Proxy,
+        tests::{InNamespace, namespace},
+    },
+};
+
+const DEADLINE: Duration = Duration::from_secs(60);
+/// How long an answer is waited for before the question is sent again.
+const PATIENCE: Duration = Duration::from_millis(50);
+const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
+
+fn enter(name: &str) {
+    let file = std::fs::File::open(Path::new("/run/netns").join(name)).unwrap();
+    rustix::thread::move_into_link_name_space(file.as_fd(), None).unwrap();
+}
+
+/// Sockets stay in the namespace where they were made, whoever uses them later.
+fn inside<T: Send>(namespace: &InNamespace, work: impl FnOnce() -> T + Send) -> T {
+    let entered = || {
+        enter(&namespace.0);
+        work()
+    };
+    std::thread::scope(|scope| scope.spawn(entered).join().unwrap())
+}
+
+fn block_on<T>(work: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
+}
+
+fn ip(namespace: &InNamespace, arguments: &str) -> String {
+    let done = Command::new("ip").args(["-n", &namespace.0]).args(arguments.split(' ')).output().unwrap();
+    assert!(done.status.success(), "ip {arguments}: {}", String::from_utf8_lossy(&done.stderr));
+    String::from_utf8(done.stdout).unwrap()
+}
+
+fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
+    let begin = Instant::now();
+    while !condition() {
+        assert!(begin.elapsed() < DEADLINE, "waited in vain for {what}");
+    }
+}
+
+struct Node {
+    namespace: InNamespace,
+    network: PodNetwork,
+    peer: Peer,
+    pod: InNamespace,
+    pod_addresses: Vec<IpAddr>,
+    _state: tempfile::TempDir,
+}
+
+impl Node {
+    /// Plugs a node into a bridge of the router, and starts a pod on it.
+    fn start(name: &str, router: &InNamespace, lan: u8, number: u8) -> Self {
+        let node = namespace(&format!("{name}-node{number}")).unwrap();
+        ip(
+            router,
+            &format!("link add node{number} mtu 1400 type veth peer name eth0 mtu 1400 netns {}", node.0),
+        );
+        ip(router, &format!("link set node{number} master lan{lan} up"));
+        ip(&node, "link set lo up");
+        ip(&node, "link set eth0 up");
+        ip(&node, &format!("address add 192.168.{lan}.{number}/24 dev eth0"));
+        ip(&node, &format!("address add fd00:{lan}::{number}/64 dev eth0 nodad"));
+        ip(&node, &format!("route add default via 192.168.{lan}.254"));
+        ip(&node, &format!("route add default via fd00:{lan}::254"));
+        let peer = Peer {
+            addresses: [format!("192.168.{lan}.{number}"), format!("fd00:{lan}::{number}")]
+                .map(|address| address.parse().unwrap())
+                .into(),
+            pod_cidrs: [format!("10.244.{number}.0/24"), format!("fd01:0:0:{number}::/64")]
+                .map(|cidr| cidr.parse().unwrap())
+                .into(),
+        };
+        let state = tempfile::tempdir().unwrap();
+        let mut options = pod::Options::new("test", state.path().into());
+        options.cni.conf_dir = None;
+        options.node_addresses.clone_from(&peer.addresses);
+        options.pod_cidrs.clone_from(&peer.pod_cidrs);
+        let network = PodNetwork::new(options).unwrap();
+        let pod = namespace(&format!("{name}-pod{number}")).unwrap();
+        let path = Path::new("/run/netns").join(&pod.0);
+        let pod_addresses = inside(&node, || block_on(network.attach("pod", &path))).unwrap().addresses;
+        Self { namespace: node, network, peer, pod, pod_addresses, _state: state }
+    }
+
+    fn set_peers(&self, peers: Vec<Peer>) {
+        inside(&self.namespace, || block_on(self.network.set_peers(peers))).unwrap();
+    }
+
+    fn pod_address(&self, family: Family) -> IpAddr {
+        self.pod_addresses[usize::from(family == Family::V6)]
+    }
+
+    /// A UDP socket of the pod.
+    fn socket(&self, family: Family, port: u16) -> UdpSocket {
+        let socket = inside(&self.pod, || UdpSocket::bind((self.pod_address(family), port))).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket
+    }
+
+    /// Runs the service proxies until the guard is dropped.
+    fn proxy(&self, objects: &Arc<fake::Objects>) -> DropGuard {
+        let stop = CancellationToken::new();
+        let (name, objects, ending) = (self.namespace.0.clone(), objects.clone(), stop.clone());
+        let run = async move {
+            let informers = Informers::new(objects, ending.clone());
+            let ranges = [("10.96.0.0/16", "10.244.0.0/16"), ("fd02::/112", "fd01::/48")];
+            let [four, six] = ranges.map(|(services, pods)| {
+                let (service_cidr, cluster_cidr) = (services.parse().unwrap(), pods.parse().unwrap());
+                let options = proxy::Options {
+                    table: "test".into(),
+                    node_name: "n".into(),
+                    service_cidr,
+                    cluster_cidr,
+                };
+                Proxy::new(options).run(informers.clone(), ending.clone())
+            });
+            tokio::join!(four, six);
+        };
+        std::thread::spawn(move || {
+            enter(&name);
+            block_on(run);
+        });
+        stop.drop_guard()
+    }
+}
+
+fn cluster(name: &str) -> Option<(InNamespace, [Node; 3])> {
+    if UdpSocket::bind("[::1]:0").is_err() {
+        eprintln!("skipped: needs IPv6");
+        return None;
+    }
+    let router = namespace(name)?;
+    inside(&router, || FAMILIES.map(|family| crate::forwarding::enable(family).unwrap()));
+    for lan in [1, 2] {
+        ip(&router, &format!("link add lan{lan} up type bridge"));
+        ip(&router, &format!("address add 192.168.{lan}.254/24 dev lan{lan}"));
+        ip(&router, &format!("address add fd00:{lan}::254/64 dev lan{lan} nodad"));
+    }
+    let nodes = [(1, 1), (1, 2), (2, 3)].map(|(lan, number)| Node::start(name, &router, lan, number));
+    for node in &nodes {
+        node.set_peers(
+            nodes.iter().map(|other| other.peer.clone()).filter(|other| *other != node.peer).collect(),
+        );
+    }
+    Some((router, nodes))
+}
+
+/// Sends until the server has heard the client and the client the server. Says whom the server saw.
+fn converse(client: &UdpSocket, to: SocketAddr, server: &UdpSocket, bytes: usize) -> IpAddr {
+    let (mut buffer, mut seen) = (vec![0; bytes], None);
+    wait_for(&format!("{server:?} to answer at {to}"), || {
+        // The kernel reports here that an earlier packet was refused, or too large.
+        let _ = client.send_to(&buffer, to);
+        let Ok((received, from)) = server.recv_from(&mut buffer) else { return false };
+        seen = Some(from.ip());
+        let _ = server.send_to(&buffer[..received], from);
+        client.recv_from(&mut buffer).is_ok_and(|answer| answer == (bytes, to))
+    });
+    seen.unwrap()
+}
+
+fn check_pods_talk(from: &Node, to: &Node, family: Family) {
+    let (client, server) = (from.socket(family, 0), to.socket(family, 0));
+    let seen = converse(&client, server.local_addr().unwrap(), &server, 4000);
+    assert_eq!(seen, from.pod_address(family), "pods see each other's addresses");
+    let listener = inside(&to.pod, || TcpListener::bind((to.pod_address(family), 0))).unwrap();
+    let address = listener.local_addr().unwrap();
+    let mut sender = inside(&from.pod, || TcpStream::connect_timeout(&address, DEADLINE)).unwrap();
+    let (mut receiver, _) = listener.accept().unwrap();
+    receiver.set_read_timeout(Some(DEADLINE)).unwrap();
+    std::thread::spawn(move || sender.write_all(&[7; 200_000]));
+    assert_eq!(receiver.read_to_end(&mut Vec::new()).unwrap(), 200_000);
+}
+
+#[test]
+fn pods_talk_by_routes_on_one_link_and_by_vxlan_across_a_router() {
+    let Some((_router, [one, two, three])) = cluster("kontiki-vxlan") else { return };
+    assert!(ip(&one.pod, "link show eth0").contains("mtu 1400"));
+    for (family, device, mtu) in [(Family::V4, "kontiki-vxlan4", 1350), (Family::V6, "kontiki-vxlan6", 1330)]
+    {
+        let route = |to: &Node| ip(&one.namespace, &format!("route get {}", to.pod_address(family)));
+        assert!(route(&two).contains("dev eth0") && route(&three).contains(device), "{}", route(&three));
+        assert!(ip(&one.namespace, &format!("link show {device}")).contains(&format!("mtu {mtu}")));
+        check_pods_talk(&one, &two, family);
+        check_pods_talk(&one, &three, family);
+        // The router knows no pods, so the answer to the node itself must find the tunnel too.
+        let address = one.peer.addresses[usize::from(family == Family::V6)];
+        let (node, server) =
+            (inside(&one.namespace, || UdpSocket::bind((address, 0))).unwrap(), three.socket(family, 0));
+        node.set_read_timeout(Some(PATIENCE)).unwrap();
+        converse(&node, server.local_addr().unwrap(), &server, 10);
+    }
+
+    // Nodes that have only IPv4 carry the IPv6 of their pods in it.
+    let only_ipv4 = |node: &Node| Peer { addresses: node.peer.addresses[..1].into(), ..node.peer.clone() };
+    one.set_peers(vec![only_ipv4(&two), only_ipv4(&three)]);
+    three.set_peers(vec![only_ipv4(&one)]);
+    assert!(!ip(&one.namespace, "link").contains("kontiki-vxlan6"));
+    check_pods_talk(&one, &three, Family::V6);
+    one.set_peers(vec![only_ipv4(&two)]);
+    assert_eq!(ip(&one.namespace, "neighbour show nud permanent").lines().count(), 1);
+    one.set_peers(Vec::new());
+    assert!(
+        !ip(&one.namespace, "link").contains("vxlan") && !ip(&one.namespace, "route").contains("10.244.2.0")
+    );
+}
+
+#[test]
+fn only_nodes_send_packets_into_a_tunnel() {
+    let Some((router, [one, _, three])) = cluster("kontiki-spoof") else { return };
+    let victim = three.socket(Family::V4, 7);
+    let tunnel = SocketAddr::new(three.peer.addresses[0], pod::VXLAN_PORT);
+    let shown = ip(&three.namespace, "link show kontiki-vxlan4");
+    let mac = shown.split_whitespace().skip_while(|word| *word != "link/ether").nth(1).unwrap();
+    let mac: Vec<u8> = mac.split(':').map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect();
+    // VXLAN, Ethernet, IP from 10.244.2.2 to 10.244.3.2, UDP to port 7, and one byte that says who sent it.
+    let send = |from: &InNamespace, sender: u8| {
+        let (vxlan, ethernet) = ([8, 0, 0, 0, 0, 0x4b, 0x54, 0], [2, 0, 0, 0, 0, 1, 8, 0]);
+        let ip = [0x45, 0, 0, 29, 0, 0, 0, 0, 64, 17, 0x5f, 0xe5, 10, 244, 2, 2, 10, 244, 3, 2];
+        let packet = [&vxlan[..], &mac, &ethernet, &ip, &[0, 7, 0, 7, 0, 9, 0, 0, sender]].concat();
+        inside(from, || UdpSocket::bind("0.0.0.0:0").unwrap().send_to(&packet, tunnel).unwrap());
+    };
+    for _ in 0..3 {
+        wait_for("the packet of a node", || {
+            send(&router, b'r');
+            send(&one.pod, b'p');
+            send(&three.pod, b'p');
+            send(&one.namespace, b'n');
+            let (mut sender, mut heard) = ([0], false);
+            while victim.recv(&mut sender).is_ok() {
+                assert_eq!(&sender, b"n");
+                heard = true;
+            }
+            heard
+        });
+    }
+}
+
+/// A service of both families on port 53 and node port 30053, which leads to port 5353.
+fn create_service(client: &Client, protocol: &str) {
+    let service = json!({"metadata": {"namespace": "default", "name": "s"}, "spec": {"clusterIPs": ["10.96.0.5", "fd02::5"],
+        "ports": [{"port": 53, "nodePort": 30053, "protocol": protocol}]}});
+    block_on(client.create::<Service>(&serde_json::from_value(service).unwrap())).unwrap();
+    for family in FAMILIES {
+        let name = family.name().to_lowercase();
+        let slice = json!({"metadata": {"namespace": "default", "name": name, "labels": {"kubernetes.io/service-name": "s"}},
+            "addressType": family.name(), "ports": [{"port": 5353, "protocol": protocol}], "endpoints": []});
+        block_on(client.create::<EndpointSlice>(&serde_json::from_value(slice).unwrap())).unwrap();
+    }
+}
+
+fn set_endpoint(client: &Client, address: IpAddr) {
+    let patch: Value = json!({"endpoints": [{"addresses": [address]}]});
+    block_on(client.merge::<EndpointSlice>("default", &Family::of(address).name().to_lowercase(), &patch))
+        .unwrap();
+}
+
+#[test]
+fn a_udp_client_that_never_pauses_moves_on_to_the_next_pod() {
+    let Some((router, [one, two, three])) = cluster("kontiki-udp") else { return };
+    let objects = Arc::new(fake::Objects::new());
+    let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
+    create_service(&client, "UDP");
+    for (family, service, node_port, anywhere) in [
+        (Family::V4, "10.96.0.5:53", "192.168.1.1:30053", "0.0.0.0:0"),
+        (Family::V6, "[fd02::5]:53", "[fd00:1::1]:30053", "[::]:0"),
+    ] {
+        let (pod, outsider) = (one.socket(family, 0), inside(&router, || UdpSocket::bind(anywhere)).unwrap());
+        outsider.set_read_timeout(Some(PATIENCE)).unwrap();
+        // The last one is the client itself.
+        for node in [&two, &three, &one] {
+            let server = node.socket(family, 5353);
+            set_endpoint(&client, node.pod_address(family));
+            converse(&pod, service.parse().unwrap(), &server, 10);
+            converse(&outsider, node_port.parse().unwrap(), &server, 10);
+        }
+
+        // This flow begins before the host port exists.
+        let host_port = SocketAddr::new(two.peer.addresses[usize::from(family == Family::V6)], 5300);
+        outsider.send_to(b"early", host_port).unwrap();
+        let port = PortMapping {
+            protocol: "udp".into(),
+            host_ip: Some(host_port.ip()),
+            host_port: 5300,
+            container_port: 53,
+        };
+        inside(&two.namespace, || block_on(two.network.map_ports("pod", &two.pod_addresses, &[port])))
+            .unwrap();
+        converse(&outsider, host_port, &two.socket(family, 53), 10);
+    }
+}
+
+/// The first packet of an association (RFC 9260), which is all that translation looks at.
+fn sctp_init(from: u16, to: u16) -> Vec<u8> {
+    let chunk = [1, 0, 0, 20, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1];
+    let mut packet = [&from.to_be_bytes()[..], &to.to_be_bytes(), &[0; 8], &chunk].concat();
+    let bit = |crc: u32, _| (crc >> 1) ^ if crc & 1 == 1 { 0x82f6_3b78 } else { 0 };
+    let crc32c = !packet.iter().fold(!0, |crc, byte| (0..8).fold(crc ^ u32::from(*byte), bit));
+    packet[8..12].copy_from_slice(&crc32c.to_le_bytes());
+    packet
+}
+
+#[test]
+fn sctp_reaches_pods_by_services_node_ports_and_host_ports() {
+    let Some((router, [one, _, three])) = cluster("kontiki-sctp") else { return };
+    let objects = Arc::new(fake::Objects::new());
+    let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
+    create_service(&client, "SCTP");
+    set_endpoint(&client, three.pod_address(Family::V4));
+    let port = PortMapping { protocol: "sctp".into(), host_ip: None, host_port: 99, container_port: 5353 };
+    inside(&three.namespace, || block_on(three.network.map_ports("pod", &three.pod_addresses, &[port])))
+        .unwrap();
+    // Raw sockets work also where the kernel has none for SCTP. They send and receive as those of UDP do.
+    let raw = |namespace| {
+        let open = || rustix::net::socket(AddressFamily::INET, SocketType::RAW, Some(ipproto::SCTP));
+        UdpSocket::from(inside(namespace, open).unwrap())
+    };
+    for (from, address, port) in
+        [(&one.pod, "10.96.0.5", 53), (&router, "192.168.1.1", 30053), (&router, "192.168.2.3", 99)]
+    {
+        let (sender, receiver, mut packet) = (raw(from), raw(&three.pod), [0; 100]);
+        receiver.set_read_timeout(Some(PATIENCE)).unwrap();
+        let mut source_port = 40_000;
+        wait_for(&format!("SCTP to {address}:{port}"), || {
+            // What was sent before the rules were there stays untranslated, so each try is another association.
+            source_port += 1;
+            let _ = sender.send_to(&sctp_init(source_port, port), (address, 0));
+            receiver.recv(&mut packet).is_ok()
+        });
+        assert_eq!(packet[22..24], 5353_u16.to_be_bytes(), "the port behind the 20 bytes of IP");
+    }
+}
