@@ -337,7 +337,7 @@ impl Agent {
         let dns_address = plan::dns_address(options.service_cidr);
         network::address::add(dns_address).await?;
         let dns = dns::Server::bind(dns_options(&options, dns_address), &informers).await?;
-        let ending = stop.clone();
+        let (dns_metrics, ending) = (dns.metrics(), stop.clone());
         parts.spawn(async move {
             dns.run(ending).await;
             ("cluster DNS", Ok(()))
@@ -387,6 +387,7 @@ impl Agent {
             let policies = policies.clone();
             Box::pin(async move { policies.isolate(&pod, &addresses).await })
         }));
+        let agent = agent.with_metrics(Arc::new(move |text| dns_metrics.write(text)));
         let (handle, ending) = (agent.handle(), stop.clone());
         parts.spawn(async move { ("the node agent", agent.run(ending).await.map_err(Error::from)) });
         info!(node = options.name, address = %options.address, "node started");
@@ -455,6 +456,7 @@ fn dns_options(options: &Options, address: IpAddr) -> dns::Options {
         listen: listen.into_iter().map(|address| SocketAddr::new(address, 53)).collect(),
         domain: options.domain.clone(),
         resolv_conf,
+        node_name: options.name.clone(),
     }
 }
 

@@ -1,47 +1,99 @@
-//! Names outside the cluster are asked of the node's own name servers.
+//! Names outside the cluster are asked of other servers: those of a stub domain, or else the upstream ones. Their
+//! answers are cached, also those that say that a name does not exist.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use hickory_server::{
     net::{DnsError, NetError, runtime::TokioRuntimeProvider},
     proto::{
         op::ResponseCode,
-        rr::{Name, Record, RecordType},
+        rr::{Name, RecordType},
     },
-    resolver::{Resolver, TokioResolver, config::ResolverConfig, system_conf::parse_resolv_conf},
+    resolver::{
+        Resolver, TokioResolver,
+        config::{NameServerConfig, ResolverConfig},
+        system_conf::parse_resolv_conf,
+    },
 };
 use tokio::sync::Semaphore;
 
-use crate::limits::FORWARDS_MAX;
+use crate::{
+    config::Config,
+    limits::{CACHE_ANSWERS_MAX, CACHE_TTL_MAX, FORWARDS_MAX},
+    reply::Reply,
+};
+
+/// What the node's `resolv.conf` says.
+#[derive(Clone, Debug, Default)]
+pub struct Host {
+    /// Its name servers.
+    pub servers: Vec<SocketAddr>,
+    /// Its search path, which ends that of every pod.
+    pub search: Vec<Name>,
+}
+
+impl Host {
+    /// Nothing, if the text cannot be understood.
+    pub fn read(resolv_conf: &str) -> Self {
+        let Ok((config, _)) = parse_resolv_conf(resolv_conf) else { return Self::default() };
+        let servers = config.name_servers().iter().map(|server| SocketAddr::new(server.ip, 53));
+        Self { servers: servers.collect(), search: config.search().to_vec() }
+    }
+}
 
 /// Asks other servers.
 pub struct Forwarder {
-    resolver: Option<TokioResolver>,
+    /// The longest domain first, the root last. Without a resolver, every name of the domain fails at once.
+    domains: Vec<(Name, Option<TokioResolver>)>,
     under_way: Semaphore,
 }
 
 impl Forwarder {
-    /// Forwards to the name servers of a `resolv.conf`, but for `own`, which would be a loop. Without any,
-    /// every name outside the cluster fails at once.
-    pub fn new(resolv_conf: &str, own: &[IpAddr]) -> Self {
-        let servers = parse_resolv_conf(resolv_conf).ok().map(|(config, _)| config);
-        let servers = servers.into_iter().flat_map(|config| config.name_servers().to_vec());
-        let servers: Vec<_> = servers.filter(|server| !own.contains(&server.ip)).collect();
-        let resolver = (!servers.is_empty()).then(|| {
-            let config = ResolverConfig::from_parts(None, Vec::new(), servers);
-            Resolver::builder_with_config(config, TokioRuntimeProvider::default()).build().ok()
-        });
-        Self { resolver: resolver.flatten(), under_way: Semaphore::new(FORWARDS_MAX) }
+    /// Never forwards to `own`, which would be a loop.
+    pub fn new(config: &Config, host: &Host, own: &[SocketAddr]) -> Self {
+        let upstream = if config.upstream.is_empty() { &host.servers } else { &config.upstream };
+        let root = (Name::root(), upstream.clone());
+        let all = config.stub_domains.iter().chain([&root]);
+        let mut domains: Vec<_> =
+            all.map(|(domain, servers)| (domain.clone(), resolver(servers, own))).collect();
+        domains.sort_by_key(|(domain, _)| std::cmp::Reverse(domain.num_labels()));
+        Self { domains, under_way: Semaphore::new(FORWARDS_MAX) }
     }
 
-    /// Records of a name, or the response code that says why there are none.
-    pub async fn lookup(&self, name: &Name, kind: RecordType) -> Result<Vec<Record>, ResponseCode> {
-        let resolver = self.resolver.as_ref().ok_or(ResponseCode::ServFail)?;
-        let _permit = self.under_way.try_acquire().map_err(|_| ResponseCode::Refused)?;
+    /// What the servers of a name say of it.
+    pub async fn lookup(&self, name: &Name, kind: RecordType) -> Reply {
+        let Some((_, Some(resolver))) = self.domains.iter().find(|(domain, _)| domain.zone_of(name)) else {
+            return Reply::empty(ResponseCode::ServFail);
+        };
+        let Ok(_permit) = self.under_way.try_acquire() else { return Reply::empty(ResponseCode::Refused) };
         match resolver.lookup(name.clone(), kind).await {
-            Ok(found) => Ok(found.answers().to_vec()),
-            Err(NetError::Dns(DnsError::NoRecordsFound(none))) => Err(none.response_code),
-            Err(_) => Err(ResponseCode::ServFail),
+            Ok(found) => Reply { answers: found.answers().to_vec(), ..Reply::empty(ResponseCode::NoError) },
+            Err(NetError::Dns(DnsError::NoRecordsFound(none))) => {
+                // The SOA tells the client how long it may remember this.
+                let authorities = none.soa.map(|soa| soa.into_record_of_rdata()).into_iter().collect();
+                Reply { authorities, ..Reply::empty(none.response_code) }
+            }
+            Err(_) => Reply::empty(ResponseCode::ServFail),
         }
     }
+}
+
+fn resolver(servers: &[SocketAddr], own: &[SocketAddr]) -> Option<TokioResolver> {
+    let server = |ip: IpAddr, port: u16| {
+        let mut server = NameServerConfig::udp_and_tcp(ip);
+        server.connections.iter_mut().for_each(|connection| connection.port = port);
+        server
+    };
+    let others = servers.iter().filter(|server| !own.contains(server));
+    let servers: Vec<_> = others.map(|address| server(address.ip(), address.port())).collect();
+    if servers.is_empty() {
+        return None;
+    }
+    let config = ResolverConfig::from_parts(None, Vec::new(), servers);
+    let mut builder = Resolver::builder_with_config(config, TokioRuntimeProvider::default());
+    let options = builder.options_mut();
+    options.cache_size = CACHE_ANSWERS_MAX;
+    options.positive_max_ttl = Some(CACHE_TTL_MAX);
+    options.negative_max_ttl = Some(CACHE_TTL_MAX);
+    builder.build().ok()
 }

@@ -7,23 +7,33 @@
 //!
 //! | name | answers |
 //! |---|---|
-//! | `<service>.<namespace>.svc.<domain>` | A: cluster IP, or the ready endpoints of a headless service; CNAME of an external name |
-//! | `<host>.<service>.<namespace>.svc.<domain>` | A: the endpoint with that host name, or dashed address |
+//! | `<service>.<namespace>.svc.<domain>` | A, AAAA: cluster IPs, or the ready endpoints of a headless service; CNAME of an external name |
+//! | `<host>.<service>.<namespace>.svc.<domain>` | A, AAAA: the endpoint with that host name, or dashed address |
 //! | `_<port>._<protocol>.<service>.<namespace>.svc.<domain>` | SRV, with the addresses as additional records |
-//! | `<a-b-c-d>.<namespace>.pod.<domain>` | A: a.b.c.d |
-//! | `<d.c.b.a>.in-addr.arpa` | PTR of cluster IPs and of endpoints |
+//! | `<a-b-c-d>.<namespace>.pod.<domain>` | A: a.b.c.d; AAAA likewise, with dashes for colons |
+//! | `<d.c.b.a>.in-addr.arpa`, and below `ip6.arpa` | PTR of cluster IPs and of endpoints |
 //! | `dns-version.<domain>` | TXT: the version of the specification, 1.1.0 |
 //!
 //! It follows the Kubernetes DNS specification 1.1.0. A name that exists without records of the type asked for is
-//! answered empty (NOERROR), one that does not exist with NXDOMAIN, both with the zone's SOA. Addresses are IPv4 only.
+//! answered empty (NOERROR), one that does not exist with NXDOMAIN, both with the zone's SOA.
+//!
+//! The ConfigMap `kube-system/kube-dns` names stub domains and upstream servers, and switches autopath on.
 //!
 //! Bounds: at most [`limits::FORWARDS_MAX`] forwarded queries are under way, further ones are refused; an idle TCP
 //! connection is closed after [`limits::TCP_IDLE`].
 
-pub mod forward;
+mod autopath;
+mod config;
+mod forward;
+mod handler;
 pub mod limits;
+mod metrics;
+mod reply;
 mod server;
 mod source;
+#[cfg(test)]
+mod tests;
 pub mod zone;
 
+pub use metrics::Metrics;
 pub use server::{Error, Options, Server};

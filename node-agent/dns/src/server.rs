@@ -1,35 +1,30 @@
-//! Listens on UDP and TCP and answers.
+//! Listens on UDP and TCP, with the configuration that the cluster has at the moment.
 
 use std::{
     net::SocketAddr,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, atomic::AtomicUsize},
 };
 
 use async_recursion::async_recursion as boxed;
-use async_trait::async_trait;
-use client::Informers;
-use hickory_server::{
-    Server as Listener,
-    net::runtime::Time,
-    proto::{
-        op::{Header, HeaderCounts, Metadata, OpCode, ResponseCode},
-        rr::{Name, Record, RecordType},
-    },
-    server::{Request, RequestHandler, ResponseHandler, ResponseInfo},
-    zone_handler::MessageResponseBuilder,
+use client::{Informers, informer::Selection};
+use hickory_server::{Server as Listener, proto::rr::Name};
+use k8s_openapi::api::core::v1::ConfigMap;
+use tokio::{
+    net::{TcpListener, UdpSocket},
+    sync::watch,
 };
-use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use crate::{
-    forward::Forwarder,
+    autopath::Autopath,
+    config::{self, Config},
+    forward::{Forwarder, Host},
+    handler::{Configured, Handler},
     limits::{TCP_IDLE, TCP_RESPONSES_MAX},
+    metrics::Metrics,
     source::Cached,
-    zone::{Answer, Source, Zone},
+    zone::Zone,
 };
 
 /// How the server behaves.
@@ -41,6 +36,8 @@ pub struct Options {
     pub domain: String,
     /// Text of the node's `resolv.conf`, whose servers are asked for other names.
     pub resolv_conf: String,
+    /// This node's name: its pods are the clients.
+    pub node_name: String,
 }
 
 /// Why the server could not start or had to stop.
@@ -69,6 +66,9 @@ pub enum Error {
 pub struct Server {
     listener: Listener<Handler>,
     source: Arc<Cached>,
+    settings: Settings,
+    configured: watch::Sender<Arc<Configured>>,
+    metrics: Metrics,
     /// Where it listens; useful when port 0 was asked for.
     pub addresses: Vec<SocketAddr>,
 }
@@ -80,15 +80,18 @@ impl Server {
         let domain = Name::from_utf8(format!("{}.", options.domain.trim_end_matches('.')))
             .map_err(|why| Error::Domain { domain: options.domain.clone(), why: why.to_string() })?;
         let source = Arc::new(Cached::new(informers));
-        let own: Vec<_> = options.listen.iter().map(SocketAddr::ip).collect();
+        let settings = Settings { options, domain: domain.to_lowercase(), informers: informers.clone() };
+        let (configured, metrics) =
+            (watch::Sender::new(settings.configured(&Config::default())), Metrics::new());
         let mut listener = Listener::new(Handler {
             turn: AtomicUsize::new(0),
-            zone: Zone { domain: domain.to_lowercase() },
+            zone: Zone { domain: settings.domain.clone() },
             source: source.clone(),
-            forwarder: Forwarder::new(&options.resolv_conf, &own),
+            configured: configured.subscribe(),
+            metrics: metrics.clone(),
         });
         let mut addresses = Vec::new();
-        for address in options.listen {
+        for address in settings.options.listen.iter().copied() {
             let failed = |source| Error::Listen { address, source };
             let udp = UdpSocket::bind(address).await.map_err(failed)?;
             let bound = udp.local_addr().map_err(failed)?;
@@ -97,7 +100,12 @@ impl Server {
             listener.register_listener(tcp, TCP_IDLE, TCP_RESPONSES_MAX);
             addresses.push(bound);
         }
-        Ok(Self { listener, source, addresses })
+        Ok(Self { listener, source, settings, configured, metrics, addresses })
+    }
+
+    /// What it has answered so far, and will.
+    pub fn metrics(&self) -> Metrics {
+        self.metrics.clone()
     }
 
     /// Answers until shutdown. What the informers do not know yet is answered as not existing, so callers wait
@@ -105,7 +113,7 @@ impl Server {
     #[boxed]
     pub async fn run(mut self, shutdown: CancellationToken) {
         info!(addresses = ?self.addresses, "cluster DNS answers");
-        shutdown.cancelled().await;
+        shutdown.run_until_cancelled(self.settings.follow(&self.configured)).await;
         if let Err(why) = self.listener.shutdown_gracefully().await {
             debug!(error = %why, "cluster DNS did not stop cleanly");
         }
@@ -118,150 +126,47 @@ impl Server {
     }
 }
 
-struct Handler {
-    /// How often several addresses were answered.
-    turn: AtomicUsize,
-    zone: Zone,
-    source: Arc<Cached>,
-    forwarder: Forwarder,
+/// Follows the ConfigMap.
+struct Settings {
+    options: Options,
+    domain: Name,
+    informers: Informers,
 }
 
-struct Reply {
-    code: ResponseCode,
-    authoritative: bool,
-    answers: Vec<Record>,
-    authorities: Vec<Record>,
-    additionals: Vec<Record>,
-}
-
-impl Reply {
-    fn error(code: ResponseCode) -> Self {
-        Self { code, authoritative: false, answers: vec![], authorities: vec![], additionals: vec![] }
-    }
-}
-
-impl Handler {
-    async fn reply(&self, name: &Name, kind: RecordType) -> Reply {
-        match self.zone.answer(self.source.as_ref() as &dyn Source, name, kind) {
-            Some(answer) => self.inside(answer, kind).await,
-            None => match self.forwarder.lookup(name, kind).await {
-                Ok(answers) => Reply { answers, ..Reply::error(ResponseCode::NoError) },
-                Err(code) => Reply::error(code),
-            },
-        }
+impl Settings {
+    fn configured(&self, config: &Config) -> Arc<Configured> {
+        let host = Host::read(&self.options.resolv_conf);
+        let forwarder = Forwarder::new(config, &host, &self.options.listen);
+        let autopath =
+            || Autopath::new(&self.informers, &self.options.node_name, self.domain.clone(), host.search);
+        Arc::new(Configured { forwarder, autopath: config.autopath.then(autopath) })
     }
 
-    async fn inside(&self, answer: Answer, kind: RecordType) -> Reply {
-        let mut answers = answer.answers;
-        if let Some(target) = answer.resolve {
-            let next = match self.zone.answer(self.source.as_ref() as &dyn Source, &target, kind) {
-                Some(inside) => Ok(inside.answers),
-                None => self.forwarder.lookup(&target, kind).await,
-            };
-            // The alias itself is a valid answer; the client may know how to go on.
-            answers.extend(next.unwrap_or_default());
-        } else if kind == RecordType::A && answers.len() > 1 {
-            // Many clients take the first.
-            let first = self.turn.fetch_add(1, Ordering::Relaxed) % answers.len();
-            answers.rotate_left(first);
-        }
-        let code = if answer.exists { ResponseCode::NoError } else { ResponseCode::NXDomain };
-        let authorities = if answers.is_empty() { vec![self.zone.soa()] } else { Vec::new() };
-        Reply { code, authoritative: true, answers, authorities, additionals: answer.additionals }
-    }
-}
-
-#[async_trait]
-impl RequestHandler for Handler {
-    async fn handle_request<R: ResponseHandler, T: Time>(
-        &self,
-        request: &Request,
-        mut handle: R,
-    ) -> ResponseInfo {
-        let reply = match request.request_info() {
-            Ok(info) if info.metadata.op_code == OpCode::Query => {
-                self.reply(&Name::from(info.query.name()), info.query.query_type()).await
-            }
-            Ok(_) => Reply::error(ResponseCode::NotImp),
-            Err(_) => Reply::error(ResponseCode::FormErr),
-        };
-        let mut metadata = Metadata::response_from_request(&request.metadata);
-        metadata.response_code = reply.code;
-        metadata.authoritative = reply.authoritative;
-        metadata.recursion_available = true;
-        let response = MessageResponseBuilder::from_message_request(request).build(
-            metadata,
-            &reply.answers,
-            &reply.authorities,
-            std::iter::empty(),
-            &reply.additionals,
-        );
-        match handle.send_response(response).await {
-            Ok(info) => info,
-            Err(why) => {
-                debug!(error = %why, "DNS answer was not delivered");
-                let mut failed = Metadata::response_from_request(&request.metadata);
-                failed.response_code = ResponseCode::ServFail;
-                ResponseInfo::from(Header { metadata: failed, counts: HeaderCounts::default() })
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use client::fake;
-    use hickory_server::{
-        net::runtime::TokioRuntimeProvider,
-        resolver::{
-            Resolver,
-            config::{NameServerConfig, ResolverConfig},
-        },
-    };
-    use serde_json::json;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_service_created_while_running_is_found_over_the_wire() {
-        let objects = Arc::new(fake::Objects::new());
-        let shutdown = CancellationToken::new();
-        let informers = Informers::new(objects.clone(), shutdown.clone());
-        let options = Options {
-            listen: vec!["127.0.0.1:0".parse().unwrap()],
-            domain: "cluster.local".into(),
-            resolv_conf: String::new(),
-        };
-        let server = Server::bind(options, &informers).await.unwrap();
-        server.wait_synced().await;
-        let address = server.addresses[0];
-        let running = tokio::spawn(server.run(shutdown.clone()));
-
-        let client = client::Client::new(objects);
-        let service = serde_json::from_value(json!({"metadata": {"namespace": "default", "name": "web"},
-            "spec": {"clusterIP": "10.96.0.9", "ports": [{"port": 80}]}}));
-        client.create::<k8s_openapi::api::core::v1::Service>(&service.unwrap()).await.unwrap();
-
-        let mut name_server = NameServerConfig::udp(address.ip());
-        name_server.connections.iter_mut().for_each(|connection| connection.port = address.port());
-        let config = ResolverConfig::from_parts(None, vec![], vec![name_server]);
-        let name = Name::from_ascii("web.default.svc.cluster.local.").unwrap();
-        let found = tokio::time::timeout(Duration::from_secs(20), async {
-            loop {
-                // A fresh resolver each time: negative answers are cached.
-                let resolver = Resolver::builder_with_config(config.clone(), TokioRuntimeProvider::default())
-                    .build()
-                    .unwrap();
-                if let Ok(found) = resolver.lookup(name.clone(), RecordType::A).await {
-                    return found.answers()[0].data.to_string();
+    /// Never ends.
+    async fn follow(&self, configured: &watch::Sender<Arc<Configured>>) {
+        let fields = format!("metadata.name={}", config::NAME);
+        let selection = Selection { namespace: config::NAMESPACE.to_owned(), fields, ..Selection::default() };
+        let maps = self.informers.select::<ConfigMap>(selection);
+        let (mut changes, mut current) = (maps.changes(), Config::default());
+        loop {
+            let data = maps.find(config::NAMESPACE, config::NAME).and_then(|map| map.data.clone());
+            match Config::read(&data.unwrap_or_default()) {
+                Ok(config) if config == current => {}
+                Ok(config) => {
+                    configured.send_replace(self.configured(&config));
+                    info!(
+                        stub_domains = config.stub_domains.len(),
+                        autopath = config.autopath,
+                        "cluster DNS was configured"
+                    );
+                    current = config;
                 }
-                tokio::task::yield_now().await;
+                Err(why) => warn!(
+                    error = why,
+                    "the ConfigMap kube-system/kube-dns is wrong; cluster DNS stays as it is"
+                ),
             }
-        });
-        assert_eq!(found.await.unwrap(), "10.96.0.9");
-        shutdown.cancel();
-        running.await.unwrap();
+            changes.next_batch().await;
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Services and endpoints as the informers know them.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use client::{Informer, Informers};
 use k8s_openapi::api::{
@@ -8,7 +8,7 @@ use k8s_openapi::api::{
     discovery::v1::EndpointSlice,
 };
 
-use crate::zone::{Endpoint, Port, Service, Source};
+use crate::zone::{Endpoint, Port, Service, Source, dashed};
 
 const BY_IP: &str = "dns-ip";
 const BY_SERVICE: &str = "dns-service";
@@ -23,9 +23,9 @@ pub struct Cached {
 impl Cached {
     pub fn new(informers: &Informers) -> Self {
         let source = Self { services: informers.get(), slices: informers.get(), namespaces: informers.get() };
-        source.services.add_index(BY_IP, |service| {
-            service.spec.as_ref().and_then(|spec| spec.cluster_ip.clone()).into_iter().collect()
-        });
+        source
+            .services
+            .add_index(BY_IP, |service| cluster_ips(service).iter().map(ToString::to_string).collect());
         source.slices.add_index(BY_SERVICE, |slice| service_of(slice).into_iter().collect());
         source.slices.add_index(BY_IP, |slice| {
             slice.endpoints.iter().flatten().flat_map(|endpoint| endpoint.addresses.clone()).collect()
@@ -38,6 +38,12 @@ impl Cached {
         self.slices.wait_synced().await;
         self.namespaces.wait_synced().await;
     }
+}
+
+fn cluster_ips(service: &KubeService) -> Vec<IpAddr> {
+    let Some(spec) = &service.spec else { return Vec::new() };
+    let all = spec.cluster_ips.as_deref().unwrap_or(spec.cluster_ip.as_slice());
+    all.iter().filter_map(|ip| ip.parse().ok()).collect()
 }
 
 fn service_of(slice: &EndpointSlice) -> Option<String> {
@@ -60,13 +66,13 @@ impl Source for Cached {
         if spec.type_.as_deref() == Some("ExternalName") {
             return spec.external_name.clone().map(Service::External);
         }
-        let ip = spec.cluster_ip.as_deref().unwrap_or_default();
-        if ip == "None" {
+        if spec.cluster_ip.as_deref() == Some("None") {
             return Some(Service::Headless);
         }
         let ports = spec.ports.iter().flatten();
         let ports = ports.filter_map(|p| port(p.name.as_ref(), p.protocol.as_ref(), Some(p.port)));
-        Some(Service::Cluster { ip: ip.parse().ok()?, ports: ports.collect() })
+        let ips = Some(cluster_ips(&service)).filter(|ips| !ips.is_empty())?;
+        Some(Service::Cluster { ips, ports: ports.collect() })
     }
 
     fn endpoints(&self, namespace: &str, service: &str) -> Vec<Endpoint> {
@@ -91,7 +97,7 @@ impl Source for Cached {
         self.namespaces.find("", namespace).is_some()
     }
 
-    fn names_of(&self, ip: Ipv4Addr) -> Vec<String> {
+    fn names_of(&self, ip: IpAddr) -> Vec<String> {
         let text = ip.to_string();
         let services = self.services.by_index(BY_IP, &text);
         if let Some(service) = services.first() {
@@ -105,7 +111,7 @@ impl Source for Cached {
             let Some((namespace, service)) = service.split_once('/') else { continue };
             let endpoints = slice.endpoints.iter().flatten().filter(|e| e.addresses.contains(&text));
             names.extend(endpoints.map(|endpoint| {
-                let label = endpoint.hostname.clone().unwrap_or_else(|| text.replace('.', "-"));
+                let label = endpoint.hostname.clone().unwrap_or_else(|| dashed(ip));
                 format!("{label}.{service}.{namespace}.svc")
             }));
         }

@@ -1,10 +1,13 @@
 //! What a name of the cluster's domain means. Pure: services and endpoints come from a [`Source`].
 
-use std::net::Ipv4Addr;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use hickory_server::proto::rr::{
     Name, RData, Record, RecordType,
-    rdata::{A, CNAME, PTR, SOA, SRV, TXT},
+    rdata::{A, AAAA, CNAME, PTR, SOA, SRV, TXT},
 };
 
 use crate::limits::TTL_S;
@@ -25,8 +28,8 @@ pub struct Port {
 pub enum Service {
     /// It has an address of its own.
     Cluster {
-        /// The address.
-        ip: Ipv4Addr,
+        /// Its address in each of its families.
+        ips: Vec<IpAddr>,
         /// Its ports.
         ports: Vec<Port>,
     },
@@ -40,7 +43,7 @@ pub enum Service {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
     /// The address.
-    pub ip: Ipv4Addr,
+    pub ip: IpAddr,
     /// `hostname` of the endpoint, if set.
     pub hostname: Option<String>,
     /// Its ports.
@@ -50,8 +53,14 @@ pub struct Endpoint {
 impl Endpoint {
     /// Its label below the service: the host name, else the address with dashes.
     fn label(&self) -> String {
-        self.hostname.clone().unwrap_or_else(|| self.ip.to_string().replace('.', "-"))
+        self.hostname.clone().unwrap_or_else(|| dashed(self.ip))
     }
+}
+
+/// An address as a label. A label cannot end with a dash, so `fd00::` becomes `fd00--0`.
+pub(crate) fn dashed(ip: IpAddr) -> String {
+    let label = ip.to_string().replace(['.', ':'], "-");
+    if label.ends_with('-') { label + "0" } else { label }
 }
 
 /// Where services and endpoints are known.
@@ -63,7 +72,7 @@ pub trait Source: Send + Sync + 'static {
     /// Whether a namespace exists.
     fn has_namespace(&self, namespace: &str) -> bool;
     /// Names, relative to the cluster's domain, of an address: `web.default.svc`.
-    fn names_of(&self, ip: Ipv4Addr) -> Vec<String>;
+    fn names_of(&self, ip: IpAddr) -> Vec<String>;
 }
 
 /// What to answer.
@@ -146,13 +155,10 @@ impl Zone {
     ) -> Answer {
         match source.service(namespace, service) {
             None => Answer::default(),
-            Some(Service::Cluster { ip, .. }) if kind == RecordType::A => {
-                only(true, name, vec![RData::A(A(ip))])
-            }
             Some(Service::Headless) => {
                 let endpoints = source.endpoints(namespace, service);
                 // A headless service without endpoints does not exist, as CoreDNS sees it.
-                let mut answer = only(kind == RecordType::A, name, addresses(&endpoints));
+                let mut answer = addresses(name, kind, endpoints.iter().map(|endpoint| endpoint.ip));
                 answer.exists = !endpoints.is_empty();
                 if kind == RecordType::SRV {
                     self.ports(source, name, namespace, service, None)
@@ -163,7 +169,7 @@ impl Zone {
             Some(Service::Cluster { .. }) if kind == RecordType::SRV => {
                 self.ports(source, name, namespace, service, None)
             }
-            Some(Service::Cluster { .. }) => exists(),
+            Some(Service::Cluster { ips, .. }) => addresses(name, kind, ips),
             Some(Service::External(target)) => {
                 match Name::from_utf8(format!("{}.", target.trim_end_matches('.'))) {
                     Ok(target) => Answer {
@@ -205,21 +211,25 @@ impl Zone {
     ) -> Answer {
         let wanted =
             |port: &Port| only.is_none_or(|(name, protocol)| port.name == name && port.protocol == protocol);
-        let mut targets: Vec<(String, Ipv4Addr, u16)> = Vec::new();
-        match source.service(namespace, service) {
-            Some(Service::Cluster { ip, ports }) => {
-                let target = format!("{service}.{namespace}.svc");
-                targets.extend(ports.iter().filter(|p| wanted(p)).map(|p| (target.clone(), ip, p.port)));
+        // A target with an address in each family is one record.
+        let mut targets: Vec<(String, u16)> = Vec::new();
+        let mut ips_of: BTreeMap<String, BTreeSet<IpAddr>> = BTreeMap::new();
+        let mut add = |target: String, ips: &[IpAddr], ports: &[Port]| {
+            for port in ports.iter().filter(|port| wanted(port)) {
+                ips_of.entry(target.clone()).or_default().extend(ips);
+                if !targets.iter().any(|(known, number)| (known, *number) == (&target, port.port)) {
+                    targets.push((target.clone(), port.port));
+                }
             }
+        };
+        match source.service(namespace, service) {
+            Some(Service::Cluster { ips, ports }) => add(format!("{service}.{namespace}.svc"), &ips, &ports),
             Some(Service::Headless) => {
                 for endpoint in source.endpoints(namespace, service) {
-                    let target = format!("{}.{service}.{namespace}.svc", endpoint.label());
-                    targets.extend(
-                        endpoint
-                            .ports
-                            .iter()
-                            .filter(|p| wanted(p))
-                            .map(|p| (target.clone(), endpoint.ip, p.port)),
+                    add(
+                        format!("{}.{service}.{namespace}.svc", endpoint.label()),
+                        &[endpoint.ip],
+                        &endpoint.ports,
                     );
                 }
             }
@@ -227,24 +237,21 @@ impl Zone {
         }
         let mut answer = Answer { exists: !targets.is_empty(), ..Answer::default() };
         let weight = u16::try_from(100 / targets.len().max(1)).unwrap_or(1).max(1);
-        for (target, ip, port) in targets {
+        for (target, port) in targets {
+            let ips = ips_of.remove(&target).unwrap_or_default();
             let Ok(target) = Name::from_ascii(&target).and_then(|n| n.append_domain(&self.domain)) else {
                 continue;
             };
-            answer.answers.push(record(name, RData::SRV(SRV::new(0, weight, port, target.clone()))));
-            let address = record(&target, RData::A(A(ip)));
-            if !answer.additionals.contains(&address) {
-                answer.additionals.push(address);
-            }
+            answer.additionals.extend(ips.into_iter().map(|ip| record(&target, address(ip))));
+            answer.answers.push(record(name, RData::SRV(SRV::new(0, weight, port, target))));
         }
         answer
     }
 
     fn reverse(&self, source: &dyn Source, name: &Name, kind: RecordType) -> Option<Answer> {
-        let text = name.to_ascii().to_ascii_lowercase();
-        let octets = text.strip_suffix(".in-addr.arpa.")?;
-        let ip: Ipv4Addr = octets.split('.').rev().collect::<Vec<_>>().join(".").parse().ok()?;
-        let names = source.names_of(ip);
+        let range =
+            name.parse_arpa_name().ok().filter(|range| range.prefix_len() == range.max_prefix_len())?;
+        let names = source.names_of(range.addr());
         if names.is_empty() {
             return None;
         }
@@ -281,13 +288,21 @@ fn only(asked: bool, name: &Name, data: Vec<RData>) -> Answer {
     Answer { exists: true, answers, ..Answer::default() }
 }
 
-fn addresses(endpoints: &[Endpoint]) -> Vec<RData> {
-    endpoints.iter().map(|endpoint| RData::A(A(endpoint.ip))).collect()
+fn address(ip: IpAddr) -> RData {
+    match ip {
+        IpAddr::V4(ip) => RData::A(A(ip)),
+        IpAddr::V6(ip) => RData::AAAA(AAAA(ip)),
+    }
+}
+
+/// A name that exists, with those of its addresses that are of the type asked for.
+fn addresses(name: &Name, kind: RecordType, ips: impl IntoIterator<Item = IpAddr>) -> Answer {
+    only(true, name, ips.into_iter().map(address).filter(|data| data.record_type() == kind).collect())
 }
 
 fn pod(source: &dyn Source, name: &Name, kind: RecordType, dashed: &str, namespace: &str) -> Answer {
-    match dashed.replace('-', ".").parse::<Ipv4Addr>() {
-        Ok(ip) if source.has_namespace(namespace) => only(kind == RecordType::A, name, vec![RData::A(A(ip))]),
+    match dashed.replace('-', ".").parse().or_else(|_| dashed.replace('-', ":").parse()) {
+        Ok(ip) if source.has_namespace(namespace) => addresses(name, kind, [ip]),
         _ => Answer::default(),
     }
 }
@@ -305,7 +320,7 @@ fn endpoint(
     if endpoints.is_empty() || source.service(namespace, service).is_none() {
         return Answer::default();
     }
-    only(kind == RecordType::A, name, addresses(&endpoints))
+    addresses(name, kind, endpoints.iter().map(|endpoint| endpoint.ip))
 }
 
 #[cfg(test)]
@@ -322,7 +337,7 @@ mod tests {
         fn service(&self, namespace: &str, name: &str) -> Option<Service> {
             match (namespace, name) {
                 ("default", "web") => {
-                    Some(Service::Cluster { ip: [10, 96, 0, 5].into(), ports: vec![port("http", 80)] })
+                    Some(Service::Cluster { ips: vec![[10, 96, 0, 5].into()], ports: vec![port("http", 80)] })
                 }
                 ("default", "db" | "empty") => Some(Service::Headless),
                 ("default", "out") => Some(Service::External("example.com".into())),
@@ -336,15 +351,16 @@ mod tests {
                 hostname: hostname.map(str::to_owned),
                 ports: vec![port("sql", 5432)],
             };
-            if service == "db" { vec![endpoint(2, Some("db-0")), endpoint(3, None)] } else { Vec::new() }
+            let six = Endpoint { ip: "fd00::2".parse().unwrap(), ..endpoint(2, Some("db-0")) };
+            if service == "db" { vec![endpoint(2, Some("db-0")), endpoint(3, None), six] } else { Vec::new() }
         }
 
         fn has_namespace(&self, namespace: &str) -> bool {
             namespace == "default"
         }
 
-        fn names_of(&self, ip: Ipv4Addr) -> Vec<String> {
-            if ip == Ipv4Addr::new(10, 96, 0, 5) { vec!["web.default.svc".into()] } else { Vec::new() }
+        fn names_of(&self, ip: IpAddr) -> Vec<String> {
+            if ip == IpAddr::from([10, 96, 0, 5]) { vec!["web.default.svc".into()] } else { Vec::new() }
         }
     }
 
@@ -366,12 +382,14 @@ mod tests {
         check("WEB.Default.svc.cluster.local.", RecordType::A, &["10.96.0.5"]);
         check("web.default.svc.cluster.local.", RecordType::AAAA, &[]);
         check("db.default.svc.cluster.local.", RecordType::A, &["10.244.0.2", "10.244.0.3"]);
+        check("db.default.svc.cluster.local.", RecordType::AAAA, &["fd00::2"]);
         check("out.default.svc.cluster.local.", RecordType::A, &["example.com."]);
     }
 
     #[test]
     fn endpoints_of_headless_services_have_names() {
         check("db-0.db.default.svc.cluster.local.", RecordType::A, &["10.244.0.2"]);
+        check("db-0.db.default.svc.cluster.local.", RecordType::AAAA, &["fd00::2"]);
         check("10-244-0-3.db.default.svc.cluster.local.", RecordType::A, &["10.244.0.3"]);
     }
 
@@ -395,6 +413,8 @@ mod tests {
     #[test]
     fn pods_reverse_names_and_the_version_answer() {
         check("10-244-0-9.default.pod.cluster.local.", RecordType::A, &["10.244.0.9"]);
+        check("fd00--9.default.pod.cluster.local.", RecordType::AAAA, &["fd00::9"]);
+        check("fd00--9.default.pod.cluster.local.", RecordType::A, &[]);
         check("5.0.96.10.in-addr.arpa.", RecordType::PTR, &["web.default.svc.cluster.local."]);
         check("dns-version.cluster.local.", RecordType::TXT, &["1.1.0"]);
     }

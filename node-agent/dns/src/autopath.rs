@@ -1,0 +1,77 @@
+//! Follows the search path of a pod in its place, as CoreDNS's plugin of this name does.
+//!
+//! With `ndots:5`, a pod in `shop` that wants `example.com` first asks for `example.com.shop.svc.cluster.local`, and
+//! then tries two or more other domains before the name itself. When its first question has no answer, we try the others,
+//! and answer with an alias to the first name that exists.
+
+use std::net::IpAddr;
+
+use client::{Informer, Informers, informer::Selection};
+use hickory_server::proto::rr::Name;
+use k8s_openapi::api::core::v1::Pod;
+
+const BY_IP: &str = "dns-ip";
+
+/// Knows the search paths of the pods of this node, which are the only ones that ask here.
+pub struct Autopath {
+    pods: Informer<Pod>,
+    domain: Name,
+    host_search: Vec<Name>,
+}
+
+impl Autopath {
+    pub fn new(informers: &Informers, node: &str, domain: Name, host_search: Vec<Name>) -> Self {
+        let pods = informers.select::<Pod>(Selection::of_fields(&format!("spec.nodeName={node}")));
+        pods.add_index(BY_IP, addresses);
+        Self { pods, domain, host_search }
+    }
+
+    /// The names that a client would try after this one. None unless this is its first try.
+    pub fn next_names(&self, client: IpAddr, name: &Name) -> Vec<Name> {
+        let pods = self.pods.by_index(BY_IP, &client.to_string());
+        let [pod] = pods.as_slice() else { return Vec::new() };
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        next_names(name, namespace, &self.domain, &self.host_search).unwrap_or_default()
+    }
+}
+
+/// The addresses of a pod that has the usual search path. Those of a pod that has ended may belong to another.
+fn addresses(pod: &Pod) -> Vec<String> {
+    let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else { return Vec::new() };
+    let is_usual = spec.host_network != Some(true)
+        && spec.dns_config.is_none()
+        && matches!(spec.dns_policy.as_deref(), None | Some("ClusterFirst"));
+    let has_ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
+    status.pod_ips.iter().flatten().filter(|_| is_usual && !has_ended).map(|one| one.ip.clone()).collect()
+}
+
+fn next_names(name: &Name, namespace: &str, domain: &Name, host_search: &[Name]) -> Option<Vec<Name>> {
+    let services = domain.prepend_label("svc").ok()?;
+    let first = services.prepend_label(namespace).ok().filter(|first| first.zone_of(name))?;
+    let labels = name.iter().count().checked_sub(first.iter().count()).filter(|labels| *labels > 0)?;
+    let wanted = Name::from_labels(name.iter().take(labels)).ok()?;
+    let search = [&services, domain].into_iter().chain(host_search);
+    let within = search.filter_map(|domain| wanted.clone().append_domain(domain).ok());
+    Some(within.chain([wanted.clone()]).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_try_of_a_pod_is_continued() {
+        let name = |text: &str| Name::from_ascii(text).unwrap();
+        let next = |asked: &str| {
+            let names = next_names(&name(asked), "shop", &name("cluster.local."), &[name("lan")]);
+            names.iter().flatten().map(ToString::to_string).collect::<Vec<_>>()
+        };
+        assert_eq!(
+            next("a.b.shop.svc.cluster.local."),
+            ["a.b.svc.cluster.local.", "a.b.cluster.local.", "a.b.lan.", "a.b."]
+        );
+        for other in ["a.b.other.svc.cluster.local.", "shop.svc.cluster.local.", "a.b."] {
+            assert!(next(other).is_empty(), "{other}");
+        }
+    }
+}

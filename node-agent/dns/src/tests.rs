@@ -1,0 +1,155 @@
+//! The server over the wire, with other name servers on loopback.
+
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use client::{Client, Informers, fake};
+use hickory_server::proto::{
+    op::{Message, Query, ResponseCode},
+    rr::{
+        Name, RData, Record, RecordType,
+        rdata::{A, SOA},
+    },
+};
+use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service};
+use serde_json::{Value, json};
+use tokio::{net::UdpSocket, time::timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::{Metrics, Options, Server};
+
+const DEADLINE: Duration = Duration::from_secs(60);
+
+struct Running {
+    address: SocketAddr,
+    client: Client,
+    metrics: Metrics,
+    _stop: DropGuard,
+}
+
+impl Running {
+    async fn start() -> Self {
+        let (objects, stop) = (Arc::new(fake::Objects::new()), CancellationToken::new());
+        let options = Options {
+            listen: vec!["127.0.0.1:0".parse().unwrap()],
+            domain: "cluster.local".into(),
+            resolv_conf: String::new(),
+            node_name: "n1".into(),
+        };
+        let server = Server::bind(options, &Informers::new(objects.clone(), stop.clone())).await.unwrap();
+        server.wait_synced().await;
+        let (address, metrics) = (server.addresses[0], server.metrics());
+        tokio::spawn(server.run(stop.clone()));
+        Self { address, client: Client::new(objects), metrics, _stop: stop.drop_guard() }
+    }
+
+    async fn configure(&self, data: Value) {
+        let map = json!({"metadata": {"namespace": "kube-system", "name": "kube-dns"}, "data": data});
+        self.client.create::<ConfigMap>(&serde_json::from_value(map).unwrap()).await.unwrap();
+    }
+
+    /// The response code, and the data of the answers.
+    async fn ask(&self, name: &str, kind: RecordType) -> (ResponseCode, Vec<String>) {
+        let mut question = Message::query();
+        question.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
+        let (socket, mut buffer) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), [0; 512]);
+        socket.send_to(&question.to_vec().unwrap(), self.address).await.unwrap();
+        let bytes = timeout(DEADLINE, socket.recv(&mut buffer)).await.unwrap().unwrap();
+        let answer = Message::from_vec(&buffer[..bytes]).unwrap();
+        (answer.metadata.response_code, answer.answers.iter().map(|record| record.data.to_string()).collect())
+    }
+
+    async fn wait_for(&self, name: &str, kind: RecordType, expect: &[&str]) {
+        let answered = async { while self.ask(name, kind).await.1 != expect {} };
+        timeout(DEADLINE, answered).await.unwrap_or_else(|_| panic!("{name} never became {expect:?}"));
+    }
+}
+
+/// A name server that knows every name that begins with `www`. It counts the questions it gets.
+async fn other_server(answer: [u8; 4]) -> (SocketAddr, Arc<AtomicUsize>) {
+    let (socket, asked) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), Arc::new(AtomicUsize::new(0)));
+    let handles = (socket.local_addr().unwrap(), asked.clone());
+    tokio::spawn(async move {
+        let mut buffer = [0; 512];
+        while let Ok((bytes, client)) = socket.recv_from(&mut buffer).await {
+            asked.fetch_add(1, Ordering::SeqCst);
+            let mut message = Message::from_vec(&buffer[..bytes]).unwrap().into_response();
+            let name = message.queries[0].name().clone();
+            if name.to_string().starts_with("www.") {
+                message.add_answer(Record::from_rdata(name, 300, RData::A(A(answer.into()))));
+            } else {
+                let soa = SOA::new(Name::root(), Name::root(), 1, 300, 300, 300, 300);
+                message.add_authority(Record::from_rdata(name.base_name(), 300, RData::SOA(soa)));
+                message.metadata.response_code = ResponseCode::NXDomain;
+            }
+            socket.send_to(&message.to_vec().unwrap(), client).await.unwrap();
+        }
+    });
+    handles
+}
+
+#[tokio::test]
+async fn a_service_created_while_running_is_found_in_both_families() {
+    let dns = Running::start().await;
+    let service = json!({"metadata": {"namespace": "default", "name": "web"},
+        "spec": {"clusterIP": "10.96.0.9", "clusterIPs": ["10.96.0.9", "fd00::9"], "ports": [{"port": 80}]}});
+    dns.client.create::<Service>(&serde_json::from_value(service).unwrap()).await.unwrap();
+    let name = "web.default.svc.cluster.local.";
+    dns.wait_for(name, RecordType::A, &["10.96.0.9"]).await;
+    assert_eq!(dns.ask(name, RecordType::AAAA).await.1, ["fd00::9"]);
+    let reverse = Name::from("fd00::9".parse::<std::net::IpAddr>().unwrap()).to_string();
+    assert_eq!(dns.ask(&reverse, RecordType::PTR).await.1, [name]);
+    let mut metrics = String::new();
+    dns.metrics.write(&mut metrics);
+    assert!(metrics.contains("coredns_dns_requests_total{type=\"AAAA\"} 1\n"), "{metrics}");
+}
+
+#[tokio::test]
+async fn the_longest_stub_domain_is_asked_and_its_answers_are_cached() {
+    let dns = Running::start().await;
+    let (upstream, _) = other_server([192, 0, 2, 1]).await;
+    let (corp, _) = other_server([192, 0, 2, 2]).await;
+    let (lab, asked) = other_server([192, 0, 2, 3]).await;
+    let stubs = json!({"corp.test": [corp], "lab.corp.test": [lab]});
+    dns.configure(
+        json!({"stubDomains": stubs.to_string(), "upstreamNameservers": json!([upstream]).to_string()}),
+    )
+    .await;
+    dns.wait_for("www.other.test.", RecordType::A, &["192.0.2.1"]).await;
+    assert_eq!(dns.ask("www.corp.test.", RecordType::A).await.1, ["192.0.2.2"]);
+    let ask_lab = async || {
+        assert_eq!(dns.ask("www.lab.corp.test.", RecordType::A).await.1, ["192.0.2.3"]);
+        assert_eq!(dns.ask("none.lab.corp.test.", RecordType::A).await.0, ResponseCode::NXDomain);
+    };
+    for _ in 0..20 {
+        ask_lab().await;
+    }
+    // Two, unless the machine is so slow that a question was repeated.
+    assert!(asked.load(Ordering::SeqCst) < 20, "{asked:?}");
+}
+
+#[tokio::test]
+async fn autopath_answers_the_first_question_of_a_pod() {
+    let dns = Running::start().await;
+    let (upstream, _) = other_server([192, 0, 2, 1]).await;
+    dns.configure(json!({"autopath": "true", "upstreamNameservers": json!([upstream]).to_string()})).await;
+    dns.wait_for("www.other.test.", RecordType::A, &["192.0.2.1"]).await;
+    let first = "www.other.test.shop.svc.cluster.local.";
+    assert_eq!(dns.ask(first, RecordType::A).await.0, ResponseCode::NXDomain, "the client is no pod");
+
+    let pod =
+        json!({"metadata": {"namespace": "shop", "name": "p"}, "spec": {"nodeName": "n1", "containers": []}});
+    let mut pod: Pod = dns.client.create(&serde_json::from_value(pod).unwrap()).await.unwrap();
+    pod.status = serde_json::from_value(json!({"podIPs": [{"ip": "127.0.0.1"}]})).unwrap();
+    dns.client.update_status(&pod).await.unwrap();
+    dns.wait_for(first, RecordType::A, &["www.other.test.", "192.0.2.1"]).await;
+    for unknown in ["none.shop.svc.cluster.local.", "www.other.test.bank.svc.cluster.local."] {
+        assert_eq!(dns.ask(unknown, RecordType::A).await, (ResponseCode::NXDomain, vec![]), "{unknown}");
+    }
+}
