@@ -22,6 +22,8 @@ const POLL: Duration = Duration::from_millis(100);
 pub enum Need {
     /// Namespaces and containers.
     Root,
+    /// A kernel with IPv6.
+    Ipv6,
     /// The program.
     Kubectl,
     /// Somebody else's client, by its place in the folder `KONTIKI_PEERS` is in.
@@ -48,6 +50,7 @@ pub fn missing(needs: &[Need]) -> bool {
         Need::Root => {
             !std::fs::metadata("/proc/self").is_ok_and(|meta| std::os::unix::fs::MetadataExt::uid(&meta) == 0)
         }
+        Need::Ipv6 => std::net::UdpSocket::bind("[::1]:0").is_err(),
         Need::Kubectl => program("kubectl").is_none(),
         Need::Peer(path) => peer(path).is_none(),
     };
@@ -79,6 +82,11 @@ pub struct Cluster {
 impl Cluster {
     /// Starts a cluster whose nodes, if any, are isolated from the machine.
     pub fn up(servers: u16, agents: u16) -> anyhow::Result<Self> {
+        Self::up_with(servers, agents, &[])
+    }
+
+    /// The same with more flags of `kontiki up`.
+    pub fn up_with(servers: u16, agents: u16, flags: &[&str]) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("kontiki-test-").tempdir()?;
         let mut cluster = Self { dir, images: Vec::new() };
         if agents > 0 {
@@ -90,7 +98,8 @@ impl Cluster {
                 cluster.images.push(file);
             }
         }
-        cluster.start(&["--servers", &servers.to_string(), "--agents", &agents.to_string(), "--isolated"])?;
+        let size = ["--servers", &servers.to_string(), "--agents", &agents.to_string(), "--isolated"];
+        cluster.start(&[&size[..], flags].concat())?;
         Ok(cluster)
     }
 
