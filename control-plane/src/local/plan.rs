@@ -29,6 +29,9 @@ pub struct Cluster {
     pub domain: String,
     /// Where nodes talk to each other when they have namespaces of their own.
     pub segment: Option<Segment>,
+    /// Port of the Kubernetes API on which all servers that are ready listen, if there are several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared_port: Option<u16>,
     /// The servers.
     pub servers: Vec<Server>,
     /// The agents.
@@ -36,6 +39,16 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// The port that people use: the shared one, or that of the first server.
+    pub fn api_port(&self) -> u16 {
+        self.shared_port.or(self.servers.first().map(|server| server.api_port)).unwrap_or_default()
+    }
+
+    /// The Kubernetes API at that port.
+    pub fn api_url(&self) -> String {
+        format!("https://127.0.0.1:{}", self.api_port())
+    }
+
     /// The addresses in the cluster's families, the primary one first, of whoever has this IPv4 address on the machine.
     pub fn addresses(&self, address: Ipv4Addr) -> Vec<IpAddr> {
         let in_family = |family| match family {
@@ -158,7 +171,7 @@ pub struct Agent {
 pub struct Offer {
     /// Four hex digits nobody uses yet.
     pub id: String,
-    /// Free TCP ports: three for each server, then one for each agent.
+    /// Free TCP ports: three for each server, then one for each agent, then one that the servers share.
     pub ports: Vec<u16>,
     /// Ranges that are routed already.
     pub routed: Vec<Ipv4Net>,
@@ -239,6 +252,7 @@ pub fn cluster(
         service_cidr,
         domain: "cluster.local".to_owned(),
         segment,
+        shared_port: if servers > 1 { Some(port()?) } else { None },
         servers: planned_servers,
         agents: planned_agents,
     })
@@ -274,6 +288,7 @@ mod tests {
     fn one_agent_is_the_machine_itself() {
         let cluster = cluster(1, 1, false, Ranges::default(), &offer()).unwrap();
         assert_eq!(cluster.segment, None);
+        assert_eq!((cluster.shared_port, cluster.api_port()), (None, cluster.servers[0].api_port));
         assert_eq!(
             (cluster.agents[0].name.as_str(), cluster.agents[0].address),
             ("box", [192, 0, 2, 2].into())
@@ -294,8 +309,9 @@ mod tests {
         assert_eq!(addresses, [Ipv4Addr::new(172, 30, 0, 11), Ipv4Addr::new(172, 30, 0, 12)]);
         let mut ports: Vec<_> =
             cluster.servers.iter().flat_map(|s| [s.api_port, s.peer_port, s.etcd_port]).collect();
+        ports.extend(cluster.shared_port);
         ports.dedup();
-        assert_eq!(ports.len(), 9);
+        assert_eq!(ports.len(), 10);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! to pods, and pods are closed to whom policies do not name. All of it works with IPv4, with IPv6 and with both.
 
 pub mod address;
+pub mod announce;
 mod conntrack;
 mod family;
 pub mod firewall;
