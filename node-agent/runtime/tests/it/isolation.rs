@@ -25,6 +25,11 @@ fn adding(capabilities: &[&str]) -> Option<Capability> {
     Some(Capability { add_capabilities: strings(capabilities), ..Capability::default() })
 }
 
+/// For what must hold without AppArmor, whose default profile would forbid even the attempt.
+fn unconfined() -> Option<SecurityProfile> {
+    Some(SecurityProfile { profile_type: ProfileType::Unconfined.into(), ..SecurityProfile::default() })
+}
+
 #[test]
 fn a_shared_process_namespace_leads_nowhere() {
     on_a_node("pause", async |node| {
@@ -34,6 +39,7 @@ fn a_shared_process_namespace_leads_nowhere() {
         let security = LinuxContainerSecurityContext {
             namespace_options: Some(options.clone()),
             capabilities: adding(&["SYS_PTRACE"]),
+            apparmor: unconfined(),
             ..LinuxContainerSecurityContext::default()
         };
         let id =
@@ -200,6 +206,7 @@ fn users_of_a_pod_are_nobody_on_the_host() {
         let security = LinuxContainerSecurityContext {
             namespace_options: Some(options.clone()),
             capabilities: adding(&["SYS_ADMIN", "NET_ADMIN"]),
+            apparmor: unconfined(),
             seccomp: Some(SecurityProfile {
                 profile_type: ProfileType::RuntimeDefault.into(),
                 ..SecurityProfile::default()
