@@ -18,14 +18,19 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::{
-    Error, Options, cri, csi,
-    eviction::{Watchdog, signal::Threshold},
+    Error, Options,
+    cpu::{self, Cpus, topology::Topology},
+    credential_provider::Providers,
+    cri, csi, device, dra,
+    eviction::{Watchdog, signal::Threshold, soft::Soft},
     gc, limits,
     node::{self, lease, register::Registrar},
+    plugin_watcher,
     pod::{allocation::Allocations, report, status, supervisor::Supervisor},
+    pod_resources,
     references::References,
     server::Server,
-    shared::{Isolate, Shared},
+    shared::{Isolate, Shared, WriteMetrics},
     sys::{Clock, Facts, Kernel, Linux},
 };
 
@@ -35,8 +40,11 @@ pub struct Agent {
     objects: Arc<dyn Objects>,
     runtime: Arc<dyn cri::Runtime>,
     isolate: Option<Isolate>,
+    metrics: Vec<WriteMetrics>,
     kernel: Arc<dyn Kernel>,
     clock: Clock,
+    cpus: Cpus,
+    credential_providers: Providers,
     server: Option<Server>,
     ready: watch::Sender<bool>,
 }
@@ -79,18 +87,38 @@ impl Agent {
         for path in [options.pods_dir(), options.log_root()] {
             fs::create_dir_all(&path).map_err(|source| Error::CreateDir { path, source })?;
         }
+        let cpus = Cpus::load(&options, Topology::read()).map_err(Error::Options)?;
+        let credential_providers = Providers::load(&options).map_err(Error::Options)?;
         let server = match &options.server_tls {
             Some(tls) => Some(Server::bind(options.server_addr, tls)?),
             None => None,
         };
         let ready = watch::Sender::new(false);
         let (kernel, clock) = (Arc::new(Linux), Clock::System);
-        Ok(Self { options, objects, runtime, isolate: None, kernel, clock, server, ready })
+        Ok(Self {
+            options,
+            objects,
+            runtime,
+            isolate: None,
+            metrics: Vec::new(),
+            kernel,
+            clock,
+            cpus,
+            credential_providers,
+            server,
+            ready,
+        })
     }
 
     /// Starts containers only after this was asked.
     pub fn isolated_by(mut self, isolate: Isolate) -> Self {
         self.isolate = Some(isolate);
+        self
+    }
+
+    /// Shows these under `/metrics` too.
+    pub fn with_metrics(mut self, metrics: WriteMetrics) -> Self {
+        self.metrics.push(metrics);
         self
     }
 
@@ -121,17 +149,18 @@ impl Agent {
             .select::<Pod>(Selection::of_fields(&format!("spec.nodeName={}", self.options.node_name)));
         let runtime_name = self.runtime.version().await.map(|v| v.runtime_name).unwrap_or_default();
         let facts = Facts::read(&self.options.root_dir);
+        let (devices, device_plugins) = device::Plugins::load(&self.options);
         let shared = Arc::new(Shared {
             allocations: Allocations::new(Shared::capacity(&self.options, &facts))
+                .with_huge_pages(&facts.huge_pages)
                 .without_port(self.options.server_addr.port()),
             facts,
             references: References::new(self.objects, shutdown.clone()),
             csi: csi::Drivers::new(&self.options.root_dir, informers.get::<CSIDriver>()),
+            devices,
+            dra: dra::Drivers::load(&self.options),
             services: informers.get::<Service>(),
-            node: RwLock::new(status::Node {
-                ips: vec![self.options.node_ip.to_string()],
-                runtime: runtime_name,
-            }),
+            node: RwLock::new(status::Node { ips: self.options.node_ips(), runtime: runtime_name }),
             statics: RwLock::default(),
             pressure: RwLock::default(),
             shutting_down: watch::Sender::new(false),
@@ -140,6 +169,9 @@ impl Agent {
             options: self.options,
             runtime: self.runtime,
             isolate: self.isolate,
+            metrics: self.metrics,
+            cpus: self.cpus,
+            credential_providers: self.credential_providers,
             kernel: self.kernel,
             clock: self.clock,
             client: client.clone(),
@@ -159,12 +191,27 @@ impl Agent {
         let thresholds = Threshold::parse(&shared.options.eviction_hard).map_err(Error::Options)?;
         let ending = node::shutdown::run(Arc::clone(&shared), pods.clone(), orders.clone(), shutdown.clone());
         spawn(&mut parts, "machine shutdown", ending);
-        let watchdog = Watchdog::new(Arc::clone(&shared), pods.clone(), orders, thresholds);
+        let soft = Soft::parse(&shared.options.eviction_soft, &shared.options.eviction_soft_grace_period);
+        let watchdog = Watchdog::new(
+            Arc::clone(&shared),
+            pods.clone(),
+            orders,
+            thresholds,
+            soft.map_err(Error::Options)?,
+        );
         spawn(&mut parts, "eviction", watchdog.run(shutdown.clone()));
-        spawn(&mut parts, "storage drivers", csi::registration::run(Arc::clone(&shared), shutdown.clone()));
+        spawn(&mut parts, "plugin watcher", plugin_watcher::run(Arc::clone(&shared), shutdown.clone()));
+        let devices = device::registration::run(Arc::clone(&shared), device_plugins, shutdown.clone());
+        spawn(&mut parts, "device plugins", devices);
+        spawn(
+            &mut parts,
+            "pod resources",
+            pod_resources::run(Arc::clone(&shared), pods.clone(), shutdown.clone()),
+        );
         let upkeep = csi::upkeep::run(Arc::clone(&shared), pods.clone(), shutdown.clone());
         spawn(&mut parts, "storage upkeep", upkeep);
         spawn(&mut parts, "pods", supervisor.run(shutdown.clone()));
+        spawn(&mut parts, "CPUs", cpu::reconcile::run(Arc::clone(&shared), shutdown.clone()));
         spawn(&mut parts, "images", gc::images::run(Arc::clone(&shared), shutdown.clone()));
         spawn(&mut parts, "volumes", gc::volumes::run(Arc::clone(&shared), shutdown.clone()));
         spawn(&mut parts, "logs", gc::logs::run(Arc::clone(&shared), shutdown.clone()));

@@ -14,6 +14,17 @@ pub const PULL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 pub const CRI_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Pulls at once: more only share the same link.
 pub const PULLS_MAX: usize = 4;
+/// How long a credential provider may take, as upstream.
+pub const CREDENTIAL_PROVIDER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Bytes that are read of its answer, and of its errors. Tokens have a few thousand.
+pub const CREDENTIAL_PROVIDER_BYTES_MAX: u64 = 1 << 20;
+/// Answers that are kept of one provider: more than a node has images. With more it is asked each time.
+pub const CREDENTIALS_CACHED_MAX: usize = 1_024;
+
+/// CPUs that a kernel can be built for.
+pub const CPUS_MAX: u32 = 8_192;
+/// How often containers are put on their CPUs although nothing has changed, as upstream.
+pub const CPU_RECONCILE: Duration = Duration::from_secs(10);
 
 /// First wait before a crashed container starts again.
 pub const RESTART_BACKOFF_MIN: Duration = Duration::from_secs(10);
@@ -82,7 +93,7 @@ pub const TOKEN_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Longest call to a storage driver, as upstream.
 pub const CSI_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a pod's start waits for a storage driver that has not registered: after a start of the machine, drivers are pods like others.
+/// How long a pod's start waits for a driver or device plugin that has not registered: after a start of the machine, drivers are pods like others.
 pub const DRIVER_WAIT: Duration = Duration::from_secs(10);
 /// How long a pod's start waits for a volume to be attached before it says so, as upstream.
 pub const ATTACH_WAIT: Duration = Duration::from_secs(123);
@@ -106,6 +117,15 @@ pub const PLUGIN_TIMEOUT: Duration = Duration::from_secs(10);
 pub const PLUGIN_RETRY_MIN: Duration = Duration::from_millis(500);
 /// Longest wait before a plugin that could not be registered is asked again.
 pub const PLUGIN_RETRY_MAX: Duration = Duration::from_secs(122);
+
+/// Longest call to a device plugin, as upstream's before a container starts.
+pub const DEVICE_PLUGIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the devices of a plugin that is away count as the node's, as upstream.
+pub const DEVICE_PLUGIN_GRACE: Duration = Duration::from_secs(5 * 60);
+/// Longest call to a DRA driver, as upstream.
+pub const DRA_TIMEOUT: Duration = Duration::from_secs(45);
+/// How long the ResourceSlices of a DRA driver outlive it, as upstream: time for its pod to be replaced.
+pub const DRA_WIPE_DELAY: Duration = Duration::from_secs(30);
 
 /// Size of a container's log file at which it is rotated, as upstream.
 pub const LOG_BYTES_MAX: u64 = 10 << 20;

@@ -46,6 +46,7 @@ impl Registrar {
         }
         info!(node = options.node_name, "registered");
         let mut last: Option<(NodeStatus, jiff::Timestamp)> = None;
+        let mut devices = self.shared.devices.changes();
         loop {
             let pause = match self.update(&mut last).await {
                 Ok(true) => options.status_interval,
@@ -68,6 +69,7 @@ impl Registrar {
                 () = tokio::time::sleep(pause) => {}
                 // Pods wait for the Node to say which volumes they use.
                 () = self.shared.csi.changed() => {}
+                () = devices.next() => {}
             }
         }
     }
@@ -125,6 +127,16 @@ impl Registrar {
         let node = self.shared.client.get::<Node>("", name).await?;
         self.take_pod_cidr(&node).await;
         let mut status = node.status.unwrap_or_default();
+        let advertised = status::advertised(&status, &self.shared.devices.counts());
+        if !advertised.is_empty() {
+            // Only to the Node as it was read: the administrator may have changed it again.
+            let metadata = json!({"resourceVersion": node.metadata.resource_version});
+            let patch = json!({"metadata": metadata, "status": {"allocatable": advertised}});
+            match self.shared.client.patch::<Node>("", name, "status", PatchType::Merge, &patch).await {
+                Err(error) if !error.is_conflict() => return Err(error),
+                _ => {}
+            }
+        }
         // Others have conditions of theirs there.
         if let Some(conditions) = &mut status.conditions {
             conditions.retain(|condition| status::CONDITIONS.contains(&condition.type_.as_str()));
@@ -137,7 +149,10 @@ impl Registrar {
 
     /// Hands the node's pod network to the runtime.
     async fn take_pod_cidr(&mut self, node: &Node) {
-        let cidr = node.spec.as_ref().and_then(|s| s.pod_cidr.clone()).filter(|c| !c.is_empty());
+        let Some(spec) = &node.spec else { return };
+        // CRI takes the ranges of both families with a comma between them.
+        let all = spec.pod_cidrs.as_ref().filter(|all| !all.is_empty()).map(|all| all.join(","));
+        let cidr = all.or_else(|| spec.pod_cidr.clone()).filter(|c| !c.is_empty());
         let Some(cidr) = cidr.filter(|c| self.pod_cidr.as_ref() != Some(c)) else { return };
         match self.shared.runtime.update_pod_cidr(&cidr).await {
             Ok(()) => {
@@ -151,7 +166,8 @@ impl Registrar {
     async fn inputs(&self) -> Inputs {
         let root = self.shared.options.root_dir.clone();
         let read = tokio::task::spawn_blocking(move || Facts::read(&root)).await;
-        let facts = read.unwrap_or_default();
+        // Pods are admitted and limited by the huge pages that there were at the start.
+        let facts = Facts { huge_pages: self.shared.facts.huge_pages.clone(), ..read.unwrap_or_default() };
         let runtime = &self.shared.runtime;
         let (status, version, images) =
             tokio::join!(runtime.status(), runtime.version(), runtime.list_images());
@@ -162,6 +178,7 @@ impl Registrar {
         let volumes_in_use = self.shared.csi.in_use().await;
         Inputs {
             facts,
+            devices: self.shared.devices.counts(),
             shutting_down: *self.shared.shutting_down.borrow(),
             pressure: self.shared.pressure.read().clone(),
             volumes_in_use,
@@ -174,13 +191,27 @@ impl Registrar {
     }
 }
 
-/// The fields that changed. Conditions and addresses are merged by type, so they are sent as they are.
+/// The addresses as a patch that replaces the list: merging by type would make one of two InternalIPs. Those of types
+/// that only others write, such as the ExternalIP of a cloud, stay.
+fn addresses_patch(before: &NodeStatus, after: &NodeStatus) -> Value {
+    let ours = after.addresses.as_deref().unwrap_or_default();
+    let others =
+        before.addresses.iter().flatten().filter(|one| ours.iter().all(|own| own.type_ != one.type_));
+    ours.iter().chain(others).map(|address| json!(address)).chain([json!({"$patch": "replace"})]).collect()
+}
+
+/// The fields that changed. Conditions are merged by type, so they are sent as they are.
 fn diff(before: &NodeStatus, after: &NodeStatus) -> Value {
+    let addresses = addresses_patch(before, after);
     let encode = |status: &NodeStatus| match serde_json::to_value(status) {
         Ok(Value::Object(map)) => map,
         _ => Map::new(),
     };
     let before = encode(before);
     let changed = encode(after).into_iter().filter(|(key, value)| before.get(key) != Some(value));
-    Value::Object(changed.collect())
+    let mut changed: Map<String, Value> = changed.collect();
+    if let Some(sent) = changed.get_mut("addresses") {
+        *sent = addresses;
+    }
+    Value::Object(changed)
 }

@@ -14,15 +14,17 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
+    cgroup,
     events::Events,
     hook, hosts,
     image::{self, Policy},
-    resources, sandbox,
+    sandbox,
     security::{self, ImageUser},
     users,
 };
 use crate::{
     cri::{self, labels, v1},
+    device, dra,
     env::{self, Sources},
     references::Hold,
     shared::Shared,
@@ -95,7 +97,7 @@ impl Start {
     /// Does it, with events.
     pub async fn run(self) -> Result<(), Failure> {
         let events = Events::new(self.shared.recorder.clone(), &self.pod);
-        let outcome = self.steps(&events).await;
+        let outcome = Box::pin(self.steps(&events)).await;
         if let Err(failure) = &outcome
             && failure.reason != CANCELLED
         {
@@ -117,7 +119,9 @@ impl Start {
         let container = &*container;
         let pulled = self.cancel.run_until_cancelled(self.images(container, events)).await;
         let (image, volumes) = pulled.ok_or_else(cancelled)??;
-        let config = self.config(container, &image, &volumes).await?;
+        let mut config = self.config(container, &image, &volumes).await?;
+        let given = self.cancel.run_until_cancelled(Box::pin(self.devices(container, &mut config))).await;
+        given.ok_or_else(cancelled)?.map_err(|why| Failure::new("CreateContainerConfigError", why))?;
         self.isolate().await;
         if self.cancel.is_cancelled() {
             return Err(cancelled());
@@ -131,6 +135,16 @@ impl Start {
         runtime.start_container(&id).await.map_err(|e| Failure::new("RunContainerError", e.message))?;
         events.container(&self.name, "Started", format!("Started container {}", self.name));
         self.post_start(container, &id, events).await
+    }
+
+    /// Adds what the container has of device plugins and of ResourceClaims.
+    async fn devices(&self, container: &Container, config: &mut v1::ContainerConfig) -> Result<(), String> {
+        device::allocate::give(&self.shared, &self.pod, &self.name, config).await?;
+        let claims = self.shared.dra.claims(spec::uid(&self.pod));
+        let names =
+            dra::claim::devices(&self.pod, container, &claims)?.into_iter().flat_map(|used| &used.device.cdi);
+        config.cdi_devices.extend(names.map(|name| v1::CdiDevice { name: name.clone() }));
+        Ok(())
     }
 
     /// Closes the pod to whom policies do not name, before anything in it runs. A node that cannot do so starts it
@@ -233,8 +247,7 @@ impl Start {
             names.filter_map(|r| self.hold.secret(&r.name).ok().flatten()).collect()
         };
         let auth = image::credentials(name, secrets.iter().map(AsRef::as_ref));
-        let outcome = self.shared.runtime.pull_image(name, auth, self.sandbox_config(None)).await;
-        if let Err(e) = outcome {
+        if let Err(e) = Box::pin(self.pull_with_credentials(name, auth)).await {
             let text = format!("Failed to pull image {asked:?}: {}", e.message);
             events.container_warning(&self.name, "Failed", text);
             return Err(Failure::new("ErrImagePull", e.message));
@@ -247,6 +260,20 @@ impl Start {
         );
         events.container(&self.name, "Pulled", text);
         Ok(())
+    }
+
+    /// Tries the credentials of the pod's Secrets, then those of the node's providers, until some work. Without any it tries without.
+    async fn pull_with_credentials(&self, name: &str, own: Option<v1::AuthConfig>) -> cri::Result<String> {
+        let provided = self.shared.credential_providers.credentials(name).await;
+        let mut all = own.into_iter().chain(provided);
+        let mut auth = all.next();
+        loop {
+            let outcome = self.shared.runtime.pull_image(name, auth, self.sandbox_config(None)).await;
+            auth = all.next();
+            if outcome.is_ok() || auth.is_none() {
+                return outcome;
+            }
+        }
     }
 
     fn since(&self, begun: jiff::Timestamp) -> std::time::Duration {
@@ -295,11 +322,7 @@ impl Start {
             stdin_once: container.stdin_once.unwrap_or(false),
             tty: container.tty.unwrap_or(false),
             linux: Some(v1::LinuxContainerConfig {
-                resources: Some(resources::of_container(
-                    &self.pod,
-                    container,
-                    self.shared.facts.memory_bytes,
-                )),
+                resources: Some(cgroup::of_container(&self.shared, &self.pod, container)),
                 security_context: Some(security),
             }),
             envs: variables.into_iter().map(|(key, value)| v1::KeyValue { key, value }).collect(),
@@ -441,6 +464,7 @@ fn file_mount(container_path: &str, host: &Path) -> v1::Mount {
     v1::Mount {
         container_path: container_path.to_owned(),
         host_path: host.to_string_lossy().into_owned(),
+        selinux_relabel: true,
         ..v1::Mount::default()
     }
 }

@@ -256,11 +256,6 @@ const DNS: &[Rule] = &[
     (CORE, &["endpoints", "services", "pods", "namespaces"], &["list", "watch"]),
     (DISCOVERY, &["endpointslices"], &["list", "watch"]),
 ];
-/// What a network plugin reads to enforce network policies. Nodes get it when somebody binds it to them: it shows them the pods of all others.
-const NETWORK_POLICIES: &[Rule] = &[
-    (CORE, &["pods", "namespaces"], &["list", "watch"]),
-    (NETWORKING, &["networkpolicies"], &["list", "watch"]),
-];
 const KUBELET_API: &[Rule] = &[
     (CORE, &["nodes"], &["get", "list", "proxy", "watch"]),
     (
@@ -452,7 +447,6 @@ const ROLES: &[(&str, &[Rule])] = &[
     ("system:auth-delegator", DELEGATOR),
     ("system:node-proxier", NODE_PROXIER),
     ("system:kube-dns", DNS),
-    ("kontiki:network-policies", NETWORK_POLICIES),
     ("system:kubelet-api-admin", KUBELET_API),
     ("system:node-bootstrapper", BOOTSTRAPPER),
     ("system:persistent-volume-provisioner", PROVISIONER),
@@ -629,16 +623,16 @@ fn rules_of(rules: &[Rule]) -> Value {
         .collect()
 }
 
-fn metadata(name: &str) -> Value {
+pub(super) fn metadata(name: &str) -> Value {
     json!({"name": name, "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"},
         "annotations": {"rbac.authorization.kubernetes.io/autoupdate": "true"}})
 }
 
-fn role(name: &str, rules: Value) -> Value {
+pub(super) fn role(name: &str, rules: Value) -> Value {
     json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": metadata(name), "rules": rules})
 }
 
-fn binding(name: &str, role: &str, subjects: &[(&str, &str)]) -> Value {
+pub(super) fn binding(name: &str, role: &str, subjects: &[(&str, &str)]) -> Value {
     let subjects: Vec<Value> = subjects
         .iter()
         .map(|(kind, name)| match *kind {

@@ -70,7 +70,8 @@ impl Worker {
             Action::Resize { sandbox_id, ids } => {
                 let containers =
                     observed.containers.iter().filter(|c| ids.contains(&c.id)).cloned().collect();
-                let resize = resize::Resize { shared, pod, sandbox_id, containers };
+                let pod_level = self.memory.resize.pod_level.clone();
+                let resize = resize::Resize { shared, pod, pod_level, sandbox_id, containers };
                 self.actions.spawn(async move { Outcome::Resized(resize.run().await) })
             }
             Action::RemoveContainer { id, name, restarts } => {
@@ -106,6 +107,11 @@ impl Worker {
     fn take_outcome(&mut self, outcome: Outcome) {
         match outcome {
             Outcome::Volumes(outcome) => self.take_volumes(outcome),
+            Outcome::Unprepared(why) => {
+                let text = format!("Failed to prepare dynamic resources: {why}");
+                self.events().warning("FailedPrepareDynamicResources", text);
+                self.memory.sandbox_due = Some(self.retry_at("sandbox"));
+            }
             Outcome::Sandbox(outcome) => self.take_sandbox(outcome),
             Outcome::StoppedSandbox(id, Ok(())) => {
                 self.memory.sandboxes_stopped.insert(id);
