@@ -1,7 +1,7 @@
 //! `kontiki server`
 
 use std::{
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     path::PathBuf,
 };
 
@@ -102,10 +102,15 @@ impl Server {
     pub fn run(self) -> anyhow::Result<()> {
         program::start_log();
         let invitation = self.join.invitation()?;
+        let listens_everywhere = self.config.is_none() && self.listen.is_none();
         let options = self.options()?;
         program::block_on(async move {
-            let options =
+            let mut options =
                 join::server::prepare(options, invitation).await.context("the server cannot join")?;
+            if listens_everywhere && options.advertise.is_ipv6() {
+                // A socket of IPv6 takes IPv4 too.
+                options.listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
+            }
             let stop = program::until_asked_to_stop()?;
             let server = ControlPlane::start(options).await.context("the server cannot start")?;
             Ok(server.run(stop).await?)
@@ -115,10 +120,6 @@ impl Server {
     fn options(self) -> anyhow::Result<Options> {
         let mut options: Options = match &self.config {
             Some(path) => program::read_config(path)?,
-            // A socket of IPv6 takes IPv4 too.
-            None if self.advertise.is_some_and(|address| address.is_ipv6()) => {
-                Options { listen: SocketAddr::from(([0_u8; 16], 6443)), ..Options::default() }
-            }
             None => Options { listen: SocketAddr::from(([0, 0, 0, 0], 6443)), ..Options::default() },
         };
         if options.name == Options::default().name {
