@@ -93,8 +93,8 @@ impl Shown {
 
 /// The addresses in the certificate of a server's API.
 pub(crate) fn api_addresses(options: &Options) -> Vec<IpAddr> {
-    let service = crate::local::plan::host(options.service_cidr, 1);
-    let others: Vec<IpAddr> = options.virtual_ip.into_iter().chain([IpAddr::V4(service)]).collect();
+    let service = options.service_cidr.host(1);
+    let others: Vec<IpAddr> = options.virtual_ip.into_iter().chain([service]).collect();
     addresses(options, &[options.listen], &others)
 }
 

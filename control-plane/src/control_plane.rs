@@ -16,7 +16,8 @@ use client::{
     election::{self, Elector},
     grpc::Remote,
 };
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::Ipv4Net;
+use network::{Cidrs, Family};
 use registry::{Caller, Registry, encryption::Encryption};
 use serde::{Deserialize, Serialize};
 use store_client::{
@@ -77,10 +78,10 @@ pub struct Options {
     pub etcd_servers: Vec<String>,
     /// Tells clusters with the same addresses apart.
     pub cluster_token: String,
-    /// Addresses of pods.
-    pub cluster_cidr: Ipv4Net,
-    /// Addresses of Services.
-    pub service_cidr: Ipv4Net,
+    /// Addresses of pods: one range, or one of each family.
+    pub cluster_cidr: Cidrs,
+    /// Addresses of Services, in the same families.
+    pub service_cidr: Cidrs,
     /// DNS suffix of the cluster.
     pub domain: String,
     /// An `EncryptionConfiguration`, as upstream has it; `encryption.yaml` among the shared keys when not set. It is read again while the
@@ -100,6 +101,8 @@ pub struct Options {
     pub audit: apiserver::audit::Options,
     /// Whether this server stands for election as scheduler.
     pub scheduler: bool,
+    /// Profiles and extenders of the scheduler: a `KubeSchedulerConfiguration`, read once. Give all servers the same.
+    pub scheduler_config: Option<PathBuf>,
     /// Whether this server stands for election as controller manager.
     pub controllers: bool,
     /// Seconds that others wait for a silent scheduler or controller manager, at least 3. Writes are fenced, so a
@@ -132,8 +135,8 @@ impl Default for Options {
             listen_etcd: None,
             etcd_servers: Vec::new(),
             cluster_token: "kontiki".to_owned(),
-            cluster_cidr: cidr(10, 244),
-            service_cidr: cidr(10, 96),
+            cluster_cidr: cidr(10, 244).into(),
+            service_cidr: cidr(10, 96).into(),
             domain: "cluster.local".to_owned(),
             encryption_provider_config: None,
             authentication_config: None,
@@ -143,6 +146,7 @@ impl Default for Options {
             concurrency_limit: apiserver::limits::CONCURRENCY_LIMIT,
             audit: apiserver::audit::Options::default(),
             scheduler: true,
+            scheduler_config: None,
             controllers: true,
             leadership_s: 3,
             node_grace_s: 40,
@@ -157,6 +161,18 @@ impl Options {
     /// A cluster of one server with its state in `data_dir`.
     pub fn in_dir(data_dir: impl Into<PathBuf>) -> Self {
         Self { data_dir: data_dir.into(), ..Self::default() }
+    }
+
+    fn check_ranges(&self) -> Result<(), String> {
+        crate::ranges::check(self.cluster_cidr, self.service_cidr)?;
+        let (services, advertise) = (self.service_cidr.primary(), self.advertise);
+        if Family::of(services.addr()) != Family::of(advertise) {
+            // The Service `kubernetes` has an address of that range, and leads to the advertised one.
+            return Err(format!(
+                "the advertised address {advertise} must be of the family of the service CIDR {services}"
+            ));
+        }
+        Ok(())
     }
 
     /// Where the keys are that all servers share.
@@ -227,7 +243,9 @@ impl ControlPlane {
         if options.data_dir.as_os_str().is_empty() {
             return Err(Error::Options("dataDir must be set".to_owned()));
         }
+        options.check_ranges().map_err(Error::Options)?;
         virtual_ip::check(&options).map_err(Error::Options)?;
+        let scheduling = crate::scheduling::options(options.scheduler_config.as_deref())?;
         let pki = Pki::open(&options.authorities())?;
         let stop = CancellationToken::new();
         let mut parts = JoinSet::new();
@@ -284,12 +302,12 @@ impl ControlPlane {
             let context = context(&options, &api, "kube-scheduler", &stop);
             let election = scheduler_election(&options.name, options.leadership_s);
             parts.spawn(async move {
-                lead_scheduler(election, context).await;
+                lead_scheduler(election, scheduling, context).await;
                 ("the scheduler", Ok(()))
             });
         }
         if options.controllers {
-            let cluster = IpNet::V4(options.cluster_cidr);
+            let cluster = options.cluster_cidr;
             let settings = controllers::Options {
                 signing_key: controllers::Secret(pki.ca_key().to_owned()),
                 ..controller_options(cluster, options.node_grace_s, options.leadership_s, pki.ca().to_owned())
@@ -394,11 +412,16 @@ fn context(options: &Options, api: &apiserver::Handle, name: &str, stop: &Cancel
 }
 
 /// Runs the scheduler while this server leads.
-pub(crate) async fn lead_scheduler(options: election::Options, context: Context) {
+pub(crate) async fn lead_scheduler(
+    options: election::Options,
+    scheduling: scheduler::Options,
+    context: Context,
+) {
     let (objects, stop) = (Arc::clone(&context.objects), context.shutdown.clone());
     let term = |fence, term| {
         let context = context.for_term(fence, term);
-        async move { scheduler::Scheduling::default().run(context).await }
+        let plugin = scheduler::Scheduling::new(scheduling.clone());
+        async move { plugin.run(context).await }
     };
     Elector::new(objects, options).run_while_leading(stop, term).await;
 }
@@ -504,7 +527,7 @@ fn store_tls(options: &Options) -> Result<remote::Tls, Error> {
 
 fn registry_options(options: &Options) -> registry::Options {
     registry::Options {
-        service_cidrs: vec![IpNet::V4(options.service_cidr)],
+        service_cidrs: options.service_cidr.iter().collect(),
         cluster_domain: options.domain.clone(),
         pod_security: options.pod_security.clone(),
         deny_service_external_ips: options.deny_service_external_ips,
@@ -549,13 +572,13 @@ fn api_options(options: &Options, pki: &Pki) -> Result<apiserver::Options, Error
 }
 
 pub(crate) fn controller_options(
-    cluster: IpNet,
+    cluster: Cidrs,
     node_grace_s: u64,
     leadership_s: u64,
     ca: String,
 ) -> controllers::Options {
     controllers::Options {
-        cluster_cidr: cluster,
+        cluster_cidrs: cluster.iter().collect(),
         node_grace_seconds: node_grace_s,
         root_ca: ca,
         lease_seconds: leadership_s,

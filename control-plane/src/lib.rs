@@ -25,14 +25,18 @@ pub mod control_plane;
 mod http;
 pub mod join;
 pub mod local;
+mod peers;
 pub mod pki;
 mod presence;
 pub mod program;
+mod ranges;
 pub mod roles;
+mod scheduling;
 mod virtual_ip;
 
 pub use agent::Agent;
 pub use control_plane::{ControlPlane, Error, Options, Peer};
+pub use network::Cidrs;
 
 /// Chooses the process's cryptography. TLS stacks that find no choice, or two, panic at first use; so this is the first
 /// thing every entry point does. Doing it twice is harmless.

@@ -30,7 +30,7 @@ use crate::{
     pod_resources,
     references::References,
     server::Server,
-    shared::{Isolate, Shared},
+    shared::{Isolate, Shared, WriteMetrics},
     sys::{Clock, Facts, Kernel, Linux},
 };
 
@@ -40,6 +40,7 @@ pub struct Agent {
     objects: Arc<dyn Objects>,
     runtime: Arc<dyn cri::Runtime>,
     isolate: Option<Isolate>,
+    metrics: Vec<WriteMetrics>,
     kernel: Arc<dyn Kernel>,
     clock: Clock,
     cpus: Cpus,
@@ -99,6 +100,7 @@ impl Agent {
             objects,
             runtime,
             isolate: None,
+            metrics: Vec::new(),
             kernel,
             clock,
             cpus,
@@ -111,6 +113,12 @@ impl Agent {
     /// Starts containers only after this was asked.
     pub fn isolated_by(mut self, isolate: Isolate) -> Self {
         self.isolate = Some(isolate);
+        self
+    }
+
+    /// Shows these under `/metrics` too.
+    pub fn with_metrics(mut self, metrics: WriteMetrics) -> Self {
+        self.metrics.push(metrics);
         self
     }
 
@@ -152,10 +160,7 @@ impl Agent {
             devices,
             dra: dra::Drivers::load(&self.options),
             services: informers.get::<Service>(),
-            node: RwLock::new(status::Node {
-                ips: vec![self.options.node_ip.to_string()],
-                runtime: runtime_name,
-            }),
+            node: RwLock::new(status::Node { ips: self.options.node_ips(), runtime: runtime_name }),
             statics: RwLock::default(),
             pressure: RwLock::default(),
             shutting_down: watch::Sender::new(false),
@@ -164,6 +169,7 @@ impl Agent {
             options: self.options,
             runtime: self.runtime,
             isolate: self.isolate,
+            metrics: self.metrics,
             cpus: self.cpus,
             credential_providers: self.credential_providers,
             kernel: self.kernel,

@@ -1,13 +1,13 @@
 //! `kontiki server`
 
 use std::{
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     path::PathBuf,
 };
 
 use anyhow::Context;
 use clap::Args;
-use kontiki::{ControlPlane, Options, Peer, join, program};
+use kontiki::{Cidrs, ControlPlane, Options, Peer, join, program};
 
 use crate::join::{Join, SERVER_DIR};
 
@@ -49,6 +49,15 @@ pub struct Server {
     /// Where the etcd API is served to clients with a certificate of the store's authority
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen_etcd: Option<SocketAddr>,
+    /// Addresses of pods: a range of IPv4, of IPv6, or both with a comma between them [default: 10.244.0.0/16]
+    #[arg(long, value_name = "CIDRS")]
+    cluster_cidr: Option<Cidrs>,
+    /// Addresses of Services, in the same families [default: 10.96.0.0/16]
+    #[arg(long, value_name = "CIDRS")]
+    service_cidr: Option<Cidrs>,
+    /// Profiles and extenders of the scheduler, a KubeSchedulerConfiguration of Kubernetes
+    #[arg(long, value_name = "FILE")]
+    scheduler_config: Option<PathBuf>,
     /// What is encrypted in the store, an EncryptionConfiguration of Kubernetes [default: PKI_DIR/encryption.yaml]
     #[arg(long, value_name = "FILE")]
     encryption_provider_config: Option<PathBuf>,
@@ -139,10 +148,15 @@ impl Server {
     pub fn run(self) -> anyhow::Result<()> {
         program::start_log();
         let invitation = self.join.invitation()?;
+        let listens_everywhere = self.config.is_none() && self.listen.is_none();
         let options = self.options()?;
         program::block_on(async move {
-            let options =
+            let mut options =
                 join::server::prepare(options, invitation).await.context("the server cannot join")?;
+            if listens_everywhere && options.advertise.is_ipv6() {
+                // A socket of IPv6 takes IPv4 too.
+                options.listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
+            }
             let stop = program::until_asked_to_stop()?;
             let server = ControlPlane::start(options).await.context("the server cannot start")?;
             Ok(server.run(stop).await?)
@@ -169,6 +183,9 @@ impl Server {
         options.advertise = self.advertise.unwrap_or(options.advertise);
         options.listen_peer = self.listen_peer.or(options.listen_peer);
         options.listen_etcd = self.listen_etcd.or(options.listen_etcd);
+        options.cluster_cidr = self.cluster_cidr.unwrap_or(options.cluster_cidr);
+        options.service_cidr = self.service_cidr.unwrap_or(options.service_cidr);
+        options.scheduler_config = self.scheduler_config.or(options.scheduler_config);
         options.encryption_provider_config =
             self.encryption_provider_config.or(options.encryption_provider_config);
         options.authentication_config = self.authentication_config.or(options.authentication_config);

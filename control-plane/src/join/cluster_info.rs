@@ -5,7 +5,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use ipnet::Ipv4Net;
+use network::Cidrs;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -26,8 +26,8 @@ pub(crate) struct Settings {
     /// The port of the API.
     pub(crate) port: u16,
     pub(crate) virtual_ip: Option<IpAddr>,
-    cluster_cidr: Ipv4Net,
-    service_cidr: Ipv4Net,
+    cluster_cidr: Cidrs,
+    service_cidr: Cidrs,
     domain: String,
 }
 

@@ -15,7 +15,7 @@ pub(crate) mod failure;
 pub(crate) mod kubeconfig;
 pub(crate) mod recent;
 mod service;
-pub(crate) mod trust;
+pub mod trust;
 
 use std::{sync::Arc, time::Duration};
 

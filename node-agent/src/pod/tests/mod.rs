@@ -94,6 +94,7 @@ impl Node {
             options,
             runtime: self.runtime.clone() as Arc<dyn cri::Runtime>,
             isolate: Some(self.isolate()),
+            metrics: Vec::new(),
             client: self.client.clone(),
             recorder,
             kernel: self.kernel.clone(),
