@@ -74,17 +74,19 @@ impl Server {
             Program::Upstream { path, etcd } => {
                 let etcd = Members::start(etcd, 1, pinned).await?;
                 let shown = pki.server("kube-apiserver", &[address.ip()], "cluster.local")?;
-                let signing_key = write("signing.key", &pki.signing_key().read()?)?;
+                let (certificate, key) =
+                    (write("server.crt", &shown.certificate)?, write("server.key", &shown.key)?);
                 let mut command = process::command(path, pinned);
                 command.args([
                     format!("--etcd-servers=http://{}", etcd.targets[0].address),
                     format!("--bind-address={}", address.ip()),
                     format!("--secure-port={}", address.port()),
-                    format!("--tls-cert-file={}", write("server.crt", &shown.certificate)?),
-                    format!("--tls-private-key-file={}", write("server.key", &shown.key)?),
+                    format!("--tls-cert-file={certificate}"),
+                    format!("--tls-private-key-file={key}"),
                     format!("--client-ca-file={}", write("ca.crt", pki.ca())?),
-                    format!("--service-account-key-file={signing_key}"),
-                    format!("--service-account-signing-key-file={signing_key}"),
+                    // It reads no public key from a private one in PKCS #8. No tokens are used here, so any pair will do.
+                    format!("--service-account-key-file={certificate}"),
+                    format!("--service-account-signing-key-file={key}"),
                 ]);
                 command.args(UPSTREAM_FLAGS);
                 (command, Some(etcd))
