@@ -202,7 +202,7 @@ fn check_pods_talk(from: &Node, to: &Node, family: Family) {
 
 #[test]
 fn pods_talk_by_routes_on_one_link_and_by_vxlan_across_a_router() {
-    let Some((_router, [one, two, three])) = cluster("kontiki-vxlan") else { return };
+    let Some((_router, [one, two, three])) = cluster("kontiki-routes") else { return };
     assert!(ip(&one.pod, "link show eth0").contains("mtu 1400"));
     for (family, device, mtu) in [(Family::V4, "kontiki-vxlan4", 1350), (Family::V6, "kontiki-vxlan6", 1330)]
     {
