@@ -1,27 +1,39 @@
 //! What Ingresses and the Gateway API mean. Pure: objects in, decisions out.
 //!
 //! ```text
-//!   Ingress ---ingress--\                 /--> Table per port: node agents serve it
-//!                        >--> Plan ------<
-//!   Gateway, routes --gateway--/          \--> conditions: a controller writes them into the objects' status
+//!   Gateway, routes --gateway--\            /--> port > listener > rule > backend: node agents serve it
+//!                               >--> Plan -<
+//!   Ingress ---ingress---------/            \--> conditions: a controller writes them into the objects' status
 //! ```
 //!
-//! The node agents and the controller use the same code, so that no status promises what no node does.
+//! The node agents and the controller use the same code, so that no status promises what no node does. Gateways are
+//! planned first and Ingresses get what is left, so the controller need not look at Ingresses.
+//!
+//! What asks for a protection that cannot be given is refused, never served without it.
 
+pub mod access;
+pub mod affinity;
 pub mod backends;
 pub mod behaviour;
+pub mod canary;
+pub mod cors;
+#[cfg(test)]
+mod fixtures;
 pub mod gateway;
+pub mod hosts;
 pub mod ingress;
+pub mod limits;
+pub mod material;
+pub mod path;
+pub mod port;
 pub mod table;
+pub mod tls;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::{api::networking::v1::Ingress, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 
-use self::table::Table;
+use self::port::Port;
 
 /// A namespace and a name.
 pub type Key = (String, String);
@@ -31,36 +43,55 @@ pub fn key(metadata: &ObjectMeta) -> Key {
     (metadata.namespace.clone().unwrap_or_default(), metadata.name.clone().unwrap_or_default())
 }
 
-/// What a port does.
-#[derive(Debug, Default)]
-pub struct Port {
-    /// Whether clients speak TLS.
-    pub is_secure: bool,
-    /// Where their requests go.
-    pub table: Table,
+/// Sorts objects so that the one that wins a conflict comes first: the oldest, then by namespace and name.
+fn seniority(metadata: &ObjectMeta) -> impl Ord + use<> {
+    (metadata.creation_timestamp.as_ref().map(|at| at.0), key(metadata))
+}
+
+/// The Ingress or route that a rule comes from.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Owner {
+    /// Its kind.
+    pub kind: &'static str,
+    /// Its namespace and name.
+    pub key: Key,
+}
+
+/// Something that is wrong with an Ingress, for an event.
+#[derive(Clone, Debug)]
+pub struct Fault {
+    /// Which.
+    pub ingress: Arc<Ingress>,
+    /// One word.
+    pub reason: &'static str,
+    /// For people.
+    pub message: String,
 }
 
 /// What the nodes have to do.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// By number.
+    /// Ports of TCP, by number.
     pub ports: BTreeMap<u16, Port>,
-    /// Secrets with certificates, and the hosts each is for; an empty one is for all that have none.
-    pub certificates: BTreeMap<Key, BTreeSet<String>>,
+    /// Ports of UDP, by number.
+    pub udp_ports: BTreeMap<u16, Port>,
     /// What is wrong with Ingresses.
-    pub faults: Vec<(Arc<Ingress>, String)>,
+    pub faults: Vec<Fault>,
 }
 
 impl Plan {
-    /// The table of a port, made when there is none.
-    fn table(&mut self, port: u16, is_secure: bool) -> &mut Table {
-        &mut self.ports.entry(port).or_insert_with(|| Port { is_secure, table: Table::default() }).table
-    }
-
     /// Puts the rules of all ports in order. To be called once all are there.
     #[must_use]
     pub fn ordered(mut self) -> Self {
-        self.ports.values_mut().for_each(|port| port.table.order());
+        let listeners = self.ports.values_mut().flat_map(|port| port.listeners.values_mut());
+        listeners.for_each(|listener| listener.table.order());
         self
+    }
+
+    /// The Ingresses and routes that are served, each as often as it has rules.
+    pub fn owners(&self) -> impl Iterator<Item = &Arc<Owner>> {
+        let listeners =
+            self.ports.values().chain(self.udp_ports.values()).flat_map(|port| port.listeners.values());
+        listeners.flat_map(|listener| listener.table.rules()).map(|rule| &rule.owner)
     }
 }

@@ -1,18 +1,23 @@
-//! Which requests go where. A request belongs to the most exact host, and there to the most exact rule.
+//! Which requests go where. Rules for a more exact host come first, and among them the more exact rule.
 
-use std::{
-    collections::HashMap,
-    net::SocketAddr,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, AtomicUsize, Ordering},
-    },
-};
+use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, Method};
-use regex::Regex;
+use regex::{Regex, RegexBuilder};
 
-use crate::behaviour::Behaviour;
+use crate::{
+    Owner,
+    backends::{Shares, Target},
+    behaviour::Behaviour,
+    canary::Canary,
+    hosts::Hosts,
+    limits,
+};
+
+/// Compiles a regular expression that a user wrote.
+pub(crate) fn regex(text: &str) -> Option<Regex> {
+    RegexBuilder::new(text).size_limit(limits::REGEX_BYTES_MAX).build().ok()
+}
 
 /// How paths are compared.
 #[derive(Clone, Debug)]
@@ -21,8 +26,13 @@ pub enum Path {
     Exact(String),
     /// Whole elements: `/a` is the start of `/a/b`, and not of `/ab`.
     Prefix(String),
-    /// An expression that the start of the path matches.
-    Pattern(Regex),
+    /// A regular expression.
+    Pattern {
+        /// With its anchors.
+        regex: Regex,
+        /// Its length as the user wrote it, by which rules are ordered.
+        length: usize,
+    },
 }
 
 impl Path {
@@ -37,18 +47,18 @@ impl Path {
             Self::Prefix(prefix) => path
                 .strip_prefix(prefix.as_str())
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
-            Self::Pattern(pattern) => pattern.is_match(path),
+            Self::Pattern { regex, .. } => regex.is_match(path),
         }
     }
 
     /// Whole paths before others, long ones before short ones.
     fn order(&self) -> (bool, usize) {
-        let (is_exact, text) = match self {
-            Self::Exact(text) => (true, text.as_str()),
-            Self::Prefix(text) => (false, text.as_str()),
-            Self::Pattern(pattern) => (false, pattern.as_str()),
+        let (is_exact, length) = match self {
+            Self::Exact(text) => (true, text.len()),
+            Self::Prefix(text) => (false, text.len()),
+            Self::Pattern { length, .. } => (false, *length),
         };
-        (!is_exact, usize::MAX - text.len())
+        (!is_exact, usize::MAX - length)
     }
 }
 
@@ -62,7 +72,7 @@ pub enum Text {
 }
 
 impl Text {
-    fn matches(&self, value: &str) -> bool {
+    pub(crate) fn matches(&self, value: &str) -> bool {
         match self {
             Self::Exact(exact) => exact == value,
             Self::Pattern(pattern) => pattern.is_match(value),
@@ -100,91 +110,54 @@ impl Conditions {
     }
 }
 
-/// The pods of a Service's port.
-#[derive(Debug, Default)]
-pub struct Backend {
-    /// Where they listen.
-    pub pods: Vec<SocketAddr>,
-    /// Whether they speak HTTP/2 without TLS.
-    pub speaks_http2: bool,
-    /// Whether there is such a Service; it may have no pods.
-    pub exists: bool,
-    turn: AtomicUsize,
-}
-
-impl Backend {
-    /// Of these pods.
-    pub fn new(pods: Vec<SocketAddr>, speaks_http2: bool) -> Self {
-        Self { pods, speaks_http2, exists: true, turn: AtomicUsize::new(0) }
-    }
-
-    /// The pods in the order in which they are to be tried: each is the first in its turn.
-    pub fn tries(&self) -> impl Iterator<Item = SocketAddr> + '_ {
-        let first = match self.pods.len() {
-            0 => 0,
-            count => self.turn.fetch_add(1, Ordering::Relaxed) % count,
-        };
-        self.pods[first..].iter().chain(&self.pods[..first]).copied()
-    }
-}
-
-/// Backends that share the requests of a rule.
-#[derive(Debug, Default)]
-pub struct Shares {
-    backends: Vec<(u32, Arc<Backend>)>,
-    turn: AtomicU32,
-}
-
-impl Shares {
-    /// By weight; who has none gets nothing.
-    pub fn new(backends: Vec<(u32, Arc<Backend>)>) -> Self {
-        Self {
-            backends: backends.into_iter().filter(|(weight, _)| *weight > 0).collect(),
-            turn: AtomicU32::new(0),
-        }
-    }
-
-    /// One backend for all.
-    pub fn one(backend: Arc<Backend>) -> Self {
-        Self::new(vec![(1, backend)])
-    }
-
-    /// Whose turn it is.
-    pub fn next(&self) -> Option<&Arc<Backend>> {
-        if let [(_, only)] = self.backends.as_slice() {
-            return Some(only);
-        }
-        let total = self.backends.iter().fold(0u32, |sum, (weight, _)| sum.saturating_add(*weight));
-        // A step that has no factor in common with most totals mixes the backends, instead of sending a hundred requests in a row to one.
-        let turn = self.turn.fetch_add(0x9e37_79b1, Ordering::Relaxed);
-        let mut at = ((u64::from(turn) * u64::from(total)) >> 32) as u32;
-        self.backends.iter().find_map(|(weight, backend)| match at.checked_sub(*weight) {
-            Some(left) => {
-                at = left;
-                None
-            }
-            None => Some(backend),
-        })
-    }
-}
-
-/// Where some requests go.
+/// Where some requests, or the connections for a host, go.
 #[derive(Clone, Debug)]
 pub struct Rule {
+    /// The Ingress or route that has it.
+    pub owner: Arc<Owner>,
     /// Which paths.
     pub path: Path,
     /// What else must hold.
     pub conditions: Conditions,
     /// To whom.
     pub backends: Arc<Shares>,
+    /// Who gets some of the requests instead.
+    pub canary: Option<Arc<(Canary, Target)>>,
     /// How.
     pub behaviour: Arc<Behaviour>,
+}
+
+impl Rule {
+    /// A rule for all requests of a path.
+    pub fn new(owner: &Arc<Owner>, path: Path, backends: Shares, behaviour: &Arc<Behaviour>) -> Self {
+        Self {
+            owner: Arc::clone(owner),
+            path,
+            conditions: Conditions::default(),
+            backends: Arc::new(backends),
+            canary: None,
+            behaviour: Arc::clone(behaviour),
+        }
+    }
+
+    /// The backend for a request. A client with a session stays with the backend that has its pod.
+    pub fn target(&self, headers: &HeaderMap, random: u32) -> Option<&Target> {
+        let main = self.backends.pick(random);
+        let Some((canary, other)) = self.canary.as_deref() else { return main };
+        let session = self.behaviour.affinity.as_ref();
+        let has_session =
+            |target: &Target| session.is_some_and(|of| of.pod(headers, &target.backend).is_some());
+        let is_canary = canary.is_asked_for(headers).unwrap_or_else(|| {
+            has_session(other) || (!main.is_some_and(has_session) && canary.weight.includes(random))
+        });
+        if is_canary && !other.backend.pods.is_empty() { Some(other) } else { main }
+    }
 }
 
 /// What is looked at of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Asked<'a> {
-    /// Without its port.
+    /// In lower case, without its port.
     pub host: &'a str,
     /// Without the query.
     pub path: &'a str,
@@ -196,34 +169,16 @@ pub struct Asked<'a> {
     pub headers: &'a HeaderMap,
 }
 
-/// All rules of a port, by host: `example.com`; `*.example.com` for one more label, `**.example.com` for any number; or empty for all others.
+/// All rules of a listener.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
-    hosts: HashMap<String, Vec<Rule>>,
-}
-
-/// What stands for a host in a map: itself, or the nearest wildcard.
-pub fn nearest<'a, T>(hosts: &'a HashMap<String, T>, host: &str) -> Option<&'a T> {
-    let host = host.to_ascii_lowercase();
-    if let Some(found) = hosts.get(&host).filter(|_| !host.is_empty()) {
-        return Some(found);
-    }
-    let mut rest = host.as_str();
-    let mut wildcard = "*.";
-    while let Some((_, parent)) = rest.split_once('.') {
-        let any = || hosts.get(&format!("**.{parent}"));
-        if let Some(found) = hosts.get(&format!("{wildcard}{parent}")).or_else(any) {
-            return Some(found);
-        }
-        (rest, wildcard) = (parent, "**.");
-    }
-    hosts.get("")
+    pub(crate) hosts: Hosts<Vec<Rule>>,
 }
 
 impl Table {
-    /// Adds a rule. Of two that are alike the first stays first.
+    /// Adds a rule for a host, written as [`Hosts`] has it. Of two that are alike the first stays first.
     pub fn add(&mut self, host: &str, rule: Rule) {
-        self.hosts.entry(host.to_ascii_lowercase()).or_default().push(rule);
+        self.hosts.get_or_insert(host, Vec::new).push(rule);
     }
 
     /// Puts the rules in order, as the Gateway API has it.
@@ -242,23 +197,30 @@ impl Table {
 
     /// The rule for a request.
     pub fn find(&self, request: &Asked<'_>) -> Option<&Rule> {
-        let mut rules = nearest(&self.hosts, request.host)?.iter();
+        let mut rules = self.hosts.matching(request.host).flatten();
         rules.find(|rule| rule.path.matches(request.path) && rule.conditions.hold(request))
+    }
+
+    /// The rule for a connection whose content is not looked at.
+    pub fn for_connection(&self, server_name: &str) -> Option<&Rule> {
+        self.hosts.nearest(server_name)?.first()
+    }
+
+    /// All rules.
+    pub fn rules(&self) -> impl Iterator<Item = &Rule> {
+        self.hosts.values().flatten()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::backends::Backend;
 
     fn rule(number: u16, path: Path, conditions: Conditions) -> Rule {
-        let backend = Backend::new(vec![SocketAddr::from(([10, 0, 0, 1], number))], false);
-        Rule {
-            path,
-            conditions,
-            backends: Arc::new(Shares::one(Arc::new(backend))),
-            behaviour: Arc::default(),
-        }
+        let backend = Arc::new(Backend::new(vec![([10, 0, 0, 1], number).into()]));
+        let shares = Shares::one(Target { backend, ..Target::default() });
+        Rule { conditions, ..Rule::new(&Arc::default(), path, shares, &Arc::default()) }
     }
 
     #[test]
@@ -275,7 +237,7 @@ mod tests {
             ("example.com", Path::prefix("/api/"), none()),
             ("example.com", Path::prefix("/api/v2"), none()),
             ("example.com", Path::Exact("/api/v2".into()), none()),
-            ("*.example.com", Path::Pattern(Regex::new("^/v[0-9]+").unwrap()), none()),
+            ("*.example.com", Path::Pattern { regex: regex("^/v[0-9]+").unwrap(), length: 8 }, none()),
             ("example.com", Path::prefix("/api"), post),
             ("example.com", Path::prefix("/api"), gold),
             ("example.com", Path::prefix("/api"), debug),
@@ -294,17 +256,17 @@ mod tests {
                     .collect();
             let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
             let rule = table.find(&Asked { host, path, query, method, headers: &headers })?;
-            Some(rule.backends.next()?.pods[0].port())
+            Some(rule.backends.pick(0)?.backend.pods[0].port())
         };
         for (host, uri, expect) in [
-            ("Example.com", "/", Some(1)),
+            ("example.com", "/", Some(1)),
             ("example.com", "/apis", Some(1)),
             ("example.com", "/api", Some(2)),
             ("example.com", "/api?x&debug", Some(8)),
             ("example.com", "/api/v2", Some(4)),
             ("example.com", "/api/v2/x", Some(3)),
             ("a.example.com", "/v12", Some(5)),
-            ("a.example.com", "/other", None),
+            ("a.example.com", "/other", Some(0)),
             ("a.b.example.com", "/x", Some(0)),
             ("a.b.example.org", "/x", Some(9)),
             ("", "/x", Some(0)),
@@ -313,21 +275,5 @@ mod tests {
         }
         assert_eq!(found(&Method::POST, "example.com", "/api", "gold"), Some(6));
         assert_eq!(found(&Method::GET, "example.com", "/api?debug", "gold"), Some(7));
-    }
-
-    #[test]
-    fn pods_take_turns_and_backends_their_share() {
-        let pods = |count: u16| (1..=count).map(|port| SocketAddr::from(([10, 0, 0, 1], port))).collect();
-        let backend = Backend::new(pods(3), false);
-        let firsts: Vec<u16> = (0..4).map(|_| backend.tries().next().unwrap().port()).collect();
-        assert_eq!(firsts, [1, 2, 3, 1]);
-        assert_eq!((backend.tries().count(), Backend::default().tries().count()), (3, 0));
-
-        let of = |weight: u32, count: u16| (weight, Arc::new(Backend::new(pods(count), false)));
-        let shares = Shares::new(vec![of(90, 1), of(10, 2), of(0, 3)]);
-        let mut counts = [0; 3];
-        (0..1000).for_each(|_| counts[shares.next().unwrap().pods.len() - 1] += 1);
-        assert!((890..=910).contains(&counts[0]) && counts[2] == 0, "{counts:?}");
-        assert!(Shares::default().next().is_none());
     }
 }

@@ -7,6 +7,7 @@
 pub mod escalation;
 pub mod expressions;
 pub mod impersonate;
+mod ingress;
 pub mod node;
 pub mod policy;
 pub mod rbac;

@@ -9,7 +9,7 @@ use api::{GroupVersionResource, selector::FieldSelector};
 use registry::{Encoded, Registry, references};
 use serde_json::Value;
 
-use super::Decision;
+use super::{Decision, ingress};
 use crate::request::Attributes;
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
@@ -80,6 +80,11 @@ const SHARED: &[(&str, &str, &str)] = &[
     ("gateway.networking.k8s.io", "gateways", "get list watch"),
     ("gateway.networking.k8s.io", "httproutes", "get list watch"),
     ("gateway.networking.k8s.io", "grpcroutes", "get list watch"),
+    ("gateway.networking.k8s.io", "tlsroutes", "get list watch"),
+    ("gateway.networking.k8s.io", "tcproutes", "get list watch"),
+    ("gateway.networking.k8s.io", "udproutes", "get list watch"),
+    ("gateway.networking.k8s.io", "listenersets", "get list watch"),
+    ("gateway.networking.k8s.io", "backendtlspolicies", "get list watch"),
     ("gateway.networking.k8s.io", "referencegrants", "get list watch"),
     ("node.k8s.io", "runtimeclasses", "get list watch"),
     ("storage.k8s.io", "csidrivers", "get list watch"),
@@ -205,62 +210,9 @@ fn referenced(registry: &Registry, name: &str, what: &Attributes) -> Decision {
     }
     let found =
         pods_of(registry, name, &what.namespace).iter().any(|pod| names(pod, &what.resource, &what.name))
-            || what.resource == "secrets"
-                && (is_certificate(registry, what)
-                    || of_gateway(registry, what)
-                    || of_volume(registry, name, what));
+            || ingress::is_served(registry, what)
+            || what.resource == "secrets" && of_volume(registry, name, what);
     if found { allow() } else { refuse(no_relationship(name)) }
-}
-
-/// All objects of a resource of version 1 in a namespace.
-fn decoded(registry: &Registry, group: &str, resource: &str, namespace: &str) -> Vec<Value> {
-    let all = registry.cached(&GroupVersionResource::new(group, "v1", resource));
-    let all = all.iter().flat_map(|all| all.in_namespace(namespace));
-    all.filter_map(|object| serde_json::from_slice(&object.json).ok()).collect()
-}
-
-/// Whether an Ingress that the nodes serve shows the certificate of a Secret.
-fn is_certificate(registry: &Registry, what: &Attributes) -> bool {
-    let objects =
-        |resource: &str, namespace: &str| decoded(registry, "networking.k8s.io", resource, namespace);
-    let classes = objects("ingressclasses", "");
-    let is_ours = |name: &str| {
-        let class = classes.iter().find(|class| text(class, "/metadata/name") == name);
-        class.is_some_and(|class| text(class, "/spec/controller") == api::INGRESS_CONTROLLER)
-    };
-    let shows = |ingress: &Value| {
-        let certificates = ingress.pointer("/spec/tls").and_then(Value::as_array);
-        certificates.into_iter().flatten().any(|one| text(one, "/secretName") == what.name)
-    };
-    let class_of = |ingress: &Value| match text(ingress, "/spec/ingressClassName") {
-        "" => api::meta::annotation(ingress, "kubernetes.io/ingress.class").unwrap_or_default().to_owned(),
-        name => name.to_owned(),
-    };
-    objects("ingresses", &what.namespace).iter().any(|ingress| shows(ingress) && is_ours(&class_of(ingress)))
-}
-
-/// The same for listeners of Gateways. Certificates of other namespaces would need a grant, and are not given out.
-fn of_gateway(registry: &Registry, what: &Attributes) -> bool {
-    let objects =
-        |resource: &str, namespace: &str| decoded(registry, "gateway.networking.k8s.io", resource, namespace);
-    let list = |object: &Value, pointer: &str| {
-        object.pointer(pointer).and_then(Value::as_array).cloned().unwrap_or_default()
-    };
-    let classes = objects("gatewayclasses", "");
-    let is_ours = |gateway: &Value| {
-        let name = text(gateway, "/spec/gatewayClassName");
-        let class = classes.iter().find(|class| text(class, "/metadata/name") == name);
-        class.is_some_and(|class| text(class, "/spec/controllerName") == api::GATEWAY_CONTROLLER)
-    };
-    let shows = |gateway: &Value| {
-        let listeners = list(gateway, "/spec/listeners");
-        let mut named = listeners.iter().flat_map(|listener| list(listener, "/tls/certificateRefs"));
-        named.any(|one| {
-            text(&one, "/name") == what.name
-                && ["", what.namespace.as_str()].contains(&text(&one, "/namespace"))
-        })
-    };
-    objects("gateways", &what.namespace).iter().any(|gateway| shows(gateway) && is_ours(gateway))
 }
 
 /// Secrets that a storage driver needs on the node, in the source of a PersistentVolume.

@@ -12,6 +12,12 @@ use serde_json::Value;
 /// The group.
 pub const GROUP: &str = "gateway.networking.k8s.io";
 
+/// Kinds whose status is kept as it came.
+pub trait WithStatus {
+    /// The status.
+    fn status(&self) -> &Value;
+}
+
 macro_rules! kind {
     ($(#[$doc:meta])* $name:ident, $spec:ty, $version:literal, $plural:literal, $scope:ty) => {
         $(#[$doc])*
@@ -33,6 +39,12 @@ macro_rules! kind {
             const VERSION: &'static str = $version;
             const URL_PATH_SEGMENT: &'static str = $plural;
             type Scope = $scope;
+        }
+
+        impl WithStatus for $name {
+            fn status(&self) -> &Value {
+                &self.status
+            }
         }
 
         impl Metadata for $name {
@@ -66,6 +78,26 @@ kind!(
     GRPCRoute, RouteSpec, "v1", "grpcroutes", NamespaceResourceScope
 );
 kind!(
+    /// Where connections of TLS go, by their server name.
+    TLSRoute, RouteSpec, "v1", "tlsroutes", NamespaceResourceScope
+);
+kind!(
+    /// Where connections of TCP go.
+    TCPRoute, RouteSpec, "v1", "tcproutes", NamespaceResourceScope
+);
+kind!(
+    /// Where datagrams of UDP go.
+    UDPRoute, RouteSpec, "v1", "udproutes", NamespaceResourceScope
+);
+kind!(
+    /// More listeners for a Gateway.
+    ListenerSet, ListenerSetSpec, "v1", "listenersets", NamespaceResourceScope
+);
+kind!(
+    /// Says that the pods of a Service are spoken to by TLS.
+    BackendTLSPolicy, BackendTlsSpec, "v1", "backendtlspolicies", NamespaceResourceScope
+);
+kind!(
     /// Lets objects of other namespaces name those of this one.
     ReferenceGrant, GrantSpec, "v1", "referencegrants", NamespaceResourceScope
 );
@@ -76,6 +108,8 @@ kind!(
 pub struct ClassSpec {
     /// Who serves its Gateways.
     pub controller_name: String,
+    /// Settings for the controller. Ours takes none.
+    pub parameters_ref: Value,
 }
 
 /// Of a Gateway.
@@ -86,6 +120,34 @@ pub struct GatewaySpec {
     pub gateway_class_name: String,
     /// Its ports.
     pub listeners: Vec<Listener>,
+    /// Addresses that it asks for, each with `type` and `value`.
+    pub addresses: Vec<Value>,
+    /// May have a `parametersRef`.
+    pub infrastructure: Value,
+    /// Which ListenerSets may add to it; none when missing.
+    pub allowed_listeners: AllowedRoutes,
+    /// Has `frontend`, for the certificates of clients, and `backend`, for its own as a client.
+    pub tls: Value,
+}
+
+/// Of a ListenerSet.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ListenerSetSpec {
+    /// Its Gateway.
+    pub parent_ref: ParentRef,
+    /// Its ports.
+    pub listeners: Vec<Listener>,
+}
+
+/// Of a BackendTLSPolicy.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct BackendTlsSpec {
+    /// Services of its namespace; `sectionName` names one port.
+    pub target_refs: Vec<ParentRef>,
+    /// Has `hostname`, `subjectAltNames`, and `caCertificateRefs` or `wellKnownCACertificates`.
+    pub validation: Value,
 }
 
 /// A port with a host.
@@ -189,7 +251,7 @@ pub struct ParentRef {
     pub port: Option<i32>,
 }
 
-/// Of a route. What HTTP and gRPC have of their own is told apart in `rules`.
+/// Of a route. What the kinds have of their own is told apart in `rules`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct RouteSpec {
@@ -213,6 +275,8 @@ pub struct RouteRule {
     pub backend_refs: Vec<ObjectRef>,
     /// Times they may take.
     pub timeouts: BTreeMap<String, String>,
+    /// When they are sent again. Only the experimental channel has it.
+    pub retry: Value,
 }
 
 /// What must hold for a request.

@@ -1,236 +1,248 @@
-//! Which listeners are open, and which routes may use them.
+//! One listener: whether it gets its port and host, which routes it takes, and its certificates.
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use api::selector::LabelSelector;
-use k8s_openapi::api::core::v1::Namespace;
+use rustls::{crypto::aws_lc_rs::default_provider, server::WebPkiClientVerifier};
 
 use super::{
-    Condition, ListenerStatus, Objects, Route,
-    kinds::{GROUP, Gateway, Listener, ParentRef},
+    Condition, ListenerStatus, Objects,
+    kinds::{GROUP, Gateway, Listener, RouteKind},
 };
-use crate::{Key, Plan, Port, key};
+use crate::{
+    Key, Owner, Plan, key,
+    limits::RESERVED_PORTS,
+    material::Lookup,
+    port::{self, Mode, Port, Transport},
+    tls::{ClientValidation, Identity},
+};
 
-/// Kinds of routes that listeners can take.
-const KINDS: [&str; 2] = ["HTTPRoute", "GRPCRoute"];
+/// A Gateway or a ListenerSet.
+#[derive(Clone)]
+pub(super) struct Parent<'a> {
+    pub owner: Owner,
+    /// Itself, or the Gateway of the set.
+    pub gateway: &'a Gateway,
+    /// What the Gateway shows to pods.
+    pub client_certificate: Option<Identity>,
+}
 
 /// A listener of one of our Gateways.
 pub(super) struct Open<'a> {
+    pub parent: Owner,
     pub gateway: Key,
-    listener: &'a Listener,
+    pub listener: &'a Listener,
     pub status: ListenerStatus,
-    /// The port, unless it cannot be served.
-    port: Option<u16>,
 }
 
-/// What became of a route's wish.
-pub(super) enum Attached {
-    /// Ports, and hosts of the listeners.
-    To(Vec<(u16, Option<String>)>),
-    /// Why not.
-    No(&'static str, &'static str),
-}
-
-/// Looks at all listeners, opens ports and asks for certificates.
-pub(super) fn open<'a>(
-    plan: &mut Plan,
-    objects: &'a Objects,
-    has_secret: &dyn Fn(&Key) -> bool,
-) -> Vec<Open<'a>> {
-    let mut gateways: Vec<&Gateway> = objects.ours().map(|gateway| &**gateway).collect();
-    gateways.sort_by_key(|one| (one.metadata.creation_timestamp.as_ref().map(|at| at.0), key(&one.metadata)));
-    let mut taken = BTreeSet::new();
-    let mut all = Vec::new();
-    for gateway in gateways {
-        for listener in &gateway.spec.listeners {
-            let mut conditions = Vec::new();
-            let port = accept(plan, listener, &mut taken, &mut conditions);
-            let (kinds, references) = references(plan, objects, gateway, listener, has_secret);
-            let is_served = port.is_some() && (references.holds || !kinds.is_empty());
-            conditions.push(references);
-            conditions.push(match is_served {
-                true => Condition::yes("Programmed"),
-                false => Condition::no("Programmed", "Invalid", "see the other conditions"),
-            });
-            let status = ListenerStatus { name: listener.name.clone(), kinds, attached: 0, conditions };
-            all.push(Open {
-                gateway: key(&gateway.metadata),
-                listener,
-                status,
-                port: port.filter(|_| is_served),
-            });
-        }
+impl Open<'_> {
+    /// What the nodes do for it, if it is served.
+    pub fn served<'p>(&self, plan: &'p mut Plan) -> Option<&'p mut port::Listener> {
+        let number = u16::try_from(self.listener.port).ok().filter(|_| self.status.holds("Programmed"))?;
+        let ports = if self.listener.protocol == "UDP" { &mut plan.udp_ports } else { &mut plan.ports };
+        ports.get_mut(&number)?.listeners.get_mut(&host_of(self.listener))
     }
-    all
 }
 
-/// The port of a listener that can be served.
-fn accept(
-    plan: &mut Plan,
-    listener: &Listener,
-    taken: &mut BTreeSet<(i32, Option<String>)>,
-    conditions: &mut Vec<Condition>,
-) -> Option<u16> {
-    let is_secure = listener.protocol == "HTTPS";
+/// What a protocol means here.
+#[derive(Clone, Copy)]
+struct Protocol {
+    transport: Transport,
+    mode: Mode,
+    /// Of routes.
+    kinds: &'static [&'static str],
+}
+
+fn protocol(listener: &Listener) -> Option<Protocol> {
     let passes = listener.tls.as_ref().is_some_and(|tls| tls.mode.as_deref() == Some("Passthrough"));
-    let port =
-        u16::try_from(listener.port).ok().filter(|_| (is_secure && !passes) || listener.protocol == "HTTP");
-    let Some(port) = port else {
-        let why = "listeners have the protocols HTTP and HTTPS, the latter with TLS that ends here";
-        conditions.push(Condition::no("Accepted", "UnsupportedProtocol", why));
-        return None;
+    let (transport, mode, kinds): (_, _, &[&str]) = match (listener.protocol.as_str(), passes) {
+        ("HTTP", _) => (Transport::Http, Mode::Http, &["HTTPRoute", "GRPCRoute"]),
+        ("HTTPS", false) => (Transport::Tls, Mode::Http, &["HTTPRoute", "GRPCRoute"]),
+        ("TLS", false) => (Transport::Tls, Mode::Terminate, &["TLSRoute"]),
+        ("TLS", true) => (Transport::Tls, Mode::Passthrough, &["TLSRoute"]),
+        ("TCP", _) => (Transport::Tcp, Mode::Passthrough, &["TCPRoute"]),
+        ("UDP", _) => (Transport::Udp, Mode::Passthrough, &["UDPRoute"]),
+        _ => return None,
     };
-    let place = plan.ports.entry(port).or_insert_with(|| Port { is_secure, ..Port::default() });
-    if place.is_secure != is_secure {
-        conditions.push(Condition::no("Accepted", "PortUnavailable", "the port has another protocol"));
-        conditions.push(Condition { holds: true, ..Condition::no("Conflicted", "ProtocolConflict", "") });
-        return None;
-    }
-    if !taken.insert((listener.port, listener.hostname.clone())) {
-        conditions.push(Condition::no(
-            "Accepted",
-            "PortUnavailable",
-            "another listener has this port and host",
-        ));
-        conditions.push(Condition { holds: true, ..Condition::no("Conflicted", "HostnameConflict", "") });
-        return None;
-    }
-    conditions.push(Condition::yes("Accepted"));
-    conditions.push(Condition::no("Conflicted", "NoConflicts", ""));
-    Some(port)
+    Some(Protocol { transport, mode, kinds })
 }
 
-/// Which kinds a listener takes, and whether what it names is there.
-fn references(
-    plan: &mut Plan,
-    objects: &Objects,
-    gateway: &Gateway,
-    listener: &Listener,
-    has_secret: &dyn Fn(&Key) -> bool,
-) -> (Vec<&'static str>, Condition) {
-    const RESOLVED: &str = "ResolvedRefs";
+impl<'a> Parent<'a> {
+    /// Adds listeners to the plan.
+    pub fn open(
+        &self,
+        plan: &mut Plan,
+        objects: &Objects,
+        listeners: &'a [Listener],
+        lookup: Lookup<'_>,
+    ) -> Vec<Open<'a>> {
+        let open = listeners.iter().map(|listener| {
+            let mut status = ListenerStatus {
+                name: listener.name.clone(),
+                kinds: Vec::new(),
+                attached: 0,
+                conditions: Vec::new(),
+            };
+            let mut faults = Vec::new();
+            match protocol(listener) {
+                Some(protocol) => {
+                    let served = self.prepare(objects, listener, protocol, lookup, &mut faults);
+                    status.kinds = kinds(listener, protocol, &mut faults);
+                    let is_valid = served.mode != Mode::Closed && !status.kinds.is_empty();
+                    if !is_valid {
+                        faults.push(Condition::no("Programmed", "Invalid", "see the other conditions"));
+                    }
+                    // A conflict says the most, so it comes first.
+                    faults.splice(
+                        ..0,
+                        take_port(plan, listener, listeners, protocol, served).err().into_iter().flatten(),
+                    );
+                }
+                None => faults.extend(refused(
+                    "UnsupportedProtocol",
+                    "the protocols are HTTP, HTTPS, TLS, TCP and UDP",
+                )),
+            }
+            let usual = ["Accepted", "ResolvedRefs", "Programmed"].map(Condition::yes);
+            for usual in usual.into_iter().chain([Condition::no("Conflicted", "NoConflicts", "")]) {
+                status
+                    .conditions
+                    .push(faults.iter().find(|fault| fault.kind == usual.kind).cloned().unwrap_or(usual));
+            }
+            Open { parent: self.owner.clone(), gateway: key(&self.gateway.metadata), listener, status }
+        });
+        open.collect()
+    }
+
+    /// What the nodes do for a listener, without routes yet. It is closed if its TLS cannot be as it asks.
+    fn prepare(
+        &self,
+        objects: &Objects,
+        listener: &Listener,
+        protocol: Protocol,
+        lookup: Lookup<'_>,
+        faults: &mut Vec<Condition>,
+    ) -> port::Listener {
+        let client_certificate = self.client_certificate.clone();
+        let mut served = port::Listener {
+            mode: protocol.mode,
+            client_certificate,
+            is_of_gateway: true,
+            ..Default::default()
+        };
+        if protocol.transport != Transport::Tls || protocol.mode == Mode::Passthrough {
+            return served;
+        }
+        const INVALID: &str = "InvalidCertificateRef";
+        let named = listener.tls.iter().flat_map(|tls| &tls.certificate_refs);
+        match named
+            .map(|one| objects.identity(&self.owner, one, lookup, INVALID))
+            .collect::<Result<Vec<_>, _>>()
+        {
+            Ok(none) if none.is_empty() => {
+                faults.push(Condition::unresolved(INVALID, "it names no certificate"))
+            }
+            Ok(certificates) => served.certificates = certificates,
+            Err(fault) => faults.push(fault),
+        }
+        let mut is_valid = !served.certificates.is_empty();
+        if protocol.mode == Mode::Http {
+            match self.client_validation(objects, listener.port, lookup, faults) {
+                Ok(validation) => served.client_validation = validation,
+                Err(fault) => {
+                    faults.push(fault);
+                    is_valid = false;
+                }
+            }
+        }
+        port::Listener { mode: if is_valid { protocol.mode } else { Mode::Closed }, ..served }
+    }
+
+    /// What the Gateway asks of the clients of a port of HTTPS.
+    fn client_validation(
+        &self,
+        objects: &Objects,
+        port: i32,
+        lookup: Lookup<'_>,
+        faults: &mut Vec<Condition>,
+    ) -> Result<Option<ClientValidation>, Condition> {
+        let frontend = &self.gateway.spec.tls["frontend"];
+        let own = frontend["perPort"].as_array().into_iter().flatten().find(|one| one["port"] == port);
+        let validation = &own.map_or(&frontend["default"], |own| &own["tls"])["validation"];
+        if validation.is_null() {
+            return Ok(None);
+        }
+        let gateway = Owner { kind: "Gateway", key: key(&self.gateway.metadata) };
+        let found = objects.authorities(&gateway, validation, lookup, "InvalidCACertificateKind");
+        faults.extend(found.fault);
+        let provider = Arc::new(default_provider());
+        let verifier = found
+            .roots
+            .and_then(|roots| WebPkiClientVerifier::builder_with_provider(roots, provider).build().ok());
+        let verifier = verifier
+            .ok_or_else(|| Condition::no("Accepted", "NoValidCACertificate", "no authority can be read"))?;
+        let lets_all_in = validation["mode"] == "AllowInsecureFallback";
+        Ok((!lets_all_in).then(|| ClientValidation { version: found.version.into(), verifier }))
+    }
+}
+
+/// Which kinds of routes a listener takes.
+fn kinds(listener: &Listener, protocol: Protocol, faults: &mut Vec<Condition>) -> Vec<&'static str> {
     let wanted = &listener.allowed_routes.kinds;
-    let is_known = |kind: &&'static str| {
-        let names = |one: &super::kinds::RouteKind| {
-            one.kind == **kind && one.group.as_deref().unwrap_or(GROUP) == GROUP
-        };
-        wanted.is_empty() || wanted.iter().any(names)
+    let means =
+        |one: &RouteKind, kind: &str| one.kind == kind && one.group.as_deref().unwrap_or(GROUP) == GROUP;
+    if let Some(other) = wanted.iter().find(|one| !protocol.kinds.iter().any(|kind| means(one, kind))) {
+        let why = format!("the protocol {} takes no {}", listener.protocol, other.kind);
+        faults.push(Condition::unresolved("InvalidRouteKinds", why));
+    }
+    let is_wanted = |kind: &&str| wanted.is_empty() || wanted.iter().any(|one| means(one, kind));
+    protocol.kinds.iter().copied().filter(is_wanted).collect()
+}
+
+/// Gives a listener its port and host, or says who has them. `siblings` are the listeners of the same object.
+fn take_port(
+    plan: &mut Plan,
+    listener: &Listener,
+    siblings: &[Listener],
+    Protocol { transport, .. }: Protocol,
+    served: port::Listener,
+) -> Result<(), Vec<Condition>> {
+    let is_udp = transport == Transport::Udp;
+    if let Some((port, of)) = RESERVED_PORTS.iter().find(|(port, _)| *port == listener.port && !is_udp) {
+        return Err(refused("PortUnavailable", &format!("port {port} of the nodes is that of {of}")));
+    }
+    let number =
+        u16::try_from(listener.port).map_err(|_| refused("PortUnavailable", "there is no such port"))?;
+    let conflict = |reason, why| {
+        let mut conditions = refused(reason, why);
+        conditions.push(Condition::because("Conflicted", reason, why));
+        conditions
     };
-    let kinds: Vec<&'static str> = KINDS.iter().copied().filter(is_known).collect();
-    if wanted.len() > kinds.len() {
-        return (
-            kinds,
-            Condition::no(RESOLVED, "InvalidRouteKinds", "it names kinds of routes that are not served"),
-        );
+    // Among the listeners of one object nobody is the older, so none of them wins.
+    let mut others = siblings.iter().filter(|other| other.port == listener.port).filter_map(protocol);
+    let is_disputed =
+        others.any(|other| other.transport != transport && (other.transport == Transport::Udp) == is_udp);
+    let ports = if is_udp { &mut plan.udp_ports } else { &mut plan.ports };
+    if is_disputed || ports.get(&number).is_some_and(|port| port.transport != transport) {
+        return Err(conflict("ProtocolConflict", "another listener has this port with another protocol"));
     }
-    let (namespace, _) = key(&gateway.metadata);
-    let certificates = listener.tls.iter().flat_map(|tls| &tls.certificate_refs);
-    for one in certificates.filter(|_| listener.protocol == "HTTPS") {
-        let target = (one.namespace.clone().unwrap_or_else(|| namespace.clone()), one.name.clone());
-        let is_secret = one.group.as_deref().unwrap_or_default().is_empty()
-            && one.kind.as_deref().unwrap_or("Secret") == "Secret";
-        if is_secret && !objects.permits((GROUP, "Gateway", &namespace), ("", "Secret"), &target) {
-            let why = format!("no ReferenceGrant lets it name Secret \"{}/{}\"", target.0, target.1);
-            return (Vec::new(), Condition::no(RESOLVED, "RefNotPermitted", why));
-        }
-        if !is_secret || !has_secret(&target) {
-            let why = format!("there is no certificate \"{}/{}\"", target.0, target.1);
-            return (Vec::new(), Condition::no(RESOLVED, "InvalidCertificateRef", why));
-        }
-        let host = hosts_key(listener.hostname.as_deref().unwrap_or_default());
-        plan.certificates.entry(target).or_default().insert(host);
+    let (listeners, host) =
+        (&mut ports.entry(number).or_insert_with(|| Port::new(transport)).listeners, host_of(listener));
+    if listeners.get(&host).is_some() {
+        return Err(conflict("HostnameConflict", "another listener has this port and host"));
     }
-    (kinds, Condition::yes(RESOLVED))
+    listeners.get_or_insert(&host, || served);
+    Ok(())
 }
 
-/// Attaches a route to the listeners that a reference means; nothing when it means no Gateway of ours.
-pub(super) fn attach(
-    open: &mut [Open<'_>],
-    objects: &Objects,
-    route: Route<'_>,
-    parent: &ParentRef,
-) -> Option<Attached> {
-    let is_gateway = parent.group.as_deref().unwrap_or(GROUP) == GROUP
-        && parent.kind.as_deref().unwrap_or("Gateway") == "Gateway";
-    let (own, _) = key(route.metadata);
-    let gateway = (parent.namespace.clone().unwrap_or_else(|| own.clone()), parent.name.clone());
-    let mut of_gateway: Vec<&mut Open<'_>> =
-        open.iter_mut().filter(|one| is_gateway && one.gateway == gateway).collect();
-    if of_gateway.is_empty() {
-        return None;
-    }
-    of_gateway.retain(|one| {
-        parent.section_name.as_ref().is_none_or(|name| *name == one.listener.name)
-            && parent.port.is_none_or(|port| port == one.listener.port)
-    });
-    if of_gateway.is_empty() {
-        return Some(Attached::No("NoMatchingParent", "the Gateway has no such listener"));
-    }
-    let namespace =
-        objects.namespaces.iter().find(|one| one.metadata.name.as_ref() == Some(&own)).map(|one| &**one);
-    of_gateway.retain(|one| one.status.kinds.contains(&route.kind) && lets_in(one, &own, namespace));
-    if of_gateway.is_empty() {
-        return Some(Attached::No(
-            "NotAllowedByListeners",
-            "no listener of the Gateway takes such routes from here",
-        ));
-    }
-    of_gateway
-        .retain(|one| !common_hosts(one.listener.hostname.as_deref(), &route.spec.hostnames).is_empty());
-    if of_gateway.is_empty() {
-        return Some(Attached::No(
-            "NoMatchingListenerHostname",
-            "no listener of the Gateway is for these hosts",
-        ));
-    }
-    let to = of_gateway.into_iter().filter_map(|one| {
-        let port = one.port?;
-        one.status.attached += 1;
-        Some((port, one.listener.hostname.clone()))
-    });
-    Some(Attached::To(to.collect()))
+fn refused(reason: &'static str, why: &str) -> Vec<Condition> {
+    ["Accepted", "Programmed"].map(|kind| Condition::no(kind, reason, why)).into()
 }
 
-fn lets_in(open: &Open<'_>, from: &str, namespace: Option<&Namespace>) -> bool {
-    let allowed = &open.listener.allowed_routes.namespaces;
-    match allowed.from.as_deref() {
-        Some("All") => true,
-        Some("Selector") => {
-            let selector = allowed.selector.as_ref().and_then(|selector| serde_json::to_value(selector).ok());
-            let selector = selector.and_then(|selector| LabelSelector::from_object(&selector).ok());
-            let labels = namespace.and_then(|namespace| namespace.metadata.labels.as_ref());
-            selector.is_some_and(|selector| {
-                selector.matches_with(|label| labels.and_then(|labels| labels.get(label)).map(String::as_str))
-            })
-        }
-        _ => open.gateway.0 == from,
-    }
+fn host_of(listener: &Listener) -> String {
+    hosts_key(listener.hostname.as_deref().unwrap_or_default())
 }
 
-/// Hosts that a listener and a route have in common, as a table has them. Empty stands for all.
-pub(super) fn common_hosts(listener: Option<&str>, route: &[String]) -> Vec<String> {
-    let listener = listener.unwrap_or_default();
-    if route.is_empty() {
-        return vec![hosts_key(listener)];
-    }
-    let common = |host: &String| -> Option<String> {
-        let covers = |wide: &str, narrow: &str| {
-            wide.is_empty()
-                || wide == narrow
-                || wide.strip_prefix('*').is_some_and(|end| narrow.ends_with(end) && narrow != end)
-        };
-        if covers(listener, host) {
-            Some(hosts_key(host))
-        } else if covers(host, listener) {
-            Some(hosts_key(listener))
-        } else {
-            None
-        }
-    };
-    route.iter().filter_map(common).collect()
-}
-
-/// Here a wildcard stands for any number of labels.
-fn hosts_key(host: &str) -> String {
+/// A host as [`crate::hosts::Hosts`] has it: here a wildcard stands for any number of labels.
+pub(super) fn hosts_key(host: &str) -> String {
     if host.starts_with("*.") { format!("*{host}") } else { host.to_owned() }
 }

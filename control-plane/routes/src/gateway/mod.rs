@@ -1,27 +1,37 @@
 //! What Gateways and their routes mean, in the order of the specification: listeners, who may attach, rules.
 //!
-//! Served are HTTPRoutes and GRPCRoutes on listeners with the protocols HTTP and HTTPS. What is not is said in the conditions.
+//! All Gateways share the addresses of the nodes. So a listener can conflict with that of another Gateway, and the
+//! older Gateway wins.
 
+mod attachment;
+mod backend_tls;
+mod filters;
 pub mod kinds;
 mod listeners;
+mod matches;
+mod parents;
+mod references;
 mod rules;
+mod status;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
-
-use k8s_openapi::{api::core::v1::Namespace, apimachinery::pkg::apis::meta::v1::ObjectMeta};
-
-use self::{
-    kinds::{GRPCRoute, Gateway, GatewayClass, HTTPRoute, ParentRef, ReferenceGrant, RouteSpec},
-    listeners::{Attached, common_hosts},
-};
-use crate::{Key, Plan, backends::Backends, key};
+use std::{collections::BTreeSet, sync::Arc};
 
 pub use api::GATEWAY_CONTROLLER as CONTROLLER;
+use k8s_openapi::{api::core::v1::Namespace, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+
+pub use self::status::{Condition, FEATURES, ListenerStatus, ParentStatus, Statuses, Summary};
+use self::{
+    attachment::{attach, common_hosts},
+    backend_tls::Policies,
+    kinds::{
+        BackendTLSPolicy, GRPCRoute, Gateway, GatewayClass, HTTPRoute, ListenerSet, ReferenceGrant,
+        RouteSpec, TCPRoute, TLSRoute, UDPRoute,
+    },
+    listeners::Open,
+};
+use crate::{Owner, Plan, backends::Backends, key, material::Lookup, seniority};
 
 /// All that Gateways are made of.
 #[derive(Default)]
@@ -30,73 +40,27 @@ pub struct Objects {
     pub classes: Vec<Arc<GatewayClass>>,
     /// Gateways of all classes.
     pub gateways: Vec<Arc<Gateway>>,
+    /// More listeners for them.
+    pub listener_sets: Vec<Arc<ListenerSet>>,
     /// Routes.
     pub http_routes: Vec<Arc<HTTPRoute>>,
     /// Routes.
     pub grpc_routes: Vec<Arc<GRPCRoute>>,
+    /// Routes.
+    pub tls_routes: Vec<Arc<TLSRoute>>,
+    /// Routes.
+    pub tcp_routes: Vec<Arc<TCPRoute>>,
+    /// Routes.
+    pub udp_routes: Vec<Arc<UDPRoute>>,
+    /// Which backends speak TLS.
+    pub backend_tls_policies: Vec<Arc<BackendTLSPolicy>>,
     /// Grants.
     pub grants: Vec<Arc<ReferenceGrant>>,
     /// For their labels.
     pub namespaces: Vec<Arc<Namespace>>,
 }
 
-/// A statement about an object, as conditions make it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Condition {
-    /// `Accepted` and others.
-    pub kind: &'static str,
-    /// Whether it is so.
-    pub holds: bool,
-    /// One word.
-    pub reason: &'static str,
-    /// For people.
-    pub message: String,
-}
-
-impl Condition {
-    fn yes(kind: &'static str) -> Self {
-        Self { kind, holds: true, reason: kind, message: String::new() }
-    }
-
-    fn no(kind: &'static str, reason: &'static str, message: impl Into<String>) -> Self {
-        Self { kind, holds: false, reason, message: message.into() }
-    }
-}
-
-/// What is said about a listener.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ListenerStatus {
-    /// Its name.
-    pub name: String,
-    /// Kinds of routes it takes.
-    pub kinds: Vec<&'static str>,
-    /// How many have it.
-    pub attached: usize,
-    /// About it.
-    pub conditions: Vec<Condition>,
-}
-
-/// What is said about the attachment of a route.
-#[derive(Clone, Debug)]
-pub struct ParentStatus {
-    /// Which.
-    pub parent: ParentRef,
-    /// About it.
-    pub conditions: Vec<Condition>,
-}
-
-/// What a controller writes.
-#[derive(Debug, Default)]
-pub struct Statuses {
-    /// By Gateway.
-    pub gateways: BTreeMap<Key, Vec<ListenerStatus>>,
-    /// By HTTPRoute.
-    pub http_routes: BTreeMap<Key, Vec<ParentStatus>>,
-    /// By GRPCRoute.
-    pub grpc_routes: BTreeMap<Key, Vec<ParentStatus>>,
-}
-
-/// A route of either kind.
+/// A route of any kind.
 #[derive(Clone, Copy)]
 struct Route<'a> {
     kind: &'static str,
@@ -105,89 +69,82 @@ struct Route<'a> {
 }
 
 impl Objects {
-    /// The Gateways that the nodes serve.
+    /// The Gateways of our classes.
     pub fn ours(&self) -> impl Iterator<Item = &Arc<Gateway>> {
         let ours = self.classes.iter().filter(|class| class.spec.controller_name == CONTROLLER);
         let ours: BTreeSet<&str> = ours.filter_map(|class| class.metadata.name.as_deref()).collect();
         self.gateways.iter().filter(move |gateway| ours.contains(gateway.spec.gateway_class_name.as_str()))
     }
 
-    /// Whether a ReferenceGrant lets an object of one namespace name one of another.
-    fn permits(&self, from: (&str, &str, &str), to: (&str, &str), target: &Key) -> bool {
-        let (group, kind, namespace) = from;
-        namespace == target.0
-            || self.grants.iter().filter(|grant| grant.metadata.namespace.as_ref() == Some(&target.0)).any(
-                |grant| {
-                    let from = grant.spec.from.iter();
-                    let mut from =
-                        from.map(|from| (from.group.as_str(), from.kind.as_str(), from.namespace.as_str()));
-                    let mut to_it =
-                        grant.spec.to.iter().filter(|one| (one.group.as_str(), one.kind.as_str()) == to);
-                    from.any(|from| from == (group, kind, namespace))
-                        && to_it.any(|one| one.name.as_ref().is_none_or(|name| *name == target.1))
-                },
-            )
-    }
-
+    /// The oldest first: of rules that are alike, its rule counts.
     fn routes(&self) -> Vec<Route<'_>> {
-        let http = self.http_routes.iter().map(|route| Route {
-            kind: "HTTPRoute",
-            metadata: &route.metadata,
-            spec: &route.spec,
-        });
-        let grpc = self.grpc_routes.iter().map(|route| Route {
-            kind: "GRPCRoute",
-            metadata: &route.metadata,
-            spec: &route.spec,
-        });
-        let mut all: Vec<_> = http.chain(grpc).collect();
-        // Of rules that are alike the oldest route's counts.
-        all.sort_by_key(|route| {
-            (route.metadata.creation_timestamp.as_ref().map(|at| at.0), key(route.metadata))
-        });
+        let route = |kind, metadata, spec| Route { kind, metadata, spec };
+        let mut all = Vec::new();
+        all.extend(self.http_routes.iter().map(|one| route("HTTPRoute", &one.metadata, &one.spec)));
+        all.extend(self.grpc_routes.iter().map(|one| route("GRPCRoute", &one.metadata, &one.spec)));
+        all.extend(self.tls_routes.iter().map(|one| route("TLSRoute", &one.metadata, &one.spec)));
+        all.extend(self.tcp_routes.iter().map(|one| route("TCPRoute", &one.metadata, &one.spec)));
+        all.extend(self.udp_routes.iter().map(|one| route("UDPRoute", &one.metadata, &one.spec)));
+        all.sort_by_cached_key(|route| seniority(route.metadata));
         all
     }
 }
 
 impl Plan {
-    /// Adds all Gateways that are ours, and answers what is to be said about them and their routes. `has_secret` tells whether there is a
-    /// certificate; `taken` are ports that something else has.
+    /// Adds all Gateways that are ours, and answers what is to be said about them, their routes and policies.
     pub fn add_gateways(
         &mut self,
         objects: &Objects,
         backends: &mut Backends<'_>,
-        has_secret: &dyn Fn(&Key) -> bool,
+        lookup: Lookup<'_>,
     ) -> Statuses {
         let mut statuses = Statuses::default();
-        let mut open = listeners::open(self, objects, has_secret);
+        let mut open = parents::open(self, objects, lookup, &mut statuses);
+        let mut policies = Policies::new(&objects.backend_tls_policies, lookup);
         for route in objects.routes() {
-            let resolved = rules::read(route, objects, backends);
-            let mut said = Vec::new();
-            for parent in &route.spec.parent_refs {
-                let Some(attached) = listeners::attach(&mut open, objects, route, parent) else { continue };
-                let accepted = match attached {
-                    Attached::To(listeners) => {
-                        for (port, hostname) in listeners {
-                            let hosts = common_hosts(hostname.as_deref(), &route.spec.hostnames);
-                            let table = &mut self.ports.get_mut(&port).expect("its listener is open").table;
-                            for host in &hosts {
-                                resolved.rules.iter().for_each(|rule| table.add(host, rule.clone()));
-                            }
-                        }
-                        resolved.accepted.clone()
-                    }
-                    Attached::No(reason, why) => Condition::no("Accepted", reason, why),
-                };
-                let conditions = vec![accepted, resolved.references.clone()];
-                said.push(ParentStatus { parent: parent.clone(), conditions });
-            }
-            let of_kind =
-                if route.kind == "HTTPRoute" { &mut statuses.http_routes } else { &mut statuses.grpc_routes };
-            of_kind.insert(key(route.metadata), said);
+            let parents = self.add_route(route, &mut open, objects, backends, &mut policies);
+            statuses.routes.insert(Owner { kind: route.kind, key: key(route.metadata) }, parents);
         }
-        for listener in open {
-            statuses.gateways.entry(listener.gateway).or_default().push(listener.status);
+        for Open { parent, status, .. } in open {
+            statuses.summaries.entry(parent).or_default().listeners.push(status);
         }
+        statuses.policies = policies.statuses();
         statuses
+    }
+
+    fn add_route(
+        &mut self,
+        route: Route<'_>,
+        open: &mut [Open<'_>],
+        objects: &Objects,
+        backends: &mut Backends<'_>,
+        policies: &mut Policies<'_>,
+    ) -> Vec<ParentStatus> {
+        let references = route.spec.parent_refs.iter();
+        let parents: Vec<_> =
+            references.filter_map(|parent| Some((parent, attach(open, objects, route, parent)?))).collect();
+        if parents.is_empty() {
+            return Vec::new();
+        }
+        let read = rules::read(route, objects, backends, policies);
+        // Two references may mean the same listener.
+        let listeners: BTreeSet<usize> =
+            parents.iter().flat_map(|(_, found)| found).flatten().copied().collect();
+        for at in listeners {
+            let open = &mut open[at];
+            open.status.attached += usize::from(read.accepted.holds);
+            read.services.iter().for_each(|service| policies.note_use(service, &open.gateway));
+            let Some(listener) = open.served(self) else { continue };
+            for host in common_hosts(open.listener.hostname.as_deref(), &route.spec.hostnames) {
+                read.rules.iter().for_each(|rule| listener.table.add(&host, rule.clone()));
+            }
+        }
+        let statuses = parents.into_iter().map(|(parent, found)| {
+            let partly = read.partly_invalid.clone().filter(|_| found.is_ok());
+            let accepted = found.err().unwrap_or_else(|| read.accepted.clone());
+            let conditions = [accepted, read.references.clone()].into_iter().chain(partly).collect();
+            ParentStatus { parent: parent.clone(), conditions }
+        });
+        statuses.collect()
     }
 }

@@ -1,248 +1,156 @@
-//! The rules of a route: matches, filters and backends.
+//! The rules of a route, with their backends.
 
-use std::{sync::Arc, time::Duration};
-
-use http::{HeaderName, HeaderValue, Method};
-use regex::Regex;
-use serde_json::Value;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
     Condition, Objects, Route,
-    kinds::{GROUP, Match, ObjectRef, RouteRule, ValueMatch},
+    backend_tls::Policies,
+    filters,
+    kinds::{Match, ObjectRef, RouteRule},
+    matches,
 };
 use crate::{
-    backends::{Backends, PortRef},
-    behaviour::{Behaviour, HeaderChanges, Place, Redirect, Rewrite},
+    Key, Owner,
+    backends::{Backends, PortRef, Shares, Target},
+    behaviour::Behaviour,
     key,
-    table::{Backend, Conditions, Path, Rule, Shares, Text},
+    table::Rule,
 };
+
+/// Has the requests of a route written to the nodes' logs.
+const ACCESS_LOG: &str = "kontiki.io/enable-access-log";
 
 /// A route that was read.
 pub(super) struct Read {
     pub rules: Vec<Rule>,
-    /// Whether all of it can be followed.
+    /// Whether any of it can be followed.
     pub accepted: Condition,
+    /// Set if only some of its rules can.
+    pub partly_invalid: Option<Condition>,
     /// Whether all that it names is there.
     pub references: Condition,
+    /// The Services that it leads to.
+    pub services: BTreeSet<Key>,
 }
 
-/// Reads all rules. One that cannot be followed is left out, and the route is not accepted; backends that are missing get their share of
-/// failures, as the specification has it.
-pub(super) fn read(route: Route<'_>, objects: &Objects, backends: &mut Backends<'_>) -> Read {
-    let mut read = Read {
-        rules: Vec::new(),
-        accepted: Condition::yes("Accepted"),
-        references: Condition::yes("ResolvedRefs"),
-    };
-    for rule in &route.spec.rules {
-        let behaviour = match behaviour(rule) {
-            Ok(behaviour) => behaviour,
-            Err(why) => {
-                read.accepted = Condition::no("Accepted", "UnsupportedValue", why);
-                continue;
-            }
-        };
-        let speaks_http2 = route.kind == "GRPCRoute";
-        let behaviour = Arc::new(Behaviour { speaks_http2, ..behaviour });
-        let shares = Arc::new(shares(route, rule, objects, backends, &mut read.references));
-        let everything = [Match::default()];
-        for one in if rule.matches.is_empty() { &everything[..] } else { &rule.matches } {
-            match matches(one, speaks_http2) {
-                Ok((path, conditions)) => read.rules.push(Rule {
-                    path,
-                    conditions,
-                    backends: Arc::clone(&shares),
-                    behaviour: Arc::clone(&behaviour),
-                }),
-                Err(why) => read.accepted = Condition::no("Accepted", "UnsupportedValue", why),
-            }
-        }
-    }
-    read
+struct Reader<'r, 'b, 'p> {
+    owner: Arc<Owner>,
+    logs_access: bool,
+    objects: &'r Objects,
+    backends: &'r mut Backends<'b>,
+    policies: &'r mut Policies<'p>,
+    references: Condition,
+    services: BTreeSet<Key>,
 }
 
-fn shares(
+/// Reads all rules. A filter that cannot be followed is not skipped, since it may be meant to protect: its requests fail.
+/// So does the share of a backend that is missing, as the specification has it.
+pub(super) fn read(
     route: Route<'_>,
-    rule: &RouteRule,
     objects: &Objects,
     backends: &mut Backends<'_>,
-    references: &mut Condition,
-) -> Shares {
-    let (namespace, _) = key(route.metadata);
-    let mut find = |one: &ObjectRef| -> Result<Arc<Backend>, Condition> {
-        let no = |reason, why: String| Condition::no("ResolvedRefs", reason, why);
-        let kind = one.kind.as_deref().unwrap_or("Service");
-        if !one.group.as_deref().unwrap_or_default().is_empty() || kind != "Service" {
-            return Err(no("InvalidKind", format!("backends of the kind {kind} are not served")));
+    policies: &mut Policies<'_>,
+) -> Read {
+    let owner = Arc::new(Owner { kind: route.kind, key: key(route.metadata) });
+    let logs_access = route
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|all| all.get(ACCESS_LOG))
+        .is_some_and(|is| is == "true");
+    let (references, services) = (Condition::yes("ResolvedRefs"), BTreeSet::new());
+    let mut reader = Reader { owner, logs_access, objects, backends, policies, references, services };
+    let (mut rules, mut faults) = (Vec::new(), Vec::new());
+    for (number, rule) in route.spec.rules.iter().enumerate() {
+        faults.extend(reader.rule(rule, &mut rules).err().map(|why| format!("Dropped Rule {number}: {why}")));
+    }
+    let (accepted, partly_invalid) = match faults.len() {
+        0 => (Condition::yes("Accepted"), None),
+        all if all == route.spec.rules.len() => {
+            (Condition::no("Accepted", "UnsupportedValue", faults.join("; ")), None)
         }
-        let target = (one.namespace.clone().unwrap_or_else(|| namespace.clone()), one.name.clone());
-        if !objects.permits((GROUP, route.kind, &namespace), ("", "Service"), &target) {
-            let why = format!("no ReferenceGrant lets it name Service \"{}/{}\"", target.0, target.1);
-            return Err(no("RefNotPermitted", why));
-        }
-        let port = PortRef::Number(one.port.unwrap_or_default());
-        backends.find(target, port).map_err(|why| no("BackendNotFound", why))
+        _ => (
+            Condition::yes("Accepted"),
+            Some(Condition::because("PartiallyInvalid", "UnsupportedValue", faults.join("; "))),
+        ),
     };
-    let shares = rule.backend_refs.iter().map(|one| {
-        let backend = find(one).unwrap_or_else(|fault| {
-            *references = fault;
-            Arc::default()
-        });
-        (one.weight.unwrap_or(1), backend)
-    });
-    Shares::new(shares.collect())
+    Read { rules, accepted, partly_invalid, references: reader.references, services: reader.services }
 }
 
-fn matches(one: &Match, is_grpc: bool) -> Result<(Path, Conditions), String> {
-    let mut conditions = Conditions::default();
-    let path = if is_grpc {
-        conditions.method = Some(Method::POST);
-        called(&one.method)?
-    } else {
-        if let Some(method) = one.method.as_str() {
-            conditions.method = Some(method.parse().map_err(|_| format!("{method:?} is no method"))?);
-        }
-        match &one.path {
-            None => Path::prefix("/"),
-            Some(path) => read_path(path)?,
-        }
-    };
-    for header in &one.headers {
-        let name: HeaderName = header.name.parse().map_err(|_| format!("{:?} is no header", header.name))?;
-        // Of two for the same header the first counts.
-        if !conditions.headers.iter().any(|(known, _)| *known == name) {
-            conditions.headers.push((name, text(header)?));
-        }
+impl Reader<'_, '_, '_> {
+    fn is_grpc(&self) -> bool {
+        self.owner.kind == "GRPCRoute"
     }
-    for parameter in &one.query_params {
-        if !conditions.query.iter().any(|(known, _)| *known == parameter.name) {
-            conditions.query.push((parameter.name.clone(), text(parameter)?));
-        }
-    }
-    Ok((path, conditions))
-}
 
-fn read_path(path: &ValueMatch) -> Result<Path, String> {
-    let value = if path.value.is_empty() { "/" } else { &path.value };
-    match path.kind.as_deref().unwrap_or("PathPrefix") {
-        "Exact" => Ok(Path::Exact(value.to_owned())),
-        "PathPrefix" => Ok(Path::prefix(value)),
-        "RegularExpression" => pattern(value).map(Path::Pattern),
-        other => Err(format!("paths cannot be compared by {other}")),
-    }
-}
-
-/// The path by which a method of gRPC is called.
-fn called(method: &Value) -> Result<Path, String> {
-    let part = |name: &str| method.get(name).and_then(Value::as_str).filter(|part| !part.is_empty());
-    let (service, name) = (part("service"), part("method"));
-    if part("type") == Some("RegularExpression") {
-        let any = "[^/]+";
-        return pattern(&format!("/{}/{}", service.unwrap_or(any), name.unwrap_or(any))).map(Path::Pattern);
-    }
-    match (service, name) {
-        (None, None) => Ok(Path::prefix("/")),
-        (Some(service), None) => Ok(Path::prefix(&format!("/{service}"))),
-        (Some(service), Some(name)) => Ok(Path::Exact(format!("/{service}/{name}"))),
-        (None, Some(name)) => pattern(&format!("/[^/]+/{}", regex::escape(name))).map(Path::Pattern),
-    }
-}
-
-fn text(of: &ValueMatch) -> Result<Text, String> {
-    match of.kind.as_deref().unwrap_or("Exact") {
-        "Exact" => Ok(Text::Exact(of.value.clone())),
-        "RegularExpression" => pattern(&of.value).map(Text::Pattern),
-        other => Err(format!("values cannot be compared by {other}")),
-    }
-}
-
-fn pattern(text: &str) -> Result<Regex, String> {
-    Regex::new(&format!("^(?:{text})$")).map_err(|_| format!("{text:?} is no regular expression"))
-}
-
-fn behaviour(rule: &RouteRule) -> Result<Behaviour, String> {
-    // Redirects are asked for with a filter.
-    let mut behaviour = Behaviour { redirects_to_tls: false, ..Behaviour::default() };
-    for filter in &rule.filters {
-        let kind = filter["type"].as_str().unwrap_or_default();
-        match kind {
-            "RequestHeaderModifier" => behaviour.request_headers = headers(&filter["requestHeaderModifier"])?,
-            "ResponseHeaderModifier" => {
-                behaviour.answer_headers = headers(&filter["responseHeaderModifier"])?
+    /// Adds one rule for each match.
+    fn rule(&mut self, rule: &RouteRule, to: &mut Vec<Rule>) -> Result<(), String> {
+        let (behaviour, shares, mut result) = match self.action(rule) {
+            Ok((behaviour, shares)) => (behaviour, shares, Ok(())),
+            Err(why) => {
+                (Behaviour { refusal: Some(500), ..Behaviour::default() }, Shares::default(), Err(why))
             }
-            "RequestRedirect" => behaviour.redirect = Some(redirect(&filter["requestRedirect"])?),
-            "URLRewrite" => {
-                let rewrite = &filter["urlRewrite"];
-                let host = rewrite["hostname"].as_str().map(HeaderValue::from_str).transpose();
-                behaviour.rewrite_host = host.map_err(|_| "the hostname is no header")?;
-                behaviour.rewrite = new_path(&rewrite["path"])?;
-            }
-            other => return Err(format!("the filter {other} is not served")),
-        }
-    }
-    if rule.backend_refs.iter().any(|backend| !backend.filters.is_empty()) {
-        return Err("filters of single backends are not served".into());
-    }
-    // A request has at least the time of one try.
-    let limits = ["request", "backendRequest"].iter().filter_map(|name| rule.timeouts.get(*name));
-    let limits = limits.map(|text| duration(text).ok_or_else(|| format!("{text:?} is no duration")));
-    let shortest = limits.collect::<Result<Vec<_>, _>>()?.into_iter().filter(|limit| !limit.is_zero()).min();
-    behaviour.answer_timeout = shortest.unwrap_or(behaviour.answer_timeout);
-    Ok(behaviour)
-}
-
-/// As the Gateway API writes durations: up to four numbers with h, m, s or ms.
-fn duration(text: &str) -> Option<Duration> {
-    let mut rest = text;
-    let mut sum = Duration::ZERO;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-        let number: u64 = rest[..digits].parse().ok()?;
-        let unit = &rest[digits..];
-        let end = unit.find(|c: char| c.is_ascii_digit()).unwrap_or(unit.len());
-        sum += match &unit[..end] {
-            "h" => Duration::from_secs(number.checked_mul(3600)?),
-            "m" => Duration::from_secs(number.checked_mul(60)?),
-            "s" => Duration::from_secs(number),
-            "ms" => Duration::from_millis(number),
-            _ => return None,
         };
-        rest = &unit[end..];
+        let (behaviour, backends) = (Arc::new(behaviour), Arc::new(shares));
+        let everything = [Match::default()];
+        for one in if rule.matches.is_empty() { &everything[..] } else { &rule.matches } {
+            match matches::read(one, self.is_grpc()) {
+                Ok((path, conditions)) => to.push(Rule {
+                    owner: Arc::clone(&self.owner),
+                    path,
+                    conditions,
+                    backends: Arc::clone(&backends),
+                    canary: None,
+                    behaviour: Arc::clone(&behaviour),
+                }),
+                Err(why) => result = Err(why),
+            }
+        }
+        result
     }
-    (!text.is_empty()).then_some(sum)
-}
 
-fn headers(changes: &Value) -> Result<HeaderChanges, String> {
-    let read = |one: &Value| -> Result<(HeaderName, HeaderValue), String> {
-        let (name, value) =
-            (one["name"].as_str().unwrap_or_default(), one["value"].as_str().unwrap_or_default());
-        let both = name.parse::<HeaderName>().ok().zip(HeaderValue::from_str(value).ok());
-        both.ok_or_else(|| format!("{name:?}: {value:?} is no header"))
-    };
-    let list = |name: &str| changes[name].as_array().into_iter().flatten();
-    let names = list("remove").filter_map(|name| name.as_str()?.parse().ok());
-    Ok(HeaderChanges {
-        set: list("set").map(read).collect::<Result<_, _>>()?,
-        add: list("add").map(read).collect::<Result<_, _>>()?,
-        remove: names.collect(),
-    })
-}
+    /// What happens to the requests of a rule, and where they go.
+    fn action(&mut self, rule: &RouteRule) -> Result<(Behaviour, Shares), String> {
+        let mut behaviour = Behaviour {
+            timeouts: filters::timeouts(rule, self.is_grpc())?,
+            retry: filters::retry(&rule.retry)?,
+            logs_access: self.logs_access,
+            ..Behaviour::default()
+        };
+        filters::add(&mut behaviour, &rule.filters, &mut |mirror| self.target(mirror))?;
+        let mut shares = Shares::default();
+        for one in &rule.backend_refs {
+            let mut target = self.target(one).unwrap_or_default();
+            if !one.filters.is_empty() {
+                let mut own = behaviour.clone();
+                filters::add(&mut own, &one.filters, &mut |mirror| self.target(mirror))?;
+                target.behaviour = Some(Arc::new(own));
+            }
+            shares.0.push((one.weight.unwrap_or(1), target));
+        }
+        Ok((behaviour, shares))
+    }
 
-fn redirect(of: &Value) -> Result<Redirect, String> {
-    let text = |name: &str| of[name].as_str().map(str::to_owned);
-    let port = of["port"].as_u64().and_then(|port| u16::try_from(port).ok());
-    let code = of["statusCode"].as_u64().and_then(|code| u16::try_from(code).ok()).unwrap_or(302);
-    let to =
-        Place::Parts { scheme: text("scheme"), host: text("hostname"), port, path: new_path(&of["path"])? };
-    Ok(Redirect { code, to })
-}
+    /// The backend that a reference means, unless it cannot be used.
+    fn target(&mut self, one: &ObjectRef) -> Option<Target> {
+        let (service, mut target) = self.find(one).map_err(|fault| self.references = fault).ok()?;
+        target.speaks_http2 |= self.is_grpc();
+        if !matches!(self.owner.kind, "TCPRoute" | "UDPRoute") {
+            let tls = self.policies.find(self.objects, &service, &target.backend.port_name);
+            self.services.insert(service);
+            // A backend whose policy is not valid is not asked in plain text instead.
+            target.tls = tls.transpose().ok()?;
+        }
+        Some(target)
+    }
 
-fn new_path(of: &Value) -> Result<Option<Rewrite>, String> {
-    let text = |name: &str| of[name].as_str().unwrap_or_default().to_owned();
-    match of["type"].as_str() {
-        None => Ok(None),
-        Some("ReplaceFullPath") => Ok(Some(Rewrite::Whole(text("replaceFullPath")))),
-        Some("ReplacePrefixMatch") => Ok(Some(Rewrite::Prefix(text("replacePrefixMatch")))),
-        Some(other) => Err(format!("paths cannot be changed by {other}")),
+    fn find(&mut self, one: &ObjectRef) -> Result<(Key, Target), Condition> {
+        if !one.is("Service") {
+            return Err(Condition::unresolved("InvalidKind", "only Services are served as backends"));
+        }
+        let service = self.objects.permitted(&self.owner, "Service", one)?;
+        let protocol = if self.owner.kind == "UDPRoute" { "UDP" } else { "TCP" };
+        let found =
+            self.backends.find(service.clone(), PortRef::Number(one.port.unwrap_or_default()), protocol);
+        Ok((service, found.map_err(|why| Condition::unresolved("BackendNotFound", why))?.into()))
     }
 }

@@ -1,16 +1,18 @@
 //! Connections to pods, which are used again. One HTTP/1.1 connection has one request at a time, one of HTTP/2 many.
 
+mod connect;
+mod verify;
+
 use std::{
     collections::HashMap,
     net::SocketAddr,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
-    time::Duration,
 };
 
 use bytes::Bytes;
-use http::{Request, Response, StatusCode};
+use http::{Request, Response, StatusCode, Uri, Version, header};
 use http_body::{Body, Frame, SizeHint};
 use hyper::{
     body::Incoming,
@@ -18,9 +20,10 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use tokio::{net::TcpStream, time::Instant};
+use tokio::time::Instant;
 
-use crate::limits;
+pub use self::connect::{Dialer, Stream};
+use crate::{limits, request_body::RequestBody};
 
 /// Why a pod did not answer.
 #[derive(Debug, thiserror::Error)]
@@ -36,57 +39,66 @@ pub enum Error {
     Timeout,
 }
 
-struct Idle<B> {
-    sender: http1::SendRequest<B>,
+/// An error, with the request if the pod has seen nothing of it.
+pub type Failed = (Error, Option<Box<Request<RequestBody>>>);
+
+/// Connections with the same key can stand in for each other: they lead to one pod, and both ends proved the same.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Peer {
+    address: SocketAddr,
+    tls: Option<Arc<str>>,
+    certificate: Option<Arc<str>>,
+}
+
+struct Idle {
+    sender: http1::SendRequest<RequestBody>,
     since: Instant,
 }
 
-/// The connections that are not in use.
-pub struct Pool<B> {
-    idle: Arc<Mutex<HashMap<SocketAddr, Vec<Idle<B>>>>>,
-    shared: Mutex<HashMap<SocketAddr, http2::SendRequest<B>>>,
+/// The connections that are not in use. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Pool(Arc<Connections>);
+
+#[derive(Default)]
+struct Connections {
+    idle: Mutex<HashMap<Peer, Vec<Idle>>>,
+    shared: Mutex<HashMap<Peer, http2::SendRequest<RequestBody>>>,
 }
 
-impl<B> Default for Pool<B> {
-    fn default() -> Self {
-        Self { idle: Arc::default(), shared: Mutex::default() }
-    }
-}
-
-impl<B> Pool<B>
-where
-    B: Body<Data = Bytes> + Send + Unpin + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    /// Sends a request to a pod. It comes back with an error after which another pod may be asked.
+impl Pool {
+    /// Sends a request to a pod. It has a `Host` and a path, or is one that came back.
     pub async fn send(
         &self,
         to: SocketAddr,
-        speaks_http2: bool,
-        connect_timeout: Duration,
-        request: Request<B>,
-    ) -> Result<Response<Answer<B>>, (Error, Option<Request<B>>)> {
-        if speaks_http2 {
-            self.send_shared(to, connect_timeout, request).await
+        by: Dialer<'_>,
+        mut request: Request<RequestBody>,
+    ) -> Result<Response<Answer>, Failed> {
+        let tls = by.target.tls.as_ref().map(|tls| Arc::clone(&tls.version));
+        let certificate = by.certificate.filter(|_| tls.is_some()).map(|own| Arc::clone(&own.version));
+        let peer = Peer { address: to, tls, certificate };
+        if by.target.speaks_http2 {
+            move_host_to_uri(&mut request, peer.tls.is_some());
+            Box::pin(self.send_shared(peer, by, request)).await
         } else {
-            self.send_alone(to, connect_timeout, request).await
+            *request.version_mut() = Version::HTTP_11;
+            self.send_alone(peer, by, request).await
         }
     }
 
     async fn send_alone(
         &self,
-        to: SocketAddr,
-        connect_timeout: Duration,
-        mut request: Request<B>,
-    ) -> Result<Response<Answer<B>>, (Error, Option<Request<B>>)> {
+        to: Peer,
+        by: Dialer<'_>,
+        mut request: Request<RequestBody>,
+    ) -> Result<Response<Answer>, Failed> {
         loop {
-            let kept = self.take(to);
+            let kept = self.take(&to);
             let is_new = kept.is_none();
             let mut sender = match kept {
                 Some(sender) => sender,
-                None => match connect(to, connect_timeout).await {
+                None => match Box::pin(connect(to.address, by)).await {
                     Ok(sender) => sender,
-                    Err(why) => return Err((why, Some(request))),
+                    Err(why) => return Err((why, Some(request.into()))),
                 },
             };
             // A connection that was given back is ready as soon as its last answer is over, or it has ended.
@@ -96,7 +108,7 @@ where
             match sender.try_send_request(request).await {
                 Ok(answer) => {
                     let is_changed = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
-                    let home = (!is_changed).then(|| (Arc::clone(&self.idle), to, sender));
+                    let home = (!is_changed).then(|| (self.clone(), to, sender));
                     let mut answer = answer.map(|body| Answer { body, home });
                     if answer.body().body.is_end_stream() {
                         answer.body_mut().go_home();
@@ -106,7 +118,7 @@ where
                 Err(mut failed) => match failed.take_message() {
                     // The pod closed the connection at the same moment. It saw nothing of the request.
                     Some(back) if !is_new => request = back,
-                    back => return Err((Error::Broken(failed.into_error()), back)),
+                    back => return Err((Error::Broken(failed.into_error()), back.map(Box::new))),
                 },
             }
         }
@@ -114,69 +126,67 @@ where
 
     async fn send_shared(
         &self,
-        to: SocketAddr,
-        connect_timeout: Duration,
-        request: Request<B>,
-    ) -> Result<Response<Answer<B>>, (Error, Option<Request<B>>)> {
-        let known = self.shared.lock().get(&to).filter(|sender| !sender.is_closed()).cloned();
+        to: Peer,
+        by: Dialer<'_>,
+        request: Request<RequestBody>,
+    ) -> Result<Response<Answer>, Failed> {
+        let known = self.0.shared.lock().get(&to).filter(|sender| !sender.is_closed()).cloned();
         let mut sender = match known {
             Some(sender) => sender,
-            None => match connect_shared(to, connect_timeout).await {
+            None => match connect_shared(to.address, by).await {
                 Ok(sender) => {
-                    let mut shared = self.shared.lock();
-                    shared.retain(|_, sender| !sender.is_closed());
-                    shared.insert(to, sender.clone());
+                    self.0.shared.lock().insert(to, sender.clone());
                     sender
                 }
-                Err(why) => return Err((why, Some(request))),
+                Err(why) => return Err((why, Some(request.into()))),
             },
         };
         match sender.try_send_request(request).await {
             Ok(answer) => Ok(answer.map(|body| Answer { body, home: None })),
             Err(mut failed) => {
-                let back = failed.take_message();
+                let back = failed.take_message().map(Box::new);
                 Err((Error::Broken(failed.into_error()), back))
             }
         }
     }
 
-    fn take(&self, to: SocketAddr) -> Option<http1::SendRequest<B>> {
-        let mut idle = self.idle.lock();
-        let kept = idle.get_mut(&to)?;
+    fn take(&self, to: &Peer) -> Option<http1::SendRequest<RequestBody>> {
+        let mut idle = self.0.idle.lock();
+        let kept = idle.get_mut(to)?;
         // The one that was used last: the others grow old and go.
         while let Some(last) = kept.pop() {
             if !last.sender.is_closed() && last.since.elapsed() < limits::IDLE_TIMEOUT {
                 return Some(last.sender);
             }
         }
-        idle.remove(&to);
+        idle.remove(to);
         None
     }
 
     /// Forgets connections that nobody has used for long.
     pub fn sweep(&self) {
-        self.idle.lock().retain(|_, kept| {
+        self.0.idle.lock().retain(|_, kept| {
             kept.retain(|one| !one.sender.is_closed() && one.since.elapsed() < limits::IDLE_TIMEOUT);
             !kept.is_empty()
         });
-        self.shared.lock().retain(|_, sender| !sender.is_closed());
+        self.0.shared.lock().retain(|_, sender| !sender.is_closed());
     }
 }
 
-async fn dial(to: SocketAddr, timeout: Duration) -> Result<TokioIo<TcpStream>, Error> {
-    let stream = tokio::time::timeout(timeout, TcpStream::connect(to)).await;
-    let stream = stream.map_err(|_| Error::Connect("no connection in time".into()))?;
-    let stream = stream.map_err(|why| Error::Connect(why.to_string()))?;
-    _ = stream.set_nodelay(true);
-    Ok(TokioIo::new(stream))
+/// HTTP/2 has scheme and host in the URI.
+fn move_host_to_uri(request: &mut Request<RequestBody>, is_secure: bool) {
+    *request.version_mut() = Version::HTTP_2;
+    let Some(host) = request.headers_mut().remove(header::HOST) else { return };
+    let uri = Uri::builder().scheme(if is_secure { "https" } else { "http" }).authority(host.as_bytes());
+    if let Ok(uri) =
+        uri.path_and_query(request.uri().path_and_query().map_or("/", |path| path.as_str())).build()
+    {
+        *request.uri_mut() = uri;
+    }
 }
 
-async fn connect<B>(to: SocketAddr, timeout: Duration) -> Result<http1::SendRequest<B>, Error>
-where
-    B: Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    let stream = dial(to, timeout).await?;
+async fn connect(to: SocketAddr, by: Dialer<'_>) -> Result<http1::SendRequest<RequestBody>, Error> {
+    let stream = TokioIo::new(by.dial(to, Some(b"http/1.1")).await?);
     let (sender, connection) = http1::handshake(stream).await.map_err(Error::Broken)?;
     tokio::spawn(async move {
         if let Err(why) = connection.with_upgrades().await {
@@ -186,12 +196,8 @@ where
     Ok(sender)
 }
 
-async fn connect_shared<B>(to: SocketAddr, timeout: Duration) -> Result<http2::SendRequest<B>, Error>
-where
-    B: Body<Data = Bytes> + Send + Unpin + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    let stream = dial(to, timeout).await?;
+async fn connect_shared(to: SocketAddr, by: Dialer<'_>) -> Result<http2::SendRequest<RequestBody>, Error> {
+    let stream = TokioIo::new(by.dial(to, Some(b"h2")).await?);
     let mut builder = http2::Builder::new(TokioExecutor::new());
     let (sender, connection) =
         builder.timer(TokioTimer::new()).handshake(stream).await.map_err(Error::Broken)?;
@@ -203,18 +209,16 @@ where
     Ok(sender)
 }
 
-type Home<B> = (Arc<Mutex<HashMap<SocketAddr, Vec<Idle<B>>>>>, SocketAddr, http1::SendRequest<B>);
-
 /// The body of an answer. At its end the connection goes back to the others; dropped before, it is closed.
-pub struct Answer<B> {
+pub struct Answer {
     body: Incoming,
-    home: Option<Home<B>>,
+    home: Option<(Pool, Peer, http1::SendRequest<RequestBody>)>,
 }
 
-impl<B> Answer<B> {
+impl Answer {
     fn go_home(&mut self) {
-        let Some((idle, to, sender)) = self.home.take() else { return };
-        let mut idle = idle.lock();
+        let Some((pool, to, sender)) = self.home.take() else { return };
+        let mut idle = pool.0.idle.lock();
         let kept = idle.entry(to).or_default();
         if kept.len() < limits::IDLE_PER_POD_MAX {
             kept.push(Idle { sender, since: Instant::now() });
@@ -222,10 +226,7 @@ impl<B> Answer<B> {
     }
 }
 
-impl<B> Body for Answer<B>
-where
-    B: Unpin,
-{
+impl Body for Answer {
     type Data = Bytes;
     type Error = hyper::Error;
 

@@ -1,0 +1,312 @@
+//! The Secrets and ConfigMaps that every node reads because it serves Ingresses and Gateways.
+//!
+//! The rules are those by which the crate `routes` reads them: an object of our class names them, and if they are in
+//! another namespace, a ReferenceGrant there allows it.
+
+use api::{GroupVersionResource, meta::annotation, selector::LabelSelector};
+use registry::Registry;
+use serde_json::Value;
+
+use crate::request::Attributes;
+
+const NETWORKING: &str = "networking.k8s.io";
+const GATEWAY_API: &str = "gateway.networking.k8s.io";
+
+/// The annotations by which an Ingress names its users and passwords.
+const AUTH_SECRET: [&str; 3] = [
+    "kontiki.io/auth-secret",
+    "nginx.ingress.kubernetes.io/auth-secret",
+    "ingress.kubernetes.io/auth-secret",
+];
+
+/// Answers the objects of a group and a resource: those of one namespace, or all.
+type List<'a> = &'a dyn Fn(&str, &str, Option<&str>) -> Vec<Value>;
+
+/// What a node wants to read.
+struct Wanted<'a> {
+    kind: &'a str,
+    namespace: &'a str,
+    name: &'a str,
+    list: List<'a>,
+}
+
+/// Whether the nodes need the Secret or ConfigMap that a request names.
+pub(super) fn is_served(registry: &Registry, what: &Attributes) -> bool {
+    let list = |group: &str, resource: &str, namespace: Option<&str>| {
+        let Some(all) = registry.cached(&GroupVersionResource::new(group, "v1", resource)) else {
+            return Vec::new();
+        };
+        let found: Vec<_> =
+            namespace.map_or_else(|| all.iter().collect(), |of| all.in_namespace(of).collect());
+        found.iter().filter_map(|object| serde_json::from_slice(&object.json).ok()).collect()
+    };
+    let kind = if what.resource == "secrets" { "Secret" } else { "ConfigMap" };
+    Wanted { kind, namespace: &what.namespace, name: &what.name, list: &list }.is_served()
+}
+
+impl Wanted<'_> {
+    fn is_served(&self) -> bool {
+        if self.kind == "Secret" && self.is_of_ingress() {
+            return true;
+        }
+        let classes = (self.list)(GATEWAY_API, "gatewayclasses", None);
+        let mut gateways = (self.list)(GATEWAY_API, "gateways", None);
+        gateways.retain(|gateway| {
+            let class = named(&classes, text(gateway, "/spec/gatewayClassName"));
+            class.is_some_and(|class| text(class, "/spec/controllerName") == api::GATEWAY_CONTROLLER)
+        });
+        match self.kind {
+            _ if gateways.is_empty() => false,
+            "Secret" => self.is_certificate(&gateways),
+            _ => self.is_authority(&gateways),
+        }
+    }
+
+    fn is_of_ingress(&self) -> bool {
+        let classes = (self.list)(NETWORKING, "ingressclasses", None);
+        let is_ours = |ingress: &Value| {
+            let class = match text(ingress, "/spec/ingressClassName") {
+                "" => annotation(ingress, "kubernetes.io/ingress.class").unwrap_or_default(),
+                name => name,
+            };
+            named(&classes, class)
+                .is_some_and(|class| text(class, "/spec/controller") == api::INGRESS_CONTROLLER)
+        };
+        let names_it = |ingress: &Value| {
+            let passwords =
+                AUTH_SECRET.iter().find_map(|key| annotation(ingress, key)).unwrap_or_default().trim();
+            passwords.split_once('/').unwrap_or((self.namespace, passwords)) == (self.namespace, self.name)
+                || items(ingress, "/spec/tls").any(|one| text(one, "/secretName") == self.name)
+        };
+        (self.list)(NETWORKING, "ingresses", Some(self.namespace))
+            .iter()
+            .any(|one| names_it(one) && is_ours(one))
+    }
+
+    /// Whether a listener shows it to clients, or a Gateway to pods.
+    fn is_certificate(&self, gateways: &[Value]) -> bool {
+        let of_listeners = |kind: &str, object: &Value| {
+            let ends_tls = |listener: &&Value| {
+                matches!(text(listener, "/protocol"), "HTTPS" | "TLS")
+                    && text(listener, "/tls/mode") != "Passthrough"
+            };
+            let listeners = items(object, "/spec/listeners").filter(ends_tls);
+            listeners
+                .flat_map(|one| items(one, "/tls/certificateRefs"))
+                .any(|one| self.is_meant(kind, object, one))
+        };
+        let of_gateway = |gateway: &Value| {
+            let as_client = gateway.pointer("/spec/tls/backend/clientCertificateRef");
+            of_listeners("Gateway", gateway)
+                || as_client.is_some_and(|one| self.is_meant("Gateway", gateway, one))
+        };
+        let of_set = |set: &Value| {
+            of_listeners("ListenerSet", set) && gateways.iter().any(|gateway| self.takes(gateway, set))
+        };
+        gateways.iter().any(of_gateway) || (self.list)(GATEWAY_API, "listenersets", None).iter().any(of_set)
+    }
+
+    /// Whether the certificates of clients or of pods are checked against it.
+    fn is_authority(&self, gateways: &[Value]) -> bool {
+        let of_validation = |kind: &str, object: &Value, within: &Value| {
+            items(within, "/validation/caCertificateRefs").any(|one| self.is_meant(kind, object, one))
+        };
+        let of_gateway = |gateway: &Value| {
+            let by_port = items(gateway, "/spec/tls/frontend/perPort").map(|one| &one["tls"]);
+            by_port
+                .chain(gateway.pointer("/spec/tls/frontend/default"))
+                .any(|tls| of_validation("Gateway", gateway, tls))
+        };
+        let of_policy = |policy: &Value| of_validation("BackendTLSPolicy", policy, &policy["spec"]);
+        gateways.iter().any(of_gateway)
+            || (self.list)(GATEWAY_API, "backendtlspolicies", Some(self.namespace)).iter().any(of_policy)
+    }
+
+    /// Whether a reference in an object of some kind means what is wanted, and may.
+    fn is_meant(&self, kind: &str, object: &Value, reference: &Value) -> bool {
+        let own = text(object, "/metadata/namespace");
+        let allows = |grant: &Value| {
+            let is_from =
+                |one: &Value| one["group"] == GATEWAY_API && one["kind"] == kind && one["namespace"] == own;
+            let is_to = |one: &Value| {
+                text(one, "/group").is_empty()
+                    && one["kind"] == self.kind
+                    && or(one, "name", self.name) == self.name
+            };
+            items(grant, "/spec/from").any(is_from) && items(grant, "/spec/to").any(is_to)
+        };
+        text(reference, "/group").is_empty()
+            && or(reference, "kind", self.kind) == self.kind
+            && (or(reference, "namespace", own), text(reference, "/name")) == (self.namespace, self.name)
+            && (own == self.namespace
+                || (self.list)(GATEWAY_API, "referencegrants", Some(self.namespace)).iter().any(allows))
+    }
+
+    /// Whether a ListenerSet names a Gateway that lets it in.
+    fn takes(&self, gateway: &Value, set: &Value) -> bool {
+        let (parent, from) = (&set["spec"]["parentRef"], text(set, "/metadata/namespace"));
+        let own = text(gateway, "/metadata/namespace");
+        let is_parent = (or(parent, "group", GATEWAY_API), or(parent, "kind", "Gateway"))
+            == (GATEWAY_API, "Gateway")
+            && (or(parent, "namespace", from), text(parent, "/name"))
+                == (own, text(gateway, "/metadata/name"));
+        let allowed = &gateway["spec"]["allowedListeners"]["namespaces"];
+        let is_selected = || {
+            let selector =
+                allowed.get("selector").and_then(|selector| LabelSelector::from_object(selector).ok());
+            let namespaces = (self.list)("", "namespaces", None);
+            selector
+                .zip(named(&namespaces, from))
+                .is_some_and(|(selector, of)| selector.matches_value(&of["metadata"]["labels"]))
+        };
+        is_parent
+            && match text(allowed, "/from") {
+                "All" => true,
+                "Same" => own == from,
+                "Selector" => is_selected(),
+                _ => false,
+            }
+    }
+}
+
+fn named<'a>(all: &'a [Value], name: &str) -> Option<&'a Value> {
+    all.iter().find(|one| text(one, "/metadata/name") == name)
+}
+
+fn items<'a>(value: &'a Value, pointer: &str) -> std::slice::Iter<'a, Value> {
+    value.pointer(pointer).and_then(Value::as_array).map_or(&[][..], Vec::as_slice).iter()
+}
+
+fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
+    value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// A field, or what it means when it is missing.
+fn or<'a>(value: &'a Value, field: &str, usual: &'a str) -> &'a str {
+    value[field].as_str().unwrap_or(usual)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Objects with their resource.
+    type Cluster = Vec<(&'static str, Value)>;
+
+    fn object(resource: &'static str, namespace: &str, name: &str, spec: Value) -> (&'static str, Value) {
+        (
+            resource,
+            json!({"metadata": {"namespace": namespace, "name": name, "labels": {"of": name}}, "spec": spec}),
+        )
+    }
+
+    /// With the Gateway `infra/gw`.
+    fn cluster(class: &str, mut spec: Value) -> Cluster {
+        spec["gatewayClassName"] = class.into();
+        vec![
+            object("gatewayclasses", "", "ours", json!({"controllerName": api::GATEWAY_CONTROLLER})),
+            object("gatewayclasses", "", "theirs", json!({"controllerName": "example.com/other"})),
+            object("ingressclasses", "", "ours", json!({"controller": api::INGRESS_CONTROLLER})),
+            object("namespaces", "", "team", Value::Null),
+            object("gateways", "infra", "gw", spec),
+        ]
+    }
+
+    fn reads(cluster: &Cluster, kind: &str, key: &str) -> bool {
+        let list = |_: &str, resource: &str, namespace: Option<&str>| {
+            let is_there = |one: &Value| namespace.is_none_or(|of| one["metadata"]["namespace"] == of);
+            cluster
+                .iter()
+                .filter(|(of, one)| *of == resource && is_there(one))
+                .map(|(_, one)| one.clone())
+                .collect()
+        };
+        let (namespace, name) = key.split_once('/').unwrap();
+        Wanted { kind, namespace, name, list: &list }.is_served()
+    }
+
+    fn listeners(certificate: Value) -> Value {
+        json!([{"protocol": "HTTPS", "tls": {"certificateRefs": [certificate]}}])
+    }
+
+    #[test]
+    fn a_certificate_of_another_namespace_needs_a_grant_that_fits_in_every_field() {
+        let spec = json!({"listeners": listeners(json!({"namespace": "vault", "name": "cert"}))});
+        let grant = json!({"from": [{"group": GATEWAY_API, "kind": "Gateway", "namespace": "infra"}],
+            "to": [{"group": "", "kind": "Secret", "name": "cert"}]});
+        let with = |class: &str, namespace: &str, grant: &Value| {
+            [cluster(class, spec.clone()), vec![object("referencegrants", namespace, "g", grant.clone())]]
+                .concat()
+        };
+        let granted = with("ours", "vault", &grant);
+        assert!(reads(&granted, "Secret", "vault/cert"));
+        for (kind, key) in [("Secret", "vault/other"), ("Secret", "infra/cert"), ("ConfigMap", "vault/cert")]
+        {
+            assert!(!reads(&granted, kind, key), "{kind} {key}");
+        }
+        assert!(!reads(&with("theirs", "vault", &grant), "Secret", "vault/cert"));
+        assert!(!reads(&with("ours", "infra", &grant), "Secret", "vault/cert"), "nobody grants himself");
+        for field in
+            ["/from/0/group", "/from/0/kind", "/from/0/namespace", "/to/0/group", "/to/0/kind", "/to/0/name"]
+        {
+            let mut wrong = grant.clone();
+            *wrong.pointer_mut(field).unwrap() = "x".into();
+            assert!(!reads(&with("ours", "vault", &wrong), "Secret", "vault/cert"), "{field}");
+        }
+        let mut for_all = grant.clone();
+        for_all["to"] = json!([{"group": "", "kind": "Secret"}]);
+        let granted = with("ours", "vault", &for_all);
+        assert!(reads(&granted, "Secret", "vault/cert") && !reads(&granted, "Secret", "vault/other"));
+    }
+
+    #[test]
+    fn the_certificate_of_a_listener_set_is_read_if_its_gateway_lets_it_in() {
+        let selector = |of: &str| json!({"from": "Selector", "selector": {"matchLabels": {"of": of}}});
+        for (allowed, parent, expect) in [
+            (Value::Null, "gw", false),
+            (json!({"from": "Same"}), "gw", false),
+            (json!({"from": "All"}), "gw", true),
+            (json!({"from": "All"}), "other", false),
+            (selector("team"), "gw", true),
+            (selector("other"), "gw", false),
+        ] {
+            let mut cluster = cluster("ours", json!({"allowedListeners": {"namespaces": allowed}}));
+            let set = json!({"parentRef": {"namespace": "infra", "name": parent}, "listeners": listeners(json!({"name": "cert"}))});
+            cluster.push(object("listenersets", "team", "set", set));
+            assert_eq!(reads(&cluster, "Secret", "team/cert"), expect, "{allowed} {parent}");
+        }
+    }
+
+    #[test]
+    fn authorities_passwords_and_client_certificates_are_read_where_they_are_named() {
+        let validation = |name: &str| json!({"validation": {"caCertificateRefs": [{"group": "", "kind": "ConfigMap", "name": name}]}});
+        let frontend =
+            json!({"default": validation("all"), "perPort": [{"port": 443, "tls": validation("one")}]});
+        let mut cluster = cluster(
+            "ours",
+            json!({"tls": {"frontend": frontend, "backend": {"clientCertificateRef": {"name": "own"}}}}),
+        );
+        cluster.push(object("backendtlspolicies", "team", "p", validation("pods")));
+        for (class, secret) in [("ours", "users"), ("ours", "vault/users"), ("theirs", "foreign")] {
+            let mut ingress = object(
+                "ingresses",
+                "team",
+                "i",
+                json!({"ingressClassName": class, "tls": [{"secretName": class}]}),
+            );
+            ingress.1["metadata"]["annotations"] = json!({AUTH_SECRET[1]: secret});
+            cluster.push(ingress);
+        }
+        for key in ["infra/all", "infra/one", "team/pods"] {
+            assert!(reads(&cluster, "ConfigMap", key) && !reads(&cluster, "Secret", key), "{key}");
+        }
+        for key in ["infra/own", "team/users", "team/ours"] {
+            assert!(reads(&cluster, "Secret", key) && !reads(&cluster, "ConfigMap", key), "{key}");
+        }
+        for key in ["vault/users", "team/foreign", "team/theirs"] {
+            assert!(!reads(&cluster, "Secret", key), "{key}");
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The Secrets and ConfigMaps that Gateways name. Of all others only the metadata are kept.
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use api::GroupVersionResource;
+use client::{Client, Error, Informer, Queue, informer::PartialObject};
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use parking_lot::Mutex;
+use routes::material::{Lookup, Material, Source};
+
+use crate::environment::Environment;
+
+/// What the last pass read; nothing for an object that did not exist.
+type Known = BTreeMap<Source, Option<Arc<Material>>>;
+
+pub(super) struct Materials {
+    client: Client,
+    secrets: Informer<PartialObject>,
+    config_maps: Informer<PartialObject>,
+    known: Mutex<Known>,
+}
+
+impl Materials {
+    /// Asks for a pass whenever a Secret or ConfigMap changes.
+    pub fn new(env: &Environment, queue: &Queue<()>) -> Self {
+        let [secrets, config_maps] = ["secrets", "configmaps"].map(|resource| {
+            let (informer, queue) =
+                (env.informers.partial(&GroupVersionResource::new("", "v1", resource)), queue.clone());
+            informer.on_change(move |_| queue.add(()));
+            informer
+        });
+        Self { client: env.client.clone(), secrets, config_maps, known: Mutex::default() }
+    }
+
+    /// Runs `plan` to learn what it reads, reads that, and runs it again until it has all that it asks for.
+    pub async fn with<T>(&self, plan: impl Fn(Lookup<'_>) -> T) -> Result<T, Error> {
+        let mut known = self.known.lock().clone();
+        let mut current = Known::new();
+        loop {
+            let (planned, missing) = attempt(&plan, &current);
+            if missing.is_empty() {
+                *self.known.lock() = current;
+                return Ok(planned);
+            }
+            for source in missing {
+                let material = self.read(&source, known.remove(&source).flatten()).await?;
+                current.insert(source, material);
+            }
+        }
+    }
+
+    /// Asks the server only for what has changed.
+    async fn read(
+        &self,
+        source: &Source,
+        known: Option<Arc<Material>>,
+    ) -> Result<Option<Arc<Material>>, Error> {
+        let (informer, (namespace, name)) = match source {
+            Source::Secret(key) => (&self.secrets, key),
+            Source::ConfigMap(key) => (&self.config_maps, key),
+        };
+        let Some(seen) = informer.find(namespace, name) else { return Ok(None) };
+        if known.as_ref().is_some_and(|known| known.resource_version == seen.metadata.resource_version) {
+            return Ok(known);
+        }
+        let material = match source {
+            Source::Secret(_) => {
+                self.client.find::<Secret>(namespace, name).await?.as_ref().map(Material::of_secret)
+            }
+            Source::ConfigMap(_) => {
+                self.client.find::<ConfigMap>(namespace, name).await?.as_ref().map(Material::of_config_map)
+            }
+        };
+        Ok(material.map(Arc::new))
+    }
+}
+
+/// Plans with what is known, and answers what else was asked for.
+fn attempt<T>(plan: &impl Fn(Lookup<'_>) -> T, known: &Known) -> (T, BTreeSet<Source>) {
+    let missing = RefCell::new(BTreeSet::new());
+    let planned = plan(&|source| {
+        if !known.contains_key(source) {
+            missing.borrow_mut().insert(source.clone());
+        }
+        known.get(source).cloned().flatten()
+    });
+    (planned, missing.into_inner())
+}

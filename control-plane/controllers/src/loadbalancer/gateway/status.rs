@@ -1,0 +1,95 @@
+//! Statuses of the Gateway API, as they are written.
+
+use std::collections::BTreeSet;
+
+use client::Object;
+use routes::gateway::{
+    CONTROLLER, Condition, FEATURES, ParentStatus, Summary,
+    kinds::{GROUP, Gateway, GatewayClass, WithStatus},
+};
+use serde_json::{Value, json};
+
+/// Addresses that the status of a Gateway has room for.
+const ADDRESSES_MAX: usize = 16;
+
+pub(super) fn of_class(class: &GatewayClass) -> Value {
+    json!({
+        "conditions": conditions(&[class.accepted()], &class.status, class),
+        "supportedFeatures": FEATURES.iter().map(|name| json!({"name": name})).collect::<Vec<_>>(),
+    })
+}
+
+pub(super) fn of_gateway(gateway: &Gateway, summary: &Summary, addresses: &BTreeSet<String>) -> Value {
+    let mut summary = summary.clone();
+    for condition in &mut summary.conditions {
+        if condition.kind == "Programmed" && condition.holds && addresses.is_empty() {
+            *condition = Condition::no("Programmed", "AddressNotAssigned", "no node is ready");
+        }
+    }
+    let mut status = of_listeners(gateway, &summary);
+    let addresses = addresses.iter().take(if summary.listeners.is_empty() { 0 } else { ADDRESSES_MAX });
+    status["addresses"] = addresses.map(|address| json!({"type": "IPAddress", "value": address})).collect();
+    status["attachedListenerSets"] = summary.attached_sets.into();
+    status
+}
+
+/// Of a ListenerSet, and that part of a Gateway's.
+pub(super) fn of_listeners<K: Object + WithStatus>(object: &K, summary: &Summary) -> Value {
+    let listeners = summary.listeners.iter().map(|listener| {
+        let before = items(&object.status()["listeners"]).find(|one| one["name"] == listener.name);
+        json!({
+            "name": listener.name,
+            "supportedKinds": listener.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind})).collect::<Vec<_>>(),
+            "attachedRoutes": listener.attached,
+            "conditions": conditions(&listener.conditions, before.unwrap_or(&Value::Null), object),
+        })
+    });
+    json!({
+        "conditions": conditions(&summary.conditions, object.status(), object),
+        "listeners": listeners.collect::<Vec<_>>(),
+    })
+}
+
+/// Of a route or a policy, whose names for the list and for the reference in its entries differ. What other controllers say
+/// stays.
+pub(super) fn of_parents<K: Object + WithStatus>(
+    object: &K,
+    [list, field]: [&str; 2],
+    parents: Option<&Vec<ParentStatus>>,
+) -> Value {
+    let before = || items(&object.status()[list]);
+    let ours = parents.into_iter().flatten().map(|parent| {
+        let reference = json!(parent.parent);
+        let known = before().find(|one| one[field] == reference && one["controllerName"] == CONTROLLER);
+        let conditions = conditions(&parent.conditions, known.unwrap_or(&Value::Null), object);
+        json!({field: reference, "controllerName": CONTROLLER, "conditions": conditions})
+    });
+    let ours: Vec<Value> = ours.collect();
+    if before().filter(|one| one["controllerName"] == CONTROLLER).eq(&ours) {
+        return json!({});
+    }
+    let others = before().filter(|one| one["controllerName"] != CONTROLLER).cloned();
+    json!({list: others.chain(ours).collect::<Vec<_>>()})
+}
+
+/// One that says the same as in `before` keeps its time.
+fn conditions<K: Object>(now: &[Condition], before: &Value, about: &K) -> Vec<Value> {
+    let written = |condition: &Condition| {
+        let status = if condition.holds { "True" } else { "False" };
+        let same =
+            items(&before["conditions"]).find(|one| one["type"] == condition.kind && one["status"] == status);
+        json!({
+            "type": condition.kind,
+            "status": status,
+            "reason": condition.reason,
+            "message": condition.message,
+            "observedGeneration": about.metadata().generation.unwrap_or_default(),
+            "lastTransitionTime": same.map_or_else(|| json!(client::clock::time()), |same| same["lastTransitionTime"].clone()),
+        })
+    };
+    now.iter().map(written).collect()
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}

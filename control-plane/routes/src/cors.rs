@@ -1,0 +1,143 @@
+//! Cross-origin resource sharing (CORS), as the Fetch standard has it.
+
+use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
+
+/// Which other sites may read answers in a browser. In each list `*` stands for all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Cors {
+    /// Such as `https://example.com` or `https://*.example.com:8443`.
+    pub origins: Vec<String>,
+    /// Methods that they may use.
+    pub methods: Vec<String>,
+    /// Headers that they may send.
+    pub headers: Vec<String>,
+    /// Headers that they may read.
+    pub exposed: Vec<String>,
+    /// Whether they may send cookies.
+    pub allows_credentials: bool,
+    /// Seconds that a browser may remember this.
+    pub max_age_seconds: u64,
+}
+
+/// Whether a browser asks if it may send a request. That is answered without a pod.
+pub fn is_preflight(method: &Method, headers: &HeaderMap) -> bool {
+    method == Method::OPTIONS
+        && headers.contains_key(header::ORIGIN)
+        && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
+}
+
+impl Cors {
+    /// The headers for the answer to a request; none if its origin is not allowed.
+    pub fn grant(&self, method: &Method, asked: &HeaderMap) -> HeaderMap {
+        let mut granted = HeaderMap::new();
+        let is_allowed = |origin: &&HeaderValue| {
+            origin.to_str().is_ok_and(|origin| self.origins.iter().any(|allowed| includes(allowed, origin)))
+        };
+        let Some(origin) = asked.get(header::ORIGIN).filter(is_allowed) else { return granted };
+        let mut put =
+            |name: HeaderName, value: Option<HeaderValue>| granted.extend(value.map(|value| (name, value)));
+        put(header::ACCESS_CONTROL_ALLOW_ORIGIN, Some(origin.clone()));
+        put(
+            header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
+            self.allows_credentials.then(|| HeaderValue::from_static("true")),
+        );
+        put(header::ACCESS_CONTROL_EXPOSE_HEADERS, joined(&self.exposed));
+        if is_preflight(method, asked) {
+            // With credentials a browser takes a star for a name, so it is told what it asked for.
+            let list = |allowed: &[String], wish: HeaderName| match allowed.iter().any(|one| one == "*") {
+                true => asked.get(wish).cloned(),
+                false => joined(allowed),
+            };
+            put(
+                header::ACCESS_CONTROL_ALLOW_METHODS,
+                list(&self.methods, header::ACCESS_CONTROL_REQUEST_METHOD),
+            );
+            put(
+                header::ACCESS_CONTROL_ALLOW_HEADERS,
+                list(&self.headers, header::ACCESS_CONTROL_REQUEST_HEADERS),
+            );
+            put(header::ACCESS_CONTROL_MAX_AGE, Some(self.max_age_seconds.into()));
+        }
+        granted
+    }
+}
+
+/// Puts what was granted into an answer, in place of what the pod grants.
+pub fn apply(granted: HeaderMap, answer: &mut HeaderMap) {
+    answer.remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
+    answer.remove(header::ACCESS_CONTROL_ALLOW_CREDENTIALS);
+    answer.extend(granted);
+    answer.append(header::VARY, HeaderValue::from_static("Origin"));
+}
+
+fn joined(list: &[String]) -> Option<HeaderValue> {
+    HeaderValue::try_from(list.join(", ")).ok().filter(|value| !value.is_empty())
+}
+
+fn includes(allowed: &str, origin: &str) -> bool {
+    if allowed == "*" {
+        return true;
+    }
+    let (allowed, origin) = (allowed.to_ascii_lowercase(), origin.to_ascii_lowercase());
+    let (Some((scheme, host, port)), Some(origin)) = (parts(&allowed), parts(&origin)) else { return false };
+    let is_below = |end: &str| origin.1.len() > end.len() && origin.1.ends_with(end);
+    (scheme, port) == (origin.0, origin.2) && host.strip_prefix('*').map_or(host == origin.1, is_below)
+}
+
+/// Scheme, host and port of an origin.
+fn parts(origin: &str) -> Option<(&str, &str, u16)> {
+    let (scheme, rest) = origin.split_once("://").filter(|(_, rest)| !rest.contains(['/', '@', '?', '#']))?;
+    match rest.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')) {
+        Some((host, port)) => Some((scheme, host, port.parse().ok()?)),
+        None => Some((scheme, rest, if scheme == "https" { 443 } else { 80 })),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn origins_are_compared_by_scheme_host_and_port() {
+        for (allowed, origin, expect) in [
+            ("*", "https://a.io:123", true),
+            ("https://a.io", "https://a.io", true),
+            ("https://a.io:443", "https://A.io", true),
+            ("https://a.io", "http://a.io", false),
+            ("https://a.io", "https://a.io:8443", false),
+            ("https://a.io", "https://a.io.evil.io", false),
+            ("https://*.a.io", "https://x.y.a.io", true),
+            ("https://*.a.io", "https://a.io", false),
+            ("https://*.a.io", "https://evila.io", false),
+            ("https://*.a.io", "https://evil.io/.a.io", false),
+            ("https://*", "https://b.io", true),
+            ("https://a.io", "null", false),
+        ] {
+            assert_eq!(includes(allowed, origin), expect, "{allowed} {origin}");
+        }
+    }
+
+    #[test]
+    fn a_preflight_is_told_the_lists_or_what_it_asked_for() {
+        let list = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
+        let cors = Cors {
+            origins: list("https://a.io"),
+            methods: list("GET PUT"),
+            headers: list("*"),
+            max_age_seconds: 5,
+            ..Cors::default()
+        };
+        let grant = |method: Method, origin: &'static str| {
+            let asked = crate::fixtures::headers(&[
+                ("origin", origin),
+                ("access-control-request-method", "PUT"),
+                ("access-control-request-headers", "x-one"),
+            ]);
+            let granted = cors.grant(&method, &asked);
+            granted.values().map(|value| value.to_str().unwrap().to_owned()).collect::<Vec<_>>()
+        };
+        assert_eq!(grant(Method::OPTIONS, "https://a.io"), ["https://a.io", "GET, PUT", "x-one", "5"]);
+        assert_eq!(grant(Method::GET, "https://a.io"), ["https://a.io"]);
+        assert!(grant(Method::OPTIONS, "https://b.io").is_empty());
+    }
+}

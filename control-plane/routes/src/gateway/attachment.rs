@@ -1,0 +1,74 @@
+//! Which listeners a route may use, and for which hosts.
+
+use super::{
+    Condition, Objects, Route,
+    kinds::{GROUP, ParentRef},
+    listeners::{Open, hosts_key},
+};
+use crate::key;
+
+/// The listeners that a reference means, by their place in `open`, or why it means none that takes the route. Nothing
+/// when it means no Gateway or ListenerSet of ours.
+pub(super) fn attach(
+    open: &[Open<'_>],
+    objects: &Objects,
+    route: Route<'_>,
+    parent: &ParentRef,
+) -> Option<Result<Vec<usize>, Condition>> {
+    let (own, _) = key(route.metadata);
+    let kind = parent.kind.as_deref().unwrap_or("Gateway");
+    let target = (parent.namespace.clone().unwrap_or_else(|| own.clone()), parent.name.clone());
+    let mut found: Vec<usize> = (0..open.len())
+        .filter(|at| open[*at].parent.kind == kind && open[*at].parent.key == target)
+        .collect();
+    if found.is_empty() || parent.group.as_deref().unwrap_or(GROUP) != GROUP {
+        return None;
+    }
+    let is_named = |one: &Open<'_>| {
+        parent.section_name.as_ref().is_none_or(|name| *name == one.listener.name)
+            && parent.port.is_none_or(|port| port == one.listener.port)
+    };
+    let lets_in = |one: &Open<'_>| {
+        one.status.kinds.contains(&route.kind)
+            && objects.lets_in(&one.listener.allowed_routes.namespaces, "Same", &one.parent.key.0, &own)
+    };
+    let has_host =
+        |one: &Open<'_>| !common_hosts(one.listener.hostname.as_deref(), &route.spec.hostnames).is_empty();
+    let mut keep = |test: &dyn Fn(&Open<'_>) -> bool, reason, why: &str| {
+        found.retain(|at| test(&open[*at]));
+        if found.is_empty() {
+            Err(Condition::no("Accepted", reason, format!("the {kind} has {why}")))
+        } else {
+            Ok(())
+        }
+    };
+    let kept = keep(&is_named, "NoMatchingParent", "no such listener")
+        .and_then(|()| {
+            keep(&lets_in, "NotAllowedByListeners", "no listener that takes such routes from here")
+        })
+        .and_then(|()| keep(&has_host, "NoMatchingListenerHostname", "no listener for these hosts"));
+    Some(kept.map(|()| found))
+}
+
+/// Hosts that a listener and a route have in common, as a table has them. Empty stands for all.
+pub(super) fn common_hosts(listener: Option<&str>, route: &[String]) -> Vec<String> {
+    let listener = listener.unwrap_or_default();
+    if route.is_empty() {
+        return vec![hosts_key(listener)];
+    }
+    let common = |host: &String| -> Option<String> {
+        let covers = |wide: &str, narrow: &str| {
+            wide.is_empty()
+                || wide == narrow
+                || wide.strip_prefix('*').is_some_and(|end| narrow.ends_with(end) && narrow != end)
+        };
+        if covers(listener, host) {
+            Some(hosts_key(host))
+        } else if covers(host, listener) {
+            Some(hosts_key(listener))
+        } else {
+            None
+        }
+    };
+    route.iter().filter_map(common).collect()
+}

@@ -1,0 +1,145 @@
+//! BackendTLSPolicies: which one counts for a port of a Service, and what is said about each.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use rustls_pki_types::ServerName;
+use serde_json::Value;
+
+use super::{
+    Condition, Objects, ParentStatus,
+    kinds::{BackendTLSPolicy, GROUP, ParentRef},
+};
+use crate::{
+    Key, Owner, key,
+    material::Lookup,
+    seniority,
+    tls::{AlternativeName, BackendTls, Trust},
+};
+
+/// Entries that the status of a policy has room for.
+const ANCESTORS_MAX: usize = 16;
+
+/// All policies. One is read when a route first leads to its Service, so that nodes read no other ConfigMaps.
+pub(super) struct Policies<'a> {
+    /// The oldest first.
+    all: Vec<Policy<'a>>,
+    lookup: Lookup<'a>,
+}
+
+struct Policy<'a> {
+    object: &'a BackendTLSPolicy,
+    read: Option<Read>,
+    /// Those that lead to its Services.
+    gateways: BTreeSet<Key>,
+}
+
+struct Read {
+    /// Or the condition `Accepted` that says why not.
+    tls: Result<Arc<BackendTls>, Condition>,
+    references: Condition,
+}
+
+impl<'a> Policy<'a> {
+    /// Its Services, each with the name of the port if it is for one only.
+    fn targets(&self) -> impl Iterator<Item = (Key, Option<&'a str>)> + use<'a> {
+        let (namespace, _) = key(&self.object.metadata);
+        let services = self.object.spec.target_refs.iter().filter(|target| {
+            target.group.as_deref().unwrap_or_default().is_empty()
+                && target.kind.as_deref() == Some("Service")
+        });
+        services.map(move |target| ((namespace.clone(), target.name.clone()), target.section_name.as_deref()))
+    }
+}
+
+impl<'a> Policies<'a> {
+    pub fn new(all: &'a [Arc<BackendTLSPolicy>], lookup: Lookup<'a>) -> Self {
+        let mut all: Vec<_> =
+            all.iter().map(|object| Policy { object, read: None, gateways: BTreeSet::new() }).collect();
+        all.sort_by_key(|policy| seniority(&policy.object.metadata));
+        Self { all, lookup }
+    }
+
+    /// How a port of a Service is spoken to, if a policy says so. One for the port counts before one for the Service.
+    pub fn find(
+        &mut self,
+        objects: &Objects,
+        service: &Key,
+        port: &str,
+    ) -> Option<Result<Arc<BackendTls>, Condition>> {
+        for policy in self.all.iter_mut().filter(|policy| policy.targets().any(|(of, _)| of == *service)) {
+            policy.read.get_or_insert_with(|| read(objects, policy.object, self.lookup));
+        }
+        let at = self.winner(service, Some(port)).or_else(|| self.winner(service, None))?;
+        Some(self.all[at].read.as_ref()?.tls.clone())
+    }
+
+    /// Notes that a route of a Gateway leads to a Service.
+    pub fn note_use(&mut self, service: &Key, gateway: &Key) {
+        for policy in self.all.iter_mut().filter(|policy| policy.targets().any(|(of, _)| of == *service)) {
+            policy.gateways.insert(gateway.clone());
+        }
+    }
+
+    pub fn statuses(&self) -> BTreeMap<Key, Vec<ParentStatus>> {
+        let status = |(at, policy): (usize, &Policy<'_>)| {
+            let read = policy.read.as_ref()?;
+            let accepted =
+                match policy.targets().any(|(service, port)| self.winner(&service, port) == Some(at)) {
+                    true => read.tls.clone().err().unwrap_or_else(|| Condition::yes("Accepted")),
+                    false => Condition::no("Accepted", "Conflicted", "an older policy has the same target"),
+                };
+            let ancestors =
+                policy.gateways.iter().take(ANCESTORS_MAX).map(|(namespace, name)| ParentStatus {
+                    parent: ParentRef {
+                        group: Some(GROUP.into()),
+                        kind: Some("Gateway".into()),
+                        namespace: Some(namespace.clone()),
+                        name: name.clone(),
+                        ..ParentRef::default()
+                    },
+                    conditions: vec![accepted.clone(), read.references.clone()],
+                });
+            Some((key(&policy.object.metadata), ancestors.collect()))
+        };
+        self.all.iter().enumerate().filter_map(status).collect()
+    }
+
+    fn winner(&self, service: &Key, port: Option<&str>) -> Option<usize> {
+        self.all.iter().position(|policy| policy.targets().any(|(of, named)| of == *service && named == port))
+    }
+}
+
+fn read(objects: &Objects, policy: &BackendTLSPolicy, lookup: Lookup<'_>) -> Read {
+    let validation = &policy.spec.validation;
+    let owner = Owner { kind: "BackendTLSPolicy", key: key(&policy.metadata) };
+    let found = objects.authorities(&owner, validation, lookup, "InvalidKind");
+    let trust = match validation["wellKnownCACertificates"].as_str().unwrap_or_default() {
+        "System" => Ok(Trust::System),
+        "" => found.roots.map(Trust::Authorities).ok_or(("NoValidCACertificate", "no authority can be read")),
+        _ => Err(("Invalid", "the only well-known authorities are those of the System")),
+    };
+    let tls = trust.and_then(|trust| {
+        let name = ServerName::try_from(validation["hostname"].as_str().unwrap_or_default().to_owned());
+        let server_name = Some(name.map_err(|_| ("Invalid", "the hostname is no name of DNS"))?);
+        let alternative_names =
+            validation["subjectAltNames"].as_array().into_iter().flatten().map(alternative_name).collect();
+        let version = format!("{validation} {}", found.version).into();
+        Ok(Arc::new(BackendTls { version, server_name, alternative_names, trust }))
+    });
+    Read {
+        tls: tls.map_err(|(reason, why)| Condition::no("Accepted", reason, why)),
+        references: found.fault.unwrap_or_else(|| Condition::yes("ResolvedRefs")),
+    }
+}
+
+fn alternative_name(of: &Value) -> AlternativeName {
+    let text = |name: &str| of[name].as_str().unwrap_or_default().to_owned();
+    if of["type"] == "URI" {
+        AlternativeName::Uri(text("uri"))
+    } else {
+        AlternativeName::Hostname(text("hostname"))
+    }
+}

@@ -1,0 +1,155 @@
+//! What a rule of an HTTPRoute or GRPCRoute does to requests: filters, timeouts and retries.
+
+use std::time::Duration;
+
+use http::{HeaderName, HeaderValue};
+use serde_json::Value;
+
+use super::kinds::{ObjectRef, RouteRule};
+use crate::{
+    backends::{Fraction, Target},
+    behaviour::{Behaviour, HeaderChanges, Place, Redirect, Retry, Rewrite, Timeouts},
+    cors::Cors,
+    limits,
+};
+
+/// Seconds that a browser remembers a preflight, by the specification's default.
+const CORS_MAX_AGE_SECONDS: u64 = 5;
+
+/// Adds filters to a behaviour. `find` answers the backend of a mirror, unless it may not be used.
+pub(super) fn add(
+    behaviour: &mut Behaviour,
+    filters: &[Value],
+    find: &mut dyn FnMut(&ObjectRef) -> Option<Target>,
+) -> Result<(), String> {
+    for filter in filters {
+        match filter["type"].as_str().unwrap_or_default() {
+            "RequestHeaderModifier" => {
+                behaviour.request_headers.push(headers(&filter["requestHeaderModifier"])?)
+            }
+            "ResponseHeaderModifier" => {
+                behaviour.answer_headers.push(headers(&filter["responseHeaderModifier"])?)
+            }
+            "RequestRedirect" => behaviour.redirect = Some(redirect(&filter["requestRedirect"])?),
+            "URLRewrite" => {
+                let rewrite = &filter["urlRewrite"];
+                let host = rewrite["hostname"].as_str().map(HeaderValue::from_str).transpose();
+                behaviour.rewrite_host = host.map_err(|_| "the hostname is no header")?;
+                behaviour.rewrite = new_path(&rewrite["path"])?;
+            }
+            "RequestMirror" => {
+                let mirror = &filter["requestMirror"];
+                let backend = serde_json::from_value(mirror["backendRef"].clone());
+                let target = find(&backend.map_err(|_| "a mirror names no backend")?);
+                behaviour.mirrors.extend(target.map(|target| (fraction(mirror), target)));
+            }
+            "CORS" => behaviour.cors = Some(cors(&filter["cors"])),
+            other => return Err(format!("the filter {other} is not supported")),
+        }
+    }
+    Ok(())
+}
+
+/// A rule that names a timeout has no other, and zero means none. A call of gRPC brings its own.
+pub(super) fn timeouts(rule: &RouteRule, is_grpc: bool) -> Result<Timeouts, String> {
+    let read = |name: &str| -> Result<Option<Duration>, String> {
+        let limit = rule.timeouts.get(name).map(|text| checked_duration(text)).transpose()?;
+        Ok(limit.filter(|limit| !limit.is_zero()))
+    };
+    let usual = Timeouts::default();
+    let answer = usual.answer.filter(|_| rule.timeouts.is_empty() && !is_grpc);
+    Ok(Timeouts { answer, backend_request: read("backendRequest")?, request: read("request")?, ..usual })
+}
+
+pub(super) fn retry(of: &Value) -> Result<Option<Retry>, String> {
+    if of.is_null() {
+        return Ok(None);
+    }
+    let codes = of["codes"].as_array().into_iter().flatten().filter_map(number).collect();
+    let attempts = number(&of["attempts"]).unwrap_or(limits::RETRIES).min(limits::RETRIES_MAX);
+    let backoff = of["backoff"].as_str().map(checked_duration).transpose()?.unwrap_or(limits::RETRY_BACKOFF);
+    Ok(Some(Retry { codes, attempts, backoff }))
+}
+
+fn number<T: TryFrom<u64>>(of: &Value) -> Option<T> {
+    of.as_u64()?.try_into().ok()
+}
+
+fn fraction(mirror: &Value) -> Fraction {
+    let numerator = number(&mirror["fraction"]["numerator"]).or(number(&mirror["percent"])).unwrap_or(100);
+    Fraction { numerator, denominator: number(&mirror["fraction"]["denominator"]).unwrap_or(100) }
+}
+
+fn cors(of: &Value) -> Cors {
+    let list = |name: &str| {
+        of[name].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
+    };
+    Cors {
+        origins: list("allowOrigins"),
+        methods: list("allowMethods"),
+        headers: list("allowHeaders"),
+        exposed: list("exposeHeaders"),
+        allows_credentials: of["allowCredentials"] == true,
+        max_age_seconds: number(&of["maxAge"]).unwrap_or(CORS_MAX_AGE_SECONDS),
+    }
+}
+
+fn checked_duration(text: &str) -> Result<Duration, String> {
+    duration(text).ok_or_else(|| format!("{text:?} is no duration"))
+}
+
+/// As the Gateway API writes durations: up to four numbers with h, m, s or ms.
+fn duration(text: &str) -> Option<Duration> {
+    let mut rest = text;
+    let mut sum = Duration::ZERO;
+    while !rest.is_empty() {
+        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
+        let number = u64::from(rest[..digits].parse::<u32>().ok()?);
+        let unit = &rest[digits..];
+        let end = unit.find(|c: char| c.is_ascii_digit()).unwrap_or(unit.len());
+        sum += match &unit[..end] {
+            "h" => Duration::from_secs(number * 3600),
+            "m" => Duration::from_secs(number * 60),
+            "s" => Duration::from_secs(number),
+            "ms" => Duration::from_millis(number),
+            _ => return None,
+        };
+        rest = &unit[end..];
+    }
+    (!text.is_empty()).then_some(sum.min(limits::TIMEOUT_MAX))
+}
+
+fn headers(changes: &Value) -> Result<HeaderChanges, String> {
+    let read = |one: &Value| -> Result<(HeaderName, HeaderValue), String> {
+        let (name, value) =
+            (one["name"].as_str().unwrap_or_default(), one["value"].as_str().unwrap_or_default());
+        let both = name.parse::<HeaderName>().ok().zip(HeaderValue::from_str(value).ok());
+        both.ok_or_else(|| format!("{name:?}: {value:?} is no header"))
+    };
+    let list = |name: &str| changes[name].as_array().into_iter().flatten();
+    let names = list("remove").filter_map(|name| name.as_str()?.parse().ok());
+    Ok(HeaderChanges {
+        set: list("set").map(read).collect::<Result<_, _>>()?,
+        add: list("add").map(read).collect::<Result<_, _>>()?,
+        remove: names.collect(),
+    })
+}
+
+fn redirect(of: &Value) -> Result<Redirect, String> {
+    let text = |name: &str| of[name].as_str().map(str::to_owned);
+    let port = of["port"].as_u64().and_then(|port| u16::try_from(port).ok());
+    let code = of["statusCode"].as_u64().and_then(|code| u16::try_from(code).ok()).unwrap_or(302);
+    let to =
+        Place::Parts { scheme: text("scheme"), host: text("hostname"), port, path: new_path(&of["path"])? };
+    Ok(Redirect { code, to })
+}
+
+fn new_path(of: &Value) -> Result<Option<Rewrite>, String> {
+    let text = |name: &str| of[name].as_str().unwrap_or_default().to_owned();
+    match of["type"].as_str() {
+        None => Ok(None),
+        Some("ReplaceFullPath") => Ok(Some(Rewrite::Whole(text("replaceFullPath")))),
+        Some("ReplacePrefixMatch") => Ok(Some(Rewrite::Prefix(text("replacePrefixMatch")))),
+        Some(other) => Err(format!("paths cannot be changed by {other}")),
+    }
+}

@@ -1,0 +1,155 @@
+//! Gateways and ListenerSets: whether they are accepted, and in which order their listeners get ports.
+
+use serde_json::Value;
+
+use super::{
+    Condition, Objects, Statuses,
+    kinds::{GROUP, Gateway, GatewayClass, ListenerSet, ObjectRef},
+    listeners::{Open, Parent},
+};
+use crate::{Owner, Plan, key, material::Lookup, seniority};
+
+const SEE_LISTENERS: &str = "see the conditions of the listeners";
+
+impl GatewayClass {
+    /// The condition `Accepted` of a class that names our controller.
+    pub fn accepted(&self) -> Condition {
+        match self.spec.parameters_ref.is_null() {
+            true => Condition::yes("Accepted"),
+            false => Condition::no("Accepted", "InvalidParameters", "the controller takes no parameters"),
+        }
+    }
+}
+
+/// Opens the listeners of all Gateways, then those of all ListenerSets, each the oldest first.
+pub(super) fn open<'a>(
+    plan: &mut Plan,
+    objects: &'a Objects,
+    lookup: Lookup<'_>,
+    statuses: &mut Statuses,
+) -> Vec<Open<'a>> {
+    let mut gateways: Vec<&Gateway> = objects.ours().map(|gateway| &**gateway).collect();
+    gateways.sort_by_key(|gateway| seniority(&gateway.metadata));
+    let (mut all, mut parents) = (Vec::new(), Vec::new());
+    for gateway in gateways {
+        let owner = Owner { kind: "Gateway", key: key(&gateway.metadata) };
+        let named =
+            serde_json::from_value::<ObjectRef>(gateway.spec.tls["backend"]["clientCertificateRef"].clone());
+        let certificate =
+            named.ok().map(|one| objects.identity(&owner, &one, lookup, "InvalidClientCertificateRef"));
+        let client_certificate = certificate.clone().and_then(Result::ok);
+        let parent = Parent { owner: owner.clone(), gateway, client_certificate };
+        let refusal = refusal(objects, gateway);
+        let conditions = &mut statuses.summaries.entry(owner).or_default().conditions;
+        if let Some(refusal) = &refusal {
+            conditions
+                .extend([refusal.clone(), Condition::no("Programmed", "Invalid", "it is not accepted")]);
+        } else {
+            let open = parent.open(plan, objects, &gateway.spec.listeners, lookup);
+            conditions.extend(of_gateway(gateway, &open, certificate.and_then(Result::err)));
+            all.extend(open);
+        }
+        parents.push((parent, refusal.is_none()));
+    }
+    let mut sets: Vec<&ListenerSet> = objects.listener_sets.iter().map(|set| &**set).collect();
+    sets.sort_by_key(|set| seniority(&set.metadata));
+    for set in sets {
+        let Some((gateway, is_accepted)) = parents.iter().find(|(parent, _)| is_parent(&parent.owner, set))
+        else {
+            continue;
+        };
+        let owner = Owner { kind: "ListenerSet", key: key(&set.metadata) };
+        let allowed = &gateway.gateway.spec.allowed_listeners.namespaces;
+        let conditions = if !is_accepted {
+            neither("ParentNotAccepted", "its Gateway is not accepted")
+        } else if !objects.lets_in(allowed, "None", &gateway.owner.key.0, &owner.key.0) {
+            neither("NotAllowed", "allowedListeners of its Gateway does not let it in")
+        } else {
+            let open = Parent { owner: owner.clone(), ..gateway.clone() }.open(
+                plan,
+                objects,
+                &set.spec.listeners,
+                lookup,
+            );
+            let conditions = of_set(&open);
+            all.extend(open);
+            conditions
+        };
+        statuses.summaries.entry(gateway.owner.clone()).or_default().attached_sets +=
+            usize::from(conditions[0].holds);
+        statuses.summaries.entry(owner).or_default().conditions = conditions.into();
+    }
+    all
+}
+
+fn is_parent(gateway: &Owner, set: &ListenerSet) -> bool {
+    let parent = &set.spec.parent_ref;
+    parent.group.as_deref().unwrap_or(GROUP) == GROUP
+        && parent.kind.as_deref().unwrap_or("Gateway") == "Gateway"
+        && parent.namespace.as_ref().or(set.metadata.namespace.as_ref()) == Some(&gateway.key.0)
+        && parent.name == gateway.key.1
+}
+
+/// Why a Gateway is not served at all.
+fn refusal(objects: &Objects, gateway: &Gateway) -> Option<Condition> {
+    let mut classes = objects.classes.iter();
+    let class =
+        classes.find(|class| class.metadata.name.as_ref() == Some(&gateway.spec.gateway_class_name))?;
+    if !class.accepted().holds || !gateway.spec.infrastructure["parametersRef"].is_null() {
+        return Some(Condition::no(
+            "Accepted",
+            "InvalidParameters",
+            "neither it nor its class may have a parametersRef",
+        ));
+    }
+    // Who asks for one address may not want to be reached at the others.
+    let is_any_address = |address: &Value| {
+        address["type"].as_str().unwrap_or("IPAddress") == "IPAddress"
+            && address["value"].as_str().unwrap_or("").is_empty()
+    };
+    let why = "Gateways are served at all addresses of the nodes and cannot choose one";
+    (!gateway.spec.addresses.iter().all(is_any_address))
+        .then(|| Condition::no("Accepted", "UnsupportedAddress", why))
+}
+
+fn of_gateway(gateway: &Gateway, open: &[Open<'_>], certificate_fault: Option<Condition>) -> Vec<Condition> {
+    let count = |kind: &str| open.iter().filter(|one| one.status.holds(kind)).count();
+    let references = match (certificate_fault, count("ResolvedRefs") == open.len()) {
+        (Some(fault), _) => fault,
+        (None, true) => Condition::yes("ResolvedRefs"),
+        (None, false) => Condition::unresolved("ListenersNotResolved", SEE_LISTENERS),
+    };
+    let programmed = match count("Programmed") {
+        0 => Condition::no("Programmed", "Invalid", "no listener can be served"),
+        _ => Condition::yes("Programmed"),
+    };
+    let mut conditions = vec![accepted(count("Accepted"), open.len()), programmed, references];
+    let frontend = &gateway.spec.tls["frontend"];
+    let by_port = frontend["perPort"].as_array().into_iter().flatten().map(|one| &one["tls"]);
+    if by_port.chain([&frontend["default"]]).any(|tls| tls["validation"]["mode"] == "AllowInsecureFallback") {
+        let why = "clients without a valid certificate are let in";
+        conditions.push(Condition::because("InsecureFrontendValidationMode", "ConfigurationChanged", why));
+    }
+    conditions
+}
+
+fn of_set(open: &[Open<'_>]) -> [Condition; 2] {
+    match open.iter().filter(|one| one.status.holds("Programmed")).count() {
+        0 => neither("ListenersNotValid", SEE_LISTENERS),
+        served => [accepted(served, open.len()), Condition::yes("Programmed")],
+    }
+}
+
+/// One valid listener is enough.
+fn accepted(valid: usize, all: usize) -> Condition {
+    match valid == all {
+        true => Condition::yes("Accepted"),
+        false => {
+            Condition { holds: valid > 0, ..Condition::no("Accepted", "ListenersNotValid", SEE_LISTENERS) }
+        }
+    }
+}
+
+fn neither(reason: &'static str, why: &str) -> [Condition; 2] {
+    ["Accepted", "Programmed"].map(|kind| Condition::no(kind, reason, why))
+}

@@ -1,0 +1,126 @@
+//! What an object may name, and whom it lets in. The node authorizer follows the same rules for Secrets and ConfigMaps.
+
+use std::sync::Arc;
+
+use api::selector::LabelSelector;
+use rustls::RootCertStore;
+use serde_json::Value;
+
+use super::{
+    Condition, Objects,
+    kinds::{AllowedNamespaces, GROUP, ObjectRef},
+};
+use crate::{
+    Key, Owner,
+    material::{self, Lookup, Source},
+    tls::Identity,
+};
+
+impl ObjectRef {
+    /// Whether it means an object of a kind of the core group. One without a kind means what is usual in its place.
+    pub(super) fn is(&self, kind: &str) -> bool {
+        self.group.as_deref().unwrap_or_default().is_empty() && self.kind.as_deref().unwrap_or(kind) == kind
+    }
+}
+
+impl Objects {
+    /// The object of the core group that `from` names, if it is in its own namespace or a ReferenceGrant allows it.
+    pub(super) fn permitted(&self, from: &Owner, kind: &str, to: &ObjectRef) -> Result<Key, Condition> {
+        let namespace = to.namespace.as_ref().unwrap_or(&from.key.0);
+        let mut grants =
+            self.grants.iter().filter(|grant| grant.metadata.namespace.as_ref() == Some(namespace));
+        let is_permitted = *namespace == from.key.0
+            || grants.any(|grant| {
+                let (mut froms, mut tos) = (grant.spec.from.iter(), grant.spec.to.iter());
+                froms.any(|one| one.group == GROUP && one.kind == from.kind && one.namespace == from.key.0)
+                    && tos.any(|one| {
+                        one.group.is_empty()
+                            && one.kind == kind
+                            && one.name.as_ref().is_none_or(|name| *name == to.name)
+                    })
+            });
+        if !is_permitted {
+            let why = format!("no ReferenceGrant lets it name {kind} \"{namespace}/{}\"", to.name);
+            return Err(Condition::unresolved("RefNotPermitted", why));
+        }
+        Ok((namespace.clone(), to.name.clone()))
+    }
+
+    /// Whether an object of the namespace `own` lets in those of `other`. `usual` counts when it does not say.
+    pub(super) fn lets_in(&self, allowed: &AllowedNamespaces, usual: &str, own: &str, other: &str) -> bool {
+        match allowed.from.as_deref().unwrap_or(usual) {
+            "All" => true,
+            "Same" => own == other,
+            "Selector" => {
+                let selector =
+                    allowed.selector.as_ref().and_then(|selector| serde_json::to_value(selector).ok());
+                let selector = selector.and_then(|selector| LabelSelector::from_object(&selector).ok());
+                let namespace =
+                    self.namespaces.iter().find(|one| one.metadata.name.as_deref() == Some(other));
+                let labels = namespace.and_then(|namespace| namespace.metadata.labels.as_ref());
+                selector.is_some_and(|selector| {
+                    selector
+                        .matches_with(|label| labels.and_then(|labels| labels.get(label)).map(String::as_str))
+                })
+            }
+            _ => false,
+        }
+    }
+
+    /// The certificate that a reference means. `invalid` is the reason to give when there is none.
+    pub(super) fn identity(
+        &self,
+        from: &Owner,
+        to: &ObjectRef,
+        lookup: Lookup<'_>,
+        invalid: &'static str,
+    ) -> Result<Identity, Condition> {
+        if !to.is("Secret") {
+            return Err(Condition::unresolved(invalid, "certificates are read from Secrets only"));
+        }
+        Identity::read(lookup, self.permitted(from, "Secret", to)?)
+            .map_err(|why| Condition::unresolved(invalid, why))
+    }
+
+    /// The authorities in `caCertificateRefs`. `wrong_kind` is the reason to give for what is no ConfigMap.
+    pub(super) fn authorities(
+        &self,
+        from: &Owner,
+        validation: &Value,
+        lookup: Lookup<'_>,
+        wrong_kind: &'static str,
+    ) -> Authorities {
+        let (mut roots, mut version, mut fault) = (RootCertStore::empty(), String::new(), None);
+        for one in validation["caCertificateRefs"].as_array().into_iter().flatten() {
+            let mut add = || {
+                let one: ObjectRef = serde_json::from_value(one.clone()).unwrap_or_default();
+                if !one.is("ConfigMap") {
+                    return Err(Condition::unresolved(
+                        wrong_kind,
+                        "authorities are read from ConfigMaps only",
+                    ));
+                }
+                let source = Source::ConfigMap(self.permitted(from, "ConfigMap", &one)?);
+                let invalid = |why: String| Condition::unresolved("InvalidCACertificateRef", why);
+                let material = material::read(lookup, &source).map_err(invalid)?;
+                let found =
+                    material.authorities.as_ref().map_err(|why| invalid(format!("{source}: {why}")))?;
+                roots.extend(found.roots.iter().cloned());
+                version.push_str(&material.version);
+                Ok(())
+            };
+            fault = fault.or(add().err());
+        }
+        Authorities { roots: (!roots.is_empty()).then(|| Arc::new(roots)), version, fault }
+    }
+}
+
+/// What some references to authorities led to.
+pub(super) struct Authorities {
+    /// Those that could be read, if any.
+    pub roots: Option<Arc<RootCertStore>>,
+    /// Changes with them.
+    pub version: String,
+    /// What is wrong with the first that could not.
+    pub fault: Option<Condition>,
+}

@@ -1,0 +1,197 @@
+//! Routes of all kinds: attachment, backends, filters.
+
+use std::time::Duration;
+
+use super::*;
+use crate::{backends::Fraction, behaviour::Place, port::Port};
+
+fn web(routes: Vec<Arc<HTTPRoute>>) -> Objects {
+    Objects { http_routes: routes, ..objects(json!({"listeners": [listener("web", "HTTP", 80, "")]})) }
+}
+
+fn rules(rules: Value) -> Value {
+    with(route("", ""), json!({"rules": rules}))
+}
+
+/// A rule for a path that leads to `a`.
+fn at(path: &str, more: Value) -> Value {
+    with(json!({"matches": [{"path": {"value": path}}], "backendRefs": [{"name": "a", "port": 80}]}), more)
+}
+
+#[test]
+fn routes_meet_the_listeners_that_let_them_in() {
+    let of_team = json!({"allowedRoutes": {"namespaces": {"from": "Selector", "selector": {"matchLabels": {"team": "other"}}}}});
+    let listeners = json!([
+        listener("all", "HTTP", 80, ""),
+        listener("own", "HTTP", 8080, "*.example.com"),
+        listener("raw", "TCP", 9000, ""),
+        with(listener("team", "HTTP", 81, ""), of_team),
+    ]);
+    let mut objects = objects(json!({"listeners": listeners}));
+    let twice = json!({"parentRefs": [{"name": "gw", "port": 8080}, {"name": "gw", "sectionName": "own"}]});
+    objects.http_routes = vec![
+        object("a", with(route("", "a"), json!({"hostnames": ["a.example.com", "b.io"]}))),
+        object("b", with(route("", "b"), twice)),
+        object("c", route("team", "a")),
+        object("d", with(route("own", "a"), json!({"hostnames": ["x.io"]}))),
+        object("e", route("gone", "a")),
+        object("f", with(route("", "a"), json!({"parentRefs": [{"name": "other"}]}))),
+        object("g", route("raw", "a")),
+        object("other/h", route("", "c")),
+    ];
+    let (plan, statuses) = plan(&objects);
+    for (port, url, expect) in [
+        (80, "a.example.com/x", "a"),
+        (80, "b.io/", "a"),
+        (80, "c.io/", "404"),
+        (8080, "a.example.com/", "a"),
+        (8080, "deep.x.example.com/b", "b"),
+        (8080, "b.io/b", "404"),
+        (81, "b.io/", "c"),
+    ] {
+        assert_eq!(get(&plan, port, url), expect, "{port} {url}");
+    }
+    for (name, expect) in [
+        ("a", &[""][..]),
+        ("b", &["", ""]),
+        ("c", &["!Accepted:NotAllowedByListeners"]),
+        ("d", &["!Accepted:NoMatchingListenerHostname"]),
+        ("e", &["!Accepted:NoMatchingParent"]),
+        ("f", &[]),
+        ("g", &["!Accepted:NotAllowedByListeners"]),
+    ] {
+        assert_eq!(statuses.of_route(name), expect, "{name}");
+    }
+    assert_eq!(statuses.attached("gw"), [1, 2, 0, 1]);
+}
+
+#[test]
+fn a_backend_has_to_be_there_and_to_agree() {
+    let to = |name: &str, backend: Value| {
+        object(name, rules(json!([at(&format!("/{name}"), json!({"backendRefs": backend}))])))
+    };
+    let mut objects = web(vec![
+        to("theirs", json!([{"namespace": "other", "name": "c", "port": 80}])),
+        to("missing", json!([{"name": "x", "port": 80}])),
+        to("strange", json!([{"name": "a", "kind": "Bucket", "group": "s3.io"}])),
+        to("none", json!([])),
+    ]);
+    let (planned, statuses) = plan(&objects);
+    for (name, reason) in
+        [("theirs", "RefNotPermitted"), ("missing", "BackendNotFound"), ("strange", "InvalidKind")]
+    {
+        assert_eq!(statuses.of_route(name), [format!("!ResolvedRefs:{reason}")]);
+    }
+    assert_eq!(["/theirs", "/missing", "/strange", "/none"].map(|path| get(&planned, 80, path)), ["500"; 4]);
+    for (grant, expect) in [
+        (grant("HTTPRoute", "Service", None), "c"),
+        (grant("HTTPRoute", "Service", Some("c")), "c"),
+        (grant("HTTPRoute", "Service", Some("d")), "500"),
+        (grant("GRPCRoute", "Service", None), "500"),
+        (grant("HTTPRoute", "Secret", None), "500"),
+    ] {
+        objects.grants = vec![grant];
+        assert_eq!(get(&plan(&objects).0, 80, "/theirs"), expect);
+    }
+}
+
+#[test]
+fn a_filter_that_is_not_understood_fails_its_requests() {
+    let guarded =
+        at("/admin", json!({"filters": [{"type": "ExtensionRef", "extensionRef": {"name": "login"}}]}));
+    let routes = vec![
+        object("part", rules(json!([at("/", json!({})), guarded]))),
+        object("whole", rules(json!([guarded]))),
+    ];
+    let (plan, statuses) = plan(&web(routes));
+    assert_eq!(["/", "/admin"].map(|path| get(&plan, 80, path)), ["a", "500"]);
+    assert_eq!(statuses.of_route("part"), ["PartiallyInvalid:UnsupportedValue"]);
+    assert_eq!(statuses.of_route("whole"), ["!Accepted:UnsupportedValue"]);
+}
+
+#[test]
+fn filters_timeouts_and_retries_are_read() {
+    let mirror = |name: &str, part: Value| json!({"type": "RequestMirror", "requestMirror": with(json!({"backendRef": {"name": name, "port": 80}}), part)});
+    let mirrors = [
+        mirror("b", json!({})),
+        mirror("gone", json!({})),
+        mirror("b", json!({"percent": 20})),
+        mirror("b", json!({"fraction": {"numerator": 1, "denominator": 3}})),
+    ];
+    let redirect =
+        json!({"type": "RequestRedirect", "requestRedirect": {"scheme": "https", "statusCode": 307}});
+    let (plan, statuses) = plan(&web(vec![object(
+        "r",
+        rules(json!([
+            at("/to", json!({"filters": [redirect]})),
+            at("/mirror", json!({"filters": mirrors})),
+            at(
+                "/slow",
+                json!({"timeouts": {"request": "1m500ms", "backendRequest": "0s"}, "retry": {"codes": [503], "attempts": 99}})
+            ),
+        ])),
+    )]));
+    let of = |path: &str| &fixtures::rule(&plan, 80, path).unwrap().behaviour;
+    let redirect = of("/to").redirect.as_ref().unwrap();
+    assert_eq!(
+        (redirect.code, &redirect.to),
+        (307, &Place::Parts { scheme: Some("https".into()), host: None, port: None, path: None })
+    );
+    let parts = of("/mirror")
+        .mirrors
+        .iter()
+        .map(|(Fraction { numerator, denominator }, _)| (*numerator, *denominator));
+    assert_eq!(parts.collect::<Vec<_>>(), [(100, 100), (20, 100), (1, 3)]);
+    assert_eq!(
+        (get(&plan, 80, "/mirror"), statuses.of_route("r")),
+        ("a".into(), vec!["!ResolvedRefs:BackendNotFound".into()])
+    );
+    let (timeouts, retry) = (of("/slow").timeouts, of("/slow").retry.as_ref().unwrap());
+    assert_eq!(
+        (timeouts.request, timeouts.backend_request, timeouts.answer),
+        (Some(Duration::from_millis(60_500)), None, None)
+    );
+    assert_eq!((&retry.codes[..], retry.attempts), (&[503][..], crate::limits::RETRIES_MAX));
+}
+
+#[test]
+fn connections_go_to_the_oldest_route_of_their_name() {
+    let passing = with(listener("tls", "TLS", 443, "*.x.io"), json!({"tls": {"mode": "Passthrough"}}));
+    let mut objects = objects(
+        json!({"listeners": [passing, listener("tcp", "TCP", 53, ""), listener("udp", "UDP", 53, "")]}),
+    );
+    let named = |service: &str, host: &str| with(route("", service), json!({"hostnames": [host]}));
+    objects.tls_routes = vec![
+        object("exact", named("b", "b.x.io")),
+        object("wide", named("a", "*.io")),
+        object("apart", named("a", "y.io")),
+    ];
+    objects.tcp_routes = vec![
+        object("first", route("", "b")),
+        object("second", route("tcp", "a")),
+        object("lost", route("udp", "a")),
+    ];
+    objects.udp_routes = vec![
+        object("dns", rules(json!([{"backendRefs": [{"name": "a", "port": 53}]}]))),
+        object("of-tcp", route("udp", "b")),
+    ];
+    let (plan, statuses) = plan(&objects);
+    let to = |port: &Port, name: &str| {
+        let rule = port.listeners.nearest(name).and_then(|listener| listener.table.for_connection(name));
+        fixtures::outcome(rule, &http::HeaderMap::new())
+    };
+    assert_eq!(
+        ["b.x.io", "c.d.x.io", "y.io", ""].map(|name| to(&plan.ports[&443], name)),
+        ["b", "a", "404", "404"]
+    );
+    assert_eq!([to(&plan.ports[&53], ""), to(&plan.udp_ports[&53], "")], ["b", "a"]);
+    assert_eq!(statuses.attached("gw"), [2, 2, 2]);
+    for (name, expect) in [
+        ("second", ""),
+        ("apart", "!Accepted:NoMatchingListenerHostname"),
+        ("lost", "!Accepted:NotAllowedByListeners"),
+        ("of-tcp", "!ResolvedRefs:BackendNotFound"),
+    ] {
+        assert_eq!(statuses.of_route(name), [expect], "{name}");
+    }
+}

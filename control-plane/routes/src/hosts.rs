@@ -1,0 +1,105 @@
+//! A map by host name, with wildcards.
+
+use std::collections::HashMap;
+
+/// Values by host. Keys are in lower case: `example.com`; `*.example.com` for one more label, as Ingresses mean it;
+/// `**.example.com` for any number, as Gateways do; or empty for all hosts.
+#[derive(Clone, Debug)]
+pub struct Hosts<T> {
+    /// One map for each [`Form`], so that looking for a host builds no strings.
+    maps: [HashMap<String, T>; 3],
+}
+
+#[derive(Clone, Copy)]
+enum Form {
+    Exact,
+    OneLabel,
+    AnyLabels,
+}
+
+impl<T> Default for Hosts<T> {
+    fn default() -> Self {
+        Self { maps: Default::default() }
+    }
+}
+
+impl<T> Hosts<T> {
+    /// The value of exactly this key.
+    pub fn get(&self, key: &str) -> Option<&T> {
+        let (form, name) = split(key);
+        self.maps[form as usize].get(name)
+    }
+
+    /// The same, to be changed.
+    pub fn get_mut(&mut self, key: &str) -> Option<&mut T> {
+        let (form, name) = split(key);
+        self.maps[form as usize].get_mut(name)
+    }
+
+    /// The value of a key, which is made if there is none.
+    pub fn get_or_insert(&mut self, key: &str, make: impl FnOnce() -> T) -> &mut T {
+        let (form, name) = split(key);
+        self.maps[form as usize].entry(name.to_owned()).or_insert_with(make)
+    }
+
+    /// The value that stands for a host: its own, or that of the nearest wildcard, or that for all.
+    pub fn nearest(&self, host: &str) -> Option<&T> {
+        self.matching(host).next()
+    }
+
+    /// All values that stand for a host, the most exact first.
+    pub fn matching(&self, host: &str) -> impl Iterator<Item = &T> {
+        self.named(host).chain(std::iter::once("").filter_map(|all| self.maps[Form::Exact as usize].get(all)))
+    }
+
+    /// The same without the value for all hosts. A host `*.example.com` finds the wildcards that include it.
+    pub fn named(&self, host: &str) -> impl Iterator<Item = &T> {
+        let parents = host.match_indices('.').map(move |(at, _)| &host[at + 1..]);
+        let keys = std::iter::once((Form::Exact, host))
+            .chain(parents.clone().take(1).map(|parent| (Form::OneLabel, parent)))
+            .chain(parents.map(|parent| (Form::AnyLabels, parent)));
+        keys.filter(|(_, name)| !name.is_empty())
+            .filter_map(|(form, name)| self.maps[form as usize].get(name))
+    }
+
+    /// All values, in no order.
+    pub fn values(&self) -> impl Iterator<Item = &T> {
+        self.maps.iter().flat_map(HashMap::values)
+    }
+
+    /// The same, to be changed.
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.maps.iter_mut().flat_map(HashMap::values_mut)
+    }
+}
+
+fn split(key: &str) -> (Form, &str) {
+    match (key.strip_prefix("**."), key.strip_prefix("*.")) {
+        (Some(parent), _) => (Form::AnyLabels, parent),
+        (None, Some(parent)) => (Form::OneLabel, parent),
+        (None, None) => (Form::Exact, key),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_most_exact_key_comes_first() {
+        let mut hosts = Hosts::default();
+        for key in ["", "a.x.io", "*.x.io", "**.x.io", "**.io"] {
+            hosts.get_or_insert(key, || key);
+        }
+        for (host, expect) in [
+            ("a.x.io", &["a.x.io", "*.x.io", "**.x.io", "**.io", ""][..]),
+            ("b.a.x.io", &["**.x.io", "**.io", ""]),
+            ("*.x.io", &["*.x.io", "**.x.io", "**.io", ""]),
+            ("x.io", &["**.io", ""]),
+            ("io", &[""]),
+            ("", &[""]),
+        ] {
+            assert_eq!(hosts.matching(host).copied().collect::<Vec<_>>(), expect, "{host}");
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The annotations of an Ingress, one value at a time. It remembers which were read, and what was wrong.
+
+use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+
+use ipnet::IpNet;
+
+use crate::limits;
+
+/// If a name comes with several of these, the first counts.
+const PREFIXES: [&str; 3] = ["kontiki.io/", "nginx.ingress.kubernetes.io/", "ingress.kubernetes.io/"];
+
+/// An annotation with one of these in its name may be meant to protect. Misspelled names mostly have them, too.
+const GUARDS: [&str; 13] = [
+    "auth",
+    "whitelist",
+    "allowlist",
+    "denylist",
+    "blacklist",
+    "source-range",
+    "limit-",
+    "body-size",
+    "snippet",
+    "modsecurity",
+    "owasp",
+    "proxy-ssl",
+    "ssl-passthrough",
+];
+
+/// Beginnings of names that look like guards, but without which nobody gets further than with them.
+const HARMLESS: [&str; 5] =
+    ["auth-cache-", "auth-keepalive", "auth-always-set-cookie", "enable-global-auth", "limit-rate"];
+
+pub(super) struct Annotations<'a> {
+    /// By the name without prefix: the whole key, and the value.
+    unread: BTreeMap<&'a str, (&'a str, &'a str)>,
+    /// Whether one of them may be meant to protect.
+    pub has_guard: bool,
+    /// Guards that cannot be followed.
+    pub broken: Vec<String>,
+    /// Other annotations that do nothing.
+    pub ignored: Vec<String>,
+}
+
+impl<'a> Annotations<'a> {
+    pub fn new(all: Option<&'a BTreeMap<String, String>>) -> Self {
+        let mut unread = BTreeMap::new();
+        for prefix in PREFIXES.iter().rev() {
+            let named = all
+                .into_iter()
+                .flatten()
+                .filter_map(|(key, value)| Some((key.strip_prefix(prefix)?, (key.as_str(), value.trim()))));
+            unread.extend(named);
+        }
+        let has_guard = unread.keys().any(|name| is_guard(name));
+        Self { unread, has_guard, broken: Vec::new(), ignored: Vec::new() }
+    }
+
+    /// Whether there is such an annotation that was not read yet.
+    pub fn has(&self, name: &str) -> bool {
+        self.unread.contains_key(name)
+    }
+
+    /// The value of an annotation, if it is there and valid.
+    pub fn read<T>(&mut self, name: &str, parse: impl FnOnce(&'a str) -> Option<T>) -> Option<T> {
+        let (key, value) = self.unread.remove(name)?;
+        let parsed = parse(value);
+        if parsed.is_none() {
+            self.fault(name, format!("{key}: {value:?} is not valid"));
+        }
+        parsed
+    }
+
+    /// The same for a type that says how it is written.
+    pub fn parse<T: std::str::FromStr>(&mut self, name: &str) -> Option<T> {
+        self.read(name, |value| value.parse().ok())
+    }
+
+    /// The same for yes or no, in the spellings of Go.
+    pub fn flag(&mut self, name: &str) -> Option<bool> {
+        self.read(name, |value| match value.to_ascii_lowercase().as_str() {
+            "true" | "t" | "1" => Some(true),
+            "false" | "f" | "0" => Some(false),
+            _ => None,
+        })
+    }
+
+    /// Notes the annotations that nobody has read. To be called last.
+    pub fn finish(&mut self) {
+        for (name, (key, value)) in std::mem::take(&mut self.unread) {
+            let why = format!("{key} is not supported, or has no effect without another annotation");
+            // A guard that is switched off asks for nothing.
+            if matches!(value, "false" | "off") { self.ignored.push(why) } else { self.fault(name, why) }
+        }
+    }
+
+    fn fault(&mut self, name: &str, why: String) {
+        if is_guard(name) { self.broken.push(why) } else { self.ignored.push(why) }
+    }
+}
+
+fn is_guard(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    GUARDS.iter().any(|part| name.contains(part)) && !HARMLESS.iter().any(|start| name.starts_with(start))
+}
+
+/// Words between commas.
+pub(super) fn list(value: &str) -> impl Iterator<Item = &str> {
+    value.split(',').map(str::trim).filter(|word| !word.is_empty())
+}
+
+/// At least one network or address.
+pub(super) fn networks(value: &str) -> Option<Vec<IpNet>> {
+    let network = |text: &str| text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
+    list(value).map(network).collect::<Option<Vec<_>>>().filter(|networks| !networks.is_empty())
+}
+
+pub(super) fn seconds(value: &str) -> Option<Duration> {
+    let seconds = value.trim_end_matches('s').parse().ok().filter(|seconds| *seconds > 0)?;
+    Some(Duration::from_secs(seconds).min(limits::TIMEOUT_MAX))
+}
+
+/// As nginx writes sizes.
+pub(super) fn bytes(value: &str) -> Option<u64> {
+    let (digits, unit) = value.split_at(value.find(|c: char| !c.is_ascii_digit()).unwrap_or(value.len()));
+    let factor = match unit.to_ascii_lowercase().as_str() {
+        "" => 1,
+        "k" => 1 << 10,
+        "m" => 1 << 20,
+        "g" => 1 << 30,
+        _ => return None,
+    };
+    digits.parse::<u64>().ok()?.checked_mul(factor)
+}

@@ -1,0 +1,135 @@
+//! The annotations that say who may ask: ranges of addresses, limits of rate, basic and external authentication.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use http::{HeaderName, HeaderValue, Method, Uri};
+
+use super::annotations::{Annotations, list, networks};
+use crate::{
+    access::{Access, BasicAuthentication, ClientLimits, ExternalAuthentication, Rate, VARIABLES, expand},
+    backends::{Backends, PortRef},
+    material::{self, Lookup, Source},
+};
+
+/// How many times its limit a client may ask at once, as in ingress-nginx.
+const BURST_MULTIPLIER: u32 = 5;
+
+pub(super) fn read(
+    of: &mut Annotations<'_>,
+    namespace: &str,
+    backends: &mut Backends<'_>,
+    lookup: Lookup<'_>,
+) -> Access {
+    let old_name = of.read("whitelist-source-range", networks);
+    Access {
+        allowed: of.read("allowlist-source-range", networks).or(old_name).unwrap_or_default(),
+        denied: of.read("denylist-source-range", networks).unwrap_or_default(),
+        limits: limits(of),
+        basic: basic(of, namespace, lookup).map(Arc::new),
+        external: external(of, backends).map(Arc::new),
+    }
+}
+
+fn limits(of: &mut Annotations<'_>) -> ClientLimits {
+    let mut count = |name: &str| of.parse::<u32>(name).filter(|count| *count > 0);
+    let multiplier = count("limit-burst-multiplier").unwrap_or(BURST_MULTIPLIER);
+    let rates = [("limit-rps", 1), ("limit-rpm", 60)].map(|(name, seconds)| {
+        let count = count(name)?;
+        Some(Rate { interval: Duration::from_secs(seconds) / count, burst: count.saturating_mul(multiplier) })
+    });
+    let open_max = count("limit-connections");
+    let old_name = of.read("limit-whitelist", networks);
+    ClientLimits {
+        rates,
+        open_max,
+        exempt: of.read("limit-allowlist", networks).or(old_name).unwrap_or_default(),
+    }
+}
+
+fn basic(of: &mut Annotations<'_>, namespace: &str, lookup: Lookup<'_>) -> Option<BasicAuthentication> {
+    of.read("auth-type", |kind| (kind == "basic").then_some(()))?;
+    let realm = of.parse::<String>("auth-realm").unwrap_or_default().replace(['"', '\\'], "");
+    let is_map = of.read("auth-secret-type", |kind| {
+        ["auth-file", "auth-map"].contains(&kind).then(|| kind == "auth-map")
+    });
+    let secret = of.parse::<String>("auth-secret");
+    let read = || -> Result<BasicAuthentication, String> {
+        let secret = secret.ok_or("auth-type needs auth-secret")?;
+        let name = match secret.split_once('/') {
+            None => secret.as_str(),
+            Some((of, name)) if of == namespace => name,
+            Some(_) => return Err(format!("auth-secret: {secret:?} is in another namespace")),
+        };
+        if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
+        {
+            return Err(format!("auth-secret: {secret:?} is no name of a Secret"));
+        }
+        let source = Source::Secret((namespace.to_owned(), name.to_owned()));
+        let users = users(&material::read(lookup, &source)?.data, is_map == Some(true));
+        if users.is_empty() {
+            return Err(format!("{source} has no users"));
+        }
+        let challenge = HeaderValue::try_from(format!("Basic realm=\"{realm}\""));
+        Ok(BasicAuthentication { challenge: challenge.map_err(|_| "auth-realm is no header")?, users })
+    };
+    read().map_err(|why| of.broken.push(why)).ok()
+}
+
+/// A file of `htpasswd` in the key `auth`, or a key for each user.
+fn users(data: &BTreeMap<String, Vec<u8>>, is_map: bool) -> BTreeMap<String, String> {
+    let text = |bytes: &Vec<u8>| String::from_utf8_lossy(bytes).trim().to_owned();
+    if is_map {
+        return data.iter().map(|(user, hash)| (user.clone(), text(hash))).collect();
+    }
+    let file = data.get("auth").map(text).unwrap_or_default();
+    let lines = file.lines().map(str::trim).filter(|line| !line.starts_with('#'));
+    let user = |line: &str| {
+        let mut fields = line.split(':').map(str::to_owned);
+        fields.next().zip(fields.next())
+    };
+    lines.filter_map(user).collect()
+}
+
+fn external(of: &mut Annotations<'_>, backends: &mut Backends<'_>) -> Option<ExternalAuthentication> {
+    let (is_secure, host, port, path) = of.read("auth-url", url)?;
+    let method = of.parse("auth-method").unwrap_or(Method::GET);
+    let names = |value| list(value).map(|name| name.parse::<HeaderName>().ok()).collect::<Option<Vec<_>>>();
+    let response_headers = of.read("auth-response-headers", names).unwrap_or_default();
+    let parameter = of.parse::<String>("auth-signin-redirect-param").unwrap_or_else(|| "rd".into());
+    let sign_in = of.read("auth-signin", |url| {
+        let url = match (url.contains(&format!("{parameter}=")), url.contains('?')) {
+            (true, _) => url.to_owned(),
+            (false, has_query) => {
+                format!(
+                    "{url}{}{parameter}=$scheme://$http_host$escaped_request_uri",
+                    if has_query { '&' } else { '?' }
+                )
+            }
+        };
+        expand(&url, VARIABLES).and_then(|url| HeaderValue::try_from(url).ok()).map(|_| url)
+    });
+    // Nodes do not ask the cluster's DNS, so the name of a Service is resolved here.
+    let service = match host.split('.').collect::<Vec<_>>()[..] {
+        [name, namespace, "svc", ..] => {
+            let found = backends.find((namespace.into(), name.into()), PortRef::Number(port.into()), "TCP");
+            Some(found.map_err(|why| of.broken.push(format!("auth-url: {why}"))).ok()?.into())
+        }
+        _ => None,
+    };
+    Some(ExternalAuthentication { is_secure, host, port, service, path, method, response_headers, sign_in })
+}
+
+/// Whether it is HTTPS, host, port and path. The host may be `$host`; it has no other variables.
+fn url(text: &str) -> Option<(bool, String, u16, String)> {
+    expand(text, VARIABLES)?;
+    let uri: Uri = text.parse().ok()?;
+    let is_secure = uri.scheme_str().filter(|scheme| ["http", "https"].contains(scheme))? == "https";
+    let host = uri.host().filter(|host| *host == "$host" || !host.contains('$'))?;
+    let port = match uri.authority()?.as_str().strip_prefix(host)? {
+        "" if is_secure => 443,
+        "" => 80,
+        port => port.strip_prefix(':')?.parse().ok()?,
+    };
+    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    Some((is_secure, host.to_ascii_lowercase(), port, format!("{}{query}", uri.path())))
+}

@@ -1,0 +1,164 @@
+//! What the annotations of an Ingress ask for. docs/networking.md lists them.
+
+use std::sync::Arc;
+
+use http::{HeaderName, HeaderValue};
+
+use super::annotations::{Annotations, bytes, list, seconds};
+use crate::{
+    access::Access,
+    affinity::Affinity,
+    backends::Fraction,
+    behaviour::{Behaviour, HeaderChanges, Place, Redirect, Rewrite, Timeouts},
+    canary::Canary,
+    cors::Cors,
+    table::{Text, regex},
+    tls::{BackendTls, Trust},
+};
+
+/// What ingress-nginx allows when an Ingress says only `enable-cors`.
+const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
+const CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
+const CORS_MAX_AGE_SECONDS: u64 = 1_728_000;
+
+pub(super) struct Settings {
+    pub behaviour: Behaviour,
+    /// Paths are regular expressions.
+    pub is_pattern: bool,
+    pub speaks_http2: bool,
+    pub backend_tls: Option<Arc<BackendTls>>,
+    /// TLS is passed on to the pods as it is.
+    pub passes_through: bool,
+    /// The Ingress is the canary of another.
+    pub canary: Option<Canary>,
+    /// Namespaces that may use its hosts, too; `*` for all.
+    pub shares_hosts_with: Vec<String>,
+}
+
+pub(super) fn read(of: &mut Annotations<'_>, access: Access) -> Settings {
+    let behaviour = Behaviour { access, ..behaviour(of) };
+    // As in nginx, who rewrites with groups means regular expressions, also without saying so.
+    let has_groups = matches!(&behaviour.rewrite, Some(Rewrite::Whole(to)) if to.contains('$'));
+    let protocol = of.read("backend-protocol", |name| match name.to_ascii_uppercase().as_str() {
+        "HTTP" | "AUTO_HTTP" => Some((false, false)),
+        "HTTPS" => Some((false, true)),
+        "GRPC" => Some((true, false)),
+        "GRPCS" => Some((true, true)),
+        _ => None,
+    });
+    let (speaks_http2, speaks_tls) = protocol.unwrap_or_default();
+    let passes_through = of.flag("ssl-passthrough").unwrap_or_default();
+    if passes_through && (behaviour.access.basic.is_some() || behaviour.access.external.is_some()) {
+        of.broken
+            .push("requests cannot be authenticated with ssl-passthrough, which does not read them".into());
+    }
+    Settings {
+        behaviour,
+        is_pattern: of.flag("use-regex").unwrap_or_default() || has_groups,
+        speaks_http2,
+        backend_tls: speaks_tls.then(|| Arc::new(BackendTls::new(None, Trust::Anybody))),
+        passes_through,
+        canary: canary(of),
+        shares_hosts_with: of.read("share-hosts-with", words).unwrap_or_default(),
+    }
+}
+
+fn behaviour(of: &mut Annotations<'_>) -> Behaviour {
+    let path = |value: &str| (value.starts_with('/') && is_header(value)).then(|| value.to_owned());
+    let usual = Timeouts::default();
+    let prefix = of.parse::<HeaderValue>("x-forwarded-prefix").map(|prefix| HeaderChanges {
+        set: vec![(HeaderName::from_static("x-forwarded-prefix"), prefix)],
+        ..HeaderChanges::default()
+    });
+    Behaviour {
+        redirects_to_tls: of.flag("ssl-redirect").unwrap_or(true),
+        always_redirects_to_tls: of.flag("force-ssl-redirect").unwrap_or_default(),
+        rewrite: of.read("rewrite-target", path).map(Rewrite::Whole),
+        rewrite_host: of.read("upstream-vhost", |host| host.parse().ok().filter(|_| !host.contains('$'))),
+        request_headers: prefix.into_iter().collect(),
+        root: of.read("app-root", path),
+        redirect: redirect(of, "temporal-redirect", 302).or_else(|| redirect(of, "permanent-redirect", 301)),
+        cors: cors(of),
+        affinity: affinity(of),
+        body_max: of.read("proxy-body-size", bytes).filter(|bytes| *bytes > 0),
+        timeouts: Timeouts {
+            connect: of.read("proxy-connect-timeout", seconds).unwrap_or(usual.connect),
+            answer: of
+                .read("proxy-read-timeout", seconds)
+                .max(of.read("proxy-send-timeout", seconds))
+                .or(usual.answer),
+            ..usual
+        },
+        logs_access: of.flag("enable-access-log").unwrap_or_default(),
+        ..Behaviour::default()
+    }
+}
+
+fn redirect(of: &mut Annotations<'_>, name: &str, usual_code: u16) -> Option<Redirect> {
+    let to = of.read(name, |url| is_header(url).then(|| Place::Url(url.to_owned())))?;
+    let code =
+        of.read(&format!("{name}-code"), |code| code.parse().ok().filter(|code| (300..400).contains(code)));
+    Some(Redirect { code: code.unwrap_or(usual_code), to })
+}
+
+fn cors(of: &mut Annotations<'_>) -> Option<Cors> {
+    of.flag("enable-cors").filter(|is_enabled| *is_enabled)?;
+    let mut words_or =
+        |name: &str, usual: &str| of.read(name, words).or_else(|| words(usual)).unwrap_or_default();
+    let origins = words_or("cors-allow-origin", "*");
+    // For all origins ingress-nginx answers with a star, to which browsers give no credentials. We answer with the
+    // origin, so it is on us to hold them back.
+    let is_for_all = origins.iter().any(|origin| origin == "*");
+    Some(Cors {
+        origins,
+        methods: words_or("cors-allow-methods", CORS_METHODS),
+        headers: words_or("cors-allow-headers", CORS_HEADERS),
+        exposed: words_or("cors-expose-headers", ""),
+        allows_credentials: of.flag("cors-allow-credentials").unwrap_or(true) && !is_for_all,
+        max_age_seconds: of.parse("cors-max-age").unwrap_or(CORS_MAX_AGE_SECONDS),
+    })
+}
+
+fn affinity(of: &mut Annotations<'_>) -> Option<Affinity> {
+    of.read("affinity", |kind| (kind == "cookie").then_some(()))?;
+    // Sessions are never moved to balance the load, which is the mode `persistent`.
+    of.read("affinity-mode", |mode| (mode == "persistent").then_some(()));
+    let plain =
+        |value: &str| (is_header(value) && !value.contains([';', '=', ' '])).then(|| value.to_owned());
+    let path = of.read("session-cookie-path", plain).unwrap_or_else(|| "/".into());
+    let mut attributes = format!("; Path={path}; HttpOnly");
+    let expires = of.parse::<u64>("session-cookie-expires");
+    attributes.extend(of.parse("session-cookie-max-age").or(expires).map(|age| format!("; Max-Age={age}")));
+    attributes.extend(of.read("session-cookie-domain", plain).map(|domain| format!("; Domain={domain}")));
+    attributes.extend(of.read("session-cookie-samesite", plain).map(|mode| format!("; SameSite={mode}")));
+    Some(Affinity {
+        name: of.read("session-cookie-name", plain).unwrap_or_else(|| "INGRESSCOOKIE".into()),
+        attributes,
+        is_always_secure: of.flag("session-cookie-secure").unwrap_or_default(),
+    })
+}
+
+fn canary(of: &mut Annotations<'_>) -> Option<Canary> {
+    // An Ingress that may be meant as a canary must not get all requests.
+    if !of.has("canary") || of.flag("canary") == Some(false) {
+        return None;
+    }
+    let pattern = of.read("canary-by-header-pattern", regex).map(Text::Pattern);
+    Some(Canary {
+        header: of.parse("canary-by-header"),
+        header_value: of.parse("canary-by-header-value").map(Text::Exact).or(pattern),
+        cookie: of.parse("canary-by-cookie"),
+        weight: Fraction {
+            numerator: of.parse("canary-weight").unwrap_or_default(),
+            denominator: of.parse("canary-weight-total").filter(|total| *total > 0).unwrap_or(100),
+        },
+    })
+}
+
+fn words(value: &str) -> Option<Vec<String>> {
+    Some(list(value).map(str::to_owned).collect())
+}
+
+fn is_header(value: &str) -> bool {
+    !value.is_empty() && HeaderValue::from_str(value).is_ok()
+}

@@ -1,0 +1,178 @@
+//! One Ingress, read by itself: its rules, its certificates, and what is wrong with it.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressSpec};
+
+use super::{
+    IGNORED, NOT_SERVED,
+    annotations::Annotations,
+    guards,
+    settings::{self, Settings},
+};
+use crate::{
+    Fault, Owner,
+    backends::{Backends, PortRef, Shares, Target},
+    behaviour::Behaviour,
+    key,
+    material::Lookup,
+    table::{Path, Rule, regex},
+    tls::Identity,
+};
+
+/// The status of requests that cannot be protected as their Ingress asks, as in ingress-nginx.
+const UNPROTECTED: u16 = 503;
+
+pub(super) struct Site {
+    ingress: Arc<Ingress>,
+    pub owner: Arc<Owner>,
+    pub settings: Settings,
+    pub entries: Vec<Entry>,
+    /// With the host that each is for, which may be a wildcard.
+    pub certificates: Vec<(String, Identity)>,
+    pub faults: Vec<Fault>,
+}
+
+/// A rule with its host.
+#[derive(Clone)]
+pub(super) struct Entry {
+    pub host: String,
+    /// As it is written; nothing for the default backend. By this a canary finds its rule.
+    pub path: Option<String>,
+    pub rule: Rule,
+}
+
+impl Site {
+    pub fn read(ingress: &Arc<Ingress>, backends: &mut Backends<'_>, lookup: Lookup<'_>) -> Self {
+        let owner = Arc::new(Owner { kind: "Ingress", key: key(&ingress.metadata) });
+        let no_spec = IngressSpec::default();
+        let spec = ingress.spec.as_ref().unwrap_or(&no_spec);
+        let mut annotations = Annotations::new(ingress.metadata.annotations.as_ref());
+        let access = guards::read(&mut annotations, &owner.key.0, backends, lookup);
+        if access.external.as_ref().is_some_and(|server| server.host == "$host") && !names_all_hosts(spec) {
+            // A client would choose the server that authenticates it.
+            annotations.broken.push("auth-url may have $host only if all rules name an exact host".into());
+        }
+        let mut settings = settings::read(&mut annotations, access);
+        annotations.finish();
+        settings.behaviour.refusal = (!annotations.broken.is_empty()).then_some(UNPROTECTED);
+        let (entries, certificates, faults) = Default::default();
+        let mut site = Self { ingress: Arc::clone(ingress), owner, settings, entries, certificates, faults };
+        for why in annotations.broken {
+            site.fault(NOT_SERVED, format!("all requests are refused: {why}"));
+        }
+        annotations.ignored.into_iter().for_each(|why| site.fault(IGNORED, why));
+        site.read_rules(spec, annotations.has_guard, backends);
+        site.read_certificates(spec, lookup);
+        site
+    }
+
+    pub fn fault(&mut self, reason: &'static str, message: String) {
+        if !self.faults.iter().any(|known| known.message == message) {
+            self.faults.push(Fault { ingress: Arc::clone(&self.ingress), reason, message });
+        }
+    }
+
+    fn read_rules(&mut self, spec: &IngressSpec, has_guard: bool, backends: &mut Backends<'_>) {
+        let behaviour = Arc::new(self.settings.behaviour.clone());
+        let default = spec.default_backend.as_ref().map(|backend| {
+            let shares = Shares::one(self.target(backend, backends));
+            Rule::new(&self.owner, Path::prefix("/"), shares, &behaviour)
+        });
+        let mut hosts = Vec::new();
+        for one in spec.rules.iter().flatten() {
+            let host = one.host.as_deref().unwrap_or_default().to_ascii_lowercase();
+            for path in one.http.iter().flat_map(|http| &http.paths) {
+                let text = path.path.as_deref().filter(|text| !text.is_empty()).unwrap_or("/");
+                let shares = Shares::one(self.target(&path.backend, backends));
+                let rule = match read_path(path, text, self.settings.is_pattern) {
+                    Some(path) => Rule::new(&self.owner, path, shares, &behaviour),
+                    None => {
+                        self.fault(
+                            NOT_SERVED,
+                            format!("path {text:?} is no regular expression of the syntax RE2"),
+                        );
+                        if !has_guard {
+                            continue;
+                        }
+                        // Left out, its requests would reach the pods by a wider rule that has no guard.
+                        let refusing = Behaviour { refusal: Some(UNPROTECTED), ..Behaviour::default() };
+                        Rule::new(&self.owner, plain_start(text), shares, &Arc::new(refusing))
+                    }
+                };
+                self.entries.push(Entry { host: host.clone(), path: Some(text.to_owned()), rule });
+            }
+            hosts.push(host);
+        }
+        hosts.push(String::new());
+        for host in hosts {
+            self.entries.extend(default.clone().map(|rule| Entry { host, path: None, rule }));
+        }
+    }
+
+    fn target(&mut self, backend: &IngressBackend, backends: &mut Backends<'_>) -> Target {
+        let service =
+            backend.service.as_ref().ok_or("backends that are no Services are not supported".to_owned());
+        let found = service.and_then(|service| {
+            let port = service.port.clone().unwrap_or_default();
+            let port = port.name.map_or(PortRef::Number(port.number.unwrap_or_default()), PortRef::Name);
+            backends.find((self.owner.key.0.clone(), service.name.clone()), port, "TCP")
+        });
+        let mut target = Target::from(found.map_err(|why| self.fault(NOT_SERVED, why)).unwrap_or_default());
+        target.speaks_http2 |= self.settings.speaks_http2;
+        target.tls = self.settings.backend_tls.clone();
+        target
+    }
+
+    fn read_certificates(&mut self, spec: &IngressSpec, lookup: Lookup<'_>) {
+        let for_all: Vec<Entry> =
+            self.entries.iter().filter(|entry| entry.host.is_empty()).cloned().collect();
+        for tls in spec.tls.iter().flatten() {
+            let mut hosts: Vec<String> =
+                tls.hosts.iter().flatten().map(|host| host.to_ascii_lowercase()).collect();
+            // A host that only the certificate names is served by the rules that name none.
+            for host in &hosts {
+                if !self.entries.iter().any(|entry| entry.host == *host) {
+                    self.entries
+                        .extend(for_all.iter().map(|entry| Entry { host: host.clone(), ..entry.clone() }));
+                }
+            }
+            if hosts.is_empty() {
+                hosts = self
+                    .entries
+                    .iter()
+                    .map(|entry| entry.host.clone())
+                    .filter(|host| !host.is_empty())
+                    .collect();
+            }
+            let Some(secret) = tls.secret_name.clone().filter(|name| !name.is_empty()) else { continue };
+            match Identity::read(lookup, (self.owner.key.0.clone(), secret)) {
+                Ok(identity) => {
+                    self.certificates.extend(hosts.into_iter().map(|host| (host, identity.clone())))
+                }
+                Err(why) => self.fault(NOT_SERVED, why),
+            }
+        }
+    }
+}
+
+fn names_all_hosts(spec: &IngressSpec) -> bool {
+    let is_exact = |host: &str| !host.is_empty() && !host.starts_with('*');
+    spec.default_backend.is_none()
+        && spec.rules.iter().flatten().all(|rule| rule.host.as_deref().is_some_and(is_exact))
+}
+
+fn read_path(path: &HTTPIngressPath, text: &str, is_pattern: bool) -> Option<Path> {
+    match (path.path_type.as_str(), is_pattern) {
+        ("Exact", _) => Some(Path::Exact(text.to_owned())),
+        (_, true) => Some(Path::Pattern { regex: regex(&format!("(?i)^(?:{text})"))?, length: text.len() }),
+        (_, false) => Some(Path::prefix(text)),
+    }
+}
+
+/// All paths that begin as a regular expression does, up to its first special character.
+fn plain_start(text: &str) -> Path {
+    let end = text.find(|c: char| !c.is_ascii_alphanumeric() && !"/-_".contains(c)).unwrap_or(text.len());
+    let start = regex(&format!("(?i)^{}", text[..end].trim_end_matches('/')));
+    start.map_or_else(|| Path::prefix("/"), |regex| Path::Pattern { regex, length: text.len() })
+}

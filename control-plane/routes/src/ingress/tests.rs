@@ -1,0 +1,254 @@
+//! Ingresses as data: where requests go, and what is said in events.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::{
+    behaviour::{Place, Redirect},
+    fixtures::{get, headers, lookup, object, outcome, read, rule, with_backends},
+    gateway,
+};
+
+fn backend(service: &str, port: Value) -> Value {
+    json!({"service": {"name": service, "port": port}})
+}
+
+/// The Ingress `namespace/name` with one rule, from `host/path` to a Service, and a certificate for its host.
+fn site(key: &str, url: &str, service: &str, annotations: &[(&str, &str)]) -> Arc<Ingress> {
+    let (host, path) = url.split_at(url.find('/').unwrap());
+    let paths =
+        json!([{"path": path, "pathType": "Prefix", "backend": backend(service, json!({"number": 80}))}]);
+    let spec = json!({"ingressClassName": "kontiki", "tls": [{"secretName": "cert"}], "rules": [{"host": host, "http": {"paths": paths}}]});
+    let mut ingress: Ingress = Arc::unwrap_or_clone(object(key, spec));
+    let annotations = annotations
+        .iter()
+        .map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), (*value).to_owned()));
+    ingress.metadata.annotations = Some(annotations.collect());
+    Arc::new(ingress)
+}
+
+fn add(mut plan: Plan, ingresses: &[Arc<Ingress>]) -> Plan {
+    let class = |name: &str, controller: &str| {
+        read(json!({"metadata": {"name": name}, "spec": {"controller": controller}}))
+    };
+    let classes = [class("kontiki", INGRESS_CONTROLLER), class("nginx", "k8s.io/ingress-nginx")];
+    with_backends(|backends| plan.add_ingresses(ingresses, &classes, backends, &lookup, [80, 443]));
+    plan.ordered()
+}
+
+fn plan(ingresses: &[Arc<Ingress>]) -> Plan {
+    add(Plan::default(), ingresses)
+}
+
+fn reasons(plan: &Plan) -> Vec<&'static str> {
+    plan.faults.iter().map(|fault| fault.reason).collect()
+}
+
+/// The Secret whose certificate a host shows.
+fn certificate(plan: &Plan, host: &str) -> Option<String> {
+    let identity = plan.ports[&443].listeners.nearest(host)?.certificates.first()?;
+    identity.version.split('"').nth(1).map(str::to_owned)
+}
+
+#[test]
+fn a_site_leads_to_its_ready_pods() {
+    let path =
+        |path: &str, port: Value| json!({"path": path, "pathType": "Prefix", "backend": backend("a", port)});
+    let paths = [path("/a", json!({"name": "http"})), path("/b", json!({"number": 82}))];
+    let spec = json!({"ingressClassName": "kontiki", "defaultBackend": backend("b", json!({"number": 80})),
+        "tls": [{"secretName": "cert", "hosts": ["a.io", "*.c.io"]}], "rules": [{"host": "a.io", "http": {"paths": paths}}]});
+    let plan = plan(&[object("site", spec)]);
+    for port in [80, 443] {
+        let found = ["a.io/a/x", "a.io/b", "a.io/c", "b.io/", "x.c.io/"].map(|url| get(&plan, port, url));
+        assert_eq!(found, ["a", "500", "b", "b", "b"]);
+    }
+    assert_eq!(plan.faults[0].message, "Service \"ns/a\" has no port 82");
+    assert_eq!(
+        ["a.io", "x.c.io", "b.io"].map(|host| certificate(&plan, host).is_some()),
+        [true, true, false]
+    );
+    assert_eq!(
+        ["a.io/", "b.io/"].map(|url| rule(&plan, 80, url).unwrap().behaviour.redirects_to_tls),
+        [true, false]
+    );
+}
+
+#[test]
+fn what_belongs_to_others_is_left_to_them() {
+    for class in [json!("nginx"), json!("gone"), Value::Null] {
+        let spec = json!({"ingressClassName": class, "defaultBackend": backend("a", json!({"number": 80}))});
+        assert!(plan(&[object("site", spec)]).ports.is_empty());
+    }
+}
+
+#[test]
+fn annotations_are_followed_or_named() {
+    let annotations = [
+        ("ssl-redirect", "False"),
+        ("proxy-body-size", "8m"),
+        ("proxy-read-timeout", "3600"),
+        ("permanent-redirect", "https://example.com"),
+        ("permanent-redirect-code", "308"),
+        ("whitelist-source-range", "10.0.0.0/8, 192.0.2.1"),
+        ("limit-rpm", "30"),
+        ("enable-cors", "true"),
+        ("auth-type", "basic"),
+        ("auth-secret", "ns/users"),
+        ("auth-url", "http://c.other.svc.cluster.local:81/check?from=$host"),
+        ("backend-protocol", "FCGI"),
+        ("proxy-buffering", "on"),
+        ("enable-modsecurity", "false"),
+    ];
+    let plan = plan(&[site("site", "a.io/", "a", &annotations)]);
+    let of = &rule(&plan, 80, "a.io/").unwrap().behaviour;
+    assert_eq!((of.refusal, of.redirects_to_tls, of.body_max), (None, false, Some(8 << 20)));
+    assert_eq!(of.timeouts.answer, Some(Duration::from_secs(3600)));
+    assert_eq!(of.redirect, Some(Redirect { code: 308, to: Place::Url("https://example.com".into()) }));
+    assert_eq!(of.access.allowed, ["10.0.0.0/8", "192.0.2.1/32"].map(|range| range.parse().unwrap()));
+    assert_eq!(of.access.limits.rates[1].map(|rate| (rate.interval.as_secs(), rate.burst)), Some((2, 150)));
+    assert!(!of.cors.as_ref().unwrap().allows_credentials, "not to every site on the internet");
+    assert_eq!(of.access.basic.as_ref().unwrap().users, [("ann".into(), "hash".into())].into());
+    let server = of.access.external.as_ref().unwrap();
+    assert_eq!(server.service.as_ref().unwrap().backend.pods, ["10.0.0.3:81".parse().unwrap()]);
+    assert_eq!((server.path.as_str(), reasons(&plan)), ("/check?from=$host", vec![IGNORED; 3]));
+}
+
+#[test]
+fn a_guard_that_cannot_be_followed_closes_the_ingress() {
+    for annotations in [
+        &[("whitelist-source-range", "10.0.0.0/8; 10.1.0.0/16")][..],
+        &[("whitelist-source-range", "")],
+        &[("whitelist-source-ranges", "10.0.0.0/8")],
+        &[("denylist-source-range", "everybody")],
+        &[("limit-rps", "many")],
+        &[("proxy-body-size", "1 MB")],
+        &[("auth-type", "digest"), ("auth-secret", "users")],
+        &[("auth-type", "basic")],
+        &[("auth-secret", "users")],
+        &[("auth-type", "basic"), ("auth-secret", "gone")],
+        &[("auth-type", "basic"), ("auth-secret", "cert")],
+        &[("auth-type", "basic"), ("auth-secret", "other/users")],
+        &[("auth-type", "basic"), ("auth-secret", "users"), ("ssl-passthrough", "true")],
+        &[("auth-url", "login")],
+        &[("auth-url", "http://login.io/$cookie_x")],
+        &[("auth-url", "http://$http_host/")],
+        &[("auth-url", "http://gone.ns.svc/")],
+        &[("auth-tls-secret", "ns/ca")],
+        &[("configuration-snippet", "deny all;")],
+        &[("enable-modsecurity", "true")],
+        &[("proxy-ssl-verify", "on")],
+    ] {
+        let plan = plan(&[site("open", "a.io/", "a", &[]), site("guarded", "b.io/", "a", annotations)]);
+        assert_eq!(
+            [get(&plan, 80, "b.io/"), get(&plan, 443, "b.io/"), get(&plan, 80, "a.io/")],
+            ["503", "503", "a"],
+            "{annotations:?}"
+        );
+        assert!(reasons(&plan).contains(&NOT_SERVED), "{annotations:?}");
+    }
+    let own_host = [("auth-url", "https://$host/oauth2/auth")];
+    let plan = plan(&[site("exact", "a.io/", "a", &own_host), site("wide", "*.b.io/", "a", &own_host)]);
+    assert_eq!([get(&plan, 80, "a.io/"), get(&plan, 80, "x.b.io/")], ["a", "503"]);
+}
+
+#[test]
+fn a_guarded_path_that_cannot_be_read_does_not_fall_to_an_open_rule() {
+    let guard = [("use-regex", "true"), ("whitelist-source-range", "10.0.0.0/8")];
+    let plan = plan(&[site("open", "a.io/", "a", &[]), site("guarded", "a.io/admin/(?!login)", "a", &guard)]);
+    assert_eq!(["a.io/Admin/users", "a.io/shop"].map(|url| get(&plan, 80, url)), ["503", "a"]);
+}
+
+#[test]
+fn a_namespace_does_not_take_the_host_of_another() {
+    for (own, theirs) in [("a.io/", "a.io/login"), ("*.x.io/", "a.x.io/login")] {
+        let host = theirs.trim_end_matches("/login");
+        let planned = |annotations| {
+            plan(&[
+                site("other/thief", theirs, "c", &[("share-hosts-with", "*")]),
+                site("owner", own, "a", annotations),
+            ])
+        };
+        for annotations in [&[][..], &[("share-hosts-with", "friend")]] {
+            let plan = planned(annotations);
+            assert_eq!(
+                (get(&plan, 443, theirs), certificate(&plan, host)),
+                ("a".into(), Some("ns/cert".into()))
+            );
+            assert_eq!(reasons(&plan), [NOT_SERVED]);
+        }
+        assert_eq!(get(&planned(&[("share-hosts-with", "friend, other")]), 443, theirs), "c");
+    }
+    // Naming a host for a certificate only does not help either.
+    let mut plain = Arc::unwrap_or_clone(site("owner", "a.io/", "a", &[]));
+    plain.spec.as_mut().unwrap().tls = None;
+    let thief = object(
+        "other/thief",
+        json!({"ingressClassName": "kontiki", "tls": [{"hosts": ["a.io"], "secretName": "cert"}]}),
+    );
+    assert_eq!(certificate(&plan(&[Arc::new(plain), thief]), "a.io"), None);
+}
+
+#[test]
+fn an_ingress_does_not_take_what_a_gateway_serves() {
+    let objects = gateway::Objects {
+        classes: vec![read(
+            json!({"metadata": {"name": "k"}, "spec": {"controllerName": gateway::CONTROLLER}}),
+        )],
+        gateways: vec![object(
+            "gw",
+            json!({"gatewayClassName": "k", "listeners": [{"name": "l", "protocol": "HTTP", "port": 80}]}),
+        )],
+        http_routes: vec![object(
+            "r",
+            json!({"parentRefs": [{"name": "gw"}], "hostnames": ["*.x.io"], "rules": [{"backendRefs": [{"name": "a", "port": 80}]}]}),
+        )],
+        ..gateway::Objects::default()
+    };
+    let mut plan = Plan::default();
+    with_backends(|backends| plan.add_gateways(&objects, backends, &lookup));
+    let plan = add(plan, &["a.x.io/", "y.io/", "/"].map(|url| site("other/site", url, "c", &[])));
+    assert_eq!(["a.x.io/", "y.io/", "z.io/"].map(|url| get(&plan, 80, url)), ["a", "c", "404"]);
+}
+
+#[test]
+fn a_canary_gets_who_asks_for_it_and_then_its_weight() {
+    let planned = |weight: &str| {
+        let canary = [
+            ("canary", "true"),
+            ("canary-by-header", "x-new"),
+            ("canary-by-cookie", "new"),
+            ("canary-weight", weight),
+        ];
+        plan(&[site("canary", "a.io/", "b", &canary), site("main", "a.io/", "a", &[("affinity", "cookie")])])
+    };
+    for (weight, asked, expect) in [
+        ("49", &[][..], "a"),
+        ("51", &[], "b"),
+        ("0", &[("x-new", "always"), ("cookie", "new=never")], "b"),
+        ("100", &[("x-new", "never")], "a"),
+        ("0", &[("x-new", "maybe"), ("cookie", "a=b; new=always")], "b"),
+    ] {
+        assert_eq!(
+            outcome(rule(&planned(weight), 80, "a.io/"), &headers(asked)),
+            expect,
+            "{weight} {asked:?}"
+        );
+    }
+    let all = planned("100");
+    let found = rule(&all, 80, "a.io/").unwrap();
+    let cookie =
+        found.behaviour.affinity.as_ref().unwrap().set_cookie("10.0.0.1:80".parse().unwrap(), false).unwrap();
+    assert_eq!(
+        outcome(Some(found), &[(http::header::COOKIE, cookie)].into_iter().collect()),
+        "a",
+        "its session goes on"
+    );
+
+    let foreign = plan(&[
+        site("main", "/", "a", &[]),
+        site("other/canary", "/", "c", &[("canary", "true"), ("canary-weight", "100")]),
+    ]);
+    assert_eq!((get(&foreign, 80, "a.io/"), reasons(&foreign)), ("a".into(), vec![NOT_SERVED]));
+}

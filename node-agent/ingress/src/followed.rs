@@ -1,0 +1,144 @@
+//! The objects that a plan is made of.
+
+use std::sync::Arc;
+
+use client::{Informer, informer::Informers};
+use k8s_openapi::api::{
+    core::v1::{Namespace, Service},
+    discovery::v1::EndpointSlice,
+    networking::v1::{Ingress, IngressClass},
+};
+use routes::{
+    Plan,
+    backends::Backends,
+    gateway::{
+        self,
+        kinds::{
+            BackendTLSPolicy, GRPCRoute, Gateway, GatewayClass, HTTPRoute, ListenerSet, ReferenceGrant,
+            TCPRoute, TLSRoute, UDPRoute,
+        },
+    },
+    material::Lookup,
+};
+use tokio::sync::Notify;
+
+pub struct Followed {
+    ingresses: Informer<Ingress>,
+    classes: Informer<IngressClass>,
+    services: Informer<Service>,
+    slices: Informer<EndpointSlice>,
+    namespaces: Informer<Namespace>,
+    gateway_classes: Informer<GatewayClass>,
+    informers: Informers,
+    changed: Arc<Notify>,
+    /// Followed from the first class of ours on: asking again and again for kinds that are not installed costs.
+    gateway_api: Option<GatewayApi>,
+}
+
+struct GatewayApi {
+    gateways: Informer<Gateway>,
+    listener_sets: Informer<ListenerSet>,
+    http_routes: Informer<HTTPRoute>,
+    grpc_routes: Informer<GRPCRoute>,
+    tls_routes: Informer<TLSRoute>,
+    tcp_routes: Informer<TCPRoute>,
+    udp_routes: Informer<UDPRoute>,
+    backend_tls_policies: Informer<BackendTLSPolicy>,
+    grants: Informer<ReferenceGrant>,
+}
+
+fn follow<K: client::Object>(informers: &Informers, changed: &Arc<Notify>) -> Informer<K> {
+    let (informer, changed) = (informers.get::<K>(), Arc::clone(changed));
+    informer.on_change(move |_| changed.notify_one());
+    informer
+}
+
+impl Followed {
+    /// Rings whenever something changes.
+    pub fn new(informers: &Informers, changed: &Arc<Notify>) -> Self {
+        Self {
+            ingresses: follow(informers, changed),
+            classes: follow(informers, changed),
+            services: follow(informers, changed),
+            slices: follow(informers, changed),
+            namespaces: follow(informers, changed),
+            // Where the Gateway API is not installed this stays empty, and is there as soon as it is.
+            gateway_classes: follow(informers, changed),
+            informers: informers.clone(),
+            changed: Arc::clone(changed),
+            gateway_api: None,
+        }
+    }
+
+    /// Waits until all objects that a plan needs are known. A route must not be served before its policy is.
+    pub async fn wait_synced(&mut self) {
+        self.ingresses.wait_synced().await;
+        self.classes.wait_synced().await;
+        self.services.wait_synced().await;
+        self.slices.wait_synced().await;
+        self.namespaces.wait_synced().await;
+        self.gateway_classes.wait_synced().await;
+        let is_used = || {
+            self.gateway_classes.list().iter().any(|class| class.spec.controller_name == gateway::CONTROLLER)
+        };
+        if self.gateway_api.is_some() || !is_used() {
+            return;
+        }
+        let (informers, changed) = (&self.informers, &self.changed);
+        let api = GatewayApi {
+            gateways: follow(informers, changed),
+            listener_sets: follow(informers, changed),
+            http_routes: follow(informers, changed),
+            grpc_routes: follow(informers, changed),
+            tls_routes: follow(informers, changed),
+            tcp_routes: follow(informers, changed),
+            udp_routes: follow(informers, changed),
+            backend_tls_policies: follow(informers, changed),
+            grants: follow(informers, changed),
+        };
+        api.gateways.wait_synced().await;
+        api.listener_sets.wait_synced().await;
+        api.http_routes.wait_synced().await;
+        api.grpc_routes.wait_synced().await;
+        api.tls_routes.wait_synced().await;
+        api.tcp_routes.wait_synced().await;
+        api.udp_routes.wait_synced().await;
+        api.backend_tls_policies.wait_synced().await;
+        api.grants.wait_synced().await;
+        self.gateway_api = Some(api);
+    }
+
+    pub fn plan(&self, lookup: Lookup<'_>, ingress_ports: [u16; 2]) -> Plan {
+        let mut plan = Plan::default();
+        // Most changes are those of Services, and with many of them planning takes long.
+        if self.ingresses.is_empty() && self.gateway_api.as_ref().is_none_or(|api| api.gateways.is_empty()) {
+            return plan;
+        }
+        let (services, slices) = (self.services.list(), self.slices.list());
+        let mut backends = Backends::new(&services, &slices);
+        if let Some(api) = &self.gateway_api {
+            let objects = gateway::Objects {
+                classes: self.gateway_classes.list(),
+                gateways: api.gateways.list(),
+                listener_sets: api.listener_sets.list(),
+                http_routes: api.http_routes.list(),
+                grpc_routes: api.grpc_routes.list(),
+                tls_routes: api.tls_routes.list(),
+                tcp_routes: api.tcp_routes.list(),
+                udp_routes: api.udp_routes.list(),
+                backend_tls_policies: api.backend_tls_policies.list(),
+                grants: api.grants.list(),
+                namespaces: self.namespaces.list(),
+            };
+            plan.add_gateways(&objects, &mut backends, lookup);
+        }
+        plan.add_ingresses(
+            &self.ingresses.list(),
+            &self.classes.list(),
+            &mut backends,
+            lookup,
+            ingress_ports,
+        );
+        plan.ordered()
+    }
+}

@@ -1,0 +1,107 @@
+//! Basic authentication (RFC 7617), against the hashes that `htpasswd` makes.
+
+use std::{collections::HashSet, sync::Arc};
+
+use aws_lc_rs::{
+    constant_time::verify_slices_are_equal,
+    digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest},
+};
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use http::{HeaderMap, header};
+use parking_lot::Mutex;
+use routes::access::BasicAuthentication;
+use tokio::sync::Semaphore;
+
+use super::apr1;
+use crate::limits;
+
+/// Checks passwords.
+pub struct Passwords {
+    /// Digests of a hash together with the password that was found to fit it.
+    known: Mutex<HashSet<Vec<u8>>>,
+    places: Arc<Semaphore>,
+}
+
+impl Default for Passwords {
+    fn default() -> Self {
+        Self { known: Mutex::default(), places: Arc::new(Semaphore::new(limits::PASSWORD_CHECKS_MAX)) }
+    }
+}
+
+impl Passwords {
+    /// Whether a request has the name and the password of a user.
+    pub async fn check(&self, of: &BasicAuthentication, headers: &HeaderMap) -> bool {
+        let Some((user, password)) = credentials(headers) else { return false };
+        let Some(hash) = of.users.get(&user).cloned() else { return false };
+        let pair = [&hash.len().to_be_bytes()[..], hash.as_bytes(), &password].concat();
+        let pair = digest(&SHA256, &pair).as_ref().to_vec();
+        if self.known.lock().contains(&pair) {
+            return true;
+        }
+        // The place goes with the work, which goes on when the client hangs up.
+        let place = Arc::clone(&self.places).acquire_owned().await;
+        let check = move || place.is_ok() && fits(&hash, &password);
+        let is_right = tokio::task::spawn_blocking(check).await.unwrap_or(false);
+        if is_right {
+            let mut known = self.known.lock();
+            if known.len() >= limits::PASSWORDS_REMEMBERED_MAX {
+                known.clear();
+            }
+            known.insert(pair);
+        }
+        is_right
+    }
+}
+
+fn credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
+    let mut all = headers.get_all(header::AUTHORIZATION).iter();
+    // Of two, the pod might believe the one that was not checked.
+    let (Some(only), None) = (all.next(), all.next()) else { return None };
+    let (_, encoded) =
+        only.to_str().ok()?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+    let mut user = BASE64_STANDARD.decode(encoded.trim()).ok()?;
+    let password = user.split_off(user.iter().position(|byte| *byte == b':')?)[1..].to_vec();
+    String::from_utf8(user).ok().zip((password.len() <= limits::PASSWORD_BYTES_MAX).then_some(password))
+}
+
+/// A hash of a kind that is not known fits no password.
+fn fits(hash: &str, password: &[u8]) -> bool {
+    let is = |expected: &str, found: String| {
+        verify_slices_are_equal(expected.as_bytes(), found.as_bytes()).is_ok()
+    };
+    if let Some(expected) = hash.strip_prefix("{SHA}") {
+        return is(expected, BASE64_STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, password)));
+    }
+    match hash.split('$').collect::<Vec<_>>()[..] {
+        ["", "apr1", salt, expected] if salt.len() <= 8 => {
+            is(expected, apr1::hash(password, salt.as_bytes()))
+        }
+        ["", "2a" | "2b" | "2y", cost, _] => {
+            cost.parse().is_ok_and(|cost: u32| cost <= limits::BCRYPT_COST_MAX)
+                && bcrypt::verify(password, hash).unwrap_or(false)
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hashes_of_htpasswd_fit_their_password_only() {
+        let bcrypt = bcrypt::hash("secret", 4).unwrap();
+        let long = "a password that is longer than one block of MD5, which has sixty-four bytes";
+        for (hash, password) in [
+            ("$apr1$Ab3dEf7h$z3MB7zrzuEkVv1kLmv5jJ1", "secret"),
+            ("$apr1$xy$ACfHb4RwPGboJZhrDkj0j.", long),
+            ("{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=", "secret"),
+            (&bcrypt, "secret"),
+        ] {
+            assert!(fits(hash, password.as_bytes()) && !fits(hash, b"Secret") && !fits(hash, b""), "{hash}");
+        }
+        for useless in ["", "secret", "$6$salt$hash", &bcrypt.replace("$04$", "$31$")] {
+            assert!(!fits(useless, b"secret") && !fits(useless, b""), "{useless}");
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! The checks of [`routes::access`] that need memory or time: rates, passwords, and servers that authenticate.
+
+mod apr1;
+mod basic;
+mod external;
+mod rate;
+
+pub use self::{
+    basic::Passwords,
+    external::{Verdict, ask_server},
+    rate::{Permit, RateLimiter},
+};

@@ -1,0 +1,170 @@
+//! Connections of TCP: their requests go to the proxy, or their bytes to a pod.
+
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use hyper::service::service_fn;
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto,
+};
+use routes::port::{Listener, Mode, Transport};
+use tokio::{
+    io::AsyncWriteExt,
+    net::{TcpListener, TcpStream},
+    sync::Semaphore,
+    time::{Instant, timeout_at},
+};
+
+use super::{Socket, handshake::Hello};
+use crate::{
+    limits,
+    proxy::{Client, Session},
+    upstream::{Dialer, Stream},
+};
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// What is left to do with a connection once its listener is known. It holds nothing of the plan, which may be large and
+/// is replaced many times while a connection lives.
+enum Next {
+    /// Answer its requests.
+    Requests(Box<dyn Stream>),
+    /// Copy bytes between the client and a pod.
+    Join(Box<dyn Stream>, Box<dyn Stream>),
+}
+
+impl Socket {
+    pub(super) async fn accept(&self) {
+        let listener = self.bind("TCP", TcpListener::bind).await;
+        let places = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX));
+        loop {
+            let place = Arc::clone(&places).acquire_owned().await.expect("the semaphore is never closed");
+            match listener.accept().await {
+                Ok((stream, from)) => {
+                    let (socket, client) = (self.clone(), Client::new(from.ip(), self.address.port(), place));
+                    self.tasks.spawn(async move {
+                        if let Err(why) = socket.serve(stream, client).await {
+                            tracing::debug!(client = %from, %why, "a connection broke");
+                        }
+                    });
+                }
+                Err(why) => {
+                    tracing::warn!(address = %self.address, %why, "a connection was not accepted");
+                    tokio::time::sleep(limits::ACCEPT_RETRY).await;
+                }
+            }
+        }
+    }
+
+    async fn serve(&self, stream: TcpStream, mut client: Client) -> Result<(), Failure> {
+        _ = stream.set_nodelay(true);
+        // The kernel then notices clients that are gone without a word.
+        _ = nix::sys::socket::setsockopt(&stream, nix::sys::socket::sockopt::KeepAlive, &true);
+        match Box::pin(self.begin(stream, &mut client)).await? {
+            Next::Requests(stream) => self.answer(stream, client).await,
+            Next::Join(mut ours, mut theirs) => {
+                Ok(tokio::io::copy_bidirectional(&mut ours, &mut theirs).await.map(drop)?)
+            }
+        }
+    }
+
+    async fn begin(&self, mut stream: TcpStream, client: &mut Client) -> Result<Next, Failure> {
+        let port = self.port.load_full();
+        match port.transport {
+            Transport::Http => return Ok(Next::Requests(Box::new(stream))),
+            Transport::Tls => {}
+            Transport::Tcp | Transport::Udp => {
+                let listener = port.listeners.nearest("").ok_or("the port has no listener")?;
+                return Ok(Next::Join(Box::new(stream), self.dial(listener, "", client).await?));
+            }
+        }
+        let deadline = Instant::now() + limits::HANDSHAKE_TIMEOUT;
+        let hello = timeout_at(deadline, Hello::read(&mut stream)).await??;
+        let name = hello.server_name.clone();
+        let listener = port.listeners.nearest(&name).ok_or("no listener has this server name")?;
+        match listener.mode {
+            Mode::Closed => Err("the listener is not valid".into()),
+            Mode::Passthrough => {
+                let mut pod = self.dial(listener, &name, client).await?;
+                pod.write_all(&hello.bytes).await?;
+                Ok(Next::Join(Box::new(stream), pod))
+            }
+            Mode::Terminate => {
+                let stream = timeout_at(deadline, self.terminator.accept(listener, hello, stream)).await??;
+                Ok(Next::Join(Box::new(stream), self.dial(listener, &name, client).await?))
+            }
+            Mode::Http => {
+                let stream = timeout_at(deadline, self.terminator.accept(listener, hello, stream)).await??;
+                let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+                client.tls = Some(Session::new(name, certificates, listener));
+                Ok(Next::Requests(Box::new(stream)))
+            }
+        }
+    }
+
+    /// Connects to a pod of the route that has a server name.
+    async fn dial(
+        &self,
+        listener: &Listener,
+        name: &str,
+        client: &Client,
+    ) -> Result<Box<dyn Stream>, Failure> {
+        let rule = listener.table.for_connection(name).ok_or("no route takes it")?;
+        let behaviour = &rule.behaviour;
+        if behaviour.refusal.is_some() || !behaviour.access.admits(client.address) {
+            return Err("its route refuses it".into());
+        }
+        let mut target = rule.backends.pick(rand::random()).ok_or("its route has no backend")?.clone();
+        // What is passed through is TLS already.
+        target.tls.take_if(|_| listener.mode == Mode::Passthrough);
+        let dialer = Dialer::new(&target, listener, behaviour);
+        let mut failure = Failure::from("its backend has no pods");
+        for pod in target.backend.tries().take(limits::TRIES_MAX) {
+            match dialer.dial(pod, None).await {
+                Ok(stream) => {
+                    self.proxy.note_connection(rule, client.address, pod);
+                    return Ok(stream);
+                }
+                Err(why) => failure = why.into(),
+            }
+        }
+        Err(failure)
+    }
+
+    async fn answer(&self, stream: Box<dyn Stream>, client: Client) -> Result<(), Failure> {
+        let mut builder = auto::Builder::new(TokioExecutor::new());
+        builder.http1().timer(TokioTimer::new()).header_read_timeout(limits::HEAD_TIMEOUT);
+        let mut http2 = builder.http2();
+        http2
+            .timer(TokioTimer::new())
+            .max_concurrent_streams(limits::STREAMS_MAX)
+            .keep_alive_interval(limits::PING_INTERVAL);
+        let (client, has_asked) = (Arc::new(client), AtomicBool::new(false));
+        let answer = service_fn(|request| {
+            has_asked.store(true, Ordering::Relaxed);
+            let (port, proxy, client) = (self.port.load_full(), Arc::clone(&self.proxy), Arc::clone(&client));
+            async move { Ok::<_, Infallible>(proxy.answer(&port, &client, request).await) }
+        });
+        let mut connection = Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(stream), answer));
+        // Until the version of HTTP is known, no timeout of the library runs.
+        let silence = async {
+            tokio::time::sleep(limits::HEAD_TIMEOUT).await;
+            if has_asked.load(Ordering::Relaxed) {
+                std::future::pending::<()>().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            ended = connection.as_mut() => return ended,
+            () = silence => return Err("no request came".into()),
+            () = self.stop.cancelled() => connection.as_mut().graceful_shutdown(),
+        }
+        connection.await
+    }
+}

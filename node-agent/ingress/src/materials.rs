@@ -1,0 +1,123 @@
+//! The Secrets and ConfigMaps that plans read. Each is watched alone, since a node may read no others.
+
+use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
+
+use api::objects::Objects;
+use client::{
+    Informer, Object,
+    informer::{Informers, Selection},
+};
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use routes::{
+    Key, Plan,
+    material::{Lookup, Material, Source},
+};
+use tokio::sync::Notify;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::limits;
+
+/// What is watched.
+pub struct Materials {
+    objects: Arc<dyn Objects>,
+    shutdown: CancellationToken,
+    changed: Arc<Notify>,
+    watched: BTreeMap<Source, Watched>,
+}
+
+struct Watched {
+    object: Watch,
+    /// Has this one informer.
+    informers: Informers,
+    /// Of the version that was read last.
+    material: Option<Arc<Material>>,
+    _stop: DropGuard,
+}
+
+enum Watch {
+    Secret(Informer<Secret>),
+    ConfigMap(Informer<ConfigMap>),
+}
+
+impl Materials {
+    /// Watches nothing yet. `changed` rings when something that is watched changes.
+    pub fn new(objects: Arc<dyn Objects>, changed: Arc<Notify>, shutdown: CancellationToken) -> Self {
+        Self { objects, shutdown, changed, watched: BTreeMap::new() }
+    }
+
+    /// Makes a plan, and watches exactly what it reads. If that is something new, it plans again once that is known.
+    pub async fn plan(&mut self, make: impl Fn(Lookup<'_>) -> Plan) -> Plan {
+        let (plan, new) = self.plan_once(&make);
+        if new.is_empty() {
+            return plan;
+        }
+        let synced = async {
+            for informers in new {
+                informers.wait_synced().await;
+            }
+        };
+        if tokio::time::timeout(limits::MATERIAL_TIMEOUT, synced).await.is_err() {
+            tracing::warn!("a Secret or ConfigMap of an Ingress or Gateway cannot be read yet");
+        }
+        self.plan_once(&make).0
+    }
+
+    fn plan_once(&mut self, make: &impl Fn(Lookup<'_>) -> Plan) -> (Plan, Vec<Informers>) {
+        // What was watched, what this plan reads, and the informers that it started.
+        let state = RefCell::new((std::mem::take(&mut self.watched), BTreeMap::new(), Vec::new()));
+        let plan = make(&|source| {
+            let (before, used, new) = &mut *state.borrow_mut();
+            let watched: &mut Watched = used.entry(source.clone()).or_insert_with(|| {
+                before.remove(source).unwrap_or_else(|| {
+                    let watched = self.watch(source);
+                    new.push(watched.informers.clone());
+                    watched
+                })
+            });
+            watched.material()
+        });
+        let (_, used, new) = state.into_inner();
+        self.watched = used;
+        (plan, new)
+    }
+
+    fn watch(&self, source: &Source) -> Watched {
+        let stop = self.shutdown.child_token();
+        let informers = Informers::new(Arc::clone(&self.objects), stop.clone());
+        let object = match source {
+            Source::Secret(key) => Watch::Secret(self.select(&informers, key)),
+            Source::ConfigMap(key) => Watch::ConfigMap(self.select(&informers, key)),
+        };
+        Watched { object, informers, material: None, _stop: stop.drop_guard() }
+    }
+
+    fn select<K: Object>(&self, informers: &Informers, (namespace, name): &Key) -> Informer<K> {
+        // A name with a comma must not add terms of its own to the selector.
+        let name = name.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=");
+        let fields = format!("metadata.name={name}");
+        let informer =
+            informers.select::<K>(Selection { namespace: namespace.clone(), fields, ..Selection::default() });
+        let changed = Arc::clone(&self.changed);
+        informer.on_change(move |_| changed.notify_one());
+        informer
+    }
+}
+
+impl Watched {
+    fn material(&mut self) -> Option<Arc<Material>> {
+        fn current<K: Object>(
+            of: &Informer<K>,
+            known: Option<Arc<Material>>,
+            read: fn(&K) -> Material,
+        ) -> Option<Arc<Material>> {
+            let object = of.list().pop()?;
+            let known = known.filter(|known| known.resource_version == object.metadata().resource_version);
+            Some(known.unwrap_or_else(|| Arc::new(read(&object))))
+        }
+        self.material = match &self.object {
+            Watch::Secret(secret) => current(secret, self.material.take(), Material::of_secret),
+            Watch::ConfigMap(map) => current(map, self.material.take(), Material::of_config_map),
+        };
+        self.material.clone()
+    }
+}

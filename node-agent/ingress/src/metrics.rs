@@ -1,0 +1,87 @@
+//! What each Ingress and route has served on this node, as Prometheus reads it.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    fmt,
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use routes::{Owner, Plan};
+
+/// Upper bounds of the buckets of durations, in seconds; Prometheus' usual ones.
+const BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+
+/// The figures, which print as Prometheus' text format. Requests that match no rule have empty labels. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Metrics(Arc<Mutex<HashMap<Arc<Owner>, Counts>>>);
+
+#[derive(Clone, Default)]
+struct Counts {
+    by_status: BTreeMap<u16, u64>,
+    /// Not summed up; the last is for all that took longer.
+    by_duration: [u64; BUCKETS.len() + 1],
+    seconds: f64,
+    connections: u64,
+}
+
+impl Metrics {
+    pub(crate) fn count_request(&self, owner: &Arc<Owner>, status: u16, took: Duration) {
+        let (seconds, mut all) = (took.as_secs_f64(), self.0.lock());
+        let counts = all.entry(Arc::clone(owner)).or_default();
+        *counts.by_status.entry(status).or_default() += 1;
+        counts.by_duration[BUCKETS.partition_point(|bound| *bound < seconds)] += 1;
+        counts.seconds += seconds;
+    }
+
+    pub(crate) fn count_connection(&self, owner: &Arc<Owner>) {
+        self.0.lock().entry(Arc::clone(owner)).or_default().connections += 1;
+    }
+
+    /// Forgets what is no longer served, which bounds the number of series.
+    pub(crate) fn retain(&self, plan: &Plan) {
+        let served: HashSet<&Arc<Owner>> = plan.owners().collect();
+        self.0.lock().retain(|owner, _| owner.kind.is_empty() || served.contains(owner));
+    }
+}
+
+impl fmt::Display for Metrics {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let labels = |Owner { kind, key }: &Owner| {
+            format!("kind=\"{kind}\",namespace=\"{}\",name=\"{}\"", key.0, key.1)
+        };
+        let copy = self.0.lock().clone();
+        let all: BTreeMap<String, Counts> =
+            copy.into_iter().map(|(owner, counts)| (labels(&owner), counts)).collect();
+
+        let name = "kontiki_ingress_requests_total";
+        writeln!(out, "# HELP {name} Requests that were answered.\n# TYPE {name} counter")?;
+        for (labels, counts) in &all {
+            for (code, count) in &counts.by_status {
+                writeln!(out, "{name}{{{labels},code=\"{code}\"}} {count}")?;
+            }
+        }
+        let name = "kontiki_ingress_request_duration_seconds";
+        writeln!(out, "# HELP {name} Time until the answer began.\n# TYPE {name} histogram")?;
+        for (labels, counts) in all.iter().filter(|(_, counts)| !counts.by_status.is_empty()) {
+            let mut total = 0;
+            for (bound, count) in
+                BUCKETS.iter().map(f64::to_string).chain(["+Inf".into()]).zip(counts.by_duration)
+            {
+                total += count;
+                writeln!(out, "{name}_bucket{{{labels},le=\"{bound}\"}} {total}")?;
+            }
+            writeln!(out, "{name}_sum{{{labels}}} {}\n{name}_count{{{labels}}} {total}", counts.seconds)?;
+        }
+        let name = "kontiki_ingress_connections_total";
+        writeln!(
+            out,
+            "# HELP {name} Connections of TLS, TCP and UDP that were passed on.\n# TYPE {name} counter"
+        )?;
+        for (labels, counts) in all.iter().filter(|(_, counts)| counts.connections > 0) {
+            writeln!(out, "{name}{{{labels}}} {}", counts.connections)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,89 @@
+//! Who is at the other end of a connection, and which listeners may serve it.
+
+use std::{net::IpAddr, sync::Arc};
+
+use http::{HeaderValue, StatusCode};
+use parking_lot::Mutex;
+use routes::{
+    port::{Listener, Mode, Port, Transport},
+    tls::ClientValidation,
+};
+use rustls_pki_types::{CertificateDer, UnixTime};
+use tokio::sync::OwnedSemaphorePermit;
+
+/// Where requests come from.
+pub struct Client {
+    /// Its address; never one of IPv4 written as IPv6.
+    pub address: IpAddr,
+    /// The port it reached.
+    pub port: u16,
+    /// If it speaks TLS.
+    pub tls: Option<Session>,
+    pub(super) address_header: HeaderValue,
+    pub(super) port_header: HeaderValue,
+    /// Its place among the connections of the port.
+    _place: OwnedSemaphorePermit,
+}
+
+/// What a client said in its handshake.
+pub struct Session {
+    server_name: String,
+    certificates: Vec<CertificateDer<'static>>,
+    /// The version of the validation that they passed last.
+    passed: Mutex<Option<Arc<str>>>,
+}
+
+impl Session {
+    /// After a handshake with a listener.
+    pub fn new(server_name: String, certificates: Vec<CertificateDer<'static>>, listener: &Listener) -> Self {
+        let passed = listener.client_validation.as_ref().map(|validation| Arc::clone(&validation.version));
+        Self { server_name, certificates, passed: Mutex::new(passed) }
+    }
+
+    /// The authorities may have changed since the handshake. A client that they still accept keeps its connection.
+    fn passes(&self, validation: &ClientValidation) -> bool {
+        let mut passed = self.passed.lock();
+        if passed.as_ref() != Some(&validation.version) {
+            let Some((own, intermediates)) = self.certificates.split_first() else { return false };
+            if validation.verifier.verify_client_cert(own, intermediates, UnixTime::now()).is_err() {
+                return false;
+            }
+            *passed = Some(Arc::clone(&validation.version));
+        }
+        true
+    }
+}
+
+impl Client {
+    /// Without TLS, so far.
+    pub fn new(address: IpAddr, port: u16, place: OwnedSemaphorePermit) -> Self {
+        let address = address.to_canonical();
+        let address_header =
+            HeaderValue::try_from(address.to_string()).expect("an address is a header value");
+        Self { address, port, tls: None, address_header, port_header: port.into(), _place: place }
+    }
+
+    /// `http` or `https`.
+    pub fn scheme(&self) -> &'static str {
+        if self.tls.is_some() { "https" } else { "http" }
+    }
+
+    /// The listener for a host. 421 tells a client to make a new connection: this one was made for another listener, whose
+    /// demands it met instead (RFC 9110, section 15.5.20).
+    pub(super) fn listener<'a>(&self, port: &'a Port, host: &str) -> Result<&'a Listener, StatusCode> {
+        let listener = port.listeners.nearest(host).ok_or(StatusCode::NOT_FOUND)?;
+        let fits = match &self.tls {
+            None => port.transport == Transport::Http,
+            Some(session) => {
+                let is_chosen = || {
+                    port.listeners
+                        .nearest(&session.server_name)
+                        .is_some_and(|named| std::ptr::eq(named, listener))
+                };
+                (!listener.is_of_gateway || is_chosen())
+                    && listener.client_validation.as_ref().is_none_or(|validation| session.passes(validation))
+            }
+        };
+        if fits && listener.mode == Mode::Http { Ok(listener) } else { Err(StatusCode::MISDIRECTED_REQUEST) }
+    }
+}

@@ -1,0 +1,327 @@
+//! A request whose rule is known, until its answer begins.
+
+use std::{
+    error::Error,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+};
+
+use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts, uri::PathAndQuery};
+use http_body::Body as _;
+use http_body_util::{BodyExt, Full, LengthLimitError};
+use hyper::{body::Incoming, upgrade::OnUpgrade};
+use hyper_util::rt::TokioIo;
+use routes::{backends::Target, behaviour::Behaviour, cors, port::Listener, table::Rule};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::{
+    Client, Proxy, headers,
+    retry::{Outcome, Tries},
+    rewrite::{self, Origin},
+    target::Host,
+};
+use crate::{
+    guards::{self, Permit},
+    limits,
+    reply::{self, Reply, ReplyBody},
+    request_body::RequestBody,
+    upstream::{self, Answer, Dialer, Failed},
+};
+
+pub(super) struct Exchange<'a> {
+    pub proxy: &'a Proxy,
+    pub client: &'a Arc<Client>,
+    pub host: &'a Host,
+    pub listener: &'a Listener,
+    pub rule: &'a Rule,
+    /// That of the rule, or of its backend.
+    pub behaviour: &'a Behaviour,
+    pub target: Option<&'a Target>,
+    pub began: Instant,
+    /// The protocol that the client wants to change to.
+    pub upgrade: Option<HeaderValue>,
+    /// The client says that a proxy before us was reached by HTTPS.
+    pub claims_tls: bool,
+}
+
+/// What a pod answered.
+struct Answered {
+    answer: Response<Answer>,
+    pod: SocketAddr,
+    /// For the rest of it.
+    deadline: Option<Instant>,
+}
+
+impl Exchange<'_> {
+    pub async fn run(&self, mut head: Parts, body: Incoming) -> Reply {
+        let access = &self.behaviour.access;
+        if let Some(code) = self.behaviour.refusal {
+            return reply::status(StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR));
+        }
+        if !access.admits(self.client.address) {
+            return reply::status(StatusCode::FORBIDDEN);
+        }
+        let Ok(permit) =
+            self.proxy.limiter.admit(&self.rule.owner, &access.limits, self.client.address, self.began)
+        else {
+            return reply::status(StatusCode::SERVICE_UNAVAILABLE);
+        };
+        if let Some(reply) = self.answer_at_once(&head) {
+            return reply;
+        }
+        let mut cookies = Vec::new();
+        if (access.basic.is_some() || access.external.is_some())
+            && let Some(refusal) = Box::pin(self.authenticate(&mut head, &mut cookies)).await
+        {
+            return refusal;
+        }
+        let mut reply = self.ask(head, body, permit).await.unwrap_or_else(reply::status);
+        for cookie in cookies {
+            reply.headers_mut().append(header::SET_COOKIE, cookie);
+        }
+        reply
+    }
+
+    /// What is answered without asking anybody.
+    fn answer_at_once(&self, head: &Parts) -> Option<Reply> {
+        let (behaviour, host) = (self.behaviour, self.host.name.as_str());
+        let wants_tls = behaviour.redirects_to_tls || behaviour.always_redirects_to_tls && !self.claims_tls;
+        if self.client.tls.is_none() && wants_tls {
+            let path = head.uri.path_and_query().map_or("/", PathAndQuery::as_str);
+            return Some(reply::redirect(308, &format!("https://{host}{path}")));
+        }
+        if behaviour.cors.is_some() && cors::is_preflight(&head.method, &head.headers) {
+            return Some(reply::status(StatusCode::NO_CONTENT).map(|_| ReplyBody::text("")));
+        }
+        if let Some(redirect) = &behaviour.redirect {
+            let own = Origin { scheme: self.client.scheme(), host, port: self.client.port };
+            return Some(reply::redirect(
+                redirect.code,
+                &rewrite::location(own, &self.rule.path, &redirect.to, &head.uri),
+            ));
+        }
+        if let Some(root) = behaviour.root.as_ref().filter(|_| head.uri.path() == "/") {
+            return Some(reply::redirect(302, root));
+        }
+        let body_max = behaviour.body_max?;
+        let length: u64 = head.headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()?;
+        (length > body_max).then(|| reply::status(StatusCode::PAYLOAD_TOO_LARGE))
+    }
+
+    /// The answer for a client that may not go on. `cookies` gets those that an external server sets for one that may.
+    async fn authenticate(&self, head: &mut Parts, cookies: &mut Vec<HeaderValue>) -> Option<Reply> {
+        let access = &self.behaviour.access;
+        if let Some(basic) = &access.basic
+            && !self.proxy.passwords.check(basic, &head.headers).await
+        {
+            let mut reply = reply::status(StatusCode::UNAUTHORIZED);
+            reply.headers_mut().insert(header::WWW_AUTHENTICATE, basic.challenge.clone());
+            return Some(reply);
+        }
+        let server = access.external.as_ref()?;
+        let is_given =
+            |name: &str| server.response_headers.iter().any(|given| given.as_str().replace('_', "-") == name);
+        headers::remove_where(&mut head.headers, is_given);
+        match guards::ask_server(&self.proxy.pool, server, self.client.scheme(), &self.host.name, head).await
+        {
+            guards::Verdict::Refused(reply) => Some(*reply),
+            guards::Verdict::Admitted(said) => {
+                for name in &server.response_headers {
+                    said.get_all(name).iter().for_each(|value| _ = head.headers.append(name, value.clone()));
+                }
+                cookies.extend(said.get_all(header::SET_COOKIE).iter().cloned());
+                None
+            }
+        }
+    }
+
+    async fn ask(
+        &self,
+        mut head: Parts,
+        body: Incoming,
+        permit: Option<Permit>,
+    ) -> Result<Reply, StatusCode> {
+        let Some(target) = self.target.filter(|target| target.backend.exists) else {
+            // Clients of gRPC read 503 as UNAVAILABLE, which the specification asks for.
+            let is_grpc = self.rule.owner.kind == "GRPCRoute";
+            return Err(if is_grpc {
+                StatusCode::SERVICE_UNAVAILABLE
+            } else {
+                StatusCode::INTERNAL_SERVER_ERROR
+            });
+        };
+        let affinity = self.behaviour.affinity.as_ref();
+        let session = affinity.and_then(|affinity| affinity.pod(&head.headers, &target.backend));
+        let ours = head.extensions.remove::<OnUpgrade>().filter(|_| self.upgrade.is_some());
+        self.prepare(&mut head)?;
+        let mut body = self.body(body).await?;
+        self.mirror(&head, &mut body);
+        if let Some(protocol) = self.upgrade.clone().filter(|_| ours.is_some()) {
+            head.headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
+            head.headers.insert(header::UPGRADE, protocol);
+        }
+        let Answered { mut answer, pod, deadline } =
+            self.send(target, session, Request::from_parts(head, body)).await?;
+        if let Some(affinity) = affinity.filter(|_| session != Some(pod))
+            && let Some(cookie) = affinity.set_cookie(pod, self.client.tls.is_some())
+        {
+            answer.headers_mut().append(header::SET_COOKIE, cookie);
+        }
+        if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let ends = (ours.ok_or(StatusCode::BAD_GATEWAY)?, hyper::upgrade::on(&mut answer));
+            tokio::spawn(tunnel(ends, (Arc::clone(self.client), permit)));
+            return Ok(answer.map(|_| ReplyBody::text("")));
+        }
+        headers::strip(answer.headers_mut());
+        *answer.version_mut() = http::Version::HTTP_11;
+        let mut reply = answer.map(|body| ReplyBody::of_pod(body, deadline));
+        reply.body_mut().permit = permit;
+        Ok(reply)
+    }
+
+    /// Makes the changes that the rule asks for.
+    fn prepare(&self, head: &mut Parts) -> Result<(), StatusCode> {
+        let behaviour = self.behaviour;
+        if let Some(to) = &behaviour.rewrite {
+            head.uri =
+                rewrite::rewritten(&self.rule.path, to, &head.uri).ok_or(StatusCode::BAD_REQUEST)?.into();
+        }
+        if let Some(host) = &behaviour.rewrite_host {
+            head.headers.insert(header::HOST, host.clone());
+        }
+        behaviour.request_headers.iter().for_each(|changes| changes.apply(&mut head.headers));
+        Ok(())
+    }
+
+    /// A small body is read whole if the rule asks for retries.
+    async fn body(&self, body: Incoming) -> Result<RequestBody, StatusCode> {
+        let is_small =
+            body.size_hint().exact().is_some_and(|bytes| (1..=limits::RETRY_BODY_BYTES_MAX).contains(&bytes));
+        let body = RequestBody::new(body, self.behaviour.body_max);
+        if !is_small || self.behaviour.retry.is_none() {
+            return Ok(body);
+        }
+        let whole = timeout(limits::RETRY_BODY_TIMEOUT, Box::pin(body.collect()))
+            .await
+            .map_err(|_| StatusCode::REQUEST_TIMEOUT)?;
+        Ok(RequestBody::Whole(Full::new(whole.map_err(|_| StatusCode::BAD_REQUEST)?.to_bytes())))
+    }
+
+    /// Sends copies of a request. Nobody waits for them.
+    fn mirror(&self, head: &Parts, body: &mut RequestBody) {
+        for (_, target) in self.behaviour.mirrors.iter().filter(|(part, _)| part.includes(rand::random())) {
+            let Ok(place) = Arc::clone(&self.proxy.mirrors).try_acquire_owned() else { return };
+            let Some(pod) = target.backend.tries().next() else { continue };
+            let Some(body) = body.copy() else { return };
+            let (pool, target, request) =
+                (self.proxy.pool.clone(), target.clone(), Request::from_parts(head.clone(), body));
+            let (certificate, connect) =
+                (self.listener.client_certificate.clone(), self.behaviour.timeouts.connect);
+            tokio::spawn(timeout(limits::MIRROR_TIMEOUT, async move {
+                let dialer = Dialer { target: &target, certificate: certificate.as_ref(), timeout: connect };
+                match pool.send(pod, dialer, request).await {
+                    // Read to its end, the connection can be used again.
+                    Ok(mut answer) => while let Some(Ok(_)) = answer.body_mut().frame().await {},
+                    Err((why, _)) => tracing::debug!(%pod, %why, "a mirror did not answer"),
+                }
+                drop(place);
+            }));
+        }
+    }
+
+    /// Asks pods until one answers, the pod of the client's session first.
+    async fn send(
+        &self,
+        target: &Target,
+        session: Option<SocketAddr>,
+        mut request: Request<RequestBody>,
+    ) -> Result<Answered, StatusCode> {
+        let (timeouts, count) = (self.behaviour.timeouts, target.backend.pods.len());
+        let end = timeouts.request.map(|limit| self.began + limit);
+        let mut tries = Tries::new(self.behaviour.retry.as_ref(), request.method().is_idempotent(), count);
+        let others = target.backend.tries().cycle().filter(|pod| Some(*pod) != session || count == 1);
+        for pod in session.into_iter().chain(others) {
+            let spare = tries.may_repeat().then(|| again(&request)).flatten();
+            let deadline =
+                end.into_iter().chain(timeouts.backend_request.map(|limit| Instant::now() + limit)).min();
+            let (result, outcome, back) = match self.try_once(target, pod, deadline, request).await {
+                Ok(answer) => {
+                    let outcome = Outcome::Status(answer.status().as_u16());
+                    (Ok(Answered { answer, pod, deadline }), outcome, spare)
+                }
+                Err((why, back)) => {
+                    tracing::debug!(%pod, host = self.host.name, %why, "a pod did not answer");
+                    let (code, outcome) = failure(&why, back.is_some());
+                    (Err(code), outcome, back.map(|back| *back).or(spare))
+                }
+            };
+            let wait = tries.next(outcome).filter(|wait| end.is_none_or(|end| Instant::now() + *wait < end));
+            let Some((wait, back)) = wait.zip(back) else { return result };
+            drop(result);
+            request = back;
+            if !wait.is_zero() {
+                tokio::time::sleep(wait).await;
+            }
+        }
+        Err(StatusCode::SERVICE_UNAVAILABLE)
+    }
+
+    async fn try_once(
+        &self,
+        target: &Target,
+        pod: SocketAddr,
+        deadline: Option<Instant>,
+        request: Request<RequestBody>,
+    ) -> Result<Response<Answer>, Failed> {
+        let counter = request.body().progress();
+        let progress = || counter.as_ref().map(|counter| counter.load(Ordering::Relaxed));
+        let mut sent = std::pin::pin!(self.proxy.pool.send(
+            pod,
+            Dialer::new(target, self.listener, self.behaviour),
+            request
+        ));
+        loop {
+            let (before, patience) =
+                (progress(), self.behaviour.timeouts.answer.map(|limit| Instant::now() + limit));
+            let Some(until) = deadline.into_iter().chain(patience).min() else { return sent.await };
+            match timeout_at(until, &mut sent).await {
+                Ok(result) => return result,
+                // The pod is still taking the body.
+                Err(_) if Some(until) != deadline && progress() != before => {}
+                Err(_) => return Err((upstream::Error::Timeout, None)),
+            }
+        }
+    }
+}
+
+/// The same request once more, if all of its body is here.
+fn again(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
+    let mut copy = Request::new(request.body().again()?);
+    (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
+    *copy.headers_mut() = request.headers().clone();
+    Some(copy)
+}
+
+/// What the client is told if a failed try is the last one.
+fn failure(why: &upstream::Error, is_unseen: bool) -> (StatusCode, Outcome) {
+    let mut causes = std::iter::successors(why.source(), |cause| (*cause).source());
+    match why {
+        upstream::Error::Timeout => (StatusCode::GATEWAY_TIMEOUT, Outcome::Timeout),
+        _ if is_unseen => (StatusCode::BAD_GATEWAY, Outcome::Unreached),
+        _ if causes.any(|cause| cause.is::<LengthLimitError>()) => {
+            (StatusCode::PAYLOAD_TOO_LARGE, Outcome::Broken)
+        }
+        upstream::Error::Connect(_) | upstream::Error::Broken(_) => {
+            (StatusCode::BAD_GATEWAY, Outcome::Broken)
+        }
+    }
+}
+
+/// Joins client and pod after a change of protocol. Meanwhile the client keeps its places.
+async fn tunnel((ours, theirs): (OnUpgrade, OnUpgrade), _places: (Arc<Client>, Option<Permit>)) {
+    let (Ok(ours), Ok(theirs)) = tokio::join!(ours, theirs) else { return };
+    let (mut ours, mut theirs) = (TokioIo::new(ours), TokioIo::new(theirs));
+    if let Err(why) = tokio::io::copy_bidirectional(&mut ours, &mut theirs).await {
+        tracing::debug!(%why, "a tunnel broke");
+    }
+}

@@ -1,0 +1,155 @@
+//! One request: finds its rule, passes the guards, asks a pod, passes the answer on.
+
+mod client;
+mod exchange;
+mod headers;
+mod retry;
+mod rewrite;
+mod target;
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
+
+use http::{Request, StatusCode, request::Parts};
+use hyper::body::Incoming;
+use routes::{
+    Owner, cors,
+    port::{Listener, Port},
+    table::{Asked, Rule},
+};
+use tokio::{sync::Semaphore, time::Instant};
+
+pub use self::client::{Client, Session};
+use self::{exchange::Exchange, target::Host};
+use crate::{
+    Metrics,
+    guards::{Passwords, RateLimiter},
+    limits,
+    reply::{self, Reply},
+    upstream::Pool,
+};
+
+/// The target of the lines of the access log. They have the level INFO where an Ingress or route asks for them, and
+/// DEBUG otherwise.
+const ACCESS_LOG: &str = "kontiki_ingress::access";
+
+/// What all requests share.
+pub struct Proxy {
+    /// What was served.
+    pub metrics: Metrics,
+    pool: Pool,
+    limiter: RateLimiter,
+    passwords: Passwords,
+    /// Places for mirrored requests.
+    mirrors: Arc<Semaphore>,
+    /// Stands for requests that match no rule.
+    nobody: Arc<Owner>,
+}
+
+impl Proxy {
+    /// Without connections yet.
+    pub fn new() -> Self {
+        Self {
+            metrics: Metrics::default(),
+            pool: Pool::default(),
+            limiter: RateLimiter::default(),
+            passwords: Passwords::default(),
+            mirrors: Arc::new(Semaphore::new(limits::MIRRORS_MAX)),
+            nobody: Arc::default(),
+        }
+    }
+
+    /// Forgets connections and clients that have not been seen for long.
+    pub fn sweep(&self) {
+        self.pool.sweep();
+        self.limiter.sweep(Instant::now());
+    }
+
+    /// Answers a request as its port wants. Never fails: every failure is an answer.
+    pub async fn answer(&self, port: &Port, client: &Arc<Client>, request: Request<Incoming>) -> Reply {
+        let began = Instant::now();
+        let (mut head, body) = request.into_parts();
+        let Some(host) = target::normalize(&mut head) else {
+            return self.unmatched(StatusCode::BAD_REQUEST, began);
+        };
+        let upgrade = headers::upgrade_of(&head.headers);
+        // Believing this harms nobody but the client that says it: it only spares a redirect.
+        let claims_tls = head.headers.get("x-forwarded-proto").is_some_and(|by| by == "https");
+        headers::forward(&mut head.headers, client, &host.authority);
+        let (listener, rule) = match find(port, client, &host, &head) {
+            Ok(found) => found,
+            Err(code) => return self.unmatched(code, began),
+        };
+        let target = rule.target(&head.headers, rand::random());
+        let behaviour = target.and_then(|target| target.behaviour.as_deref()).unwrap_or(&rule.behaviour);
+        let granted = behaviour.cors.as_ref().map(|cors| cors.grant(&head.method, &head.headers));
+        let (method, uri) = (head.method.clone(), head.uri.clone());
+
+        let exchange = Exchange {
+            proxy: self,
+            client,
+            host: &host,
+            listener,
+            rule,
+            behaviour,
+            target,
+            began,
+            upgrade,
+            claims_tls,
+        };
+        let mut reply = exchange.run(head, body).await;
+        if let Some(granted) = granted {
+            cors::apply(granted, reply.headers_mut());
+        }
+        behaviour.answer_headers.iter().for_each(|changes| changes.apply(reply.headers_mut()));
+
+        let (code, took) = (reply.status().as_u16(), began.elapsed());
+        self.metrics.count_request(&rule.owner, code, took);
+        // The query is left out: it often has secrets.
+        let (client, host, path, Owner { kind, key: (namespace, name) }) =
+            (client.address, &host.name, uri.path(), &*rule.owner);
+        match behaviour.logs_access {
+            true => {
+                tracing::info!(target: ACCESS_LOG, %client, host, %method, path, code, ?took, kind, namespace, name, "request")
+            }
+            false => {
+                tracing::debug!(target: ACCESS_LOG, %client, host, %method, path, code, ?took, kind, namespace, name, "request")
+            }
+        }
+        reply
+    }
+
+    /// Counts and logs a connection whose bytes are passed on as they are.
+    pub fn note_connection(&self, rule: &Rule, client: IpAddr, pod: SocketAddr) {
+        self.metrics.count_connection(&rule.owner);
+        let Owner { kind, key: (namespace, name) } = &*rule.owner;
+        match rule.behaviour.logs_access {
+            true => tracing::info!(target: ACCESS_LOG, %client, %pod, kind, namespace, name, "connection"),
+            false => tracing::debug!(target: ACCESS_LOG, %client, %pod, kind, namespace, name, "connection"),
+        }
+    }
+
+    fn unmatched(&self, code: StatusCode, began: Instant) -> Reply {
+        self.metrics.count_request(&self.nobody, code.as_u16(), began.elapsed());
+        reply::status(code)
+    }
+}
+
+fn find<'a>(
+    port: &'a Port,
+    client: &Client,
+    host: &Host,
+    head: &Parts,
+) -> Result<(&'a Listener, &'a Rule), StatusCode> {
+    let listener = client.listener(port, &host.name)?;
+    let (path, query) = (head.uri.path(), head.uri.query().unwrap_or_default());
+    let asked = Asked { host: &host.name, path, query, method: &head.method, headers: &head.headers };
+    let rule = listener.table.find(&asked).ok_or(StatusCode::NOT_FOUND)?;
+    if target::is_ambiguous(&listener.table, &asked, rule) {
+        Err(StatusCode::BAD_REQUEST)
+    } else {
+        Ok((listener, rule))
+    }
+}

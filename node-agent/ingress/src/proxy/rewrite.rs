@@ -1,0 +1,132 @@
+//! Other paths for pods, and other places for clients.
+
+use http::{Uri, uri::PathAndQuery};
+use routes::{
+    behaviour::{Place, Rewrite},
+    path,
+    table::Path,
+};
+
+/// The path that a pod sees, with the query. Nothing if the request would lead out of the folder that `to` names.
+pub fn rewritten(by: &Path, to: &Rewrite, uri: &Uri) -> Option<PathAndQuery> {
+    let new = new_path(by, to, uri.path());
+    if path::climbs(&new) {
+        return None;
+    }
+    let separator = if new.contains('?') { '&' } else { '?' };
+    let query = uri.query().map(|query| format!("{separator}{query}")).unwrap_or_default();
+    format!("{new}{query}").parse().ok()
+}
+
+/// Where a request went.
+#[derive(Clone, Copy)]
+pub struct Origin<'a> {
+    pub scheme: &'a str,
+    pub host: &'a str,
+    pub port: u16,
+}
+
+/// Where a client is sent.
+pub fn location(own: Origin<'_>, by: &Path, to: &Place, uri: &Uri) -> String {
+    let (scheme, host, port, path) = match to {
+        Place::Url(url) => {
+            return url.replace("$request_uri", uri.path_and_query().map_or("/", PathAndQuery::as_str));
+        }
+        Place::Parts { scheme, host, port, path } => (scheme.as_deref(), host.as_deref(), port, path),
+    };
+    let usual = |scheme: &str| if scheme == "https" { 443 } else { 80 };
+    // Another scheme means its usual port, unless one is named.
+    let port = port.or(scheme.map(usual)).unwrap_or(own.port);
+    let (scheme, host) = (scheme.unwrap_or(own.scheme), host.unwrap_or(own.host));
+    let port = if port == usual(scheme) { String::new() } else { format!(":{port}") };
+    let path = path.as_ref().map_or_else(|| uri.path().to_owned(), |to| new_path(by, to, uri.path()));
+    let slash = if path.starts_with('/') { "" } else { "/" };
+    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    format!("{scheme}://{host}{port}{slash}{path}{query}")
+}
+
+/// What a path becomes that a rule was found by.
+fn new_path(by: &Path, to: &Rewrite, path: &str) -> String {
+    match (by, to) {
+        (Path::Pattern { regex, .. }, Rewrite::Whole(to)) => match regex.captures(path) {
+            Some(groups) => {
+                let mut path = String::new();
+                groups.expand(&braced(to), &mut path);
+                path
+            }
+            None => to.clone(),
+        },
+        (Path::Prefix(prefix), Rewrite::Prefix(to)) => {
+            let rest = path.strip_prefix(prefix.as_str()).unwrap_or_default();
+            let path = format!("{}{rest}", to.trim_end_matches('/'));
+            if path.starts_with('/') { path } else { format!("/{path}") }
+        }
+        (_, Rewrite::Whole(to) | Rewrite::Prefix(to)) => to.clone(),
+    }
+}
+
+/// `$1x` means the first group and an x; for expressions of Rust that is `${1}x`.
+fn braced(text: &str) -> String {
+    let mut out = String::with_capacity(text.len() + 4);
+    let mut rest = text;
+    while let Some(at) = rest.find('$') {
+        let (before, after) = rest.split_at(at);
+        out.push_str(before);
+        let digits = after[1..].bytes().take_while(u8::is_ascii_digit).count();
+        if digits == 0 {
+            out.push_str("$$");
+        } else {
+            out.push_str(&format!("${{{}}}", &after[1..=digits]));
+        }
+        rest = &after[1 + digits..];
+    }
+    out + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use regex::Regex;
+
+    use super::*;
+
+    #[test]
+    fn paths_are_rewritten() {
+        let pattern = |text: &str| Path::Pattern { regex: Regex::new(text).unwrap(), length: 0 };
+        let (whole, prefix) = (|to: &str| Rewrite::Whole(to.into()), |to: &str| Rewrite::Prefix(to.into()));
+        for (path, to, uri, expect) in [
+            (pattern("^/app(/|$)(.*)"), whole("/$2"), "/app/a/b?c=d", Some("/a/b?c=d")),
+            (pattern("^/app(/|$)(.*)"), whole("/x$2y"), "/app/1", Some("/x1y")),
+            (pattern("^/app/(.*)"), whole("/?page=$1"), "/app/1?a", Some("/?page=1&a")),
+            (pattern("^/app(.*)"), whole("/static/$1"), "/app../secret", None),
+            (Path::prefix("/app"), whole("/"), "/app/a", Some("/")),
+            (Path::prefix("/app"), prefix("/new/"), "/app/a?b", Some("/new/a?b")),
+            (Path::prefix("/app"), prefix("/"), "/app", Some("/")),
+            (Path::prefix("/"), prefix("/new"), "/a", Some("/new/a")),
+            (Path::prefix("/"), prefix("/new"), "/..%2fold", None),
+        ] {
+            let found = rewritten(&path, &to, &uri.parse().unwrap());
+            assert_eq!(found.as_ref().map(PathAndQuery::as_str), expect, "{uri}");
+        }
+        assert_eq!(braced("/a$b$12"), "/a$$b${12}");
+    }
+
+    #[test]
+    fn redirects_keep_what_they_do_not_change() {
+        let own = Origin { scheme: "http", host: "x.io", port: 8080 };
+        let to = |scheme: Option<&str>, port, path| Place::Parts {
+            scheme: scheme.map(str::to_owned),
+            host: None,
+            port,
+            path,
+        };
+        for (place, expect) in [
+            (to(Some("https"), None, None), "https://x.io/a/b?c"),
+            (to(None, None, None), "http://x.io:8080/a/b?c"),
+            (to(None, Some(80), Some(Rewrite::Prefix("/z".into()))), "http://x.io/z/b?c"),
+            (Place::Url("/new".into()), "/new"),
+            (Place::Url("https://y.io$request_uri".into()), "https://y.io/a/b?c"),
+        ] {
+            assert_eq!(location(own, &Path::prefix("/a"), &place, &"/a/b?c".parse().unwrap()), expect);
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! What a client gets: a short text of ours, or a pod's answer.
+
+use std::{
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use bytes::Bytes;
+use http::{HeaderValue, Response, StatusCode, header};
+use http_body::{Body, Frame, SizeHint};
+use http_body_util::{Either, Full};
+use tokio::time::{Instant, Sleep};
+
+use crate::{guards::Permit, upstream::Answer};
+
+/// An answer for a client.
+pub type Reply = Response<ReplyBody>;
+
+/// Its body.
+pub struct ReplyBody {
+    content: Either<Full<Bytes>, Answer>,
+    /// Breaks it off.
+    deadline: Option<Pin<Box<Sleep>>>,
+    /// The request counts as open until this is dropped.
+    pub permit: Option<Permit>,
+}
+
+impl ReplyBody {
+    /// Of ours.
+    pub fn text(text: &'static str) -> Self {
+        Self { content: Either::Left(Full::from(text)), deadline: None, permit: None }
+    }
+
+    /// A pod's, which has to be complete by a deadline.
+    pub fn of_pod(answer: Answer, deadline: Option<Instant>) -> Self {
+        let deadline = deadline.map(|at| Box::pin(tokio::time::sleep_until(at)));
+        Self { content: Either::Right(answer), deadline, permit: None }
+    }
+}
+
+/// An answer that only says its status.
+pub fn status(code: StatusCode) -> Reply {
+    let mut reply = Response::new(ReplyBody::text(code.canonical_reason().unwrap_or_default()));
+    *reply.status_mut() = code;
+    reply.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    reply
+}
+
+/// Sends the client to another place.
+pub fn redirect(code: u16, to: &str) -> Reply {
+    let mut reply = status(StatusCode::from_u16(code).unwrap_or(StatusCode::FOUND));
+    reply.headers_mut().extend(HeaderValue::from_str(to).ok().map(|to| (header::LOCATION, to)));
+    reply
+}
+
+impl Body for ReplyBody {
+    type Data = Bytes;
+    type Error = Box<dyn std::error::Error + Send + Sync>;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        if self.deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(context).is_ready()) {
+            return Poll::Ready(Some(Err("the answer took longer than its route allows".into())));
+        }
+        Pin::new(&mut self.content).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.content.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.content.size_hint()
+    }
+}

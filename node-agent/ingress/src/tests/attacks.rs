@@ -1,0 +1,80 @@
+//! Clients that try to get past a guard, or to be taken for somebody else.
+
+use super::*;
+
+/// `a.io/admin` is closed to the tests' clients, and the rest of `a.io` is open. One pod serves both.
+async fn guarded() -> (Site, Pod) {
+    let site = Site::start().await;
+    let pod = site.pod("web").await;
+    site.ingress("admin", "a.io/admin", "web", &[("allowlist-source-range", "10.0.0.0/8")]).await;
+    site.ingress("others", "/", "web", &[]).await;
+    site.ingress("open", "a.io/", "web", &[]).await;
+    site.until("a.io/", 200).await;
+    (site, pod)
+}
+
+#[tokio::test]
+async fn no_spelling_of_a_guarded_place_reaches_the_pod() {
+    let (site, pod) = guarded().await;
+    pod.seen.lock().clear();
+    for (url, expect) in [
+        ("a.io/admin", 403),
+        ("a.io//admin", 403),
+        ("a.io/./admin/", 403),
+        ("a.io/open/../admin", 403),
+        ("a.io/open/%2e%2E/admin", 403),
+        ("a.io/%61dmin", 403),
+        ("A.IO.:80/admin", 403),
+        ("a.io/open/..%2fadmin", 400),
+        ("a.io/open/..;/admin", 400),
+        ("a.io/admin;x", 400),
+        ("a.io/admin%2Fusers", 400),
+        ("a.io/%5cadmin", 400),
+        ("a.io/admin%00", 400),
+        ("x@a.io/admin", 400),
+        ("a.io:80:80/admin", 400),
+    ] {
+        assert_eq!(site.ask(get(url), "").await.code, expect, "{url}");
+    }
+    assert_eq!(site.ask(get("b.io/admin").header("host", "a.io"), "").await.code, 400);
+    assert_eq!(site.ask(get("b.io/").uri("http://a.io/admin"), "").await.code, 403);
+    assert!(pod.seen.lock().is_empty());
+
+    // What is harmless passes, and the pod gets what was checked.
+    for (url, expect) in
+        [("a.io/admin/../x//y?a=/../b", "/x/y?a=/../b"), ("a.io/repo/a%2Fb;v=1", "/repo/a%2Fb;v=1")]
+    {
+        assert_eq!(site.ask(get(url), "").await.pod["uri"], expect);
+    }
+    assert_eq!(site.ask(get("a.io/").uri("http://b.io/admin"), "").await.pod["host"], "b.io");
+}
+
+#[tokio::test]
+async fn what_a_client_says_of_itself_is_not_believed() {
+    let (site, _) = guarded().await;
+    let forged = [
+        "x-forwarded-for",
+        "x_forwarded_for",
+        "x-real-ip",
+        "x-forwarded-host",
+        "x-forwarded-proto",
+        "x-forwarded-user",
+        "x-original-url",
+        "forwarded",
+        "ssl-client-verify",
+        "proxy",
+    ];
+    let request = forged.iter().fold(get("a.io/"), |request, name| request.header(*name, "forged"));
+    let seen = site
+        .ask(request.header("connection", "x-forwarded-for, upgrade").header("upgrade", "h2c"), "")
+        .await
+        .pod;
+    assert!(!seen.to_string().contains("forged"), "{seen}");
+    let found = json!([
+        seen["x-forwarded-for"],
+        seen["x-forwarded-host"],
+        seen["x-forwarded-proto"],
+        seen["upgrade"]
+    ]);
+    assert_eq!(found, json!(["127.0.0.1", "a.io", "http", null]));
+}

@@ -1,0 +1,129 @@
+//! Filters, timeouts and retries of HTTPRoutes.
+
+use routes::gateway::kinds::HTTPRoute;
+
+use super::*;
+
+/// Serves rules, and waits until they are there.
+async fn serve(site: &Site, mut rules: Vec<Value>) {
+    rules.push(json!({"matches": [{"path": {"value": "/ready"}}], "backendRefs": to("web")}));
+    site.gateway(json!([{"name": "web", "protocol": "HTTP", "port": PLAIN}]), Value::Null).await;
+    site.route::<HTTPRoute>("web", rules.into()).await;
+    site.until("a.io/ready", 200).await;
+}
+
+/// A rule for a path that leads to `web`.
+fn at(path: &str, field: &str, value: Value) -> Value {
+    let mut rule = json!({"matches": [{"path": {"value": path}}], "backendRefs": to("web")});
+    rule[field] = value;
+    rule
+}
+
+#[tokio::test]
+async fn mirrors_get_copies_and_are_not_waited_for() {
+    let site = Site::start().await;
+    let [never, first, second, web] =
+        [site.pod("never").await, site.pod("first").await, site.pod("second").await, site.pod("web").await];
+    let mirror = |name: &str, percent: u8| json!({"type": "RequestMirror", "requestMirror": {"backendRef": to(name)[0], "percent": percent}});
+    // It takes connections and never reads from them.
+    let deaf = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    site.service("deaf", &[deaf.local_addr().unwrap().port()]).await;
+    let filters =
+        json!([mirror("never", 0), mirror("deaf", 100), mirror("first", 100), mirror("second", 100)]);
+    serve(&site, vec![at("/copied", "filters", filters)]).await;
+    for (body, method) in [("", "GET"), (&"x".repeat(20_000), "POST")] {
+        let path = format!("/copied/{method}");
+        let got = site.ask(get(&format!("a.io{path}")).method(method), body).await;
+        assert_eq!(json!([got.pod["pod"], got.pod["length"]]), json!([web.port, body.len()]));
+        for pod in [&first, &second] {
+            let copy = eventually("a copy", async || {
+                pod.seen.lock().iter().find(|seen| seen["uri"] == path).cloned()
+            })
+            .await;
+            assert_eq!(copy["length"], body.len());
+        }
+    }
+    assert!(never.seen.lock().is_empty());
+}
+
+#[tokio::test]
+async fn requests_time_out_and_are_sent_again_as_their_rule_says() {
+    let site = Site::start().await;
+    let pod = site.pod("web").await;
+    let retry = |attempts: u8| json!({"codes": [503], "attempts": attempts, "backoff": "1ms"});
+    let mut patient = at("/patient", "retry", retry(9));
+    patient["timeouts"] = json!({"backendRequest": "500ms"});
+    let mut bounded = at("/bounded", "retry", retry(9));
+    bounded["timeouts"] = json!({"request": "50ms"});
+    let rules = vec![
+        at("/request", "timeouts", json!({"request": "50ms"})),
+        at("/backend", "timeouts", json!({"backendRequest": "50ms"})),
+        at("/unlimited", "timeouts", json!({"request": "0s"})),
+        at("/twice", "retry", retry(2)),
+        at("/once", "retry", retry(1)),
+        patient,
+        bounded,
+    ];
+    serve(&site, rules).await;
+    for (path, code, tries) in [
+        ("/request/hang", 504, 0..=1),
+        ("/backend/hang", 504, 0..=1),
+        ("/bounded/hang", 504, 0..=1),
+        ("/unlimited/fail-twice", 503, 1..=1),
+        ("/unlimited/break-once", 502, 1..=1),
+        ("/twice/fail-twice", 200, 3..=3),
+        ("/once/fail-twice", 503, 2..=2),
+        ("/once/break-once", 200, 2..=2),
+        ("/patient/hang-once", 200, 2..=10),
+    ] {
+        assert_eq!(site.ask(get(&format!("a.io{path}")).method("POST"), "body").await.code, code, "{path}");
+        let seen = pod.seen.lock().iter().filter(|seen| seen["uri"] == path && seen["length"] == 4).count();
+        assert!(tries.contains(&seen), "{path}: {seen}");
+    }
+}
+
+#[tokio::test]
+async fn browsers_are_told_which_sites_may_read() {
+    let site = Site::start().await;
+    site.pod("web").await;
+    let cors = json!({"allowOrigins": ["https://*.b.io"], "allowMethods": ["PUT"], "allowCredentials": true, "exposeHeaders": ["x-id"]});
+    serve(&site, vec![at("/api", "filters", json!([{"type": "CORS", "cors": cors}]))]).await;
+    for (origin, granted) in [("https://www.b.io", "https://www.b.io"), ("https://evil.io", "")] {
+        let preflight = get("a.io/api").method("OPTIONS").header("access-control-request-method", "PUT");
+        let got = site.ask(preflight.header("origin", origin), "").await;
+        assert_eq!(
+            (got.code, got.header("access-control-allow-origin"), &got.pod),
+            (204, granted, &Value::Null)
+        );
+        assert_eq!(got.header("access-control-allow-methods") == "PUT", !granted.is_empty());
+        let got = site.ask(get("a.io/api").header("origin", origin), "").await;
+        assert_eq!(
+            (got.code, got.header("access-control-allow-origin"), got.header("vary")),
+            (200, granted, "Origin")
+        );
+    }
+}
+
+#[tokio::test]
+async fn each_backend_adds_its_filters_to_those_of_the_rule() {
+    let site = Site::start().await;
+    let (new, web) = (site.pod("new").await, site.pod("web").await);
+    let add = |value: &str| json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"add": [{"name": "x-by", "value": value}]}});
+    let backend = |name: &str| json!({"name": name, "port": 80, "filters": [add(name)]});
+    let mut rule = at(
+        "/split",
+        "backendRefs",
+        json!([backend("web"), backend("new"), {"name": "gone", "port": 80, "weight": 0}]),
+    );
+    rule["filters"] = json!([add("rule")]);
+    serve(&site, vec![rule, at("/nobody", "backendRefs", json!([]))]).await;
+    for (pod, expect) in [(web, "rule,web"), (new, "rule,new")] {
+        let attempt = async || {
+            let got = site.ask(get("a.io/split"), "").await;
+            assert_eq!(got.code, 200);
+            (got.pod["pod"] == pod.port).then_some(got)
+        };
+        assert_eq!(eventually(expect, attempt).await.pod["x-by"], expect);
+    }
+    assert_eq!(site.ask(get("a.io/nobody"), "").await.code, 500);
+}

@@ -1,0 +1,185 @@
+//! Whole: an API in memory, pods that are servers on loopback, and clients over TCP and UDP.
+
+mod attacks;
+mod http_routes;
+mod ingress;
+mod peers;
+mod streams;
+mod tls;
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::{
+        Arc,
+        atomic::{AtomicU8, Ordering},
+    },
+    time::Duration,
+};
+
+use client::{Client, Object, fake, informer::Informers};
+use k8s_openapi::api::{
+    core::v1::{ConfigMap, Secret, Service},
+    discovery::v1::EndpointSlice,
+    networking::v1::{Ingress, IngressClass},
+};
+use routes::gateway::kinds::{Gateway, GatewayClass};
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use self::peers::{Authority, Connection, Got, Issued, Pod, get};
+use crate::{Metrics, Options, Server};
+
+/// Below the ports that the kernel hands out. Each site has a loopback address of its own, so all can use the same.
+const PLAIN: u16 = 18_471;
+const SECURE: u16 = 18_472;
+
+/// Longest wait for anything.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A node, with its objects in the namespace `ns`.
+struct Site {
+    api: Client,
+    address: IpAddr,
+    metrics: Metrics,
+    shutdown: CancellationToken,
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        self.shutdown.cancel();
+    }
+}
+
+/// Tries again until there is a result.
+async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
+    let deadline = tokio::time::Instant::now() + PATIENCE;
+    loop {
+        if let Some(found) = attempt().await {
+            return found;
+        }
+        assert!(tokio::time::Instant::now() < deadline, "waited for {what}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+impl Site {
+    async fn start() -> Self {
+        static SITES: AtomicU8 = AtomicU8::new(2);
+        let [_, _, high, low] = std::process::id().to_be_bytes();
+        let address = IpAddr::from([127, high, low, SITES.fetch_add(1, Ordering::Relaxed)]);
+        let (objects, shutdown) = (Arc::new(fake::Objects::new()), CancellationToken::new());
+        let options =
+            Options { address, ports: [PLAIN, SECURE], reserved: Vec::new(), node_name: "n1".into() };
+        let informers = Informers::new(objects.clone(), shutdown.clone());
+        let server = Server::new(options, objects.clone(), informers, shutdown.clone()).unwrap();
+        let site = Self {
+            api: Client::new(objects),
+            address,
+            metrics: server.metrics(),
+            shutdown: shutdown.clone(),
+        };
+        tokio::spawn(server.run(shutdown));
+        let class = json!({"metadata": {"name": "k"}, "spec": {"controller": api::INGRESS_CONTROLLER, "controllerName": api::GATEWAY_CONTROLLER}});
+        site.api.create::<IngressClass>(&serde_json::from_value(class.clone()).unwrap()).await.unwrap();
+        site.api.create::<GatewayClass>(&serde_json::from_value(class).unwrap()).await.unwrap();
+        site
+    }
+
+    fn at(&self, port: u16) -> SocketAddr {
+        SocketAddr::new(self.address, port)
+    }
+
+    /// Creates an object, or replaces it.
+    async fn put<K: Object>(&self, name: &str, mut object: Value) {
+        let known = self.api.find::<K>("ns", name).await.unwrap();
+        (object["metadata"]["namespace"], object["metadata"]["name"]) = ("ns".into(), name.into());
+        object["metadata"]["resourceVersion"] =
+            json!(known.as_ref().map(|known| &known.metadata().resource_version));
+        let object: K = serde_json::from_value(object).unwrap();
+        match known {
+            Some(_) => self.api.update(&object).await.unwrap(),
+            None => self.api.create(&object).await.unwrap(),
+        };
+    }
+
+    /// A Service with port 80 for both protocols, whose pods listen on these ports of loopback.
+    async fn service(&self, name: &str, pods: &[u16]) {
+        let ports = |port: u16| json!([{"name": "tcp", "port": port}, {"name": "udp", "port": port, "protocol": "UDP"}]);
+        // A slice has one port for all endpoints, so each pod has a slice.
+        for (number, port) in pods.iter().enumerate() {
+            let slice = json!({"metadata": {"labels": {"kubernetes.io/service-name": name}},
+                "addressType": "IPv4", "ports": ports(*port), "endpoints": [{"addresses": ["127.0.0.1"]}]});
+            self.put::<EndpointSlice>(&format!("{name}-{number}"), slice).await;
+        }
+        self.put::<Service>(name, json!({"spec": {"ports": ports(80)}})).await;
+    }
+
+    /// A Service with one new pod.
+    async fn pod(&self, service: &str) -> Pod {
+        let pod = Pod::start(None).await;
+        self.service(service, &[pod.port]).await;
+        pod
+    }
+
+    async fn secret(&self, name: &str, data: &[(&str, &str)]) {
+        let data = data.iter().map(|(key, text)| (*key, k8s_openapi::ByteString(text.as_bytes().to_vec())));
+        self.put::<Secret>(name, json!({"data": data.collect::<std::collections::BTreeMap<_, _>>()})).await;
+    }
+
+    async fn certificate(&self, name: &str, issued: &Issued) {
+        self.secret(name, &[("tls.crt", &issued.certificate), ("tls.key", &issued.key)]).await;
+    }
+
+    async fn authority(&self, name: &str, pem: &str) {
+        self.put::<ConfigMap>(name, json!({"data": {"ca.crt": pem}})).await;
+    }
+
+    /// An Ingress from `host/path` to a Service, with the certificate of the Secret `cert` once there is one.
+    async fn ingress(&self, name: &str, url: &str, service: &str, annotations: &[(&str, &str)]) {
+        let (host, path) = url.split_at(url.find('/').unwrap());
+        let backend = json!({"service": {"name": service, "port": {"number": 80}}});
+        let rule = json!({"host": host, "http": {"paths": [{"path": path, "pathType": "Prefix", "backend": backend}]}});
+        let annotations = annotations
+            .iter()
+            .map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), json!(value)));
+        let spec = json!({"ingressClassName": "k", "rules": [rule], "tls": [{"secretName": "cert"}]});
+        self.put::<Ingress>(
+            name,
+            json!({"metadata": {"annotations": Value::from_iter(annotations)}, "spec": spec}),
+        )
+        .await;
+    }
+
+    /// The Gateway `gw`.
+    async fn gateway(&self, listeners: Value, tls: Value) {
+        self.put::<Gateway>(
+            "gw",
+            json!({"spec": {"gatewayClassName": "k", "listeners": listeners, "tls": tls}}),
+        )
+        .await;
+    }
+
+    /// A route on one listener of `gw`.
+    async fn route<K: Object>(&self, listener: &str, rules: Value) {
+        let spec = json!({"parentRefs": [{"name": "gw", "sectionName": listener}], "rules": rules});
+        self.put::<K>(listener, json!({"spec": spec})).await;
+    }
+
+    /// Asks in plain text, on a new connection.
+    async fn ask(&self, request: http::request::Builder, body: &str) -> Got {
+        Connection::plain(self.at(PLAIN)).await.unwrap().send(request, body).await.unwrap()
+    }
+
+    /// Asks for `host/path` until it has a status.
+    async fn until(&self, url: &str, code: u16) -> Got {
+        let attempt = async || {
+            Connection::plain(self.at(PLAIN)).await?.send(get(url), "").await.filter(|got| got.code == code)
+        };
+        eventually(&format!("{code} from {url}"), attempt).await
+    }
+}
+
+/// The `backendRefs` of a rule.
+fn to(service: &str) -> Value {
+    json!([{"name": service, "port": 80}])
+}

@@ -1,0 +1,253 @@
+//! What the node talks to in tests: pods, clients, and an authority for their certificates.
+
+use std::{io, net::SocketAddr, sync::Arc};
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response, request::Builder};
+use http_body_util::{BodyExt, Full};
+use hyper::{
+    body::Incoming,
+    client::conn::{http1, http2},
+    service::service_fn,
+};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo},
+    server::conn::auto,
+};
+use parking_lot::Mutex;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
+use rustls::{
+    ClientConfig, RootCertStore, ServerConfig, crypto::aws_lc_rs::default_provider,
+    server::WebPkiClientVerifier,
+};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
+use serde_json::{Value, json};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::{TlsAcceptor, TlsConnector, client::TlsStream};
+
+use crate::upstream::Stream;
+
+pub struct Authority(CertifiedIssuer<'static, KeyPair>);
+
+/// In PEM.
+pub struct Issued {
+    pub certificate: String,
+    pub key: String,
+}
+
+impl Issued {
+    fn parsed(&self) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
+        let certificate = CertificateDer::from_pem_slice(self.certificate.as_bytes()).unwrap();
+        (vec![certificate], PrivateKeyDer::from_pem_slice(self.key.as_bytes()).unwrap())
+    }
+
+    /// For a server that may want certificates of its clients.
+    pub fn acceptor(&self, clients: Option<&Authority>) -> TlsAcceptor {
+        let provider = Arc::new(default_provider());
+        let verifier = clients.map_or_else(WebPkiClientVerifier::no_client_auth, |clients| {
+            WebPkiClientVerifier::builder_with_provider(clients.roots(), Arc::clone(&provider))
+                .build()
+                .unwrap()
+        });
+        let builder =
+            ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
+        let (chain, key) = self.parsed();
+        Arc::new(builder.with_client_cert_verifier(verifier).with_single_cert(chain, key).unwrap()).into()
+    }
+}
+
+impl Authority {
+    pub fn new(name: &str) -> Self {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, name);
+        Self(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
+    }
+
+    pub fn pem(&self) -> String {
+        self.0.pem()
+    }
+
+    /// For names of DNS, and URIs.
+    pub fn issue(&self, names: &[&str]) -> Issued {
+        let name = |name: &&str| match name.contains(':') {
+            true => SanType::URI((*name).try_into().unwrap()),
+            false => SanType::DnsName((*name).try_into().unwrap()),
+        };
+        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        params.subject_alt_names = names.iter().map(name).collect();
+        Issued { certificate: params.signed_by(&key, &self.0).unwrap().pem(), key: key.serialize_pem() }
+    }
+
+    fn roots(&self) -> Arc<RootCertStore> {
+        let mut roots = RootCertStore::empty();
+        roots.add(self.0.der().clone()).unwrap();
+        Arc::new(roots)
+    }
+
+    /// Connects as a client that believes only this authority.
+    pub async fn connect(
+        &self,
+        to: SocketAddr,
+        name: &str,
+        own: Option<&Issued>,
+    ) -> Option<TlsStream<TcpStream>> {
+        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap();
+        let builder = builder.with_root_certificates(self.roots());
+        let mut config = match own.map(Issued::parsed) {
+            Some((chain, key)) => builder.with_client_auth_cert(chain, key).unwrap(),
+            None => builder.with_no_client_auth(),
+        };
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        let name = ServerName::try_from(name.to_owned()).unwrap();
+        TlsConnector::from(Arc::new(config)).connect(name, TcpStream::connect(to).await.ok()?).await.ok()
+    }
+}
+
+/// A server that answers with what it was asked, as JSON. Some paths do something else:
+///
+/// | ends with | does |
+/// |---|---|
+/// | `/hang` | never answers |
+/// | `/fail-twice`, `/hang-once`, `/break-once` | answers 503, never answers, or hangs up, for the first requests with this URI |
+/// | `/login` | lets in the token `good` as the user `ann`, forbids `bad`, and wants one from all others |
+pub struct Pod {
+    pub port: u16,
+    pub seen: Arc<Mutex<Vec<Value>>>,
+}
+
+impl Pod {
+    pub async fn start(tls: Option<TlsAcceptor>) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let pod = Self { port: listener.local_addr().unwrap().port(), seen: Arc::default() };
+        let (port, seen) = (pod.port, Arc::clone(&pod.seen));
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let (tls, seen) = (tls.clone(), Arc::clone(&seen));
+                tokio::spawn(async move {
+                    let stream: Box<dyn Stream> = match tls {
+                        Some(tls) => Box::new(tls.accept(stream).await?),
+                        None => Box::new(stream),
+                    };
+                    let service = service_fn(move |request| answer(port, Arc::clone(&seen), request));
+                    auto::Builder::new(TokioExecutor::new())
+                        .serve_connection_with_upgrades(TokioIo::new(stream), service)
+                        .await
+                });
+            }
+        });
+        pod
+    }
+}
+
+async fn answer(
+    port: u16,
+    seen: Arc<Mutex<Vec<Value>>>,
+    mut request: Request<Incoming>,
+) -> io::Result<Response<Full<Bytes>>> {
+    let mut answer = Response::builder();
+    if let Some(protocol) = request.headers().get("upgrade").cloned() {
+        let tunnel = hyper::upgrade::on(&mut request);
+        tokio::spawn(async move {
+            let (mut from, mut to) = tokio::io::split(TokioIo::new(tunnel.await.unwrap()));
+            tokio::io::copy(&mut from, &mut to).await
+        });
+        return Ok(answer
+            .status(101)
+            .header("connection", "upgrade")
+            .header("upgrade", protocol)
+            .body(Full::default())
+            .unwrap());
+    }
+    let (head, body) = request.into_parts();
+    let length = body.collect().await.map_err(io::Error::other)?.to_bytes().len();
+    let uri = head.uri.path_and_query().unwrap().as_str();
+    let mut about =
+        json!({"pod": port, "uri": uri, "length": length, "version": format!("{:?}", head.version)});
+    for name in head.headers.keys() {
+        let values: Vec<&str> =
+            head.headers.get_all(name).iter().map(|value| value.to_str().unwrap()).collect();
+        about[name.as_str()] = values.join(",").into();
+    }
+    let before = seen.lock().iter().filter(|known| known["uri"] == uri).count();
+    seen.lock().push(about.clone());
+    match (head.uri.path().rsplit('/').next().unwrap(), before, about["authorization"].as_str()) {
+        ("hang", ..) | ("hang-once", 0, _) => std::future::pending().await,
+        ("break-once", 0, _) => return Err(io::ErrorKind::ConnectionAborted.into()),
+        ("fail-twice", 0 | 1, _) => answer = answer.status(503),
+        ("login", _, Some("good")) => answer = answer.header("x-user", "ann").header("set-cookie", "fresh=1"),
+        ("login", _, Some("bad")) => answer = answer.status(403),
+        ("login", ..) => answer = answer.status(401),
+        _ => {}
+    }
+    Ok(answer.body(Full::from(about.to_string())).unwrap())
+}
+
+/// A GET of `host/path`.
+pub fn get(url: &str) -> Builder {
+    let (host, path) = url.split_at(url.find('/').unwrap());
+    Request::get(path).header("host", host)
+}
+
+/// An answer.
+#[derive(Debug)]
+pub struct Got {
+    pub code: u16,
+    pub headers: HeaderMap,
+    /// What the pod was asked.
+    pub pod: Value,
+}
+
+impl Got {
+    pub fn header(&self, name: &str) -> &str {
+        self.headers.get(name).map_or("", |value| value.to_str().unwrap())
+    }
+}
+
+/// A client's: HTTP/1.1 in plain text, HTTP/2 by TLS.
+pub enum Connection {
+    Plain(http1::SendRequest<Full<Bytes>>),
+    Secure(http2::SendRequest<Full<Bytes>>),
+}
+
+impl Connection {
+    pub async fn plain(to: SocketAddr) -> Option<Self> {
+        let (sender, connection) =
+            http1::handshake(TokioIo::new(TcpStream::connect(to).await.ok()?)).await.ok()?;
+        tokio::spawn(connection);
+        Some(Self::Plain(sender))
+    }
+
+    pub async fn secure(stream: Option<TlsStream<TcpStream>>) -> Option<Self> {
+        let (sender, connection) =
+            http2::handshake(TokioExecutor::new(), TokioIo::new(stream?)).await.ok()?;
+        tokio::spawn(connection);
+        Some(Self::Secure(sender))
+    }
+
+    pub async fn send(&mut self, request: Builder, body: &str) -> Option<Got> {
+        let mut request = request.body(Full::from(body.to_owned())).unwrap();
+        let answer = match self {
+            Self::Plain(sender) => {
+                sender.ready().await.ok()?;
+                sender.send_request(request).await
+            }
+            Self::Secure(sender) => {
+                let host = request.headers_mut().remove("host").unwrap();
+                *request.uri_mut() =
+                    format!("https://{}{}", host.to_str().unwrap(), request.uri()).parse().unwrap();
+                sender.send_request(request).await
+            }
+        };
+        let (head, body) = answer.ok()?.into_parts();
+        let pod = serde_json::from_slice(&body.collect().await.ok()?.to_bytes()).unwrap_or_default();
+        Some(Got { code: head.status.as_u16(), headers: head.headers, pod })
+    }
+
+    /// The status of a GET of `host/path`.
+    pub async fn code(&mut self, url: &str) -> Option<u16> {
+        Some(self.send(get(url), "").await?.code)
+    }
+}

@@ -1,0 +1,175 @@
+//! TLS between clients and the node, and between the node and pods.
+
+use routes::gateway::kinds::{BackendTLSPolicy, HTTPRoute};
+
+use super::*;
+
+fn https(name: &str, hostname: Option<&str>, secrets: &[&str]) -> Value {
+    let secrets: Vec<Value> = secrets.iter().map(|name| json!({"name": name})).collect();
+    json!({"name": name, "protocol": "HTTPS", "port": SECURE, "hostname": hostname, "tls": {"certificateRefs": secrets}})
+}
+
+fn authorities(name: &str) -> Value {
+    json!({"caCertificateRefs": [{"group": "", "kind": "ConfigMap", "name": name}]})
+}
+
+/// A connection for a server name, once that is served with a certificate of the authority.
+async fn connected(site: &Site, authority: &Authority, name: &str, own: Option<&Issued>) -> Connection {
+    let attempt = async || {
+        let mut connection = Connection::secure(authority.connect(site.at(SECURE), name, own).await).await?;
+        (connection.code(&format!("{name}/")).await? == 200).then_some(connection)
+    };
+    eventually(name, attempt).await
+}
+
+#[tokio::test]
+async fn the_certificate_of_an_ingress_changes_while_clients_ask() {
+    let site = Site::start().await;
+    site.pod("web").await;
+    site.ingress("web", "a.io/", "web", &[]).await;
+    site.until("a.io/", 200).await;
+    let mut connections = Vec::new();
+    for authority in ["old", "new"].map(Authority::new) {
+        site.certificate("cert", &authority.issue(&["a.io"])).await;
+        assert_eq!(site.until("a.io/app?a", 308).await.header("location"), "https://a.io/app?a");
+        connections.push(connected(&site, &authority, "a.io", None).await);
+    }
+    for connection in &mut connections {
+        assert_eq!(connection.send(get("a.io/"), "").await.unwrap().pod["x-forwarded-proto"], "https");
+    }
+}
+
+#[tokio::test]
+async fn a_listener_moves_to_another_secret_and_route_without_failing_a_request() {
+    let (site, [old, new]) = (Site::start().await, ["old", "new"].map(Authority::new));
+    let (other, _) = (site.pod("other").await, site.pod("web").await);
+    site.certificate("old", &old.issue(&["a.io"])).await;
+    site.certificate("new", &new.issue(&["a.io"])).await;
+    site.gateway(json!([https("web", None, &["old"])]), Value::Null).await;
+    site.route::<HTTPRoute>("web", json!([{"backendRefs": to("web")}])).await;
+    let mut connection = connected(&site, &old, "a.io", None).await;
+    site.gateway(json!([https("web", None, &["new"])]), Value::Null).await;
+    site.route::<HTTPRoute>("web", json!([{"backendRefs": to("other")}])).await;
+    let deadline = tokio::time::Instant::now() + PATIENCE;
+    while other.seen.lock().is_empty() || new.connect(site.at(SECURE), "a.io", None).await.is_none() {
+        assert_eq!(connection.code("a.io/").await, Some(200));
+        assert!(tokio::time::Instant::now() < deadline);
+    }
+}
+
+#[tokio::test]
+async fn a_request_for_another_listener_than_its_connection_is_misdirected() {
+    let (site, authority) = (Site::start().await, Authority::new("ca"));
+    site.pod("web").await;
+    site.certificate("cert", &authority.issue(&["a.io", "*.x.io"])).await;
+    site.certificate("second", &authority.issue(&["b.io"])).await;
+    let listeners = [
+        https("all", None, &["cert", "second"]),
+        https("wide", Some("*.x.io"), &["cert"]),
+        https("one", Some("one.x.io"), &["cert"]),
+    ];
+    site.gateway(json!(listeners), Value::Null).await;
+    for listener in ["all", "wide", "one"] {
+        site.route::<HTTPRoute>(listener, json!([{"backendRefs": to("web")}])).await;
+    }
+    for (name, expect) in
+        [("one.x.io", [421, 421, 200]), ("a.x.io", [421, 200, 421]), ("b.io", [200, 421, 421])]
+    {
+        let mut connection = connected(&site, &authority, name, None).await;
+        for (url, expect) in ["a.io/", "b.x.io/", "one.x.io/"].into_iter().zip(expect) {
+            assert_eq!(connection.code(url).await, Some(expect), "{url} by {name}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn clients_need_a_certificate_of_the_authorities_of_today() {
+    let (site, [servers, staff, guests]) =
+        (Site::start().await, ["servers", "staff", "guests"].map(Authority::new));
+    let (ann, bob) = (staff.issue(&["ann"]), guests.issue(&["bob"]));
+    site.pod("web").await;
+    site.certificate("cert", &servers.issue(&["a.io"])).await;
+    site.authority("clients", &staff.pem()).await;
+    site.gateway(json!([https("web", None, &["cert"])]), Value::Null).await;
+    site.route::<HTTPRoute>("web", json!([{"backendRefs": to("web")}])).await;
+    let mut early = connected(&site, &servers, "a.io", None).await;
+
+    site.gateway(
+        json!([https("web", None, &["cert"])]),
+        json!({"frontend": {"default": {"validation": authorities("clients")}}}),
+    )
+    .await;
+    eventually("the end of a connection without a certificate", async || {
+        early.code("a.io/").await.filter(|code| *code == 421)
+    })
+    .await;
+    let mut of_ann = connected(&site, &servers, "a.io", Some(&ann)).await;
+    for own in [None, Some(&bob)] {
+        if let Some(mut connection) =
+            Connection::secure(servers.connect(site.at(SECURE), "a.io", own).await).await
+        {
+            assert_eq!(connection.code("a.io/").await, None);
+        }
+    }
+
+    site.authority("clients", &(staff.pem() + &guests.pem())).await;
+    let mut of_bob = connected(&site, &servers, "a.io", Some(&bob)).await;
+    assert_eq!(of_ann.code("a.io/").await, Some(200), "one more authority ends no connection");
+    site.authority("clients", &guests.pem()).await;
+    eventually("the end of the staff", async || of_ann.code("a.io/").await.filter(|code| *code == 421)).await;
+    assert_eq!(of_bob.code("a.io/").await, Some(200));
+}
+
+#[tokio::test]
+async fn pods_prove_who_they_are_and_so_does_the_gateway() {
+    let (site, [pods, gateways]) = (Site::start().await, ["pods", "gateways"].map(Authority::new));
+    let pod = Pod::start(Some(pods.issue(&["web.io", "spiffe://ns/web"]).acceptor(Some(&gateways)))).await;
+    site.service("web", &[pod.port]).await;
+    site.authority("pods", &pods.pem()).await;
+    site.authority("others", &gateways.pem()).await;
+    site.certificate("own", &gateways.issue(&["gw"])).await;
+    let listeners = json!([{"name": "web", "protocol": "HTTP", "port": PLAIN}]);
+    site.gateway(listeners.clone(), json!({"backend": {"clientCertificateRef": {"name": "own"}}})).await;
+    site.route::<HTTPRoute>("web", json!([{"backendRefs": to("web")}])).await;
+    let uri = |uri: &str| json!({"type": "URI", "uri": uri});
+    // Success and failure take turns, so that each wait is for the newest policy. A kept connection must not hide a failure.
+    for (authority, hostname, names, expect) in [
+        ("pods", "web.io", json!([]), 200),
+        ("pods", "other.io", json!([]), 502),
+        ("pods", "other.io", json!([uri("spiffe://ns/db"), uri("spiffe://ns/web")]), 200),
+        ("pods", "web.io", json!([uri("spiffe://ns/db"), {"type": "Hostname", "hostname": "db.io"}]), 502),
+        ("pods", "other.io", json!([{"type": "Hostname", "hostname": "web.io"}]), 200),
+        ("others", "web.io", json!([]), 502),
+        ("gone", "web.io", json!([]), 500),
+        ("pods", "web.io", json!([]), 200),
+    ] {
+        let mut validation = authorities(authority);
+        (validation["hostname"], validation["subjectAltNames"]) = (hostname.into(), names);
+        let spec = json!({"targetRefs": [{"group": "", "kind": "Service", "name": "web"}], "validation": validation});
+        site.put::<BackendTLSPolicy>("web", json!({"spec": spec})).await;
+        site.until("a.io/", expect).await;
+    }
+    site.gateway(listeners, Value::Null).await;
+    site.until("a.io/", 502).await;
+}
+
+#[tokio::test]
+async fn an_ingress_speaks_tls_to_its_pods_or_passes_it_through() {
+    let (site, authority) = (Site::start().await, Authority::new("ca"));
+    let pod = Pod::start(Some(authority.issue(&["own.io", "closed.io"]).acceptor(None))).await;
+    site.service("web", &[pod.port]).await;
+    site.ingress("again", "a.io/", "web", &[("backend-protocol", "HTTPS")]).await;
+    site.ingress(
+        "closed",
+        "closed.io/",
+        "web",
+        &[("ssl-passthrough", "true"), ("allowlist-source-range", "10.0.0.0/8")],
+    )
+    .await;
+    site.ingress("own", "own.io/", "web", &[("ssl-passthrough", "true")]).await;
+    site.until("a.io/", 200).await;
+    site.until("own.io/", 308).await;
+    let mut connection = connected(&site, &authority, "own.io", None).await;
+    assert_eq!(connection.send(get("own.io/"), "").await.unwrap().pod["x-forwarded-for"], Value::Null);
+    assert!(authority.connect(site.at(SECURE), "closed.io", None).await.is_none());
+}

@@ -1,0 +1,79 @@
+//! New connections to pods, with TLS where their backend asks for it.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use routes::{
+    backends::Target,
+    behaviour::Behaviour,
+    port::Listener,
+    tls::{BackendTls, Identity},
+};
+use rustls::{ClientConfig, client::Resumption, crypto::aws_lc_rs::default_provider, sign::SingleCertAndKey};
+use rustls_pki_types::ServerName;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+};
+use tokio_rustls::TlsConnector;
+
+use super::{Error, verify::Verifier};
+
+/// A connection, with or without TLS.
+pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+
+/// How the pods of a backend are connected to.
+#[derive(Clone, Copy)]
+pub struct Dialer<'a> {
+    /// The backend.
+    pub target: &'a Target,
+    /// Shown to pods that ask for one.
+    pub certificate: Option<&'a Identity>,
+    /// Includes the handshake of TLS.
+    pub timeout: Duration,
+}
+
+impl<'a> Dialer<'a> {
+    /// For what came in by a listener.
+    pub fn new(target: &'a Target, listener: &'a Listener, behaviour: &Behaviour) -> Self {
+        Self {
+            target,
+            certificate: listener.client_certificate.as_ref(),
+            timeout: behaviour.timeouts.connect,
+        }
+    }
+
+    /// Connects to a pod. `protocol` is offered by ALPN.
+    pub async fn dial(self, to: SocketAddr, protocol: Option<&[u8]>) -> Result<Box<dyn Stream>, Error> {
+        let connect = async {
+            let stream = TcpStream::connect(to).await?;
+            _ = stream.set_nodelay(true);
+            let Some(tls) = &self.target.tls else { return Ok(Box::new(stream) as Box<dyn Stream>) };
+            let config = self.config(tls, protocol).map_err(std::io::Error::other)?;
+            let name = tls.server_name.clone().unwrap_or_else(|| ServerName::from(to.ip()));
+            std::io::Result::Ok(Box::new(TlsConnector::from(Arc::new(config)).connect(name, stream).await?))
+        };
+        let stream = tokio::time::timeout(self.timeout, connect).await;
+        stream
+            .map_err(|_| Error::Connect("no connection in time".into()))?
+            .map_err(|why| Error::Connect(why.to_string()))
+    }
+
+    fn config(&self, tls: &Arc<BackendTls>, protocol: Option<&[u8]>) -> Result<ClientConfig, rustls::Error> {
+        let provider = Arc::new(default_provider());
+        let verifier =
+            Verifier { tls: Arc::clone(tls), algorithms: provider.signature_verification_algorithms };
+        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+        let mut config = match self.certificate {
+            Some(own) => {
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&own.key))))
+            }
+            None => builder.with_no_client_auth(),
+        };
+        config.resumption = Resumption::disabled();
+        config.alpn_protocols.extend(protocol.map(<[u8]>::to_vec));
+        Ok(config)
+    }
+}
