@@ -94,6 +94,14 @@ impl Agent {
         self
     }
 
+    /// Serves the metrics of another part of the node under `/metrics`, too. They print as Prometheus' text format.
+    pub fn with_metrics(mut self, metrics: Arc<dyn std::fmt::Display + Send + Sync>) -> Self {
+        if let Some(server) = &mut self.server {
+            server.more_metrics.push(metrics);
+        }
+        self
+    }
+
     /// With another kernel and clock, for tests.
     pub fn on(mut self, kernel: Arc<dyn Kernel>, clock: Clock) -> Self {
         self.kernel = kernel;

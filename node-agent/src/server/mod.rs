@@ -38,6 +38,8 @@ pub struct Server {
     listener: std::net::TcpListener,
     addr: SocketAddr,
     identity: Identity,
+    /// Of other parts of the node, printed after the agent's own metrics.
+    pub(crate) more_metrics: Vec<Arc<dyn std::fmt::Display + Send + Sync>>,
 }
 
 impl Server {
@@ -47,7 +49,7 @@ impl Server {
         let listener = std::net::TcpListener::bind(addr).map_err(listen)?;
         listener.set_nonblocking(true).map_err(listen)?;
         let addr = listener.local_addr().map_err(listen)?;
-        Ok(Self { listener, addr, identity: Identity::load(tls)? })
+        Ok(Self { listener, addr, identity: Identity::load(tls)?, more_metrics: Vec::new() })
     }
 
     /// The port that was taken.
@@ -65,7 +67,9 @@ impl Server {
             }
         };
         let tasks = TaskTracker::new();
-        let routes = Arc::new(Routes::new(shared, pods, tasks.clone(), shutdown.clone()));
+        let mut routes = Routes::new(shared, pods, tasks.clone(), shutdown.clone());
+        routes.more_metrics = self.more_metrics;
+        let routes = Arc::new(routes);
         let slots = Arc::new(Semaphore::new(limits::SERVER_CONNECTIONS_MAX));
         let identity = Arc::new(self.identity);
         let reload = Arc::clone(&identity);

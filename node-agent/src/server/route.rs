@@ -34,6 +34,8 @@ pub struct Routes {
     tasks: TaskTracker,
     shutdown: CancellationToken,
     sampler: Sampler,
+    /// Printed after the agent's own metrics.
+    pub(super) more_metrics: Vec<Arc<dyn std::fmt::Display + Send + Sync>>,
 }
 
 /// Query parameters in order; repeated names stay repeated.
@@ -99,7 +101,7 @@ impl Routes {
         tasks: TaskTracker,
         shutdown: CancellationToken,
     ) -> Self {
-        Self { shared, pods, tasks, shutdown, sampler: Sampler::default() }
+        Self { shared, pods, tasks, shutdown, sampler: Sampler::default(), more_metrics: Vec::new() }
     }
 
     /// Answers a request of a caller.
@@ -115,7 +117,11 @@ impl Routes {
             ["healthz"] if get => Ok(text(StatusCode::OK, "ok")),
             ["pods"] if get => Ok(self.list_pods()),
             ["configz"] if get => Ok(self.configz()),
-            ["metrics"] if get => Ok(text(StatusCode::OK, metrics::of_agent(&self.shared, &self.pods).await)),
+            ["metrics"] if get => {
+                let mut all = metrics::of_agent(&self.shared, &self.pods).await;
+                all.extend(self.more_metrics.iter().map(ToString::to_string));
+                Ok(text(StatusCode::OK, all))
+            }
             ["metrics", "resource"] if get => {
                 Ok(text(StatusCode::OK, metrics::of_resources(&self.shared).await))
             }
