@@ -325,10 +325,16 @@ impl Agent {
         };
         let server = ingress::Server::new(of, objects.clone(), informers.clone(), stop.clone())
             .map_err(Error::Ingress)?;
+        let ingress_metrics = Arc::new(server.metrics());
         let ending = stop.clone();
         parts.spawn(async move {
             server.run(ending).await;
             ("ingress", Ok(()))
+        });
+        let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
+        parts.spawn(async move {
+            network::load_balancer::run(name, of, ending).await;
+            ("load balancers", Ok(()))
         });
         let (enforcer, of, ending) = (Enforcer::new(options.policy()), informers.clone(), stop.clone());
         let policies = enforcer.handle();
@@ -346,7 +352,7 @@ impl Agent {
 
         let runtime = cri::Remote::new(&socket).map_err(|why| Error::Cri(why.to_string()))?;
         let agent = node_agent::Agent::new(options.node_agent(socket), objects, Arc::new(runtime))?;
-        let agent = agent.isolated_by(Arc::new(move |pod, addresses| {
+        let agent = agent.with_metrics(ingress_metrics).isolated_by(Arc::new(move |pod, addresses| {
             let policies = policies.clone();
             Box::pin(async move { policies.isolate(&pod, &addresses).await })
         }));

@@ -10,7 +10,7 @@
 //! | `replicaset` | Pods of ReplicaSets and ReplicationControllers |
 //! | `endpoints` | EndpointSlices and Endpoints of Services |
 //! | `endpointslicemirroring` | EndpointSlices of Endpoints that people write themselves |
-//! | `loadbalancer` | addresses of Services of type LoadBalancer: those of the nodes |
+//! | `loadbalancer` | addresses of Services of type LoadBalancer, of the nodes or from pools; statuses of Ingresses and Gateways |
 //! | `namespace` | the content of namespaces that end |
 //! | `certificates` | approval and signatures of requests for certificates of the cluster |
 //! | `serviceaccount` | the default account and root certificate of each namespace |

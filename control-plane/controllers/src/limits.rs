@@ -47,6 +47,8 @@ pub const GROWN_VOLUMES: usize = 500;
 pub const REMOVED_VOLUMES_RECHECK: Duration = Duration::from_secs(30);
 /// How long a node that is not ready may keep a volume that no pod wants and that it says it uses, as upstream.
 pub const UNMOUNT_PATIENCE: Duration = Duration::from_secs(360);
+/// How long a Service waits until the cache shows the address that was given before its own.
+pub const ADDRESS_CATCH_UP: Duration = Duration::from_millis(20);
 /// Time between full measurements of all resource quotas, as upstream. What changes is measured at once.
 pub const QUOTA_ROUND: Duration = Duration::from_secs(300);
 /// How long a quota waits for the news of a change that it already counts, before it asks the server.

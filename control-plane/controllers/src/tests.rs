@@ -3,6 +3,7 @@
 mod attachments;
 mod deployments;
 mod jobs;
+mod load_balancers;
 mod namespaces;
 mod nodes;
 mod ownership;

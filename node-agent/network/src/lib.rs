@@ -4,8 +4,11 @@
 //! to pods, and pods are closed to whom policies do not name.
 
 pub mod address;
+pub mod announce;
 #[cfg(feature = "proxy")]
 mod limits;
+#[cfg(feature = "proxy")]
+pub mod load_balancer;
 pub mod pod;
 #[cfg(feature = "proxy")]
 pub mod policy;

@@ -1,4 +1,4 @@
-//! Which addresses a Service gets. Pure.
+//! Which addresses of the nodes a Service gets. Pure.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -7,6 +7,10 @@ use k8s_openapi::api::{
     core::v1::{Node, Service},
     discovery::v1::EndpointSlice,
 };
+use routes::limits::RESERVED_PORTS;
+
+/// The `loadBalancerClass` that means us. A Service without one means us, too.
+const CLASS: &str = "kontiki.io/load-balancer";
 
 /// Keeps a node's addresses from being given away; upstream's label.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -14,14 +18,9 @@ const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers"
 /// Says on a Service which addresses we gave it.
 pub(super) const LENT: &str = "kontiki.io/node-addresses";
 
-/// Ports of TCP by which the nodes themselves are reached. Who gave them away would be locked out.
-const RESERVED: [(i32, &str); 5] = [
-    (22, "remote shells"),
-    (2379, "the store"),
-    (2380, "the store"),
-    (6443, "the API"),
-    (10250, "the node agent"),
-];
+/// The condition that tells the nodes to announce the addresses of a Service. It is in the status, which the Service's
+/// owner cannot write: otherwise anybody could have an address of the network taken over.
+pub(super) const ANNOUNCED: &str = "kontiki.io/Announced";
 
 /// What is to be done about a Service.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,7 +37,7 @@ pub(super) enum Answer {
 pub(super) fn is_ours(service: &Service) -> bool {
     let Some(spec) = &service.spec else { return false };
     spec.type_.as_deref() == Some("LoadBalancer")
-        && spec.load_balancer_class.is_none()
+        && spec.load_balancer_class.as_deref().is_none_or(|class| class == CLASS)
         && !refs::is_terminating(service)
 }
 
@@ -69,15 +68,14 @@ pub(super) fn given(service: &Service) -> Vec<String> {
     ingress.map(|one| one.ip.clone().or_else(|| one.hostname.clone()).unwrap_or_default()).collect()
 }
 
-/// Decides about a Service that [`is_ours`].
+/// Decides about a Service that [`is_ours`] and gets no address of a pool.
 pub(super) fn plan(
     service: &Service,
     nodes: &[Arc<Node>],
     others: &[Arc<Service>],
     slices: &[Arc<EndpointSlice>],
 ) -> Answer {
-    let lent: Vec<&str> = lent(service).collect();
-    if given(service).iter().any(|address| !lent.contains(&address.as_str())) {
+    if is_of_another(service) {
         return Answer::Leave;
     }
     if let Some(why) = conflict(service, others) {
@@ -97,6 +95,18 @@ pub(super) fn plan(
         addresses.retain(|address| address == wanted);
     }
     Answer::Addresses(addresses.into_iter().collect())
+}
+
+/// Whether its addresses are from a pool.
+pub(super) fn is_announced(service: &Service) -> bool {
+    let mut conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == ANNOUNCED && condition.status == "True")
+}
+
+/// Whether another load balancer has given it an address.
+pub(super) fn is_of_another(service: &Service) -> bool {
+    let is_lent = |address: &String| lent(service).any(|lent| lent == address);
+    !is_announced(service) && !given(service).iter().all(is_lent)
 }
 
 /// The addresses that we gave it last. What else it has is from another balancer.
@@ -121,7 +131,7 @@ fn ports(service: &Service) -> impl Iterator<Item = (&str, i32)> {
 /// Why the ports of a Service cannot be those of the nodes. Of two that want the same, the older one has it.
 fn conflict(service: &Service, others: &[Arc<Service>]) -> Option<String> {
     let reserved = |(protocol, port): (&str, i32)| {
-        let (_, of) = RESERVED.iter().find(|(known, _)| protocol == "TCP" && *known == port)?;
+        let (_, of) = RESERVED_PORTS.iter().find(|(known, _)| protocol == "TCP" && *known == port)?;
         Some(format!("port {port} of the nodes is that of {of}"))
     };
     if let Some(why) = ports(service).find_map(reserved) {
@@ -130,7 +140,8 @@ fn conflict(service: &Service, others: &[Arc<Service>]) -> Option<String> {
     let age = |service: &Service| {
         (service.metadata.creation_timestamp.as_ref().map(|time| time.0), ObjectKey::of(&service.metadata))
     };
-    let older = others.iter().filter(|other| is_ours(other) && age(other) < age(service));
+    let older =
+        others.iter().filter(|other| is_ours(other) && !is_announced(other) && age(other) < age(service));
     let mut taken = older.flat_map(|other| ports(other).map(move |port| (port, other)));
     taken.find(|(port, _)| ports(service).any(|ours| ours == *port)).map(|((_, port), other)| {
         let other = ObjectKey::of(&other.metadata);
@@ -178,6 +189,7 @@ mod tests {
         let none = service("web", 80, json!({"loadBalancerIP": "10.9.9.9"}));
         assert!(matches!(plan(&none, &nodes(), &[], &[]), Answer::Refuse(_)));
         assert!(!is_ours(&service("web", 80, json!({"loadBalancerClass": "x.io/y"}))));
+        assert!(is_ours(&service("web", 80, json!({"loadBalancerClass": CLASS}))));
         assert!(!is_ours(&service("web", 80, json!({"type": "NodePort"}))));
     }
 

@@ -1,0 +1,217 @@
+//! Address pools: which Service gets which of their addresses. Pure.
+//!
+//! An administrator writes the pools into one ConfigMap. Each key is a pool, and its value lists addresses, ranges
+//! (`FIRST-LAST`) and networks. What is given is remembered only in the statuses of the Services.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    ops::RangeInclusive,
+    sync::Arc,
+};
+
+use client::{ObjectKey, refs};
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
+
+use super::plan::{Answer, given, is_announced, is_of_another};
+
+/// Where the ConfigMap is.
+pub(super) const NAMESPACE: &str = "kube-system";
+pub(super) const NAME: &str = "address-pools";
+
+/// Names the pool of a Service.
+const POOL: &str = "kontiki.io/address-pool";
+/// The pool of Services that name none, if it exists.
+const DEFAULT: &str = "default";
+
+type Ranges = Vec<RangeInclusive<IpAddr>>;
+
+/// By name: the ranges, or the word that could not be read.
+pub(super) struct Pools(BTreeMap<String, Result<Ranges, String>>);
+
+impl Pools {
+    pub fn read(map: Option<&ConfigMap>) -> Self {
+        let pools = map.into_iter().flat_map(|map| map.data.iter().flatten()).map(|(name, text)| {
+            let words = text.split([',', '\n']).map(str::trim).filter(|word| !word.is_empty());
+            (name.clone(), words.map(|word| range(word).ok_or_else(|| word.to_owned())).collect())
+        });
+        Self(pools.collect())
+    }
+
+    /// Decides about a Service; nothing if it is to get the addresses of the nodes.
+    pub fn plan(&self, service: &Service, nodes: &[Arc<Node>], others: &[Arc<Service>]) -> Option<Answer> {
+        let spec = service.spec.as_ref()?;
+        let own = if is_announced(service) { addresses(service) } else { Vec::new() };
+        let wanted: Option<IpAddr> = spec.load_balancer_ip.as_ref().and_then(|ip| ip.parse().ok());
+        let named = service.metadata.annotations.as_ref().and_then(|all| all.get(POOL)).map(String::as_str);
+        let name = match (named, wanted) {
+            (Some(name), _) => name,
+            (None, Some(wanted)) => self.pool_of(wanted, own.contains(&wanted))?,
+            // Clients know the addresses that it has, so a new default pool does not move it.
+            (None, None) if own.is_empty() && !given(service).is_empty() => return None,
+            (None, None) => self.0.get_key_value(DEFAULT)?.0,
+        };
+        if is_of_another(service) {
+            return Some(Answer::Leave);
+        }
+        let ranges = match self.0.get(name) {
+            Some(Ok(ranges)) => ranges,
+            // A slip in the ConfigMap takes no address away.
+            Some(Err(_)) if !own.is_empty() => return Some(Answer::Leave),
+            Some(Err(word)) => {
+                return Some(Answer::Refuse(format!(
+                    "the address pool {name:?} has {word:?}, which is no range"
+                )));
+            }
+            None => {
+                return Some(Answer::Refuse(format!(
+                    "the ConfigMap {NAMESPACE}/{NAME} has no pool {name:?}"
+                )));
+            }
+        };
+        let taken = taken(service, &own, nodes, others);
+        let is_free =
+            |address: &IpAddr| !taken.contains(address) && ranges.iter().any(|range| range.contains(address));
+        if let Some(wanted) = wanted.filter(|wanted| !is_free(wanted)) {
+            return Some(Answer::Refuse(format!(
+                "the address {wanted} is taken, or not in the pool {name:?}"
+            )));
+        }
+        let families = spec.ip_families.clone().unwrap_or_else(|| vec!["IPv4".into()]);
+        let found = families.iter().filter_map(|family| {
+            let is_of_family = |address: &IpAddr| address.is_ipv4() == (family == "IPv4");
+            let all = ranges.iter().filter(|range| is_of_family(range.start())).flat_map(each);
+            wanted.into_iter().chain(own.iter().copied()).filter(is_of_family).chain(all).find(is_free)
+        });
+        let found: Vec<String> = found.map(|address| address.to_string()).collect();
+        Some(if found.is_empty() {
+            Answer::Refuse(format!("the pool {name:?} has no free address"))
+        } else {
+            Answer::Addresses(found)
+        })
+    }
+
+    /// The pool that has an address. One that was given before may be from a pool that cannot be read now.
+    fn pool_of(&self, address: IpAddr, was_given: bool) -> Option<&str> {
+        let has = |ranges: &Ranges| ranges.iter().any(|range| range.contains(&address));
+        let found = self.0.iter().find(|(_, pool)| pool.as_ref().is_ok_and(has));
+        found
+            .or_else(|| self.0.iter().find(|(_, pool)| was_given && pool.is_err()))
+            .map(|(name, _)| name.as_str())
+    }
+}
+
+fn addresses(service: &Service) -> Vec<IpAddr> {
+    given(service).iter().filter_map(|address| address.parse().ok()).collect()
+}
+
+/// The addresses of nodes and of other Services. If two have the same, as after a restore, the older keeps it.
+fn taken(
+    service: &Service,
+    own: &[IpAddr],
+    nodes: &[Arc<Node>],
+    others: &[Arc<Service>],
+) -> BTreeSet<IpAddr> {
+    let age = |of: &Service| {
+        (of.metadata.creation_timestamp.as_ref().map(|time| time.0), ObjectKey::of(&of.metadata))
+    };
+    let others = others.iter().filter(|other| {
+        (refs::namespace(&***other), refs::name(&***other)) != (refs::namespace(service), refs::name(service))
+    });
+    let of_others = others.flat_map(|other| {
+        addresses(other).into_iter().filter(|address| !own.contains(address) || age(other) < age(service))
+    });
+    let of_nodes =
+        nodes.iter().flat_map(|node| &node.status).flat_map(|status| status.addresses.iter().flatten());
+    of_nodes.filter_map(|one| one.address.parse().ok()).chain(of_others).collect()
+}
+
+/// A network of IPv4 is without its first and last address, which clients may take for those of the subnet.
+fn range(text: &str) -> Option<RangeInclusive<IpAddr>> {
+    if let Ok(network) = text.parse::<IpNet>() {
+        let first = network.hosts().next()?;
+        return Some(first..=network.hosts().next_back()?);
+    }
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let (first, last): (IpAddr, IpAddr) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
+    (first.is_ipv4() == last.is_ipv4() && first <= last).then_some(first..=last)
+}
+
+fn each(range: &RangeInclusive<IpAddr>) -> impl Iterator<Item = IpAddr> {
+    let next = |address: &IpAddr| match address {
+        IpAddr::V4(address) => Some(Ipv4Addr::from_bits(address.to_bits().checked_add(1)?).into()),
+        IpAddr::V6(address) => Some(Ipv6Addr::from_bits(address.to_bits().checked_add(1)?).into()),
+    };
+    std::iter::successors(Some(*range.start()), next).take_while(|address| range.contains(address))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::{super::plan::ANNOUNCED, *};
+
+    fn pools(data: Value) -> Pools {
+        Pools::read(Some(&serde_json::from_value(json!({"data": data})).unwrap()))
+    }
+
+    /// With the address of a pool, unless that is empty.
+    fn service(name: &str, spec: Value, has: &str) -> Service {
+        let announced = json!({"type": ANNOUNCED, "status": "True", "reason": "", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
+        let status = json!({"loadBalancer": {"ingress": [{"ip": has}]}, "conditions": [announced]});
+        let service =
+            json!({"metadata": {"name": name}, "spec": spec, "status": (!has.is_empty()).then_some(status)});
+        serde_json::from_value(service).unwrap()
+    }
+
+    fn plan(pools: &Pools, service: &Service, others: &[Service]) -> String {
+        let node = json!({"status": {"addresses": [{"type": "InternalIP", "address": "10.0.0.1"}]}});
+        let others: Vec<_> = others.iter().chain([service]).cloned().map(Arc::new).collect();
+        match pools.plan(service, &[Arc::new(serde_json::from_value(node).unwrap())], &others) {
+            None => "nodes".into(),
+            Some(Answer::Addresses(addresses)) => addresses.join(" "),
+            Some(Answer::Leave) => "as it is".into(),
+            Some(Answer::Refuse(_)) => "refused".into(),
+        }
+    }
+
+    #[test]
+    fn a_service_gets_a_free_address_and_keeps_it() {
+        let pools =
+            pools(json!({"default": "10.0.0.0/30, 10.0.0.8 - 10.0.0.9\nfd00::10/124", "other": "10.0.1.1"}));
+        let has = |name: &str, address: &str| service(name, json!({}), address);
+        let wants = |address: &str| service("m", json!({"loadBalancerIP": address}), "");
+        let both = service("m", json!({"ipFamilies": ["IPv6", "IPv4"]}), "10.0.0.9");
+        for (service, others, expect) in [
+            (has("m", ""), vec![], "10.0.0.2"),
+            (has("m", ""), vec![has("z", "10.0.0.2")], "10.0.0.8"),
+            (has("m", ""), vec![has("a", "10.0.0.2"), has("b", "10.0.0.8"), has("c", "10.0.0.9")], "refused"),
+            (has("m", "10.0.0.9"), vec![has("z", "10.0.0.9")], "10.0.0.9"),
+            (has("m", "10.0.0.9"), vec![has("a", "10.0.0.9")], "10.0.0.2"),
+            (has("m", "192.0.2.1"), vec![], "10.0.0.2"),
+            (both, vec![], "fd00::10 10.0.0.9"),
+            (wants("10.0.1.1"), vec![], "10.0.1.1"),
+            (wants("10.0.1.1"), vec![has("z", "10.0.1.1")], "refused"),
+            (wants("10.0.0.1"), vec![], "refused"),
+            (wants("192.0.2.1"), vec![], "nodes"),
+        ] {
+            assert_eq!(plan(&pools, &service, &others), expect, "{service:?}");
+        }
+    }
+
+    #[test]
+    fn other_pools_than_the_default_are_asked_for_by_name() {
+        let pools = pools(json!({"public": "10.0.1.1", "broken": "10.0.2.9-10.0.2.1"}));
+        let of = |pool: &str, has: &str| {
+            let mut service = service("m", json!({}), has);
+            service.metadata.annotations = Some([(POOL.to_owned(), pool.to_owned())].into());
+            plan(&pools, &service, &[])
+        };
+        assert_eq!(plan(&pools, &service("m", json!({}), ""), &[]), "nodes");
+        assert_eq!(
+            [of("public", ""), of("gone", ""), of("broken", ""), of("broken", "10.0.2.1")],
+            ["10.0.1.1", "refused", "refused", "as it is"]
+        );
+    }
+}

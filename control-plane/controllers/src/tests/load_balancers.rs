@@ -1,0 +1,94 @@
+//! Addresses of Services from pools, and the statuses of the Gateway API.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use k8s_openapi::api::core::v1::{ConfigMap, Service};
+use routes::gateway::{
+    CONTROLLER,
+    kinds::{BackendTLSPolicy, Gateway, GatewayClass, ListenerSet, TLSRoute, WithStatus},
+};
+
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn no_address_of_a_pool_is_given_twice_and_a_free_one_goes_to_who_waits() {
+    let cluster = Cluster::start().await;
+    let pools = json!({"metadata": {"namespace": "kube-system", "name": "address-pools"}, "data": {"default": "192.0.2.1-192.0.2.4"}});
+    cluster.create::<ConfigMap>(pools).await;
+    for name in ["a", "b", "c", "d", "e"] {
+        let spec = json!({"type": "LoadBalancer", "ports": [{"port": 80}]});
+        cluster.create::<Service>(json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec})).await;
+    }
+    let four = async |c: &Cluster| {
+        let services = c.client.list::<Service>("ns", "").await.unwrap();
+        let address = |service: &Service| {
+            json!(service.status)["loadBalancer"]["ingress"][0]["ip"].as_str().map(str::to_owned)
+        };
+        let given: Vec<(String, Service)> =
+            services.into_iter().filter_map(|one| Some((address(&one)?, one))).collect();
+        assert_eq!(given.iter().map(|(address, _)| address).collect::<BTreeSet<_>>().len(), given.len());
+        (given.len() == 4).then_some(given)
+    };
+    let (freed, service) = cluster.wait("four addresses", four).await.remove(1);
+    assert_eq!(json!(service.status)["conditions"][0]["type"], "kontiki.io/Announced");
+    cluster.client.delete::<Service>("ns", client::refs::name(&service), &Deletion::default()).await.unwrap();
+    assert!(cluster.wait("the fifth", four).await.iter().any(|(address, _)| *address == freed));
+}
+
+/// Waits until a part of a status has a value.
+async fn says<K: client::Object + WithStatus>(
+    cluster: &Cluster,
+    namespace: &str,
+    pointer: &str,
+    expect: Value,
+) {
+    let has = async |c: &Cluster| {
+        let object = c.client.get::<K>(namespace, "x").await.unwrap();
+        (object.status().pointer(pointer) == Some(&expect)).then_some(())
+    };
+    cluster.wait(&format!("{expect} at {pointer} of the {}", K::KIND), has).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn statuses_follow_what_is_named_and_then_rest() {
+    let cluster = Cluster::start().await;
+    let object = |spec: Value| json!({"metadata": {"namespace": "ns", "name": "x"}, "spec": spec});
+    let listeners =
+        |port: u16| json!([{"name": "tls", "protocol": "TLS", "port": port, "tls": {"mode": "Passthrough"}}]);
+    cluster
+        .create::<GatewayClass>(json!({"metadata": {"name": "x"}, "spec": {"controllerName": CONTROLLER}}))
+        .await;
+    let gateway = json!({"gatewayClassName": "x", "listeners": listeners(443), "allowedListeners": {"namespaces": {"from": "Same"}}});
+    cluster.create::<Gateway>(object(gateway)).await;
+    cluster
+        .create::<ListenerSet>(object(json!({"parentRef": {"name": "x"}, "listeners": listeners(444)})))
+        .await;
+    let route = json!({"parentRefs": [{"kind": "ListenerSet", "name": "x"}], "rules": [{"backendRefs": [{"name": "x", "port": 80}]}]});
+    cluster.create::<TLSRoute>(object(route)).await;
+    let validation =
+        json!({"hostname": "x.io", "caCertificateRefs": [{"group": "", "kind": "ConfigMap", "name": "x"}]});
+    let policy =
+        json!({"targetRefs": [{"group": "", "kind": "Service", "name": "x"}], "validation": validation});
+    cluster.create::<BackendTLSPolicy>(object(policy)).await;
+
+    says::<GatewayClass>(&cluster, "", "/supportedFeatures/0/name", json!("BackendTLSPolicy")).await;
+    says::<Gateway>(&cluster, "ns", "/attachedListenerSets", json!(1)).await;
+    says::<Gateway>(&cluster, "ns", "/conditions/1/reason", json!("AddressNotAssigned")).await;
+    says::<ListenerSet>(&cluster, "ns", "/listeners/0/attachedRoutes", json!(1)).await;
+    says::<TLSRoute>(&cluster, "ns", "/parents/0/conditions/1/reason", json!("BackendNotFound")).await;
+    cluster.create::<Service>(object(json!({"ports": [{"port": 80}]}))).await;
+    says::<TLSRoute>(&cluster, "ns", "/parents/0/conditions/1/reason", json!("ResolvedRefs")).await;
+
+    const ACCEPTED: &str = "/ancestors/0/conditions/0/reason";
+    says::<BackendTLSPolicy>(&cluster, "ns", ACCEPTED, json!("NoValidCACertificate")).await;
+    let pem = rcgen::generate_simple_self_signed(["x.io".to_owned()]).unwrap().cert.pem();
+    cluster
+        .create::<ConfigMap>(json!({"metadata": {"namespace": "ns", "name": "x"}, "data": {"ca.crt": pem}}))
+        .await;
+    says::<BackendTLSPolicy>(&cluster, "ns", ACCEPTED, json!("Accepted")).await;
+    cluster.client.merge::<ConfigMap>("ns", "x", &json!({"data": {"ca.crt": "?"}})).await.unwrap();
+    says::<BackendTLSPolicy>(&cluster, "ns", ACCEPTED, json!("NoValidCACertificate")).await;
+
+    // Paused time moves on only when nothing is being written any more.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+}

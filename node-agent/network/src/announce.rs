@@ -1,0 +1,224 @@
+//! Addresses that move between machines, such as the virtual address of the API or that of a load balancer.
+//!
+//! Such an address is put on the link whose subnet contains it, so the kernel answers ARP requests and neighbour
+//! solicitations for it. Neighbours still remember the machine that had it before, and are told by a gratuitous ARP
+//! request (RFC 5227) or an unsolicited neighbour advertisement (RFC 4861, 7.2.6).
+//!
+//! Who should have an address is not decided here. Everything happens in the network namespace of the process.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6},
+    os::fd::AsRawFd,
+    time::Duration,
+};
+
+use async_recursion::async_recursion as boxed;
+use futures::TryStreamExt;
+use ipnet::IpNet;
+use nix::{
+    ifaddrs::{InterfaceAddress, getifaddrs},
+    net::if_::InterfaceFlags,
+    sys::socket::{LinkAddr, MsgFlags, SockaddrStorage},
+};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, CacheInfo};
+use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, ipproto, sockopt};
+
+/// Why an address could not be added, announced or removed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// No neighbour of this machine would ask for the address.
+    #[error("no network interface has a subnet that contains {0}")]
+    NoLink(IpAddr),
+    /// The address belongs to the machine, which must not lose it.
+    #[error("{0} is an address of this machine itself")]
+    OwnAddress(IpAddr),
+    /// The kernel refused.
+    #[error("cannot {action} address {address}")]
+    Kernel {
+        /// What was being done.
+        action: &'static str,
+        /// To which address.
+        address: IpAddr,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+}
+
+/// The group of all IPv6 nodes on a link.
+const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
+/// Neighbour discovery is believed only with this hop limit, which shows that no router forwarded it.
+const HOP_LIMIT: u32 = 255;
+
+/// Makes the machine answer on `address` for `lifetime`, in whole seconds and at least one. Calling it again begins the
+/// lifetime anew. Afterwards the kernel removes the address, so a process that was killed leaves none behind.
+#[boxed]
+pub async fn add(address: IpAddr, lifetime: Duration) -> Result<(), Error> {
+    let index = link(address)?.ifindex() as u32;
+    let (connection, handle, _) = rtnetlink::new_connection().map_err(failed("add", address))?;
+    let driver = tokio::spawn(connection);
+    let mut request = handle.address().add(index, address, IpNet::from(address).prefix_len()).replace();
+    // The preferred lifetime stays 0, so connections that the machine opens do not come from this address.
+    let mut lifetimes = CacheInfo::default();
+    lifetimes.ifa_valid = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX).max(1);
+    let attributes = &mut request.message_mut().attributes;
+    attributes.push(AddressAttribute::CacheInfo(lifetimes));
+    if address.is_ipv6() {
+        // The machine that had it before may still answer for a moment, which must not make it unusable here.
+        attributes.push(AddressAttribute::Flags(AddressFlags::Nodad | AddressFlags::Noprefixroute));
+    }
+    let added = request.execute().await;
+    driver.abort();
+    added.map_err(io::Error::other).map_err(failed("add", address))
+}
+
+/// Tells the neighbours that `address`, which was added, is here. A packet may be lost, so callers repeat this.
+pub fn announce(address: IpAddr) -> Result<(), Error> {
+    let link = link(address)?;
+    let sent = match address {
+        IpAddr::V4(address) => send_arp(&link, address),
+        IpAddr::V6(address) => send_advertisement(&link, address),
+    };
+    sent.map_err(failed("announce", address))
+}
+
+/// Takes away what [`add`] added. That the address is not there is success.
+#[boxed]
+pub async fn remove(address: IpAddr) -> Result<(), Error> {
+    let (connection, handle, _) = rtnetlink::new_connection().map_err(failed("remove", address))?;
+    let driver = tokio::spawn(connection);
+    let removed = async {
+        let all: Vec<_> = handle.address().get().execute().try_collect().await?;
+        for message in all {
+            let is_single = message.header.prefix_len == IpNet::from(address).prefix_len();
+            if is_single && message.attributes.contains(&AddressAttribute::Address(address)) {
+                handle.address().del(message).execute().await?;
+            }
+        }
+        Ok::<(), rtnetlink::Error>(())
+    };
+    let removed = removed.await;
+    driver.abort();
+    removed.map_err(io::Error::other).map_err(failed("remove", address))
+}
+
+/// Says why `address` could not be added, without changing anything.
+pub fn check(address: IpAddr) -> Result<(), Error> {
+    link(address).map(drop)
+}
+
+fn failed(action: &'static str, address: IpAddr) -> impl FnOnce(io::Error) -> Error {
+    move |source| Error::Kernel { action, address, source }
+}
+
+/// Index and hardware address of the interface on which neighbours ask for `address`.
+fn link(address: IpAddr) -> Result<LinkAddr, Error> {
+    let all = getifaddrs().map_err(io::Error::from).map_err(failed("find the link of", address))?;
+    let is_usable = |entry: &InterfaceAddress| {
+        entry.flags.contains(InterfaceFlags::IFF_UP) && !entry.flags.contains(InterfaceFlags::IFF_LOOPBACK)
+    };
+    let entries: Vec<InterfaceAddress> = all.filter(is_usable).collect();
+    let subnets: Vec<(&str, IpNet)> = entries.iter().filter_map(subnet).collect();
+    let name = choose(&subnets, address)?;
+    let mut of_link = entries.iter().filter(|entry| entry.interface_name == name);
+    of_link.find_map(|entry| entry.address?.as_link_addr().copied()).ok_or(Error::NoLink(address))
+}
+
+/// The name of an entry's interface, and its address with the length of its prefix.
+fn subnet(entry: &InterfaceAddress) -> Option<(&str, IpNet)> {
+    let ip = |address: SockaddrStorage| {
+        let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
+        v4.or_else(|| address.as_sockaddr_in6().map(|v6| IpAddr::V6(v6.ip())))
+    };
+    // An address with the label `eth0:1` is on `eth0`.
+    let name = entry.interface_name.split(':').next()?;
+    Some((name, IpNet::with_netmask(ip(entry.address?)?, ip(entry.netmask?)?).ok()?))
+}
+
+/// The interface with the narrowest subnet that contains `address`. Single addresses, such as ours, are no subnets.
+fn choose<'a>(subnets: &[(&'a str, IpNet)], address: IpAddr) -> Result<&'a str, Error> {
+    let around =
+        subnets.iter().filter(|(_, net)| net.prefix_len() < net.max_prefix_len() && net.contains(&address));
+    if around.clone().any(|(_, net)| net.addr() == address) {
+        return Err(Error::OwnAddress(address));
+    }
+    around.max_by_key(|(_, net)| net.prefix_len()).map(|(name, _)| *name).ok_or(Error::NoLink(address))
+}
+
+fn send_arp(link: &LinkAddr, address: Ipv4Addr) -> io::Result<()> {
+    let socket =
+        rustix::net::socket_with(AddressFamily::PACKET, SocketType::RAW, SocketFlags::CLOEXEC, None)?;
+    let frame = gratuitous_arp(link.addr().unwrap_or_default(), address);
+    nix::sys::socket::sendto(socket.as_raw_fd(), &frame, link, MsgFlags::MSG_DONTWAIT)?;
+    Ok(())
+}
+
+fn send_advertisement(link: &LinkAddr, address: Ipv6Addr) -> io::Result<()> {
+    let protocol = Some(ipproto::ICMPV6);
+    let socket =
+        rustix::net::socket_with(AddressFamily::INET6, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
+    let index = link.ifindex() as u32;
+    sockopt::set_ipv6_multicast_hops(&socket, HOP_LIMIT)?;
+    sockopt::set_ipv6_multicast_loop(&socket, false)?;
+    rustix::net::bind(&socket, &SocketAddrV6::new(address, 0, 0, index))?;
+    let message = neighbour_advertisement(link.addr().unwrap_or_default(), address);
+    rustix::net::sendto(&socket, &message, SendFlags::DONTWAIT, &SocketAddrV6::new(ALL_NODES, 0, 0, index))?;
+    Ok(())
+}
+
+/// An Ethernet frame to everybody, with an ARP request whose sender and target are both `address`.
+fn gratuitous_arp(mac: [u8; 6], address: Ipv4Addr) -> Vec<u8> {
+    let (broadcast, ether_type, ip) = ([0xff; 6], [0x08, 0x06], address.octets());
+    // Ethernet, IPv4, the lengths of their addresses, and the operation "request".
+    let header = [0, 1, 0x08, 0x00, 6, 4, 0, 1];
+    [&broadcast[..], &mac, &ether_type, &header, &mac, &ip, &[0; 6], &ip].concat()
+}
+
+/// An ICMPv6 message that replaces what neighbours know of `address`. The kernel fills in the checksum.
+fn neighbour_advertisement(mac: [u8; 6], address: Ipv6Addr) -> Vec<u8> {
+    // Type, code, checksum, and the flag "override".
+    let header = [136, 0, 0, 0, 0x20, 0, 0, 0];
+    // The option "target link-layer address", of 8 bytes.
+    let option = [2, 1];
+    [&header[..], &address.octets(), &option, &mac].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MAC: [u8; 6] = [2, 0, 0, 0, 0, 9];
+
+    #[test]
+    fn an_address_goes_to_the_narrowest_subnet_that_contains_it() {
+        let subnets = [
+            ("eth0", "10.0.0.5/8"),
+            ("eth1", "10.1.0.5/24"),
+            ("eth1", "fd00::5/64"),
+            ("eth0", "10.1.0.100/32"),
+        ];
+        let subnets = subnets.map(|(name, net)| (name, net.parse().unwrap()));
+        let chosen = |address: &str| choose(&subnets, address.parse().unwrap());
+        assert_eq!(chosen("10.2.0.1").unwrap(), "eth0");
+        assert_eq!(chosen("10.1.0.100").unwrap(), "eth1");
+        assert_eq!(chosen("fd00::100").unwrap(), "eth1");
+        assert!(matches!(chosen("192.0.2.1"), Err(Error::NoLink(_))));
+        assert!(matches!(chosen("fd00::5"), Err(Error::OwnAddress(_))));
+    }
+
+    #[test]
+    fn a_gratuitous_arp_request_names_the_address_as_sender_and_target() {
+        let frame = gratuitous_arp(MAC, Ipv4Addr::new(10, 1, 0, 100));
+        assert_eq!(frame.len(), 42);
+        assert_eq!((&frame[6..12], &frame[22..28]), (&MAC[..], &MAC[..]));
+        assert_eq!((&frame[28..32], &frame[38..]), (&[10, 1, 0, 100][..], &[10, 1, 0, 100][..]));
+    }
+
+    #[test]
+    fn an_advertisement_names_the_address_and_who_has_it() {
+        let address: Ipv6Addr = "fd00::100".parse().unwrap();
+        let message = neighbour_advertisement(MAC, address);
+        assert_eq!((&message[8..24], &message[26..]), (&address.octets()[..], &MAC[..]));
+    }
+}
