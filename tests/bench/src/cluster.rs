@@ -55,7 +55,8 @@ impl Cluster {
         Ok(Self { kontiki: kontiki.to_owned(), pinned, dir })
     }
 
-    fn data_dir(&self) -> PathBuf {
+    /// Where the cluster keeps its state.
+    pub fn data_dir(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 

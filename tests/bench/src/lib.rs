@@ -28,6 +28,7 @@ pub mod grpc;
 pub mod limits;
 pub mod load;
 pub mod machine;
+pub mod net;
 pub mod pod;
 pub mod process;
 pub mod samples;

@@ -1,6 +1,6 @@
 //! `kontiki-bench`: the programs of the library, by name.
 
-use bench::{api, failover, limits::PROGRAM_MAX, pod, start, store};
+use bench::{api, failover, limits::PROGRAM_MAX, net, pod, start, store};
 use clap::{Parser, Subcommand};
 use tokio::{
     runtime::Builder,
@@ -24,6 +24,7 @@ enum Program {
     Failover(failover::Options),
     Api(api::Options),
     Store(store::Options),
+    Net(net::Options),
     /// A gRPC server that does nothing, for the floor of `store`
     #[command(hide = true)]
     NoOpServer,
@@ -69,6 +70,7 @@ async fn run(program: Program) -> anyhow::Result<()> {
         Program::Failover(options) => failover::run(options).await,
         Program::Api(options) => api::run(options).await,
         Program::Store(options) => store::run(options).await,
+        Program::Net(options) => net::run(options).await,
         Program::NoOpServer | Program::InProcessTxns { .. } => unreachable!("they were run above"),
     }
 }

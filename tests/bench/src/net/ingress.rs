@@ -1,0 +1,169 @@
+//! I1: CPU per request of HTTP/1.1 with an answer of 1 KiB, on connections that are kept, plain and by TLS 1.3.
+
+use std::{net::Ipv4Addr, sync::Arc};
+
+use anyhow::ensure;
+use rustls::{ClientConfig, RootCertStore, crypto::aws_lc_rs::default_provider};
+use rustls_pki_types::ServerName;
+use serde_json::json;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    sync::Mutex,
+};
+use tokio_rustls::TlsConnector;
+
+use super::{
+    Effort, Row,
+    node::{Node, Peer, find_peer, until},
+};
+use crate::load::{self, Until};
+
+const HOST: &str = "bench.example";
+const BODY_BYTES: usize = 1024;
+const CONNECTIONS: usize = 32;
+/// Plain and by TLS: ours, and those of nginx.
+const PORTS: [[u16; 2]; 2] = [[80, 443], [8080, 8443]];
+
+trait Stream: AsyncRead + AsyncWrite + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
+
+pub async fn measure(node: &Node, effort: Effort) -> anyhow::Result<[Row; 2]> {
+    let origin = origin(node.outside).await?;
+    let made = rcgen::generate_simple_self_signed([HOST.to_owned()])?;
+    let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+    node.service("origin", json!({"ports": [{"port": 80}]}), &[node.outside], origin).await?;
+    let secret =
+        json!({"metadata": {"name": "origin"}, "stringData": {"tls.crt": certificate, "tls.key": key}});
+    node.create("v1", "Secret", secret).await?;
+    let path = json!({"path": "/", "pathType": "Prefix", "backend": {"service": {"name": "origin", "port": {"number": 80}}}});
+    let ingress = json!({"metadata": {"name": "origin", "annotations": {"kontiki.io/ssl-redirect": "false"}},
+        "spec": {"tls": [{"secretName": "origin"}], "rules": [{"host": HOST, "http": {"paths": [path]}}]}});
+    node.create("networking.k8s.io/v1", "Ingress", ingress).await?;
+    let nginx = nginx(node, origin, &certificate, &key)?;
+    let pids: Vec<u32> =
+        [node.agent().await?].into_iter().chain(nginx.as_ref().map(|peer| peer.pid)).collect();
+
+    let mut roots = RootCertStore::empty();
+    roots.add(made.cert.der().clone())?;
+    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_protocol_versions(&[&rustls::version::TLS13])?;
+    let tls = TlsConnector::from(Arc::new(config.with_root_certificates(roots).with_no_client_auth()));
+    let mut rows = [
+        Row::new("I1", "CPU us per request, plain", "1.0"),
+        Row::new("I1", "CPU us per request, TLS", "1.0"),
+    ];
+    for _ in 0..effort.rounds {
+        for (kind, tls) in [None, Some(&tls)].into_iter().enumerate() {
+            for (side, pid) in pids.iter().enumerate() {
+                rows[kind].sides[side]
+                    .push(turn(*pid, (node.address, PORTS[side][kind]), tls, effort).await?);
+            }
+        }
+    }
+    Ok(rows)
+}
+
+/// One worker that tells the origin what we tell it, and logs as little.
+fn nginx(node: &Node, origin: u16, certificate: &str, key: &str) -> anyhow::Result<Option<Peer>> {
+    let Some(program) = find_peer("nginx", "-v") else { return Ok(None) };
+    let (certificate, key, [plain, secure]) =
+        (node.file("tls.crt", certificate)?, node.file("tls.key", key)?, PORTS[1]);
+    let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|of| format!("{of}_temp_path {of};"))
+        .concat();
+    let headers = [
+        "Connection ''",
+        "Host $http_host",
+        "X-Forwarded-For $remote_addr",
+        "X-Real-IP $remote_addr",
+        "X-Forwarded-Host $http_host",
+        "X-Forwarded-Port $server_port",
+        "X-Forwarded-Proto $scheme",
+        "X-Forwarded-Scheme $scheme",
+        "X-Scheme $scheme",
+    ];
+    let (headers, outside) =
+        (headers.map(|header| format!("proxy_set_header {header};")).concat(), node.outside);
+    let config = format!(
+        "daemon off; master_process off; pid nginx.pid; events {{}}
+        http {{
+            access_log off; keepalive_requests 100000000; {folders}
+            upstream origin {{ server {outside}:{origin}; keepalive 320; keepalive_requests 100000000; }}
+            server {{
+                listen {plain}; listen {secure} ssl;
+                ssl_protocols TLSv1.3; ssl_certificate {certificate}; ssl_certificate_key {key};
+                location / {{ proxy_pass http://origin; proxy_http_version 1.1; {headers} }}
+            }}
+        }}"
+    );
+    node.spawn(&program, &["-p", ".", "-e", "stderr", "-c", &node.file("nginx.conf", &config)?]).map(Some)
+}
+
+/// Microseconds of a server's CPU per request.
+async fn turn(
+    pid: u32,
+    to: (Ipv4Addr, u16),
+    tls: Option<&TlsConnector>,
+    effort: Effort,
+) -> anyhow::Result<f64> {
+    until("the proxy", async || connect(to, tls).await.is_ok()).await?;
+    let mut connections = Vec::new();
+    for _ in 0..CONNECTIONS {
+        connections.push(Mutex::new(connect(to, tls).await?));
+    }
+    let connections = &connections;
+    let request = |client: usize, _| async move { ask(&mut **connections[client].lock().await).await };
+    Ok(load::run(&[pid], CONNECTIONS, Until::Elapsed(effort.duration), request).await?.server_us())
+}
+
+/// A connection on which one request has succeeded.
+async fn connect(to: (Ipv4Addr, u16), tls: Option<&TlsConnector>) -> anyhow::Result<Box<dyn Stream>> {
+    let stream = TcpStream::connect(to).await?;
+    stream.set_nodelay(true)?;
+    let mut stream: Box<dyn Stream> = match tls {
+        Some(tls) => Box::new(tls.connect(ServerName::try_from(HOST)?, stream).await?),
+        None => Box::new(stream),
+    };
+    ask(&mut *stream).await?;
+    Ok(stream)
+}
+
+async fn ask(stream: &mut dyn Stream) -> anyhow::Result<()> {
+    stream.write_all(format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n").as_bytes()).await?;
+    stream.flush().await?;
+    let mut answer = Vec::with_capacity(2 * BODY_BYTES);
+    while !answer.ends_with(&[b'x'; BODY_BYTES]) {
+        ensure!(stream.read_buf(&mut answer).await? > 0, "the proxy closed the connection");
+        ensure!(
+            answer.iter().zip(b"HTTP/1.1 200").all(|(got, expect)| got == expect),
+            "{}",
+            String::from_utf8_lossy(&answer)
+        );
+    }
+    Ok(())
+}
+
+/// Starts a server that answers every request alike, and answers its port.
+pub async fn origin(address: Ipv4Addr) -> anyhow::Result<u16> {
+    let listener = TcpListener::bind((address, 0)).await?;
+    let port = listener.local_addr()?.port();
+    let answer: Arc<str> =
+        format!("HTTP/1.1 200 OK\r\nContent-Length: {BODY_BYTES}\r\n\r\n{}", "x".repeat(BODY_BYTES)).into();
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let (answer, mut request) = (Arc::clone(&answer), Vec::with_capacity(1024));
+            tokio::spawn(async move {
+                while stream.read_buf(&mut request).await? > 0 {
+                    if request.ends_with(b"\r\n\r\n") {
+                        request.clear();
+                        stream.write_all(answer.as_bytes()).await?;
+                    }
+                }
+                std::io::Result::Ok(())
+            });
+        }
+    });
+    Ok(port)
+}

@@ -1,0 +1,184 @@
+//! A cluster with one node in a network namespace, and the peers that run there.
+
+use std::{
+    net::Ipv4Addr,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, ensure};
+use http::{Method, header};
+use http_body_util::Full;
+use serde_json::{Value, json};
+use tokio::process::{Child, Command};
+
+use crate::{
+    cluster::{self, Cluster},
+    limits::{CLUSTER_MAX, READY_POLL},
+    process,
+    wire::Connection,
+};
+
+const UP: [&str; 5] = ["--servers", "1", "--agents", "1", "--isolated"];
+
+pub struct Node {
+    cluster: Cluster,
+    pinned: bool,
+    api: Connection,
+    namespace: String,
+    /// For the peers' configurations and logs.
+    files: tempfile::TempDir,
+    pub address: Ipv4Addr,
+    /// This machine's address on the node's network.
+    pub outside: Ipv4Addr,
+    pub dns: Ipv4Addr,
+}
+
+/// A peer that runs. It is killed when dropped.
+pub struct Peer {
+    pub pid: u32,
+    _child: Child,
+}
+
+impl Node {
+    pub async fn start(kontiki: &Path, pinned: bool) -> anyhow::Result<Self> {
+        let cluster = Cluster::new(kontiki, pinned)?;
+        cluster.up(&UP).await?;
+        let api = Connection::open(&cluster.first_server().await?).await?;
+        cluster::wait_for_default_account(&api).await?;
+        let plan: Value = serde_json::from_slice(&std::fs::read(cluster.data_dir().join("cluster.json"))?)?;
+        let text = |pointer: &str| {
+            plan.pointer(pointer)
+                .and_then(Value::as_str)
+                .with_context(|| format!("cluster.json has no {pointer}"))
+        };
+        let nth = |pointer: &str, n: u32| {
+            let first: Ipv4Addr = text(pointer)?.split('/').next().unwrap_or_default().parse()?;
+            anyhow::Ok(Ipv4Addr::from_bits(first.to_bits() + n))
+        };
+        Ok(Self {
+            namespace: text("/agents/0/namespace")?.to_owned(),
+            address: nth("/agents/0/address", 0)?,
+            outside: nth("/segment/subnet", 1)?,
+            dns: nth("/serviceCidr", 10)?,
+            files: tempfile::tempdir()?,
+            cluster,
+            pinned,
+            api,
+        })
+    }
+
+    /// The process of the agent.
+    pub async fn agent(&self) -> anyhow::Result<u32> {
+        Ok(self.cluster.status().await?.agents.first().context("the agent does not run")?.1)
+    }
+
+    /// Ends the agent as a crash would, and empties the node's nftables as a reboot would.
+    pub async fn reset(&self) -> anyhow::Result<()> {
+        process::kill(self.agent().await?)?;
+        until("the end of the agent", async || self.agent().await.is_err()).await?;
+        let flushed = Command::new("ip")
+            .args(["netns", "exec", &self.namespace, "nft", "flush", "ruleset"])
+            .status()
+            .await?;
+        ensure!(flushed.success(), "the node's nftables could not be emptied");
+        Ok(())
+    }
+
+    /// Starts the agent again, and does not wait for it.
+    pub fn restart(&self) -> anyhow::Result<Child> {
+        self.cluster.spawn_up(&UP)
+    }
+
+    /// Creates an object in the namespace `default`.
+    pub async fn create(&self, version: &str, kind: &str, mut object: Value) -> anyhow::Result<()> {
+        (object["apiVersion"], object["kind"]) = (version.into(), kind.into());
+        self.api.json(Method::POST, &collection(version, kind), object.to_string().into()).await.map(drop)
+    }
+
+    /// Merges a patch into an object of the namespace `default`.
+    pub async fn patch(&self, version: &str, kind: &str, name: &str, patch: &Value) -> anyhow::Result<()> {
+        let request = self.api.request(Method::PATCH, &format!("{}/{name}", collection(version, kind)));
+        let request = request.header(header::CONTENT_TYPE, "application/merge-patch+json");
+        let status = self.api.send(request.body(Full::from(patch.to_string()))?).await?.status();
+        ensure!(status.is_success(), "patching {kind} {name}: {status}");
+        Ok(())
+    }
+
+    /// A Service without a selector, and its EndpointSlice of the same name.
+    pub async fn service(
+        &self,
+        name: &str,
+        spec: Value,
+        endpoints: &[Ipv4Addr],
+        port: u16,
+    ) -> anyhow::Result<()> {
+        self.create("v1", "Service", json!({"metadata": {"name": name}, "spec": spec})).await?;
+        let endpoints: Vec<Value> = endpoints.iter().map(|address| json!({"addresses": [address]})).collect();
+        let slice = json!({"metadata": {"name": name, "labels": {"kubernetes.io/service-name": name}},
+            "addressType": "IPv4", "ports": [{"name": "", "port": port}], "endpoints": endpoints});
+        self.create("discovery.k8s.io/v1", "EndpointSlice", slice).await
+    }
+
+    /// Writes a file for a peer, and answers its path.
+    pub fn file(&self, name: &str, text: &str) -> anyhow::Result<String> {
+        let path = self.files.path().join(name);
+        std::fs::write(&path, text)?;
+        Ok(path.display().to_string())
+    }
+
+    /// A kubeconfig that works in the node's namespace, and the name of its context.
+    pub fn kubeconfig(&self) -> anyhow::Result<(String, String)> {
+        let text = std::fs::read_to_string(self.cluster.data_dir().join("kubeconfig"))?;
+        let text = text.replace("https://127.0.0.1:", &format!("https://{}:", self.outside));
+        let context =
+            serde_json::from_str::<Value>(&text)?["current-context"].as_str().unwrap_or_default().to_owned();
+        Ok((self.file("kubeconfig", &text)?, context))
+    }
+
+    /// Starts a peer in the node's namespace. What it has to complain about is shown.
+    pub fn spawn(&self, program: &Path, arguments: &[&str]) -> anyhow::Result<Peer> {
+        let mut command = Command::from(process::command(Path::new("ip"), self.pinned));
+        command
+            .args(["netns", "exec", &self.namespace])
+            .arg(program)
+            .args(arguments)
+            .current_dir(self.files.path());
+        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true).spawn()?;
+        Ok(Peer { pid: child.id().context("the peer has ended")?, _child: child })
+    }
+}
+
+fn collection(version: &str, kind: &str) -> String {
+    let (root, plural) =
+        (if version == "v1" { "api" } else { "apis" }, if kind.ends_with('s') { "es" } else { "s" });
+    let scope = if kind == "Node" { "" } else { "/namespaces/default" };
+    format!("/{root}/{version}{scope}/{}{plural}", kind.to_lowercase())
+}
+
+/// Finds a peer, and says which it is or that it is missing.
+pub fn find_peer(name: &str, version_flag: &str) -> Option<PathBuf> {
+    let variable = name.to_uppercase().replace('-', "_");
+    let Some(program) = std::env::var_os(&variable).map(PathBuf::from).or_else(|| process::find(name)) else {
+        println!("  peer      skipped: {name} is not on PATH, and the variable {variable} does not name it");
+        return None;
+    };
+    let said = std::process::Command::new(&program)
+        .arg(version_flag)
+        .output()
+        .map(|said| [said.stdout, said.stderr].concat());
+    let said = String::from_utf8_lossy(&said.unwrap_or_default()).into_owned();
+    println!("  peer      {} ({})", said.lines().next().unwrap_or(name), program.display());
+    Some(program)
+}
+
+/// Waits until something holds, and answers how long that took.
+pub async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) -> anyhow::Result<Duration> {
+    let begin = Instant::now();
+    while !holds().await {
+        ensure!(begin.elapsed() < CLUSTER_MAX, "waited {CLUSTER_MAX:?} for {what}");
+        tokio::time::sleep(READY_POLL).await;
+    }
+    Ok(begin.elapsed())
+}
