@@ -16,7 +16,8 @@ use client::{
     election::{self, Elector},
     grpc::Remote,
 };
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::Ipv4Net;
+use network::{Cidrs, Family};
 use registry::{Caller, Registry, encryption::Encryption};
 use serde::{Deserialize, Serialize};
 use store_client::{
@@ -29,8 +30,10 @@ use tracing::{info, warn};
 
 use crate::{
     certificates::{Files, Shown},
+    join::membership::Members,
     pki::{self, Pki},
-    presence,
+    presence::Presence,
+    virtual_ip,
 };
 
 /// A member of the store that founds the cluster.
@@ -56,10 +59,17 @@ pub struct Options {
     pub pki_dir: Option<PathBuf>,
     /// Where the Kubernetes API is served; loopback with a port the kernel picks.
     pub listen: SocketAddr,
+    /// Where it is served too, together with the other servers of this machine and only while this one is ready. Pods are
+    /// sent to this port. Nowhere when not set.
+    pub listen_shared: Option<SocketAddr>,
+    /// A free address of the servers' network, which the server that leads the store takes and announces; none.
+    pub virtual_ip: Option<IpAddr>,
     /// Address by which pods, nodes and other servers reach this one; the certificate is valid for it.
     pub advertise: IpAddr,
     /// The founding members of the store, this one included; none for a cluster of one.
     pub peers: Vec<Peer>,
+    /// Whether the others of `peers` were a cluster before, to which this server was added; false.
+    pub has_joined: bool,
     /// Where the other members are listened to; needed with several.
     pub listen_peer: Option<SocketAddr>,
     /// Where the etcd API is served to clients with a certificate of the store's authority; nowhere when not set.
@@ -68,10 +78,10 @@ pub struct Options {
     pub etcd_servers: Vec<String>,
     /// Tells clusters with the same addresses apart.
     pub cluster_token: String,
-    /// Addresses of pods.
-    pub cluster_cidr: Ipv4Net,
-    /// Addresses of Services.
-    pub service_cidr: Ipv4Net,
+    /// Addresses of pods: one range, or one of each family.
+    pub cluster_cidr: Cidrs,
+    /// Addresses of Services, in the same families.
+    pub service_cidr: Cidrs,
     /// DNS suffix of the cluster.
     pub domain: String,
     /// An `EncryptionConfiguration`, as upstream has it; `encryption.yaml` among the shared keys when not set. It is read again while the
@@ -81,10 +91,18 @@ pub struct Options {
     pub authentication_config: Option<PathBuf>,
     /// Bearer tokens with their users, as kube-apiserver's `--token-auth-file`; it is read once.
     pub token_auth_file: Option<PathBuf>,
+    /// A token webhook, and proxies that name the user in headers; none.
+    pub delegated_authentication: apiserver::authn::delegated::Options,
+    /// Who is asked what somebody may do, such as a webhook: an `AuthorizationConfiguration`. The rules for nodes and RBAC when not set.
+    pub authorization_config: Option<PathBuf>,
+    /// Seats that the priority levels of this server share; 600.
+    pub concurrency_limit: usize,
     /// What is recorded of requests, and where; by default in `audit/audit.log` in `data_dir`.
     pub audit: apiserver::audit::Options,
     /// Whether this server stands for election as scheduler.
     pub scheduler: bool,
+    /// Profiles and extenders of the scheduler: a `KubeSchedulerConfiguration`, read once. Give all servers the same.
+    pub scheduler_config: Option<PathBuf>,
     /// Whether this server stands for election as controller manager.
     pub controllers: bool,
     /// Seconds that others wait for a silent scheduler or controller manager, at least 3. Writes are fenced, so a
@@ -108,20 +126,27 @@ impl Default for Options {
             data_dir: PathBuf::new(),
             pki_dir: None,
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            listen_shared: None,
+            virtual_ip: None,
             advertise: IpAddr::V4(Ipv4Addr::LOCALHOST),
             peers: Vec::new(),
+            has_joined: false,
             listen_peer: None,
             listen_etcd: None,
             etcd_servers: Vec::new(),
             cluster_token: "kontiki".to_owned(),
-            cluster_cidr: cidr(10, 244),
-            service_cidr: cidr(10, 96),
+            cluster_cidr: cidr(10, 244).into(),
+            service_cidr: cidr(10, 96).into(),
             domain: "cluster.local".to_owned(),
             encryption_provider_config: None,
             authentication_config: None,
             token_auth_file: None,
+            delegated_authentication: apiserver::authn::delegated::Options::default(),
+            authorization_config: None,
+            concurrency_limit: apiserver::limits::CONCURRENCY_LIMIT,
             audit: apiserver::audit::Options::default(),
             scheduler: true,
+            scheduler_config: None,
             controllers: true,
             leadership_s: 3,
             node_grace_s: 40,
@@ -138,9 +163,29 @@ impl Options {
         Self { data_dir: data_dir.into(), ..Self::default() }
     }
 
+    fn check_ranges(&self) -> Result<(), String> {
+        crate::ranges::check(self.cluster_cidr, self.service_cidr)?;
+        let (services, advertise) = (self.service_cidr.primary(), self.advertise);
+        if Family::of(services.addr()) != Family::of(advertise) {
+            // The Service `kubernetes` has an address of that range, and leads to the advertised one.
+            return Err(format!(
+                "the advertised address {advertise} must be of the family of the service CIDR {services}"
+            ));
+        }
+        Ok(())
+    }
+
     /// Where the keys are that all servers share.
     pub(crate) fn authorities(&self) -> PathBuf {
         self.pki_dir.clone().unwrap_or_else(|| self.data_dir.join("pki"))
+    }
+
+    /// Where the other members of the store reach this one, if it listens to them.
+    pub(crate) fn peer_url(&self) -> Option<String> {
+        let listen = self.listen_peer?;
+        let ip = if listen.ip().is_unspecified() { self.advertise } else { listen.ip() };
+        let named = self.peers.iter().find(|peer| peer.name == self.name).map(|peer| peer.url.clone());
+        Some(named.unwrap_or_else(|| format!("https://{}", SocketAddr::new(ip, listen.port()))))
     }
 }
 
@@ -198,12 +243,17 @@ impl ControlPlane {
         if options.data_dir.as_os_str().is_empty() {
             return Err(Error::Options("dataDir must be set".to_owned()));
         }
+        options.check_ranges().map_err(Error::Options)?;
+        virtual_ip::check(&options).map_err(Error::Options)?;
+        let scheduling = crate::scheduling::options(options.scheduler_config.as_deref())?;
         let pki = Pki::open(&options.authorities())?;
         let stop = CancellationToken::new();
         let mut parts = JoinSet::new();
+        let mut etcd_api = None;
         let (kv, store, remote): (Arc<dyn Kv>, _, _) = if options.etcd_servers.is_empty() {
             let server = store::Server::start(store_options(&options, &pki)?).await?;
             let (handle, ending) = (server.handle(), stop.clone());
+            etcd_api = Some((handle.clone(), server.client_routes()));
             parts.spawn(async move { ("the store", server.run(ending).await.map_err(Error::from)) });
             (Arc::new(handle.clone()), Some(handle), None)
         } else {
@@ -216,14 +266,30 @@ impl ControlPlane {
                 .map_err(Error::Registry)?;
         let server = apiserver::Server::bind(api_options(&options, &pki)?, registry.clone()).await?;
         let (address, api) = (server.local_addr(), server.handle());
+        if let Some((member, store)) = etcd_api {
+            server.serve_membership(Box::new(Members {
+                options: options.clone(),
+                registry: registry.clone(),
+                member,
+                store,
+            }));
+        }
+        if let (Some(address), Some(store)) = (options.virtual_ip, store.clone()) {
+            let (api, ending) = (api.clone(), stop.clone());
+            parts.spawn(async move {
+                virtual_ip::run(address, store, api, ending).await;
+                ("the virtual address", Ok(()))
+            });
+        }
 
         let ending = stop.clone();
         parts.spawn(async move { ("the API server", server.run(ending).await.map_err(Error::from)) });
-        let advertised = SocketAddr::new(options.advertise, address.port());
-        let (name, ending, ours) = (options.name.clone(), stop.clone(), registry.clone());
+        let advertised = SocketAddr::new(options.advertise, options.listen_shared.unwrap_or(address).port());
+        let presence = Presence::new(registry.clone(), &options, pki.ca(), advertised);
+        let (ending, ours) = (stop.clone(), registry.clone());
         parts.spawn(async move {
             if ending.run_until_cancelled(bootstrap(&ours)).await.is_some() {
-                presence::run(ours, name, advertised, ending).await;
+                presence.run(ending).await;
             }
             ("bootstrap", Ok(()))
         });
@@ -236,12 +302,12 @@ impl ControlPlane {
             let context = context(&options, &api, "kube-scheduler", &stop);
             let election = scheduler_election(&options.name, options.leadership_s);
             parts.spawn(async move {
-                lead_scheduler(election, context).await;
+                lead_scheduler(election, scheduling, context).await;
                 ("the scheduler", Ok(()))
             });
         }
         if options.controllers {
-            let cluster = IpNet::V4(options.cluster_cidr);
+            let cluster = options.cluster_cidr;
             let settings = controllers::Options {
                 signing_key: controllers::Secret(pki.ca_key().to_owned()),
                 ..controller_options(cluster, options.node_grace_s, options.leadership_s, pki.ca().to_owned())
@@ -346,11 +412,16 @@ fn context(options: &Options, api: &apiserver::Handle, name: &str, stop: &Cancel
 }
 
 /// Runs the scheduler while this server leads.
-pub(crate) async fn lead_scheduler(options: election::Options, context: Context) {
+pub(crate) async fn lead_scheduler(
+    options: election::Options,
+    scheduling: scheduler::Options,
+    context: Context,
+) {
     let (objects, stop) = (Arc::clone(&context.objects), context.shutdown.clone());
     let term = |fence, term| {
         let context = context.for_term(fence, term);
-        async move { scheduler::Scheduling::default().run(context).await }
+        let plugin = scheduler::Scheduling::new(scheduling.clone());
+        async move { plugin.run(context).await }
     };
     Elector::new(objects, options).run_while_leading(stop, term).await;
 }
@@ -415,7 +486,11 @@ fn store_options(options: &Options, pki: &Pki) -> Result<store::Options, Error> 
         }
     };
     if options.peers.is_empty() {
+        store.peer_url = options.peer_url().unwrap_or(store.peer_url);
         store.members = BTreeMap::from([(options.name.clone(), store.peer_url.clone())]);
+    }
+    if options.has_joined {
+        store.cluster_state = store::ClusterState::Existing;
     }
     let Files { certificate: cert, key } = Shown::Members.issue(options, pki)?;
     let ca = Some(Pki::store_ca_path(&options.authorities()));
@@ -452,7 +527,7 @@ fn store_tls(options: &Options) -> Result<remote::Tls, Error> {
 
 fn registry_options(options: &Options) -> registry::Options {
     registry::Options {
-        service_cidrs: vec![IpNet::V4(options.service_cidr)],
+        service_cidrs: options.service_cidr.iter().collect(),
         cluster_domain: options.domain.clone(),
         pod_security: options.pod_security.clone(),
         deny_service_external_ips: options.deny_service_external_ips,
@@ -476,6 +551,7 @@ fn api_options(options: &Options, pki: &Pki) -> Result<apiserver::Options, Error
     let (server, node_client) = (Shown::Clients.issue(options, pki)?, Shown::Nodes.issue(options, pki)?);
     Ok(apiserver::Options {
         bind: options.listen,
+        bind_shared: options.listen_shared,
         certificate: Pem::Path(server.certificate),
         key: Pem::Path(server.key),
         client_ca: Pem::Inline(pki.ca().to_owned()),
@@ -487,19 +563,22 @@ fn api_options(options: &Options, pki: &Pki) -> Result<apiserver::Options, Error
         }),
         authentication_config: options.authentication_config.clone(),
         token_auth_file: options.token_auth_file.clone(),
+        delegated_authentication: options.delegated_authentication.clone(),
+        authorization_config: options.authorization_config.clone(),
+        concurrency_limit: options.concurrency_limit,
         audit,
         ..apiserver::Options::default()
     })
 }
 
 pub(crate) fn controller_options(
-    cluster: IpNet,
+    cluster: Cidrs,
     node_grace_s: u64,
     leadership_s: u64,
     ca: String,
 ) -> controllers::Options {
     controllers::Options {
-        cluster_cidr: cluster,
+        cluster_cidrs: cluster.iter().collect(),
         node_grace_seconds: node_grace_s,
         root_ca: ca,
         lease_seconds: leadership_s,

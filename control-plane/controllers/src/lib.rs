@@ -15,6 +15,7 @@
 //! | `certificates` | approval and signatures of requests for certificates of the cluster |
 //! | `serviceaccount` | the default account and root certificate of each namespace |
 //! | `nodelifecycle` | conditions, taints and pods of nodes that fall silent |
+//! | `nodedeparture` | the Nodes of machines that leave |
 //! | `nodeipam` | the part of the pod network each node has |
 //! | `garbagecollector` | objects whose owners are gone |
 //! | `statefulset` | numbered Pods of StatefulSets, their claims and revisions |
@@ -29,6 +30,8 @@
 //! | `ephemeralvolume` | claims for the generic ephemeral volumes of pods |
 //! | `volumeprotection` | the finalizers of claims in use and volumes that are bound |
 //! | `volumeexpand` | the growth of volumes whose claims ask for more |
+//! | `resourceclaim` | ResourceClaims from templates, and the release of their devices |
+//! | `devicetainteviction` | pods whose devices are tainted |
 //! | `podgc` | pods nobody else removes |
 //! | `resourcequota` | what is enforced and used of ResourceQuotas |
 //! | `clusterrole` | rules of ClusterRoles that collect those of others |
@@ -44,6 +47,7 @@ mod clusterrole;
 mod cronjob;
 mod daemonset;
 mod deployment;
+mod devicetainteviction;
 mod disruption;
 mod endpoints;
 mod endpointslicemirroring;
@@ -54,11 +58,13 @@ mod fit;
 mod garbagecollector;
 mod history;
 mod job;
+pub mod joining;
 mod kinds;
 pub mod limits;
 mod loadbalancer;
 mod localvolume;
 mod namespace;
+mod nodedeparture;
 mod nodeipam;
 mod nodelifecycle;
 mod nodettl;
@@ -69,6 +75,7 @@ mod podcontrol;
 mod podgc;
 mod pods;
 mod replicaset;
+mod resourceclaim;
 mod resourcequota;
 mod run;
 mod serviceaccount;

@@ -77,6 +77,7 @@ fn start(env: &Environment) {
     crate::serviceaccount::start(env);
     crate::certificates::start(env);
     crate::nodelifecycle::start(env);
+    crate::nodedeparture::start(env);
     crate::nodeipam::start(env);
     crate::podgc::start(env);
     crate::daemonset::start(env);
@@ -92,6 +93,8 @@ fn start(env: &Environment) {
     crate::localvolume::start(env);
     crate::volumeexpand::start(env);
     crate::ephemeralvolume::start(env);
+    crate::resourceclaim::start(env);
+    crate::devicetainteviction::start(env);
     crate::clusterrole::start(env);
     crate::nodettl::start(env);
     // Last, because nobody else should wait for the many resources it follows.

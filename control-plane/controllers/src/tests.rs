@@ -7,6 +7,7 @@ mod load_balancers;
 mod namespaces;
 mod nodes;
 mod ownership;
+mod resource_claims;
 mod services;
 mod stateful_sets;
 mod volumes;

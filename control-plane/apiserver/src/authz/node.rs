@@ -15,22 +15,15 @@ use crate::request::Attributes;
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// Whether a kind is decided about here alone, so that no role can widen what a node reaches.
-///
-/// Lists of pods are not: who enforces network policies must know the addresses and labels of all pods, as every network
-/// plugin does, and is given a role for that.
 pub fn governs(what: &Attributes) -> bool {
-    let lists_pods = (what.group.as_str(), what.resource.as_str()) == ("", "pods")
-        && what.subresource.is_empty()
-        && verb_is(what, "list watch");
-    !lists_pods
-        && matches!(
-            (what.group.as_str(), what.resource.as_str()),
-            ("", "nodes" | "pods" | "secrets" | "configmaps" | "serviceaccounts")
-                | ("", "persistentvolumeclaims" | "persistentvolumes")
-                | ("coordination.k8s.io", "leases")
-                | ("storage.k8s.io", "csinodes" | "volumeattachments")
-                | ("resource.k8s.io", "resourceclaims" | "resourceslices")
-        )
+    matches!(
+        (what.group.as_str(), what.resource.as_str()),
+        ("", "nodes" | "pods" | "secrets" | "configmaps" | "serviceaccounts")
+            | ("", "persistentvolumeclaims" | "persistentvolumes")
+            | ("coordination.k8s.io", "leases")
+            | ("storage.k8s.io", "csinodes" | "volumeattachments")
+            | ("resource.k8s.io", "resourceclaims" | "resourceslices")
+    )
 }
 
 /// Decides for the node `name`.
@@ -41,6 +34,7 @@ pub fn authorize(registry: &Registry, name: &str, what: &Attributes) -> Decision
     match (what.group.as_str(), what.resource.as_str()) {
         ("", "nodes") => own_node(name, what),
         ("", "pods") => own_pods(registry, name, what),
+        ("", "configmaps") if reads_dns_settings(what) => allow(),
         ("", "secrets" | "configmaps") => referenced(registry, name, what),
         ("", "persistentvolumeclaims") => claim(registry, name, what),
         ("", "persistentvolumes") => volume(registry, name, what),
@@ -73,6 +67,7 @@ const SHARED: &[(&str, &str, &str)] = &[
     ("", "endpoints", "get list watch"),
     ("discovery.k8s.io", "endpointslices", "get list watch"),
     ("networking.k8s.io", "networkpolicies", "get list watch"),
+    ("networking.kontiki.io", "podaddresses", "list watch"),
     ("networking.k8s.io", "servicecidrs", "get list watch"),
     ("networking.k8s.io", "ingresses", "get list watch"),
     ("networking.k8s.io", "ingressclasses", "get list watch"),
@@ -104,6 +99,11 @@ fn shared(what: &Attributes) -> Decision {
             && verb_is(what, verbs)
     });
     if found { allow() } else { refuse("") }
+}
+
+/// Every node is a server of cluster DNS, which this ConfigMap configures.
+fn reads_dns_settings(what: &Attributes) -> bool {
+    what.is_read_only() && (what.namespace.as_str(), what.name.as_str()) == ("kube-system", "kube-dns")
 }
 
 fn own_node(name: &str, what: &Attributes) -> Decision {

@@ -97,6 +97,7 @@ const VIEW: &[Rule] = &[
     (DISCOVERY, &["endpointslices"], READ),
     (NETWORKING, INGRESS_VIEWED, READ),
     (POLICY, &["poddisruptionbudgets", "poddisruptionbudgets/status"], READ),
+    (DRA, &["resourceclaims", "resourceclaims/status", "resourceclaimtemplates"], READ),
 ];
 const EDIT: &[Rule] = &[
     (
@@ -112,6 +113,7 @@ const EDIT: &[Rule] = &[
     (&["batch"], &["cronjobs", "jobs"], WRITE),
     (NETWORKING, &["ingresses", "networkpolicies"], WRITE),
     (POLICY, &["poddisruptionbudgets"], WRITE),
+    (DRA, &["resourceclaims", "resourceclaimtemplates"], WRITE),
     (COORDINATION, &["leases"], ALL),
 ];
 const ADMIN: &[Rule] = &[
@@ -163,7 +165,8 @@ const SCHEDULER: &[Rule] = &[
         READ,
     ),
     (DRA, &["deviceclasses", "resourceclaims", "resourceslices"], READ),
-    (DRA, &["resourceclaims/status"], UPDATE),
+    (DRA, &["resourceclaims", "resourceclaims/binding", "resourceclaims/status"], UPDATE),
+    (&["scheduling.x-k8s.io"], &["podgroups"], READ),
     (AUTHN, &["tokenreviews"], CREATE),
     (AUTHZ, &["subjectaccessreviews"], CREATE),
 ];
@@ -227,6 +230,7 @@ const CONTROLLER_MANAGER: &[Rule] = &[
         &["create", "delete", "patch", "update"],
     ),
     (DRA, &["resourceclaims", "resourceclaims/status"], &["create", "delete", "patch", "update"]),
+    (DRA, &["resourceclaims/binding"], UPDATE),
     // It writes down what roles collect from others, whatever that is.
     (&["rbac.authorization.k8s.io"], &["clusterroles"], &["escalate", "patch", "update"]),
     (AUTHN, &["tokenreviews"], CREATE),
@@ -251,11 +255,6 @@ const NODE_PROXIER: &[Rule] = &[
 const DNS: &[Rule] = &[
     (CORE, &["endpoints", "services", "pods", "namespaces"], &["list", "watch"]),
     (DISCOVERY, &["endpointslices"], &["list", "watch"]),
-];
-/// What a network plugin reads to enforce network policies. Nodes get it when somebody binds it to them: it shows them the pods of all others.
-const NETWORK_POLICIES: &[Rule] = &[
-    (CORE, &["pods", "namespaces"], &["list", "watch"]),
-    (NETWORKING, &["networkpolicies"], &["list", "watch"]),
 ];
 const KUBELET_API: &[Rule] = &[
     (CORE, &["nodes"], &["get", "list", "proxy", "watch"]),
@@ -448,7 +447,6 @@ const ROLES: &[(&str, &[Rule])] = &[
     ("system:auth-delegator", DELEGATOR),
     ("system:node-proxier", NODE_PROXIER),
     ("system:kube-dns", DNS),
-    ("kontiki:network-policies", NETWORK_POLICIES),
     ("system:kubelet-api-admin", KUBELET_API),
     ("system:node-bootstrapper", BOOTSTRAPPER),
     ("system:persistent-volume-provisioner", PROVISIONER),
@@ -625,16 +623,16 @@ fn rules_of(rules: &[Rule]) -> Value {
         .collect()
 }
 
-fn metadata(name: &str) -> Value {
+pub(super) fn metadata(name: &str) -> Value {
     json!({"name": name, "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"},
         "annotations": {"rbac.authorization.kubernetes.io/autoupdate": "true"}})
 }
 
-fn role(name: &str, rules: Value) -> Value {
+pub(super) fn role(name: &str, rules: Value) -> Value {
     json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": metadata(name), "rules": rules})
 }
 
-fn binding(name: &str, role: &str, subjects: &[(&str, &str)]) -> Value {
+pub(super) fn binding(name: &str, role: &str, subjects: &[(&str, &str)]) -> Value {
     let subjects: Vec<Value> = subjects
         .iter()
         .map(|(kind, name)| match *kind {

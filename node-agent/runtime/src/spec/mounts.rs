@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use proto::cri::{ContainerConfig, Mount, MountPropagation};
 use serde_json::{Value, json};
 
-use super::{Surroundings, mounted_by_config};
+use super::{Request, mounted_by_config};
 use crate::error::{Error, Result};
 use crate::sys;
 
@@ -19,17 +19,23 @@ const SKIPPED_IN_DEV: &[&str] =
 const DEV_DEPTH_MAX: usize = 3;
 
 /// The mounts of the specification, in the order in which they are made.
-pub fn document(config: &ContainerConfig, around: &Surroundings, privileged: bool) -> Result<Vec<Value>> {
+pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Value>> {
+    let (config, around) = (request.config, request.surroundings);
+    // The library hands each option to the kernel by itself, so the commas of a level need no quotes.
+    let context = request.selinux.map(|labels| format!("context={}", labels.file));
+    let labelled = |destination: &str, kind: &str, options: &[&str]| {
+        let options: Vec<&str> = options.iter().copied().chain(context.as_deref()).collect();
+        mount(destination, kind, kind, &options)
+    };
     let sys = if privileged { "rw" } else { "ro" };
     let own = mounted_by_config(config);
     // The host's root mounts them, so the group of terminals is said as the host knows it.
     let terminals = format!("gid={}", around.users.map_or(0, |ids| ids.first) + 5);
     let base = [
         mount("/proc", "proc", "proc", &["nosuid", "noexec", "nodev"]),
-        mount("/dev", "tmpfs", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=65536k"]),
-        mount(
+        labelled("/dev", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=65536k"]),
+        labelled(
             "/dev/pts",
-            "devpts",
             "devpts",
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", &terminals],
         ),
@@ -112,12 +118,22 @@ pub fn devices(config: &ContainerConfig, privileged: bool) -> Result<Vec<Value>>
     }
     for wish in &config.devices {
         let path = if wish.container_path.is_empty() { &wish.host_path } else { &wish.container_path };
-        let node = device(Path::new(&wish.host_path), path)
-            .ok_or_else(|| Error::Invalid(format!("{:?} is no device", wish.host_path)))?;
+        let node = device_node(&wish.host_path, path)?;
         all.retain(|other: &Value| other["path"] != node["path"]);
         all.push(node);
     }
     Ok(all)
+}
+
+/// The node at `path` in a container for a device of the host. That may be named by a link, as in `/dev/disk/by-id`.
+pub fn device_node(host: &str, path: &str) -> Result<Value> {
+    let node = fs::canonicalize(host).ok().and_then(|host| device(&host, path));
+    node.ok_or_else(|| Error::Invalid(format!("{host:?} is no device")))
+}
+
+/// The rule that lets a cgroup use a device node.
+pub fn device_rule(node: &Value, access: &str) -> Value {
+    json!({"allow": true, "type": node["type"], "major": node["major"], "minor": node["minor"], "access": access})
 }
 
 fn host_devices(directory: &Path, depth: usize, all: &mut Vec<Value>) {
@@ -159,11 +175,9 @@ pub fn device_rules(config: &ContainerConfig, privileged: bool) -> Vec<Value> {
     }
     let mut all = vec![json!({"allow": false, "access": "rwm"})];
     for wish in &config.devices {
-        if let Some(node) = device(Path::new(&wish.host_path), &wish.host_path) {
+        if let Ok(node) = device_node(&wish.host_path, &wish.host_path) {
             let access = if wish.permissions.is_empty() { "rwm" } else { &wish.permissions };
-            all.push(json!({
-                "allow": true, "type": node["type"], "major": node["major"], "minor": node["minor"], "access": access,
-            }));
+            all.push(device_rule(&node, access));
         }
     }
     all
