@@ -2,40 +2,47 @@
 
 use std::borrow::Cow;
 
-/// The path that rules are compared with and that pods get: letters and digits are not escaped, `.` and `..` are
-/// resolved (RFC 3986, section 6.2.2), and no slash follows another. Nothing if it is no valid path.
+/// The path that rules are compared with and that pods get (RFC 3986, section 6.2.2): letters and digits are not escaped,
+/// blanks and what is not ASCII are, escapes are in upper case, `.` and `..` are resolved, and no slash follows another.
+/// Nothing if it is no valid path.
 pub fn normalize(path: &str) -> Option<Cow<'_, str>> {
     if !path.starts_with('/') {
         return None;
     }
-    if !path.contains('%') && !path.contains("//") && !path.contains("/.") {
+    let is_plain = path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'%');
+    if is_plain && !path.contains("//") && !path.contains("/.") {
         return Some(Cow::Borrowed(path));
     }
-    let mut pieces = path.split('%');
-    let mut text = pieces.next().unwrap_or_default().to_owned();
-    for piece in pieces {
-        let digits = piece.get(..2).filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()))?;
-        match u8::from_str_radix(digits, 16).ok()? {
-            0 => return None,
-            byte if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) => text.push(char::from(byte)),
-            _ => text.extend(["%", digits]),
-        }
-        text.push_str(&piece[2..]);
-    }
-    Some(Cow::Owned(resolve(text.split('/'))))
+    Some(Cow::Owned(resolve(respelled(path, b"-._~")?.split('/'))))
 }
 
-/// How some servers read a normalized path: they take `%2f` and backslashes for slashes, or drop what follows a `;` in
-/// a segment. A request is refused when one of these readings would belong to another rule.
+/// How some servers read a normalized path: they take `%2F` and backslashes for slashes and `%3A` for a colon, or drop what
+/// follows a `;` in a segment. A request is refused when one of these readings would belong to another rule.
 pub fn other_readings(path: &str) -> Vec<String> {
     if !path.contains(['%', '\\', ';']) {
         return Vec::new();
     }
-    let slashed = with_slashes(path);
+    let decoded = with_slashes(&respelled(path, b"!$&'()*+,;=:@[]^|{}").unwrap_or_default());
     let bare = |path: &str| resolve(path.split('/').map(without_parameters));
-    let mut readings = vec![resolve(slashed.split('/')), bare(path), bare(&slashed)];
+    let mut readings = vec![resolve(decoded.split('/')), bare(path), bare(&decoded)];
     readings.retain(|reading| reading != path);
     readings
+}
+
+/// Decodes the escapes of letters, digits and `plain`, and writes all others in one way.
+fn respelled(path: &str, plain: &[u8]) -> Option<String> {
+    let (mut text, mut bytes) = (String::with_capacity(path.len()), path.bytes());
+    while let Some(first) = bytes.next() {
+        let mut digit = || char::from(bytes.next()?).to_digit(16);
+        let byte = if first == b'%' { u8::try_from(digit()? * 16 + digit()?).ok()? } else { first };
+        match byte {
+            0 => return None,
+            _ if byte.is_ascii_alphanumeric() || plain.contains(&byte) => text.push(char::from(byte)),
+            _ if first != b'%' && byte.is_ascii_graphic() => text.push(char::from(byte)),
+            _ => text.push_str(&format!("%{byte:02X}")),
+        }
+    }
+    Some(text)
 }
 
 /// Whether some server may find `..` in a path. A rewritten path with it would leave the folder that the rule names.
@@ -81,6 +88,7 @@ mod tests {
             ("/../../a", Some("/a")),
             ("/a/%2e%2E/%61dmin", Some("/admin")),
             ("/a%2Fb%20c%252e", Some("/a%2Fb%20c%252e")),
+            ("/caf\u{e9} %c3%a9", Some("/caf%C3%A9%20%C3%A9")),
             ("/%%32e", None),
             ("/%+1", None),
             ("/a%", None),
@@ -96,6 +104,7 @@ mod tests {
         for path in ["/open/..%2fadmin", "/open/..\\admin", "/open/..;/admin", "/admin;x", "/%5Cadmin"] {
             assert!(other_readings(path).contains(&"/admin".to_owned()), "{path}");
         }
+        assert!(other_readings("/jobs%3Acancel").contains(&"/jobs:cancel".to_owned()));
         assert!(other_readings("/a%20b").is_empty());
         assert_eq!(["/a/../b", "/a/..%2Fb", "/a/..;x/b", "/a..b/..c"].map(climbs), [true, true, true, false]);
     }

@@ -12,6 +12,7 @@ use crate::{
     canary::Canary,
     hosts::Hosts,
     limits,
+    path::normalize,
 };
 
 /// Compiles a regular expression that a user wrote.
@@ -36,9 +37,14 @@ pub enum Path {
 }
 
 impl Path {
-    /// A prefix, without the slashes at its end.
+    /// A prefix, spelled as the paths of requests are, without the slash at its end.
     pub fn prefix(path: &str) -> Self {
-        Self::Prefix(path.trim_end_matches('/').to_owned())
+        Self::Prefix(normalize(path).unwrap_or(path.into()).trim_end_matches('/').to_owned())
+    }
+
+    /// A whole path, spelled as the paths of requests are.
+    pub fn exact(path: &str) -> Self {
+        Self::Exact(normalize(path).unwrap_or(path.into()).into_owned())
     }
 
     fn matches(&self, path: &str) -> bool {
@@ -242,6 +248,7 @@ mod tests {
             ("example.com", Path::prefix("/api"), gold),
             ("example.com", Path::prefix("/api"), debug),
             ("**.example.org", Path::prefix("/"), none()),
+            ("example.com", Path::prefix("/%7eann/caf\u{e9}"), none()),
         ]
         .into_iter()
         .enumerate()
@@ -270,6 +277,7 @@ mod tests {
             ("a.b.example.com", "/x", Some(0)),
             ("a.b.example.org", "/x", Some(9)),
             ("", "/x", Some(0)),
+            ("example.com", "/~ann/caf%C3%A9/menu", Some(10)),
         ] {
             assert_eq!(found(&Method::GET, host, uri, ""), expect, "{host}{uri}");
         }

@@ -39,7 +39,7 @@ pub(super) fn read(one: &Match, is_grpc: bool) -> Result<(Path, Conditions), Str
 fn read_path(path: &ValueMatch) -> Result<Path, String> {
     let value = if path.value.is_empty() { "/" } else { &path.value };
     match path.kind.as_deref().unwrap_or("PathPrefix") {
-        "Exact" => Ok(Path::Exact(value.to_owned())),
+        "Exact" => Ok(Path::exact(value)),
         "PathPrefix" => Ok(Path::prefix(value)),
         "RegularExpression" => path_pattern(value),
         other => Err(format!("paths cannot be compared by {other}")),

@@ -164,7 +164,7 @@ fn names_all_hosts(spec: &IngressSpec) -> bool {
 
 fn read_path(path: &HTTPIngressPath, text: &str, is_pattern: bool) -> Option<Path> {
     match (path.path_type.as_str(), is_pattern) {
-        ("Exact", _) => Some(Path::Exact(text.to_owned())),
+        ("Exact", _) => Some(Path::exact(text)),
         (_, true) => Some(Path::Pattern { regex: regex(&format!("(?i)^(?:{text})"))?, length: text.len() }),
         (_, false) => Some(Path::prefix(text)),
     }
