@@ -11,8 +11,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Error,
-    eviction::{self, signal::Threshold},
+    Error, cpu,
+    eviction::{self, signal::Threshold, soft::Soft},
     limits,
 };
 
@@ -24,6 +24,8 @@ pub struct Options {
     pub node_name: String,
     /// InternalIP of the node: where the API server reaches the agent, and what pods see as host IP.
     pub node_ip: IpAddr,
+    /// A second InternalIP, of the other address family.
+    pub secondary_node_ip: Option<IpAddr>,
     /// Labels put on the Node besides the well-known ones.
     pub labels: BTreeMap<String, String>,
     /// Everything of the agent: pods' files below `pods/`, the data of node-local volumes below `volumes/`.
@@ -48,6 +50,23 @@ pub struct Options {
     pub cgroup_root: String,
     /// What has to be left of memory, disk and process ids; with less, pods are evicted. As the kubelet's `evictionHard`, with its defaults.
     pub eviction_hard: BTreeMap<String, String>,
+    /// The same with patience: pods are evicted when there was less for a whole grace period. As the kubelet's `evictionSoft`.
+    pub eviction_soft: BTreeMap<String, String>,
+    /// The grace period of each of them, such as `1m30s`.
+    pub eviction_soft_grace_period: BTreeMap<String, String>,
+    /// Most seconds that a pod has to end when it is evicted for a soft threshold.
+    pub eviction_max_pod_grace_period: u32,
+    /// Whether containers can have CPUs to themselves.
+    pub cpu_manager_policy: cpu::Policy,
+    /// CPUs for the system, such as `0-1`: they are not allocatable, and no container has them to itself.
+    #[serde(rename = "reservedSystemCPUs")]
+    pub reserved_system_cpus: String,
+    /// Whether containers may use swap.
+    pub memory_swap: MemorySwap,
+    /// File of kind `CredentialProviderConfig`: programs that get credentials for registries.
+    pub image_credential_provider_config: Option<PathBuf>,
+    /// Folder of those programs.
+    pub image_credential_provider_bin_dir: Option<PathBuf>,
     /// Time for all pods to end when the machine shuts down; zero leaves them to the machine. As the kubelet's `shutdownGracePeriod`.
     pub shutdown_grace_period: Duration,
     /// The last part of it, for pods that the system needs.
@@ -70,6 +89,24 @@ pub struct Options {
     pub lease_duration: Duration,
 }
 
+/// As the kubelet's `memorySwap`.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct MemorySwap {
+    /// Who may swap. It holds on cgroup v2 only.
+    pub swap_behavior: SwapBehavior,
+}
+
+/// Which containers may use swap.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SwapBehavior {
+    /// None.
+    #[default]
+    NoSwap,
+    /// Those of Burstable pods, in proportion to the memory that they ask for.
+    LimitedSwap,
+}
+
 /// Files of the agent's HTTPS server. They are read again when they change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -87,6 +124,7 @@ impl Default for Options {
         Self {
             node_name: String::new(),
             node_ip: IpAddr::V4(Ipv4Addr::LOCALHOST),
+            secondary_node_ip: None,
             labels: BTreeMap::new(),
             root_dir: PathBuf::from("/var/lib/kontiki/agent"),
             log_dir: None,
@@ -99,6 +137,14 @@ impl Default for Options {
             server_tls: None,
             cgroup_root: String::new(),
             eviction_hard: eviction::signal::DEFAULTS.map(|(name, text)| (name.into(), text.into())).into(),
+            eviction_soft: BTreeMap::new(),
+            eviction_soft_grace_period: BTreeMap::new(),
+            eviction_max_pod_grace_period: 0,
+            cpu_manager_policy: cpu::Policy::None,
+            reserved_system_cpus: String::new(),
+            memory_swap: MemorySwap::default(),
+            image_credential_provider_config: None,
+            image_credential_provider_bin_dir: None,
             shutdown_grace_period: Duration::ZERO,
             shutdown_grace_period_critical_pods: Duration::ZERO,
             static_pod_path: None,
@@ -114,6 +160,11 @@ impl Default for Options {
 }
 
 impl Options {
+    /// The node's addresses, the primary one first.
+    pub fn node_ips(&self) -> Vec<String> {
+        [self.node_ip].iter().chain(&self.secondary_node_ip).map(ToString::to_string).collect()
+    }
+
     /// Says what is wrong, if anything.
     pub fn validate(&self) -> Result<(), Error> {
         let fault = |text: &str| Err(Error::Options(text.to_owned()));
@@ -129,7 +180,13 @@ impl Options {
         if self.lease_duration <= self.lease_interval {
             return fault("leaseDuration is not longer than leaseInterval");
         }
+        Soft::parse(&self.eviction_soft, &self.eviction_soft_grace_period).map_err(Error::Options)?;
         Threshold::parse(&self.eviction_hard).map(|_| ()).map_err(Error::Options)
+    }
+
+    /// How many CPUs are not for pods.
+    pub fn reserved_cpus(&self) -> u64 {
+        cpu::set::parse(&self.reserved_system_cpus).map_or(0, |cpus| cpus.len() as u64)
     }
 
     /// Directory of one pod's volumes and files.

@@ -9,7 +9,7 @@ use parking_lot::RwLock;
 use tokio::sync::{Semaphore, watch};
 
 use crate::{
-    cri, csi,
+    cpu, credential_provider, cri, csi, device, dra,
     env::field::Allocatable,
     manifest,
     options::Options,
@@ -25,6 +25,9 @@ use crate::{
 /// so it must have an end, and be quick where nothing is to be done.
 pub type Isolate = Arc<dyn Fn(Arc<Pod>, Vec<String>) -> BoxFuture<'static, bool> + Send + Sync>;
 
+/// Appends the metrics of another part of the node, in the text format of Prometheus.
+pub type WriteMetrics = Arc<dyn Fn(&mut String) + Send + Sync>;
+
 /// The parts of the agent that pods need.
 pub struct Shared {
     /// What the agent was told.
@@ -33,6 +36,8 @@ pub struct Shared {
     pub runtime: Arc<dyn cri::Runtime>,
     /// Network policies, if somebody enforces them.
     pub isolate: Option<Isolate>,
+    /// What `/metrics` shows besides the agent's own.
+    pub metrics: Vec<WriteMetrics>,
     /// The API.
     pub client: client::Client,
     /// Events for people.
@@ -45,6 +50,10 @@ pub struct Shared {
     pub references: References,
     /// Storage drivers and what they are busy with.
     pub csi: csi::Drivers,
+    /// Device plugins and who has their devices.
+    pub devices: device::Plugins,
+    /// DRA drivers and the claims that they have prepared.
+    pub dra: dra::Drivers,
     /// Services, for variables.
     pub services: Informer<Service>,
     /// Statuses on their way to the API.
@@ -57,6 +66,10 @@ pub struct Shared {
     pub statics: RwLock<manifest::Pods>,
     /// Processor time and memory of the pods.
     pub allocations: Allocations,
+    /// Who has which CPUs.
+    pub cpus: cpu::Cpus,
+    /// Programs that get credentials for registries.
+    pub credential_providers: credential_provider::Providers,
     /// Pulls at once.
     pub pulls: Semaphore,
     /// Probes at once.
@@ -73,23 +86,35 @@ impl Shared {
         self.node.read().ips.clone()
     }
 
+    /// Whether a pod has something that no other may get before all of it has ended.
+    pub fn is_exclusive_owner(&self, uid: &str) -> bool {
+        self.devices.holds(uid) || self.dra.holds(uid) || self.cpus.holds(uid)
+    }
+
+    /// A pod has ended: what it had of the node is free.
+    pub fn release(&self, uid: &str) {
+        self.devices.release(uid);
+        self.cpus.release(uid);
+        self.allocations.release(uid);
+    }
+
     /// What all pods together may ask for.
     pub fn capacity(options: &Options, facts: &Facts) -> Amount {
         let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
         Amount {
-            cpu_millis: number(facts.cpus.saturating_mul(1_000)),
-            memory_bytes: number(facts.memory_bytes),
+            cpu_millis: number(facts.cpus.saturating_sub(options.reserved_cpus()).saturating_mul(1_000)),
+            memory_bytes: number(facts.ordinary_memory_bytes()),
             pods: i64::from(options.pods_max),
         }
     }
 
     /// What pods without limits may use.
     pub fn allocatable(&self) -> Allocatable {
-        let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
+        let Amount { cpu_millis, memory_bytes, .. } = Self::capacity(&self.options, &self.facts);
         Allocatable {
-            cpu_millis: number(self.facts.cpus.saturating_mul(1_000)),
-            memory_bytes: number(self.facts.memory_bytes),
-            disk_bytes: number(self.facts.disk_bytes),
+            cpu_millis,
+            memory_bytes,
+            disk_bytes: i64::try_from(self.facts.disk_bytes).unwrap_or(i64::MAX),
         }
     }
 }

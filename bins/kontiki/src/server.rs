@@ -1,27 +1,31 @@
 //! `kontiki server`
 
 use std::{
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     path::PathBuf,
 };
 
 use anyhow::Context;
 use clap::Args;
-use kontiki::{ControlPlane, Options, Peer, program};
+use kontiki::{Cidrs, ControlPlane, Options, Peer, join, program};
+
+use crate::join::{Join, SERVER_DIR};
 
 /// Run one server in the foreground: store, API server, scheduler and controllers.
 ///
-/// Without --peer it is a cluster of its own. For three servers, give each the same three --peer flags, and the same
-/// keys: copy the directory `pki` of the first to the others before they start.
+/// Without --join it founds a cluster, which others can join if it has --advertise. For that they need a token from
+/// `kontiki token create --server`.
 #[derive(Args)]
 pub struct Server {
     /// Read all options from this JSON file; other flags change what it says
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Name of this server
+    #[command(flatten)]
+    join: Join,
+    /// Name of this server [default: server-1; with --join that of the machine]
     #[arg(long)]
     name: Option<String>,
-    /// Where this server keeps its state
+    /// Where this server keeps its state [default with --join: /var/lib/kontiki]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Where the keys are that all servers share [default: DATA_DIR/pki]
@@ -30,18 +34,30 @@ pub struct Server {
     /// Where the Kubernetes API is served [default: 0.0.0.0:6443]
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen: Option<SocketAddr>,
-    /// Address by which nodes, pods and other servers reach this one
+    /// Address by which nodes, pods and other servers reach this one [default with --join: the one that leads to the cluster]
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<IpAddr>,
-    /// A founding server, this one included; repeated for each
-    #[arg(long = "peer", value_name = "NAME=URL", value_parser = parse_peer)]
+    /// A free address of the servers' network, at which a healthy server always answers. Servers that join take it over
+    #[arg(long, value_name = "ADDRESS")]
+    virtual_ip: Option<IpAddr>,
+    /// A server that founds the cluster together with this one, or this one; repeated for each. All need the same keys
+    #[arg(long = "peer", value_name = "NAME=URL", value_parser = parse_peer, conflicts_with = "join")]
     peers: Vec<Peer>,
-    /// Where the other servers are listened to
+    /// Where the other servers are listened to [default: port 2380 of --advertise]
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen_peer: Option<SocketAddr>,
     /// Where the etcd API is served to clients with a certificate of the store's authority
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen_etcd: Option<SocketAddr>,
+    /// Addresses of pods: a range of IPv4, of IPv6, or both with a comma between them [default: 10.244.0.0/16]
+    #[arg(long, value_name = "CIDRS")]
+    cluster_cidr: Option<Cidrs>,
+    /// Addresses of Services, in the same families [default: 10.96.0.0/16]
+    #[arg(long, value_name = "CIDRS")]
+    service_cidr: Option<Cidrs>,
+    /// Profiles and extenders of the scheduler, a KubeSchedulerConfiguration of Kubernetes
+    #[arg(long, value_name = "FILE")]
+    scheduler_config: Option<PathBuf>,
     /// What is encrypted in the store, an EncryptionConfiguration of Kubernetes [default: PKI_DIR/encryption.yaml]
     #[arg(long, value_name = "FILE")]
     encryption_provider_config: Option<PathBuf>,
@@ -53,7 +69,50 @@ pub struct Server {
     #[arg(long, value_name = "FILE")]
     token_auth_file: Option<PathBuf>,
     #[command(flatten)]
+    access: Access,
+    #[command(flatten)]
     audit: Audit,
+}
+
+/// Who gets in, and how many at once. The names are those of kube-apiserver, but for the last.
+#[derive(Args)]
+struct Access {
+    /// A kubeconfig that names a service which is asked about tokens that the server does not know
+    #[arg(long, value_name = "FILE")]
+    authentication_token_webhook_config_file: Option<PathBuf>,
+    /// The version of the TokenReviews that it is sent, v1 or v1beta1 [default: v1beta1]
+    #[arg(long, value_name = "VERSION")]
+    authentication_token_webhook_version: Option<String>,
+    /// The authority of proxies that may name the user in X-Remote-User and X-Remote-Group
+    #[arg(long, value_name = "FILE")]
+    requestheader_client_ca_file: Option<PathBuf>,
+    /// The common names that the certificates of these proxies may have [default: any]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    requestheader_allowed_names: Option<Vec<String>>,
+    /// Who is asked what somebody may do, an AuthorizationConfiguration of Kubernetes [default: Node and RBAC]
+    #[arg(long, value_name = "FILE")]
+    authorization_config: Option<PathBuf>,
+    /// Seats that the priority levels share; most requests take one [default: 600]
+    #[arg(long, value_name = "SEATS")]
+    concurrency_limit: Option<usize>,
+}
+
+impl Access {
+    fn apply(self, options: &mut Options) {
+        options.authorization_config = self.authorization_config.or(options.authorization_config.take());
+        options.concurrency_limit = self.concurrency_limit.unwrap_or(options.concurrency_limit);
+        let to = &mut options.delegated_authentication;
+        to.token_webhook_config_file =
+            self.authentication_token_webhook_config_file.or(to.token_webhook_config_file.take());
+        to.requestheader_client_ca_file =
+            self.requestheader_client_ca_file.or(to.requestheader_client_ca_file.take());
+        if let Some(version) = self.authentication_token_webhook_version {
+            to.token_webhook_version = version;
+        }
+        if let Some(names) = self.requestheader_allowed_names {
+            to.requestheader_allowed_names = names;
+        }
+    }
 }
 
 /// Flags of kube-apiserver, with its names.
@@ -88,8 +147,16 @@ fn parse_peer(text: &str) -> Result<Peer, String> {
 impl Server {
     pub fn run(self) -> anyhow::Result<()> {
         program::start_log();
+        let invitation = self.join.invitation()?;
+        let listens_everywhere = self.config.is_none() && self.listen.is_none();
         let options = self.options()?;
         program::block_on(async move {
+            let mut options =
+                join::server::prepare(options, invitation).await.context("the server cannot join")?;
+            if listens_everywhere && options.advertise.is_ipv6() {
+                // A socket of IPv6 takes IPv4 too.
+                options.listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
+            }
             let stop = program::until_asked_to_stop()?;
             let server = ControlPlane::start(options).await.context("the server cannot start")?;
             Ok(server.run(stop).await?)
@@ -101,17 +168,29 @@ impl Server {
             Some(path) => program::read_config(path)?,
             None => Options { listen: SocketAddr::from(([0, 0, 0, 0], 6443)), ..Options::default() },
         };
+        if options.name == Options::default().name {
+            // Which name is the default depends on whether the server joins.
+            options.name.clear();
+        }
         options.name = self.name.unwrap_or(options.name);
         options.data_dir = self.data_dir.unwrap_or(options.data_dir);
+        if self.join.is_asked() && options.data_dir.as_os_str().is_empty() {
+            options.data_dir = SERVER_DIR.into();
+        }
+        options.virtual_ip = self.virtual_ip.or(options.virtual_ip);
         options.pki_dir = self.pki_dir.or(options.pki_dir);
         options.listen = self.listen.unwrap_or(options.listen);
         options.advertise = self.advertise.unwrap_or(options.advertise);
         options.listen_peer = self.listen_peer.or(options.listen_peer);
         options.listen_etcd = self.listen_etcd.or(options.listen_etcd);
+        options.cluster_cidr = self.cluster_cidr.unwrap_or(options.cluster_cidr);
+        options.service_cidr = self.service_cidr.unwrap_or(options.service_cidr);
+        options.scheduler_config = self.scheduler_config.or(options.scheduler_config);
         options.encryption_provider_config =
             self.encryption_provider_config.or(options.encryption_provider_config);
         options.authentication_config = self.authentication_config.or(options.authentication_config);
         options.token_auth_file = self.token_auth_file.or(options.token_auth_file);
+        self.access.apply(&mut options);
         let (audit, flags) = (&mut options.audit, self.audit);
         audit.policy_file = flags.audit_policy_file.or(audit.policy_file.take());
         audit.log_path = flags.audit_log_path.or(audit.log_path.take());

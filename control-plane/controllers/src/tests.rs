@@ -3,9 +3,11 @@
 mod attachments;
 mod deployments;
 mod jobs;
+mod load_balancers;
 mod namespaces;
 mod nodes;
 mod ownership;
+mod resource_claims;
 mod services;
 mod stateful_sets;
 mod volumes;

@@ -73,6 +73,9 @@ pub const SECCOMP_PROFILE_BYTES_MAX: u64 = 1 << 20;
 /// Mirrors and plain-HTTP registries tried for one pull.
 pub const PULL_ENDPOINTS_MAX: usize = 8;
 
+/// Layers of one image that are downloaded at once, as containerd does.
+pub const LAYERS_AT_ONCE_MAX: usize = 3;
+
 /// How much larger a layer may become by unpacking. Programs and texts shrink to a third or a tenth; a hundredth is an attack, or a file of
 /// zeros that nobody should ship.
 pub const LAYER_EXPANSION_MAX: u64 = 100;
@@ -85,3 +88,15 @@ pub const LAYER_ENTRIES_MAX: u64 = 4_000_000;
 
 /// Folders within folders of a layer.
 pub const LAYER_DEPTH_MAX: usize = 256;
+
+/// Folders within folders of a volume that gets an SELinux label. Each takes a descriptor meanwhile.
+pub const RELABEL_DEPTH_MAX: usize = 256;
+
+/// Bytes of a CDI spec file. That of a machine with eight partitioned GPUs has some hundred thousand.
+pub const CDI_SPEC_BYTES_MAX: u64 = 8 << 20;
+
+/// CDI spec files that are read in one directory. Drivers write one for each claim of a pod.
+pub const CDI_SPECS_MAX: usize = 4096;
+
+/// How long a hook of a CDI device may take unless it says so itself. The shim waits meanwhile, so it is less than a control request may take.
+pub const CDI_HOOK_TIMEOUT: Duration = Duration::from_secs(30);

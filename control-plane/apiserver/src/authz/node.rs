@@ -9,28 +9,21 @@ use api::{GroupVersionResource, selector::FieldSelector};
 use registry::{Encoded, Registry, references};
 use serde_json::Value;
 
-use super::Decision;
+use super::{Decision, ingress};
 use crate::request::Attributes;
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// Whether a kind is decided about here alone, so that no role can widen what a node reaches.
-///
-/// Lists of pods are not: who enforces network policies must know the addresses and labels of all pods, as every network
-/// plugin does, and is given a role for that.
 pub fn governs(what: &Attributes) -> bool {
-    let lists_pods = (what.group.as_str(), what.resource.as_str()) == ("", "pods")
-        && what.subresource.is_empty()
-        && verb_is(what, "list watch");
-    !lists_pods
-        && matches!(
-            (what.group.as_str(), what.resource.as_str()),
-            ("", "nodes" | "pods" | "secrets" | "configmaps" | "serviceaccounts")
-                | ("", "persistentvolumeclaims" | "persistentvolumes")
-                | ("coordination.k8s.io", "leases")
-                | ("storage.k8s.io", "csinodes" | "volumeattachments")
-                | ("resource.k8s.io", "resourceclaims" | "resourceslices")
-        )
+    matches!(
+        (what.group.as_str(), what.resource.as_str()),
+        ("", "nodes" | "pods" | "secrets" | "configmaps" | "serviceaccounts")
+            | ("", "persistentvolumeclaims" | "persistentvolumes")
+            | ("coordination.k8s.io", "leases")
+            | ("storage.k8s.io", "csinodes" | "volumeattachments")
+            | ("resource.k8s.io", "resourceclaims" | "resourceslices")
+    )
 }
 
 /// Decides for the node `name`.
@@ -41,6 +34,7 @@ pub fn authorize(registry: &Registry, name: &str, what: &Attributes) -> Decision
     match (what.group.as_str(), what.resource.as_str()) {
         ("", "nodes") => own_node(name, what),
         ("", "pods") => own_pods(registry, name, what),
+        ("", "configmaps") if reads_dns_settings(what) => allow(),
         ("", "secrets" | "configmaps") => referenced(registry, name, what),
         ("", "persistentvolumeclaims") => claim(registry, name, what),
         ("", "persistentvolumes") => volume(registry, name, what),
@@ -73,6 +67,7 @@ const SHARED: &[(&str, &str, &str)] = &[
     ("", "endpoints", "get list watch"),
     ("discovery.k8s.io", "endpointslices", "get list watch"),
     ("networking.k8s.io", "networkpolicies", "get list watch"),
+    ("networking.kontiki.io", "podaddresses", "list watch"),
     ("networking.k8s.io", "servicecidrs", "get list watch"),
     ("networking.k8s.io", "ingresses", "get list watch"),
     ("networking.k8s.io", "ingressclasses", "get list watch"),
@@ -80,6 +75,11 @@ const SHARED: &[(&str, &str, &str)] = &[
     ("gateway.networking.k8s.io", "gateways", "get list watch"),
     ("gateway.networking.k8s.io", "httproutes", "get list watch"),
     ("gateway.networking.k8s.io", "grpcroutes", "get list watch"),
+    ("gateway.networking.k8s.io", "tlsroutes", "get list watch"),
+    ("gateway.networking.k8s.io", "tcproutes", "get list watch"),
+    ("gateway.networking.k8s.io", "udproutes", "get list watch"),
+    ("gateway.networking.k8s.io", "listenersets", "get list watch"),
+    ("gateway.networking.k8s.io", "backendtlspolicies", "get list watch"),
     ("gateway.networking.k8s.io", "referencegrants", "get list watch"),
     ("node.k8s.io", "runtimeclasses", "get list watch"),
     ("storage.k8s.io", "csidrivers", "get list watch"),
@@ -99,6 +99,11 @@ fn shared(what: &Attributes) -> Decision {
             && verb_is(what, verbs)
     });
     if found { allow() } else { refuse("") }
+}
+
+/// Every node is a server of cluster DNS, which this ConfigMap configures.
+fn reads_dns_settings(what: &Attributes) -> bool {
+    what.is_read_only() && (what.namespace.as_str(), what.name.as_str()) == ("kube-system", "kube-dns")
 }
 
 fn own_node(name: &str, what: &Attributes) -> Decision {
@@ -205,62 +210,9 @@ fn referenced(registry: &Registry, name: &str, what: &Attributes) -> Decision {
     }
     let found =
         pods_of(registry, name, &what.namespace).iter().any(|pod| names(pod, &what.resource, &what.name))
-            || what.resource == "secrets"
-                && (is_certificate(registry, what)
-                    || of_gateway(registry, what)
-                    || of_volume(registry, name, what));
+            || ingress::is_served(registry, what)
+            || what.resource == "secrets" && of_volume(registry, name, what);
     if found { allow() } else { refuse(no_relationship(name)) }
-}
-
-/// All objects of a resource of version 1 in a namespace.
-fn decoded(registry: &Registry, group: &str, resource: &str, namespace: &str) -> Vec<Value> {
-    let all = registry.cached(&GroupVersionResource::new(group, "v1", resource));
-    let all = all.iter().flat_map(|all| all.in_namespace(namespace));
-    all.filter_map(|object| serde_json::from_slice(&object.json).ok()).collect()
-}
-
-/// Whether an Ingress that the nodes serve shows the certificate of a Secret.
-fn is_certificate(registry: &Registry, what: &Attributes) -> bool {
-    let objects =
-        |resource: &str, namespace: &str| decoded(registry, "networking.k8s.io", resource, namespace);
-    let classes = objects("ingressclasses", "");
-    let is_ours = |name: &str| {
-        let class = classes.iter().find(|class| text(class, "/metadata/name") == name);
-        class.is_some_and(|class| text(class, "/spec/controller") == api::INGRESS_CONTROLLER)
-    };
-    let shows = |ingress: &Value| {
-        let certificates = ingress.pointer("/spec/tls").and_then(Value::as_array);
-        certificates.into_iter().flatten().any(|one| text(one, "/secretName") == what.name)
-    };
-    let class_of = |ingress: &Value| match text(ingress, "/spec/ingressClassName") {
-        "" => api::meta::annotation(ingress, "kubernetes.io/ingress.class").unwrap_or_default().to_owned(),
-        name => name.to_owned(),
-    };
-    objects("ingresses", &what.namespace).iter().any(|ingress| shows(ingress) && is_ours(&class_of(ingress)))
-}
-
-/// The same for listeners of Gateways. Certificates of other namespaces would need a grant, and are not given out.
-fn of_gateway(registry: &Registry, what: &Attributes) -> bool {
-    let objects =
-        |resource: &str, namespace: &str| decoded(registry, "gateway.networking.k8s.io", resource, namespace);
-    let list = |object: &Value, pointer: &str| {
-        object.pointer(pointer).and_then(Value::as_array).cloned().unwrap_or_default()
-    };
-    let classes = objects("gatewayclasses", "");
-    let is_ours = |gateway: &Value| {
-        let name = text(gateway, "/spec/gatewayClassName");
-        let class = classes.iter().find(|class| text(class, "/metadata/name") == name);
-        class.is_some_and(|class| text(class, "/spec/controllerName") == api::GATEWAY_CONTROLLER)
-    };
-    let shows = |gateway: &Value| {
-        let listeners = list(gateway, "/spec/listeners");
-        let mut named = listeners.iter().flat_map(|listener| list(listener, "/tls/certificateRefs"));
-        named.any(|one| {
-            text(&one, "/name") == what.name
-                && ["", what.namespace.as_str()].contains(&text(&one, "/namespace"))
-        })
-    };
-    objects("gateways", &what.namespace).iter().any(|gateway| shows(gateway) && is_ours(gateway))
 }
 
 /// Secrets that a storage driver needs on the node, in the source of a PersistentVolume.

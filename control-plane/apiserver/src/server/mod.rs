@@ -3,6 +3,8 @@
 mod connection;
 mod connection_limits;
 mod local;
+mod reload;
+mod shared_port;
 mod tls;
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
@@ -14,15 +16,17 @@ use tokio::{net::TcpListener, sync::Semaphore};
 use tokio_util::sync::CancellationToken;
 
 pub use self::connection::Connection;
-use self::connection_limits::Connections;
+use self::{connection_limits::Connections, shared_port::SharedPort};
 use crate::{
     aggregation,
     authn::{Authenticator, Identity, StaticTokens, jwt, token, token_file},
-    authz::{Authorizer, policy},
+    authz::{Authorizer, chain, policy},
+    flow_control,
     gateway::Gateway,
     limits,
+    membership::Membership,
     options::{Options, PemError},
-    webhook,
+    type_checking, webhook,
 };
 
 /// Why the server cannot start or stopped.
@@ -61,6 +65,14 @@ pub enum Error {
         #[source]
         source: jwt::Fault,
     },
+    /// The configuration of authorization cannot be used.
+    #[error("authorization configuration {path}: {why}", path = .path.display())]
+    Authorization {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        why: String,
+    },
     /// What is done cannot be recorded.
     #[error("audit: {0}")]
     Audit(#[from] crate::audit::Error),
@@ -72,6 +84,7 @@ pub enum Error {
 /// An API server that is bound to its address but does not answer yet.
 pub struct Server {
     listener: TcpListener,
+    shared: Option<SharedPort>,
     address: SocketAddr,
     handle: Handle,
 }
@@ -91,11 +104,17 @@ impl Server {
         options.validate().map_err(Error::Options)?;
         let tls = Arc::new(tls::Reloadable::load(&options)?);
         let authenticator = Authenticator::new(registry.clone(), static_tokens(&options)?, issuer(&options)?);
+        let authenticator = authenticator.with(&options.delegated_authentication).map_err(Error::Options)?;
         if let Some(path) = &options.authentication_config {
             let read = jwt::Issuers::open(path, &options.service_account_issuer);
             authenticator.trust(read.map_err(|source| Error::Authentication { path: path.clone(), source })?);
         }
         let authorizer = Authorizer::new(registry.clone());
+        if let Some(path) = &options.authorization_config {
+            let text = std::fs::read_to_string(path).map_err(|why| why.to_string());
+            let read = text.and_then(|text| chain::read(&text));
+            authorizer.consult(read.map_err(|why| Error::Authorization { path: path.clone(), why })?);
+        }
         registry
             .lend(Arc::new(webhook::Caller::new(Arc::new(webhook::Endpoints::new(registry.downgrade())))));
         registry.lend_authorization(Arc::new(authorizer.for_expressions()));
@@ -104,8 +123,15 @@ impl Server {
         let listen = |source| Error::Listen { address: options.bind, source };
         let listener = TcpListener::bind(options.bind).await.map_err(listen)?;
         let address = listener.local_addr().map_err(listen)?;
+        let share = |address| SharedPort::bind(address).map_err(|source| Error::Listen { address, source });
+        let shared = options.bind_shared.map(share).transpose()?;
         let handle = Handle { gateway, tls, options: Arc::new(options) };
-        Ok(Self { listener, address, handle })
+        Ok(Self { listener, shared, address, handle })
+    }
+
+    /// Lets servers join and leave through this one. The first call counts.
+    pub fn serve_membership(&self, membership: Box<dyn Membership>) {
+        self.handle.gateway.membership.get_or_init(|| membership);
     }
 
     /// Where the server listens; the port is known even if 0 was asked for.
@@ -126,7 +152,7 @@ impl Server {
     /// Serves until `shutdown`, then lets open requests finish for [`limits::DRAIN_TIMEOUT`].
     #[boxed]
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
-        let Self { listener, address, handle } = self;
+        let Self { listener, shared, address, handle } = self;
         tracing::info!(%address, "the API server listens");
         let gateway = handle.gateway.clone();
         let rules = policy::follow(
@@ -136,13 +162,34 @@ impl Server {
             shutdown.clone(),
         );
         handle.gateway.tasks.spawn(rules);
+        handle.gateway.tasks.spawn(flow_control::follow(gateway.clone(), shutdown.clone()));
+        handle.gateway.tasks.spawn(type_checking::follow(gateway.registry.clone(), shutdown.clone()));
         let client_ca = handle.options.client_ca.read()?;
         handle.gateway.tasks.spawn(aggregation::follow(gateway.clone(), client_ca, shutdown.clone()));
         if let Some(path) = handle.options.authentication_config.clone() {
             let own = handle.options.service_account_issuer.clone();
-            handle.gateway.tasks.spawn(jwt::follow(gateway.clone(), path, own, shutdown.clone()));
+            let ours = gateway.clone();
+            handle.gateway.tasks.spawn(reload::follow(path, shutdown.clone(), move |text| {
+                let issuers = jwt::Issuers::read(text, &own).map_err(|why| why.to_string())?;
+                ours.authenticator.trust(issuers);
+                Ok(())
+            }));
         }
-        accept(&listener, &handle, &shutdown).await;
+        if let Some(path) = handle.options.authorization_config.clone() {
+            let authorizer = gateway.authorizer.clone();
+            let apply = move |text: &str| chain::read(text).map(|chain| authorizer.consult(chain));
+            handle.gateway.tasks.spawn(reload::follow(path, shutdown.clone(), apply));
+        }
+        let admission = Admission {
+            connections: Connections::new(handle.options.strangers_max),
+            sockets: Arc::new(Semaphore::new(limits::CONNECTIONS_MAX + limits::CLOSING_MAX)),
+        };
+        let sharing = async {
+            if let Some(shared) = &shared {
+                shared.serve(&handle, &admission, &shutdown).await;
+            }
+        };
+        tokio::join!(accept(&listener, &handle, &admission, &shutdown), sharing);
         drop(listener);
         gateway.closing.cancel();
         handle.gateway.tasks.close();
@@ -197,9 +244,19 @@ fn issuer(options: &Options) -> Result<Option<token::Issuer>, Error> {
     Ok(Some(token::Issuer::new(&options.service_account_issuer, &options.api_audiences, &keys?)?))
 }
 
-async fn accept(listener: &TcpListener, handle: &Handle, shutdown: &CancellationToken) {
-    let connections = Connections::new(handle.options.strangers_max);
-    let sockets = Arc::new(Semaphore::new(limits::CONNECTIONS_MAX + limits::CLOSING_MAX));
+/// The bounds on connections, which hold for all listeners together.
+struct Admission {
+    connections: Arc<Connections>,
+    sockets: Arc<Semaphore>,
+}
+
+async fn accept(
+    listener: &TcpListener,
+    handle: &Handle,
+    admission: &Admission,
+    shutdown: &CancellationToken,
+) {
+    let Admission { connections, sockets } = admission;
     loop {
         let next = async {
             let slot = sockets.clone().acquire_owned().await.expect("the semaphore is never closed");
@@ -212,10 +269,10 @@ async fn accept(listener: &TcpListener, handle: &Handle, shutdown: &Cancellation
         match accepted {
             Ok((stream, remote)) => {
                 let gateway = handle.gateway.clone();
-                let acceptor = handle.tls.acceptor();
+                let tls = handle.tls.current();
                 let place = connections.enter(remote.ip());
                 handle.gateway.tasks.spawn(async move {
-                    connection::serve_tls(gateway, acceptor, stream, remote, place).await;
+                    connection::serve_tls(gateway, tls, stream, remote, place).await;
                     drop(slot);
                 });
             }

@@ -1,0 +1,255 @@
+//! Connections to pods, which are used again. One HTTP/1.1 connection has one request at a time, one of HTTP/2 many.
+
+mod connect;
+mod verify;
+
+use std::{
+    collections::HashMap,
+    net::SocketAddr,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use bytes::Bytes;
+use http::{Request, Response, StatusCode, Uri, Version, header};
+use http_body::{Body, Frame, SizeHint};
+use hyper::{
+    body::Incoming,
+    client::conn::{http1, http2},
+};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+pub use self::connect::{Dialer, Stream};
+use crate::{limits, request_body::RequestBody};
+
+/// Why a pod did not answer.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// There is no connection to it. Nothing was sent, another may be asked.
+    #[error("connecting: {0}")]
+    Connect(String),
+    /// The connection broke while it had the request.
+    #[error("{0}")]
+    Broken(#[source] hyper::Error),
+    /// It took too long.
+    #[error("no answer in time")]
+    Timeout,
+}
+
+/// An error, with the request if the pod has seen nothing of it.
+pub type Failed = (Error, Option<Box<Request<RequestBody>>>);
+
+/// Connections with the same key can stand in for each other: they lead to one pod, and both ends proved the same.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Peer {
+    address: SocketAddr,
+    tls: Option<Arc<str>>,
+    certificate: Option<Arc<str>>,
+}
+
+struct Idle {
+    sender: http1::SendRequest<RequestBody>,
+    since: Instant,
+}
+
+/// The connections that are not in use. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Pool(Arc<Connections>);
+
+#[derive(Default)]
+struct Connections {
+    idle: Mutex<HashMap<Peer, Vec<Idle>>>,
+    shared: Mutex<HashMap<Peer, http2::SendRequest<RequestBody>>>,
+}
+
+impl Pool {
+    /// Sends a request to a pod. It has a `Host` and a path, or is one that came back.
+    pub async fn send(
+        &self,
+        to: SocketAddr,
+        by: Dialer<'_>,
+        mut request: Request<RequestBody>,
+    ) -> Result<Response<Answer>, Failed> {
+        let tls = by.target.tls.as_ref().map(|tls| Arc::clone(&tls.version));
+        let certificate = by.certificate.filter(|_| tls.is_some()).map(|own| Arc::clone(&own.version));
+        let peer = Peer { address: to, tls, certificate };
+        if by.target.speaks_http2 {
+            move_host_to_uri(&mut request, peer.tls.is_some());
+            Box::pin(self.send_shared(peer, by, request)).await
+        } else {
+            *request.version_mut() = Version::HTTP_11;
+            self.send_alone(peer, by, request).await
+        }
+    }
+
+    async fn send_alone(
+        &self,
+        to: Peer,
+        by: Dialer<'_>,
+        mut request: Request<RequestBody>,
+    ) -> Result<Response<Answer>, Failed> {
+        loop {
+            let kept = self.take(&to);
+            let is_new = kept.is_none();
+            let mut sender = match kept {
+                Some(sender) => sender,
+                None => match Box::pin(connect(to.address, by)).await {
+                    Ok(sender) => sender,
+                    Err(why) => return Err((why, Some(request.into()))),
+                },
+            };
+            // A connection that was given back is ready as soon as its last answer is over, or it has ended.
+            if sender.ready().await.is_err() && !is_new {
+                continue;
+            }
+            match sender.try_send_request(request).await {
+                Ok(answer) => {
+                    let is_changed = answer.status() == StatusCode::SWITCHING_PROTOCOLS;
+                    let home = (!is_changed).then(|| (self.clone(), to, sender));
+                    let mut answer = answer.map(|body| Answer { body, home });
+                    if answer.body().body.is_end_stream() {
+                        answer.body_mut().go_home();
+                    }
+                    return Ok(answer);
+                }
+                Err(mut failed) => match failed.take_message() {
+                    // The pod closed the connection at the same moment. It saw nothing of the request.
+                    Some(back) if !is_new => request = back,
+                    back => return Err((Error::Broken(failed.into_error()), back.map(Box::new))),
+                },
+            }
+        }
+    }
+
+    async fn send_shared(
+        &self,
+        to: Peer,
+        by: Dialer<'_>,
+        request: Request<RequestBody>,
+    ) -> Result<Response<Answer>, Failed> {
+        let known = self.0.shared.lock().get(&to).filter(|sender| !sender.is_closed()).cloned();
+        let mut sender = match known {
+            Some(sender) => sender,
+            None => match connect_shared(to.address, by).await {
+                Ok(sender) => {
+                    self.0.shared.lock().insert(to, sender.clone());
+                    sender
+                }
+                Err(why) => return Err((why, Some(request.into()))),
+            },
+        };
+        match sender.try_send_request(request).await {
+            Ok(answer) => Ok(answer.map(|body| Answer { body, home: None })),
+            Err(mut failed) => {
+                let back = failed.take_message().map(Box::new);
+                Err((Error::Broken(failed.into_error()), back))
+            }
+        }
+    }
+
+    fn take(&self, to: &Peer) -> Option<http1::SendRequest<RequestBody>> {
+        let mut idle = self.0.idle.lock();
+        let kept = idle.get_mut(to)?;
+        // The one that was used last: the others grow old and go.
+        while let Some(last) = kept.pop() {
+            if !last.sender.is_closed() && last.since.elapsed() < limits::IDLE_TIMEOUT {
+                return Some(last.sender);
+            }
+        }
+        idle.remove(to);
+        None
+    }
+
+    /// Forgets connections that nobody has used for long.
+    pub fn sweep(&self) {
+        self.0.idle.lock().retain(|_, kept| {
+            kept.retain(|one| !one.sender.is_closed() && one.since.elapsed() < limits::IDLE_TIMEOUT);
+            !kept.is_empty()
+        });
+        self.0.shared.lock().retain(|_, sender| !sender.is_closed());
+    }
+}
+
+/// HTTP/2 has scheme and host in the URI.
+fn move_host_to_uri(request: &mut Request<RequestBody>, is_secure: bool) {
+    *request.version_mut() = Version::HTTP_2;
+    let Some(host) = request.headers_mut().remove(header::HOST) else { return };
+    let uri = Uri::builder().scheme(if is_secure { "https" } else { "http" }).authority(host.as_bytes());
+    if let Ok(uri) =
+        uri.path_and_query(request.uri().path_and_query().map_or("/", |path| path.as_str())).build()
+    {
+        *request.uri_mut() = uri;
+    }
+}
+
+async fn connect(to: SocketAddr, by: Dialer<'_>) -> Result<http1::SendRequest<RequestBody>, Error> {
+    let stream = TokioIo::new(by.dial(to, Some(b"http/1.1")).await?);
+    let (sender, connection) = http1::handshake(stream).await.map_err(Error::Broken)?;
+    tokio::spawn(async move {
+        if let Err(why) = connection.with_upgrades().await {
+            tracing::debug!(%to, %why, "a connection to a pod broke");
+        }
+    });
+    Ok(sender)
+}
+
+async fn connect_shared(to: SocketAddr, by: Dialer<'_>) -> Result<http2::SendRequest<RequestBody>, Error> {
+    let stream = TokioIo::new(by.dial(to, Some(b"h2")).await?);
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    let (sender, connection) =
+        builder.timer(TokioTimer::new()).handshake(stream).await.map_err(Error::Broken)?;
+    tokio::spawn(async move {
+        if let Err(why) = connection.await {
+            tracing::debug!(%to, %why, "a connection to a pod broke");
+        }
+    });
+    Ok(sender)
+}
+
+/// The body of an answer. At its end the connection goes back to the others; dropped before, it is closed.
+pub struct Answer {
+    body: Incoming,
+    home: Option<(Pool, Peer, http1::SendRequest<RequestBody>)>,
+}
+
+impl Answer {
+    fn go_home(&mut self) {
+        let Some((pool, to, sender)) = self.home.take() else { return };
+        let mut idle = pool.0.idle.lock();
+        let kept = idle.entry(to).or_default();
+        if kept.len() < limits::IDLE_PER_POD_MAX {
+            kept.push(Idle { sender, since: Instant::now() });
+        }
+    }
+}
+
+impl Body for Answer {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        let frame = Pin::new(&mut self.body).poll_frame(context);
+        match &frame {
+            Poll::Ready(None) => self.go_home(),
+            Poll::Ready(Some(Ok(_))) if self.body.is_end_stream() => self.go_home(),
+            Poll::Ready(Some(Err(_))) => self.home = None,
+            _ => {}
+        }
+        frame
+    }
+
+    fn is_end_stream(&self) -> bool {
+        // With a connection to give back the end has to be asked for.
+        self.home.is_none() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
