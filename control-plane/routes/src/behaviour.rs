@@ -88,12 +88,12 @@ pub struct Redirect {
     /// The status.
     pub code: u16,
     /// The place.
-    pub to: Place,
+    pub to: RedirectTarget,
 }
 
 /// The target of a redirect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum RedirectTarget {
     /// As written.
     Url(String),
     /// The URL of the request, but for these parts.

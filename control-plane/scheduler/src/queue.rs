@@ -48,7 +48,7 @@ impl Backoff {
 pub type Uid = String;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum SubQueue {
     Active {
         rank: (i64, u64),
     },
@@ -62,7 +62,7 @@ enum Place {
     Taken,
 }
 
-impl Place {
+impl SubQueue {
     /// When a pod becomes active by itself.
     fn due(self) -> Option<Instant> {
         match self {
@@ -75,7 +75,7 @@ impl Place {
 
 #[derive(Debug)]
 struct Waiting {
-    place: Place,
+    place: SubQueue,
     priority: i32,
     failures: u32,
     /// Something helpful happened while the pod was taken: do not park it on what was true before.
@@ -116,12 +116,12 @@ impl Queue {
         match self.waiting.get_mut(uid) {
             Some(known) => {
                 known.priority = priority;
-                if let Place::Parked { .. } = known.place {
+                if let SubQueue::Parked { .. } = known.place {
                     self.activate(uid);
                 }
             }
             None => {
-                let place = Place::Taken;
+                let place = SubQueue::Taken;
                 self.waiting.insert(uid.to_owned(), Waiting { place, priority, failures: 0, helped: false });
                 self.activate(uid);
             }
@@ -130,7 +130,7 @@ impl Queue {
 
     /// A pod needs no node any more.
     pub fn remove(&mut self, uid: &str) {
-        if let Some(Waiting { place: Place::Active { rank }, .. }) = self.waiting.remove(uid) {
+        if let Some(Waiting { place: SubQueue::Active { rank }, .. }) = self.waiting.remove(uid) {
             self.active.remove(&rank);
         }
     }
@@ -138,7 +138,7 @@ impl Queue {
     /// A pod is scheduled now, out of turn.
     pub fn take(&mut self, uid: &str) {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
-        if let Place::Active { rank } = std::mem::replace(&mut waiting.place, Place::Taken) {
+        if let SubQueue::Active { rank } = std::mem::replace(&mut waiting.place, SubQueue::Taken) {
             self.active.remove(&rank);
         }
         waiting.helped = false;
@@ -147,12 +147,12 @@ impl Queue {
     /// A pod gets its turn without a back-off.
     pub fn activate(&mut self, uid: &str) {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
-        if let Place::Active { rank } = waiting.place {
+        if let SubQueue::Active { rank } = waiting.place {
             self.active.remove(&rank);
         }
         self.next += 1;
         let rank = (-i64::from(waiting.priority), self.next);
-        waiting.place = Place::Active { rank };
+        waiting.place = SubQueue::Active { rank };
         waiting.helped = false;
         self.active.insert(rank, uid.to_owned());
     }
@@ -161,7 +161,7 @@ impl Queue {
     pub fn pop(&mut self) -> Option<Uid> {
         let (_, uid) = self.active.pop_first()?;
         if let Some(waiting) = self.waiting.get_mut(&uid) {
-            waiting.place = Place::Taken;
+            waiting.place = SubQueue::Taken;
             waiting.helped = false;
         }
         Some(uid)
@@ -177,9 +177,9 @@ impl Queue {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
         waiting.failures += 1;
         waiting.place = if waiting.helped {
-            Place::BackingOff { until: now + self.backoff.after(waiting.failures) }
+            SubQueue::BackingOff { until: now + self.backoff.after(waiting.failures) }
         } else {
-            Place::Parked { since: now }
+            SubQueue::Parked { since: now }
         };
         self.due = earlier(self.due, waiting.place.due());
     }
@@ -188,7 +188,7 @@ impl Queue {
     pub fn retry(&mut self, uid: &str, now: Instant) {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
         waiting.failures += 1;
-        waiting.place = Place::BackingOff { until: now + self.backoff.after(waiting.failures) };
+        waiting.place = SubQueue::BackingOff { until: now + self.backoff.after(waiting.failures) };
         self.due = earlier(self.due, waiting.place.due());
     }
 
@@ -199,18 +199,20 @@ impl Queue {
 
     /// The same for some of them.
     pub fn help_some(&mut self, now: Instant, is_helped: impl Fn(&str) -> bool) {
-        let can_be_helped = |waiting: &Waiting| matches!(waiting.place, Place::Parked { .. } | Place::Taken);
+        let can_be_helped =
+            |waiting: &Waiting| matches!(waiting.place, SubQueue::Parked { .. } | SubQueue::Taken);
         for (_, waiting) in
             self.waiting.iter_mut().filter(|(uid, waiting)| can_be_helped(waiting) && is_helped(uid))
         {
             match waiting.place {
-                Place::Parked { since } => {
-                    waiting.place =
-                        Place::BackingOff { until: (since + self.backoff.after(waiting.failures)).max(now) };
+                SubQueue::Parked { since } => {
+                    waiting.place = SubQueue::BackingOff {
+                        until: (since + self.backoff.after(waiting.failures)).max(now),
+                    };
                     self.due = earlier(self.due, waiting.place.due());
                 }
-                Place::Taken => waiting.helped = true,
-                Place::Active { .. } | Place::BackingOff { .. } => {}
+                SubQueue::Taken => waiting.helped = true,
+                SubQueue::Active { .. } | SubQueue::BackingOff { .. } => {}
             }
         }
     }

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
 use crate::{cri, limits, probe::http::Get};
 
 /// Where a hook acts.
-pub struct Place<'a> {
+pub struct Target<'a> {
     /// To run commands.
     pub runtime: &'a dyn cri::Runtime,
     /// The container's specification.
@@ -19,18 +19,18 @@ pub struct Place<'a> {
 }
 
 /// Runs a hook to its end. Cancel-safe: a dropped hook simply ends, as far as the container lets it.
-pub async fn run(place: &Place<'_>, hook: &LifecycleHandler) -> Result<(), String> {
+pub async fn run(target: &Target<'_>, hook: &LifecycleHandler) -> Result<(), String> {
     if let Some(action) = &hook.exec {
         let command = action.command.clone().unwrap_or_default();
         let line = command.join(" ");
-        let done = place.runtime.exec_sync(place.container_id, command, 0).await.map_err(|e| e.message)?;
+        let done = target.runtime.exec_sync(target.container_id, command, 0).await.map_err(|e| e.message)?;
         return match done.exit_code {
             0 => Ok(()),
             code => Err(format!("command '{line}' exited with {code}: {}", cri::exec_output(&done))),
         };
     }
     if let Some(action) = &hook.http_get {
-        let get = Get::of(action, place.container, place.pod_ip)?;
+        let get = Get::of(action, target.container, target.pod_ip)?;
         // As upstream: any answer at all means that the hook was heard.
         return get.send("kube-lifecycle/1.36", limits::HTTP_HOOK_TIMEOUT).await.map(|_| ());
     }

@@ -47,7 +47,7 @@ impl Kill {
         let container = spec::container(&self.pod, &self.name).map(|(_, c)| c);
         let hook = container.as_deref().and_then(|c| Some((c, c.lifecycle.as_ref()?.pre_stop.as_ref()?)));
         let Some((container, hook)) = hook.filter(|_| grace_s > 0) else { return grace_s };
-        let place = hook::Place {
+        let target = hook::Target {
             runtime: &*self.shared.runtime,
             container,
             container_id: &self.id,
@@ -55,7 +55,7 @@ impl Kill {
         };
         let begun = tokio::time::Instant::now();
         let limit = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0));
-        match tokio::time::timeout(limit, hook::run(&place, hook)).await {
+        match tokio::time::timeout(limit, hook::run(&target, hook)).await {
             Ok(Ok(())) => {}
             Ok(Err(why)) => {
                 events.container_warning(

@@ -167,8 +167,8 @@ impl Start {
             return Ok(());
         };
         let pod_ip = self.pod_ips.first().map_or("", String::as_str);
-        let place = hook::Place { runtime: &*self.shared.runtime, container, container_id: id, pod_ip };
-        let done = self.cancel.run_until_cancelled(hook::run(&place, hook)).await;
+        let target = hook::Target { runtime: &*self.shared.runtime, container, container_id: id, pod_ip };
+        let done = self.cancel.run_until_cancelled(hook::run(&target, hook)).await;
         match done {
             None => Err(cancelled()),
             Some(Ok(())) => Ok(()),

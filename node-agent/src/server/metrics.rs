@@ -88,9 +88,9 @@ pub async fn of_resources(shared: &Shared) -> String {
 }
 
 /// Namespace, pod and container; a row of a pod has no container.
-type Place = (String, String, Option<String>);
+type SeriesLabels = (String, String, Option<String>);
 /// Where, how much, and when that was so in nanoseconds since 1970.
-type Row = (Place, f64, i64);
+type Row = (SeriesLabels, f64, i64);
 
 fn resources(
     node: Consumption,
@@ -100,7 +100,7 @@ fn resources(
 ) -> String {
     let now = i64::try_from(now.as_nanosecond()).unwrap_or(i64::MAX);
     let nowhere = || (String::new(), String::new(), None);
-    let place = |stat: &v1::ContainerStats| -> Option<Place> {
+    let place = |stat: &v1::ContainerStats| -> Option<SeriesLabels> {
         let label = |key: &str| stat.attributes.as_ref()?.labels.get(key).cloned();
         Some((label(labels::POD_NAMESPACE)?, label(labels::POD_NAME)?, label(labels::CONTAINER_NAME)))
     };
@@ -174,7 +174,7 @@ fn resources(
 
 /// Sums of the containers of each pod, as of the latest of them.
 fn by_pod(rows: &[Row]) -> Vec<Row> {
-    let mut pods: BTreeMap<Place, (f64, i64)> = BTreeMap::new();
+    let mut pods: BTreeMap<SeriesLabels, (f64, i64)> = BTreeMap::new();
     for ((namespace, pod, _), number, at) in rows {
         let sum = pods.entry((namespace.clone(), pod.clone(), None)).or_default();
         *sum = (sum.0 + number, sum.1.max(*at));

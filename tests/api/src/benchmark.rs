@@ -20,7 +20,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::{
     attacks::records::{audit_log, files},
-    place::Place,
+    listeners::Listeners,
     requests::{Body, Server, User, connect},
 };
 
@@ -28,7 +28,7 @@ use crate::{
 struct View<'a> {
     cluster: &'a Cluster,
     server: Server,
-    place: Place,
+    listeners: Listeners,
 }
 
 /// What was seen, or why the check fails.
@@ -75,7 +75,7 @@ const CHECKS: [Check; 33] = [
 
 /// Asks everything, prints the table, and fails if a check does.
 pub fn the_checks_of_the_cis_benchmark_pass(cluster: &Cluster) -> anyhow::Result<()> {
-    let view = View { cluster, server: Server::of(cluster)?, place: Place::of(cluster)? };
+    let view = View { cluster, server: Server::of(cluster)?, listeners: Listeners::of(cluster)? };
     let (mut table, mut failed) = (String::new(), Vec::new());
     for (number, asks, look) in CHECKS {
         let (result, seen) = match look(&view) {
@@ -103,7 +103,7 @@ impl View<'_> {
 
     /// The agent, as if it were the API server.
     fn agent(&self) -> anyhow::Result<Server> {
-        Ok(Server::of(self.cluster)?.at(self.place.agent))
+        Ok(Server::of(self.cluster)?.at(self.listeners.agent))
     }
 
     fn configuration(&self) -> anyhow::Result<Value> {
@@ -173,7 +173,7 @@ fn static_tokens(view: &View<'_>) -> Seen {
 }
 
 fn between_server_and_node(view: &View<'_>) -> Seen {
-    let Place { node, agent, .. } = &view.place;
+    let Listeners { node, agent, .. } = &view.listeners;
     let code = view.admin()?.get(&format!("/api/v1/nodes/{node}/proxy/healthz"))?.code;
     ensure!(code == 200, "the server does not reach the agent: {code}");
     // Only a certificate of the cluster's authority is believed here.
@@ -191,7 +191,7 @@ fn roles(view: &View<'_>) -> Seen {
 }
 
 fn node_restriction(view: &View<'_>) -> Seen {
-    let node = &view.place.node;
+    let node = &view.listeners.node;
     let itself = view.server.user(&format!("system:node:{node}"), &["system:nodes"])?;
     let label = |key: &str| Body::Patch("merge", json!({"metadata": {"labels": {key: "x"}}}));
     let at = |name: &str| format!("PATCH /api/v1/nodes/{name}?dryRun=All");
@@ -299,22 +299,22 @@ fn answers_strangers(view: &View<'_>, address: SocketAddr) -> anyhow::Result<boo
 }
 
 fn store_port(view: &View<'_>) -> Seen {
-    ensure!(!answers_strangers(view, view.place.store)?, "it answers without a certificate");
+    ensure!(!answers_strangers(view, view.listeners.store)?, "it answers without a certificate");
     Ok("no answer without a certificate".into())
 }
 
 fn peer_port(view: &View<'_>) -> Seen {
-    ensure!(!answers_strangers(view, view.place.peer)?, "it answers without a certificate");
+    ensure!(!answers_strangers(view, view.listeners.peer)?, "it answers without a certificate");
     Ok("no answer without a certificate".into())
 }
 
 fn store_authority(view: &View<'_>) -> Seen {
     let admin = view.admin()?;
-    let refused = view.server.block_on(admin.connect(view.place.store));
+    let refused = view.server.block_on(admin.connect(view.listeners.store));
     ensure!(refused.is_err(), "the API's authority has signed its certificate");
     let authority = std::fs::read_to_string(view.data("pki/store-ca.crt"))?;
     let is_heard = view.server.block_on(async {
-        let mut stream = connect(view.place.store, &authority, admin.issued.as_ref()).await?;
+        let mut stream = connect(view.listeners.store, &authority, admin.issued.as_ref()).await?;
         stream.write_all(b"GET /version HTTP/1.1\r\nhost: x\r\n\r\n").await?;
         anyhow::Ok(stream.read(&mut [0; 1]).await.is_ok_and(|length| length > 0))
     });
@@ -345,7 +345,7 @@ fn tls_of_api(view: &View<'_>) -> Seen {
 }
 
 fn tls_of_agent(view: &View<'_>) -> Seen {
-    refuses_old_tls(view.place.agent)
+    refuses_old_tls(view.listeners.agent)
 }
 
 fn encryption(view: &View<'_>) -> Seen {
@@ -410,7 +410,8 @@ fn listening(pid: u64) -> anyhow::Result<Vec<u16>> {
 fn ports(view: &View<'_>) -> Seen {
     let pid = view.cluster.status()?["servers"][0]["pid"].as_u64().context("no process")?;
     let found = listening(pid)?;
-    let mut expected = [view.place.api, view.place.store, view.place.peer].map(|address| address.port());
+    let mut expected =
+        [view.listeners.api, view.listeners.store, view.listeners.peer].map(|address| address.port());
     expected.sort_unstable();
     ensure!(found == expected, "{found:?} instead of {expected:?}");
     Ok("the server has the ports of API and store only".into())
@@ -445,7 +446,7 @@ fn audit_policy(view: &View<'_>) -> Seen {
 }
 
 fn node_files(view: &View<'_>) -> Seen {
-    let node = view.data("agents").join(&view.place.node).join("pki");
+    let node = view.data("agents").join(&view.listeners.node).join("pki");
     Ok(format!("{}, {}", are_closed(&node, ".key", 0)?, are_closed(&node, ".crt", 0o044)?))
 }
 
@@ -472,11 +473,11 @@ fn is_shut(address: SocketAddr, port: u16) -> Seen {
 }
 
 fn agent_read_only(view: &View<'_>) -> Seen {
-    is_shut(view.place.agent, 10255)
+    is_shut(view.listeners.agent, 10255)
 }
 
 fn proxy_metrics(view: &View<'_>) -> Seen {
-    is_shut(view.place.agent, 10249)
+    is_shut(view.listeners.agent, 10249)
 }
 
 fn default_account(view: &View<'_>) -> Seen {

@@ -2,5 +2,5 @@
 
 pub mod attacks;
 pub mod benchmark;
-pub mod place;
+pub mod listeners;
 pub mod requests;

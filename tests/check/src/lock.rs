@@ -17,7 +17,7 @@ pub struct Held {
 
 /// A key that stands in the queue for the lock: the oldest that lives holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct LockKey {
     /// The revision that created it.
     pub token: i64,
     /// The revision that deleted it, if one did.
@@ -67,7 +67,7 @@ pub enum Fault {
         /// The write.
         write: Guarded,
         /// Who held the lock then, if anybody did.
-        holder: Option<Place>,
+        holder: Option<LockKey>,
     },
     /// A lease ended before its time.
     #[error("{lease:?} ended too early")]
@@ -94,9 +94,9 @@ pub fn check(holders: &[Held]) -> Result<(), Fault> {
 }
 
 /// Checks that each write was made by the one who held the lock at its revision.
-pub fn check_writes(places: &[Place], writes: &[Guarded]) -> Result<(), Fault> {
+pub fn check_writes(places: &[LockKey], writes: &[Guarded]) -> Result<(), Fault> {
     for write in writes {
-        let lives = |place: &&Place| {
+        let lives = |place: &&LockKey| {
             place.token < write.revision && place.gone.is_none_or(|gone| gone > write.revision)
         };
         let holder = places.iter().filter(lives).min_by_key(|place| place.token).copied();
@@ -126,7 +126,7 @@ pub struct Known {
     /// Who was sure to hold it, and when.
     pub holders: Vec<Held>,
     /// The keys in its queue.
-    pub places: Vec<Place>,
+    pub places: Vec<LockKey>,
     /// What was written under its protection.
     pub writes: Vec<Guarded>,
     /// The leases of those keys.

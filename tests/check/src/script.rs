@@ -37,7 +37,7 @@
 
 use crate::kv::{Action, Answer, Call, Cell};
 use crate::linear::Timed;
-use crate::lock::{Guarded, Held, Known, Lease, Place};
+use crate::lock::{Guarded, Held, Known, Lease, LockKey};
 use crate::log::{Change, ChangeLog};
 use crate::watch::{Kinds, Message, Watcher};
 
@@ -86,7 +86,7 @@ fn about_lock(line: &str, known: &mut Known) -> Option<()> {
         ["key", span] => {
             let (token, gone) = span.split_once("..")?;
             let gone = if gone.is_empty() { None } else { Some(gone.parse().ok()?) };
-            known.places.push(Place { token: token.parse().ok()?, gone });
+            known.places.push(LockKey { token: token.parse().ok()?, gone });
         }
         ["wrote", token, at] => {
             let revision = at.strip_prefix('@')?.parse().ok()?;

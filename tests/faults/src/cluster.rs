@@ -50,7 +50,7 @@ impl Default for Layout {
 
 /// Where a member can be.
 #[derive(Default)]
-struct Place {
+struct Slot {
     process: Option<Child>,
     disk: Option<SmallDisk>,
     powered_disk: Option<PoweredDisk>,
@@ -78,7 +78,7 @@ pub struct Cluster {
     /// What is between them, if anything is.
     pub proxies: Option<Proxies>,
     // Dropped before the directory, in which their disks are mounted.
-    places: Vec<Place>,
+    places: Vec<Slot>,
     layout: Layout,
     directory: tempfile::TempDir,
     program: PathBuf,
@@ -126,7 +126,7 @@ impl Cluster {
         let network = Network::new(layout.places)?;
         let proxies =
             if layout.proxied { Some(Proxies::start(&network, layout.places).await?) } else { None };
-        let places = (0..layout.places).map(|_| Place::default()).collect();
+        let places = (0..layout.places).map(|_| Slot::default()).collect();
         let mut cluster = Self { network, proxies, places, layout, directory, program: program()?, shim };
         for at in 0..layout.places {
             if layout.small_disks {
@@ -150,7 +150,7 @@ impl Cluster {
 
     /// The places whose members are to serve.
     pub fn members(&self) -> Vec<usize> {
-        let taken = |place: &Place| place.state != State::Vacant;
+        let taken = |place: &Slot| place.state != State::Vacant;
         self.places.iter().enumerate().filter(|(_, place)| taken(place)).map(|(at, _)| at).collect()
     }
 

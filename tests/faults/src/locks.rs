@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use check::lock::{self, Guarded, Known, Place};
+use check::lock::{self, Guarded, Known, LockKey};
 use proto::etcd::etcdserverpb as pb;
 use proto::etcd::mvccpb;
 use tokio::task::JoinSet;
@@ -74,7 +74,7 @@ async fn judge(scene: &mut Scene, notes: &Notes) -> anyhow::Result<()> {
 }
 
 /// The lives of the keys in the queue, and what was written by those who thought they held the lock.
-fn history(events: &[mvccpb::Event]) -> anyhow::Result<(Vec<Place>, Vec<Guarded>)> {
+fn history(events: &[mvccpb::Event]) -> anyhow::Result<(Vec<LockKey>, Vec<Guarded>)> {
     let (mut places, mut open, mut writes) = (Vec::new(), BTreeMap::<Bytes, i64>::new(), Vec::new());
     for event in events {
         let kv = event.kv.as_ref().context("an event without a key")?;
@@ -84,12 +84,12 @@ fn history(events: &[mvccpb::Event]) -> anyhow::Result<(Vec<Place>, Vec<Guarded>
             writes.push(Guarded { token, revision: kv.mod_revision });
         } else if deleted {
             let token = open.remove(&kv.key).context("a key was deleted that never was")?;
-            places.push(Place { token, gone: Some(kv.mod_revision) });
+            places.push(LockKey { token, gone: Some(kv.mod_revision) });
         } else if kv.create_revision == kv.mod_revision && kv.key != END {
             open.insert(kv.key.clone(), kv.create_revision);
         }
     }
-    places.extend(open.into_values().map(|token| Place { token, gone: None }));
+    places.extend(open.into_values().map(|token| LockKey { token, gone: None }));
     Ok((places, writes))
 }
 

@@ -163,7 +163,7 @@ pub fn resources(context: &Context, group: &str, version: &str) -> Result<Respon
 }
 
 fn entries(row: &Resource) -> Vec<ApiResource<'_>> {
-    let stored = row.place.as_ref().map(|place| storage_version_hash(&place.kind));
+    let stored = row.location.as_ref().map(|location| storage_version_hash(&location.kind));
     let mut out = vec![ApiResource {
         name: row.plural.clone(),
         singular_name: &row.singular,

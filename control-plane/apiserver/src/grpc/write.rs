@@ -32,7 +32,7 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
             return token(call, &target, body).await;
         }
         let row = gateway.registry.catalog().get(&target.scope.resource).cloned();
-        if let Some(row) = row.filter(|row| row.place.is_none() && target.subresource.is_empty()) {
+        if let Some(row) = row.filter(|row| row.location.is_none() && target.subresource.is_empty()) {
             let answer = review::answer(gateway, &call.who, &target.scope.namespace, &row, body).await?;
             return serde_json::to_vec(&answer).map(Bytes::from).map_err(Status::internal);
         }

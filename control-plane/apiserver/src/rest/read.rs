@@ -9,7 +9,7 @@ use crate::{gateway::Context, reply::Response, resource_metrics};
 /// Reads one object or subresource.
 pub async fn get(context: &Context, row: &Resource) -> Result<Response, Status> {
     let wanted = object::wanted(context, row)?;
-    if row.place.is_none() {
+    if row.location.is_none() {
         return match row.group.as_str() {
             resource_metrics::GROUP => metrics::get(context, row, wanted).await,
             _ => components::get(context, row, wanted).await,
@@ -24,7 +24,7 @@ pub async fn get(context: &Context, row: &Resource) -> Result<Response, Status> 
 pub async fn list(context: &Context, row: &Resource) -> Result<Response, Status> {
     let wanted = object::wanted(context, row)?;
     let options = options::list(&context.query)?;
-    if row.place.is_none() {
+    if row.location.is_none() {
         return match row.group.as_str() {
             resource_metrics::GROUP => metrics::list(context, row, wanted).await,
             _ => components::list(context, row, wanted).await,

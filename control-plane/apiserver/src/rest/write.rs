@@ -17,7 +17,7 @@ pub async fn create(context: &Context, row: &Resource, incoming: Incoming) -> Re
     let wanted = object::wanted(context, row)?;
     let mut options = write_options(context, "CreateOptions")?;
     let decoded = decode(context, row, incoming, &mut options).await?;
-    if row.place.is_none() {
+    if row.location.is_none() {
         let answer =
             review::answer(&context.gateway, &context.who, &context.what.namespace, row, decoded.value)
                 .await?;
@@ -204,7 +204,7 @@ async fn decode(
 ) -> Result<body::Decoded, Status> {
     let bytes = body::read(incoming).await?;
     let kind = row.subresource(&context.what.subresource).map_or_else(|| row.gvk(), |sub| sub.kind.clone());
-    let decoded = if bytes.is_empty() && (row.place.is_none() || context.what.is_token_request()) {
+    let decoded = if bytes.is_empty() && (row.location.is_none() || context.what.is_token_request()) {
         serde_json::json!({}).into()
     } else {
         let decoded = body::decode(&context.headers, &kind, &bytes, options.field_validation)?;

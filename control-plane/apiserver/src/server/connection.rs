@@ -13,7 +13,7 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
-use super::{connection_limits::Place, tls::Settings};
+use super::{connection_limits::ConnectionPermit, tls::Settings};
 use crate::{
     authn::{Identity, Peer},
     gateway::Gateway,
@@ -27,26 +27,26 @@ pub struct Connection {
     pub peer: Peer,
     /// The other end, if it came by network.
     pub remote: Option<SocketAddr>,
-    place: Option<Place>,
+    permit: Option<ConnectionPermit>,
 }
 
 impl Connection {
     /// One in memory, with an identity of its own.
     pub fn local(who: Identity) -> Self {
-        Self { peer: Peer::Fixed(who), remote: None, place: None }
+        Self { peer: Peer::Fixed(who), remote: None, permit: None }
     }
 
     /// A request was authenticated.
     pub fn belongs_to(&self, who: &Identity) {
-        if let Some(place) = self.place.as_ref().filter(|_| !who.is_anonymous()) {
-            place.belongs_to(&who.caller.user);
+        if let Some(permit) = self.permit.as_ref().filter(|_| !who.is_anonymous()) {
+            permit.belongs_to(&who.caller.user);
         }
     }
 
     /// Waits until the place is needed for another connection.
     async fn lost(&self) {
-        match &self.place {
-            Some(place) => place.lost().await,
+        match &self.permit {
+            Some(permit) => permit.lost().await,
             None => std::future::pending().await,
         }
     }
@@ -58,14 +58,14 @@ pub async fn serve_tls(
     tls: Arc<Settings>,
     stream: TcpStream,
     remote: SocketAddr,
-    place: Place,
+    permit: ConnectionPermit,
 ) {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%remote, %error, "setting TCP_NODELAY");
     }
     let shaken = tokio::select! {
         shaken = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, tls.acceptor.accept(stream)) => shaken,
-        () = place.lost() => return,
+        () = permit.lost() => return,
     };
     let stream = match shaken {
         Ok(Ok(stream)) => stream,
@@ -73,7 +73,7 @@ pub async fn serve_tls(
         Err(_) => return tracing::debug!(%remote, "the TLS handshake took too long"),
     };
     let peer = tls.peer(stream.get_ref().1.peer_certificates().unwrap_or_default());
-    let connection = Connection { peer, remote: Some(remote), place: Some(place) };
+    let connection = Connection { peer, remote: Some(remote), permit: Some(permit) };
     if let Peer::Certificate(who) = &connection.peer {
         connection.belongs_to(who);
     }

@@ -66,7 +66,7 @@ impl Connections {
     }
 
     /// A place for a new connection. Another stranger may lose theirs.
-    pub fn enter(self: &Arc<Self>, remote: IpAddr) -> Place {
+    pub fn enter(self: &Arc<Self>, remote: IpAddr) -> ConnectionPermit {
         let (address, closed) = (network(remote), CancellationToken::new());
         let mut state = self.state.lock();
         let id = state.next;
@@ -79,13 +79,13 @@ impl Connections {
         {
             closed.cancel();
         }
-        Place { connections: Arc::clone(self), address, id, closed, user: OnceLock::new() }
+        ConnectionPermit { connections: Arc::clone(self), address, id, closed, user: OnceLock::new() }
     }
 }
 
 /// The place of an open connection, given back when dropped.
 #[derive(Debug)]
-pub struct Place {
+pub struct ConnectionPermit {
     connections: Arc<Connections>,
     address: IpAddr,
     id: u64,
@@ -94,7 +94,7 @@ pub struct Place {
     user: OnceLock<String>,
 }
 
-impl Place {
+impl ConnectionPermit {
     /// The client has said who it is. What it says later changes nothing.
     pub fn belongs_to(&self, user: &str) {
         if self.user.get().is_some() {
@@ -120,7 +120,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut state = self.connections.state.lock();
         match self.user.get().filter(|user| !user.is_empty()) {
@@ -154,8 +154,8 @@ mod tests {
         [10, 0, 0, last].into()
     }
 
-    fn is_lost(place: &Place) -> bool {
-        place.closed.is_cancelled()
+    fn is_lost(permit: &ConnectionPermit) -> bool {
+        permit.closed.is_cancelled()
     }
 
     #[test]
@@ -196,7 +196,7 @@ mod tests {
     fn one_user_cannot_take_the_places_of_all() {
         let connections = Connections::new(limits::CONNECTIONS_MAX - 4);
         let places: Vec<_> = (0..5).map(|_| connections.enter(address(1))).collect();
-        places[..4].iter().for_each(|place| place.belongs_to("ann"));
+        places[..4].iter().for_each(|permit| permit.belongs_to("ann"));
         places[4].belongs_to("bob");
         assert_eq!(connections.state.lock().known, HashMap::from([("ann".into(), 2), ("bob".into(), 1)]));
     }

@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use crate::{environment::Environment, limits, pods, written::Written};
 
 /// A volume and a node.
-type Place = (String, String);
+type AttachmentKey = (String, String);
 
 /// PersistentVolumes by what nodes call them.
 const BY_NAME: &str = "attached name";
@@ -48,9 +48,9 @@ struct Controller {
     drivers: Informer<CSIDriver>,
     written: Written,
     /// Since when nodes have kept what no pod wants.
-    unwanted: Mutex<HashMap<Place, Timestamp>>,
+    unwanted: Mutex<HashMap<AttachmentKey, Timestamp>>,
     /// Nodes whose pods have heard that others have the volume.
-    refused: Mutex<HashSet<Place>>,
+    refused: Mutex<HashSet<AttachmentKey>>,
     /// One writes to a Node at a time.
     telling: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }

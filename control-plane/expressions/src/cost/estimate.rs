@@ -10,7 +10,7 @@ use crate::types::{Form, Schema, Type};
 
 /// Where a value comes from in the schema.
 #[derive(Clone, Debug, Default)]
-enum Place {
+enum Origin {
     /// Made by the expression.
     #[default]
     Nowhere,
@@ -30,7 +30,7 @@ struct Entries {
 #[derive(Debug)]
 struct Local {
     name: String,
-    place: Place,
+    place: Origin,
     size: Option<Range>,
     entries: Option<Entries>,
 }
@@ -42,7 +42,7 @@ struct Estimator<'c> {
     variables: &'c [(String, Type)],
     sizes: Vec<Option<Range>>,
     entries: Vec<Option<Entries>>,
-    places: Vec<Place>,
+    places: Vec<Origin>,
     locals: Vec<Local>,
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn estimate(node: &Node, checked: &Checked, variables: &[(String, Typ
         variables,
         sizes: vec![None; count],
         entries: vec![None; count],
-        places: vec![Place::Nowhere; count],
+        places: vec![Origin::Nowhere; count],
         locals: Vec::new(),
     };
     estimator.cost(node)
@@ -96,19 +96,19 @@ impl Estimator<'_> {
         Range::exactly(1)
     }
 
-    fn known(&self, schema: Option<Arc<Schema>>) -> Place {
-        schema.map_or(Place::Lost, Place::Known)
+    fn known(&self, schema: Option<Arc<Schema>>) -> Origin {
+        schema.map_or(Origin::Lost, Origin::Known)
     }
 
-    fn below(&self, place: &Place, step: impl FnOnce(&Schema) -> Option<Arc<Schema>>) -> Place {
+    fn below(&self, place: &Origin, step: impl FnOnce(&Schema) -> Option<Arc<Schema>>) -> Origin {
         match place {
-            Place::Nowhere => self.known(self.root.clone()),
-            Place::Lost => Place::Lost,
-            Place::Known(schema) => self.known(step(schema)),
+            Origin::Nowhere => self.known(self.root.clone()),
+            Origin::Lost => Origin::Lost,
+            Origin::Known(schema) => self.known(step(schema)),
         }
     }
 
-    fn place(&self, node: &Node) -> Place {
+    fn place(&self, node: &Node) -> Origin {
         if let Kind::Ident(name) = &node.kind
             && let Some(local) = self.local(name)
         {
@@ -162,7 +162,7 @@ impl Estimator<'_> {
         if let Some(size) = literal_size(node) {
             return Some(size);
         }
-        if let Place::Known(schema) = self.place(node) {
+        if let Origin::Known(schema) = self.place(node) {
             let size = Range { min: 0, max: schema.size_max };
             self.sizes[node.id] = Some(size);
             return Some(size);
@@ -182,7 +182,7 @@ impl Estimator<'_> {
 
     fn operand(&mut self, node: &Node) -> Operand {
         let elements = match self.place(node) {
-            Place::Known(schema) => match &schema.form {
+            Origin::Known(schema) => match &schema.form {
                 Form::List { items, .. } => Some(Range { min: 0, max: items.size_max }),
                 _ => None,
             },

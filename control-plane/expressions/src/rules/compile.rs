@@ -20,8 +20,13 @@ const REASONS: [&str; 4] =
 pub(super) fn compile(schema: &Json, stored: bool) -> (Node, Vec<Cause>) {
     let mut compiler = Compiler { stored, ..Compiler::default() };
     let of = Arc::new(Schema::structural(schema, true));
-    let place =
-        Place { path: ROOT.to_owned(), cardinality: Some(1), uncorrelatable: None, counts: true, depth: 0 };
+    let place = SchemaPosition {
+        path: ROOT.to_owned(),
+        cardinality: Some(1),
+        uncorrelatable: None,
+        counts: true,
+        depth: 0,
+    };
     let node = compiler.visit(schema, schema, &of, &place);
     let Compiler { mut schema_faults, faults, total, .. } = compiler;
     schema_faults.extend(faults);
@@ -40,7 +45,7 @@ struct Compiler {
 
 /// Where in the schema a node is.
 #[derive(Clone)]
-struct Place {
+struct SchemaPosition {
     path: String,
     /// How many values of the node an object can have.
     cardinality: Option<u64>,
@@ -51,7 +56,7 @@ struct Place {
     depth: usize,
 }
 
-impl Place {
+impl SchemaPosition {
     fn below(&self, schema: &Json, path: String) -> Self {
         Self {
             path,
@@ -64,7 +69,13 @@ impl Place {
 
 impl Compiler {
     /// The rules of `validation`, whose values are described by `node`. Both are the same, except within `allOf`.
-    fn visit(&mut self, validation: &Json, node: &Json, schema: &Arc<Schema>, place: &Place) -> Node {
+    fn visit(
+        &mut self,
+        validation: &Json,
+        node: &Json,
+        schema: &Arc<Schema>,
+        place: &SchemaPosition,
+    ) -> Node {
         let before = self.schema_faults.len();
         let mut compiled = Node {
             schema: schema.clone(),
@@ -81,7 +92,7 @@ impl Compiler {
         compiled.fields = self.fields(validation, node, schema, place);
         for (at, part) in validation["allOf"].as_array().into_iter().flatten().enumerate() {
             let path = format!("{}.allOf[{at}]", place.path);
-            let place = Place { path, counts: false, depth: place.depth + 1, ..place.clone() };
+            let place = SchemaPosition { path, counts: false, depth: place.depth + 1, ..place.clone() };
             let part = self.visit(part, node, schema, &place);
             compiled.all_of.extend(Some(part).filter(|part| !part.is_empty()));
         }
@@ -96,7 +107,13 @@ impl Compiler {
         compiled
     }
 
-    fn inner(&mut self, validation: &Json, node: &Json, schema: &Schema, place: &Place) -> Option<Box<Node>> {
+    fn inner(
+        &mut self,
+        validation: &Json,
+        node: &Json,
+        schema: &Schema,
+        place: &SchemaPosition,
+    ) -> Option<Box<Node>> {
         let (name, of) = match &schema.form {
             Form::List { items, .. } => ("items", items),
             Form::Map { values } => ("additionalProperties", values),
@@ -118,7 +135,7 @@ impl Compiler {
         validation: &Json,
         node: &Json,
         schema: &Schema,
-        place: &Place,
+        place: &SchemaPosition,
     ) -> BTreeMap<String, Node> {
         let mut fields = BTreeMap::new();
         let Form::Object(object) = &schema.form else { return fields };
@@ -136,7 +153,13 @@ impl Compiler {
         fields
     }
 
-    fn rules(&mut self, rules: &[Json], node: &Json, schema: &Arc<Schema>, place: &Place) -> Vec<Rule> {
+    fn rules(
+        &mut self,
+        rules: &[Json],
+        node: &Json,
+        schema: &Arc<Schema>,
+        place: &SchemaPosition,
+    ) -> Vec<Rule> {
         if rules.is_empty() {
             return Vec::new();
         }
@@ -168,7 +191,7 @@ impl Compiler {
         path: &str,
         node: &Json,
         environment: &Environment,
-        place: &Place,
+        place: &SchemaPosition,
     ) -> Rule {
         let text = |name: &str| json[name].as_str().unwrap_or_default().to_owned();
         let compiled = Expression::compile(&text("rule"), environment, &Type::Bool);
@@ -227,7 +250,7 @@ fn schema_bytes(environment: &Environment) -> u64 {
 }
 
 /// A rule may read `oldSelf` only where the value can be found again in the object before.
-fn old_fault(rule: &Rule, json: &Json, path: &str, place: &Place) -> Option<Cause> {
+fn old_fault(rule: &Rule, json: &Json, path: &str, place: &SchemaPosition) -> Option<Cause> {
     if rule.reads_old() {
         let above = place.uncorrelatable.as_ref()?;
         let message =

@@ -27,13 +27,13 @@ pub(crate) fn to_served(row: &Resource, object: &mut Value) {
 /// Makes an object that `row` serves what is stored.
 pub(crate) fn to_stored(row: &Resource, object: &mut Value) {
     let is_ours = matches!(row.conversion, Conversion::Builtin) && row.is_converted();
-    let Some(place) = row.place.as_ref().filter(|_| is_ours) else { return };
+    let Some(location) = row.location.as_ref().filter(|_| is_ours) else { return };
     match (row.group.as_str(), row.version.as_str()) {
         ("events.k8s.io", _) => event::to_core(object),
         ("autoscaling", "v1") => scaler_to_v2(object),
         _ => {}
     }
-    set(object, &["apiVersion"], place.kind.api_version());
+    set(object, &["apiVersion"], location.kind.api_version());
 }
 
 /// What a selectable field that `row` serves is called in the stored version, when it has another name there.

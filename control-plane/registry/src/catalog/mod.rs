@@ -30,7 +30,7 @@ pub struct Subresource {
 
 /// Where the objects of a resource are kept. Several versions, and even groups, may share one place.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct StorageLocation {
     /// What new objects say they are. Custom resources may have older ones beside them, in other versions.
     pub kind: GroupVersionKind,
     /// Key prefix in the store, with a slash at the end: `/registry/apps/deployments/`.
@@ -43,7 +43,7 @@ pub struct Place {
     pub declared_at: i64,
 }
 
-impl Place {
+impl StorageLocation {
     /// The place of a built-in resource.
     pub fn new(kind: GroupVersionKind, prefix: String, selectable: Arc<[Selectable]>) -> Self {
         Self { kind, prefix, selectable, declared: None, declared_at: 0 }
@@ -97,7 +97,7 @@ pub struct Resource {
     /// What else can be asked of an object.
     pub subresources: Vec<Subresource>,
     /// Where objects are kept; `None` for reviews, which the transport answers.
-    pub place: Option<Place>,
+    pub location: Option<StorageLocation>,
     /// Fields by which objects can be selected in this version, besides name and namespace.
     pub selectable: Arc<[Selectable]>,
     /// How objects come here from their stored version.
@@ -193,10 +193,9 @@ impl Resource {
     /// Whether objects may be stored in another version than this row serves.
     pub fn is_converted(&self) -> bool {
         self.is_custom()
-            || self
-                .place
-                .as_ref()
-                .is_some_and(|place| place.kind.group != self.group || place.kind.version != self.version)
+            || self.location.as_ref().is_some_and(|location| {
+                location.kind.group != self.group || location.kind.version != self.version
+            })
     }
 
     /// Whether a verb of discovery is served.
@@ -292,9 +291,9 @@ impl rows::Row {
         let (stored_group, stored_version) = self.stored.unwrap_or((group, version));
         let strategy = strategy::of(stored_group, self.plural);
         let selectable: Arc<[Selectable]> = strategy.selectable().into();
-        let place = self.is_stored().then(|| {
+        let location = self.is_stored().then(|| {
             let kind = GroupVersionKind::new(stored_group, stored_version, self.kind);
-            Place::new(kind, prefix(stored_group, self.plural), Arc::clone(&selectable))
+            StorageLocation::new(kind, prefix(stored_group, self.plural), Arc::clone(&selectable))
         });
         Resource {
             group: group.into(),
@@ -308,7 +307,7 @@ impl rows::Row {
             categories: owned(self.categories),
             verbs: owned(self.verbs),
             subresources: subresources.collect(),
-            place,
+            location,
             selectable,
             conversion: Conversion::Builtin,
             scale: None,

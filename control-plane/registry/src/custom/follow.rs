@@ -150,8 +150,8 @@ impl Follower {
     async fn forget(&mut self, name: &str) {
         let Some(known) = self.known.remove(name) else { return };
         self.publish();
-        if let Some(place) = known.rows.first().and_then(|row| row.place.as_ref()) {
-            self.core.storage.forget(place);
+        if let Some(location) = known.rows.first().and_then(|row| row.location.as_ref()) {
+            self.core.storage.forget(location);
         }
         // Its names are free for others of its group.
         let group = text(&known.brief, "/spec/group").to_owned();

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::resource::CustomResource;
 use crate::{
     Resource, Subresource,
-    catalog::{Conversion, Place, ScalePaths, Schema, maturity, prefix},
+    catalog::{Conversion, ScalePaths, Schema, StorageLocation, maturity, prefix},
     strategy::{
         Particulars, Selectable,
         definition::storage_version,
@@ -51,7 +51,7 @@ pub(super) fn rows(definition: &Value, at: i64) -> Vec<Arc<Resource>> {
             selectable.push(field);
         }
     }
-    let place = Place {
+    let location = StorageLocation {
         kind: kind(stored),
         prefix: prefix(group, plural),
         selectable: selectable.into(),
@@ -66,7 +66,7 @@ pub(super) fn rows(definition: &Value, at: i64) -> Vec<Arc<Resource>> {
         items(names.get(field)).filter_map(|name| name.as_str().map(str::to_owned)).collect()
     };
     let served = versions().filter(|version| version["served"] == true).filter_map(|version| {
-        let schema = match (&place.declared, text(version, "/name") == stored) {
+        let schema = match (&location.declared, text(version, "/name") == stored) {
             (Some(declared), true) => declared.clone(),
             _ => schema(version)?,
         };
@@ -90,7 +90,7 @@ pub(super) fn rows(definition: &Value, at: i64) -> Vec<Arc<Resource>> {
             categories: texts("categories"),
             verbs: verbs.iter().map(|verb| (*verb).to_owned()).collect(),
             subresources: subresources(&own, version),
-            place: Some(place.clone()),
+            location: Some(location.clone()),
             selectable: own_fields.collect(),
             conversion: conversion.clone(),
             scale: scale.clone(),

@@ -23,11 +23,11 @@ use super::{
     snapshot::{Objects, Snapshot, key},
     watchers::Watchers,
 };
-use crate::{catalog::Place, contract::Encoded, limits};
+use crate::{catalog::StorageLocation, contract::Encoded, limits};
 
 /// The cache of one place.
 pub(crate) struct Cache {
-    pub(crate) place: Place,
+    pub(crate) location: StorageLocation,
     state: Mutex<State>,
     filled: watch::Sender<bool>,
 }
@@ -90,8 +90,8 @@ pub(crate) enum Begin {
 }
 
 impl Cache {
-    pub(super) fn new(place: Place) -> Self {
-        Self { place, state: Mutex::default(), filled: watch::Sender::new(false) }
+    pub(super) fn new(location: StorageLocation) -> Self {
+        Self { location, state: Mutex::default(), filled: watch::Sender::new(false) }
     }
 
     /// Whether there is something to read.
@@ -220,7 +220,7 @@ impl Cache {
     /// Decodes a stored object. A value that is not ours is logged and treated as absent: it must not stop the
     /// others from being served.
     pub(crate) fn object(&self, kv: &KeyValue) -> Option<Arc<Encoded>> {
-        let decoded = codec::decode(&kv.value, kv.mod_revision.0, &self.place.selectable);
+        let decoded = codec::decode(&kv.value, kv.mod_revision.0, &self.location.selectable);
         match decoded.and_then(|object| self.complete(object)) {
             Ok(object) => Some(object),
             Err(why) => {
@@ -233,7 +233,7 @@ impl Cache {
     /// What is declared of a custom resource today holds for objects that were written before, too: defaults are given
     /// when an object is read, once for all readers.
     fn complete(&self, object: Arc<Encoded>) -> Result<Arc<Encoded>, codec::Error> {
-        let Some(schema) = &self.place.declared else { return Ok(object) };
+        let Some(schema) = &self.location.declared else { return Ok(object) };
         let stored: Value = serde_json::from_slice(&object.json)?;
         let mut tree = stored.clone();
         schema::apply_defaults(schema.table(), schema.ty, &mut tree);
@@ -242,12 +242,12 @@ impl Cache {
         }
         // Canonical again: the resource version comes first in the metadata, where a deletion replaces it.
         let encoded = codec::encode(&tree).map_err(|why| codec::Error::Complete(why.message))?;
-        codec::decode(&encoded, object.revision, &self.place.selectable)
+        codec::decode(&encoded, object.revision, &self.location.selectable)
     }
 
     /// The key within the resource.
     pub(crate) fn name_of(&self, key: &[u8]) -> Arc<str> {
-        let rest = key.get(self.place.prefix.len()..).unwrap_or_default();
+        let rest = key.get(self.location.prefix.len()..).unwrap_or_default();
         String::from_utf8_lossy(rest).into()
     }
 

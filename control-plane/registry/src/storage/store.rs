@@ -16,7 +16,7 @@ use super::{
     horizon::Horizon,
     snapshot::{Objects, Snapshot, key},
 };
-use crate::{catalog::Place, contract::Encoded, limits};
+use crate::{catalog::StorageLocation, contract::Encoded, limits};
 
 /// Everything below the verbs. Cheap to clone.
 #[derive(Clone)]
@@ -67,17 +67,17 @@ impl Storage {
     }
 
     /// The cache of a place; its filling begins on first use, and anew when the place is declared anew.
-    pub(crate) fn cache(&self, place: &Place) -> Arc<Cache> {
-        let fits = |cache: &&Arc<Cache>| cache.place.declared_at >= place.declared_at;
-        if let Some(cache) = self.caches.by_prefix.read().get(place.prefix.as_bytes()).filter(fits) {
+    pub(crate) fn cache(&self, location: &StorageLocation) -> Arc<Cache> {
+        let fits = |cache: &&Arc<Cache>| cache.location.declared_at >= location.declared_at;
+        if let Some(cache) = self.caches.by_prefix.read().get(location.prefix.as_bytes()).filter(fits) {
             return Arc::clone(cache);
         }
         let mut caches = self.caches.by_prefix.write();
-        if let Some(cache) = caches.get(place.prefix.as_bytes()).filter(fits) {
+        if let Some(cache) = caches.get(location.prefix.as_bytes()).filter(fits) {
             return Arc::clone(cache);
         }
-        let cache = Arc::new(Cache::new(place.clone()));
-        let before = caches.insert(place.prefix.as_bytes().into(), Arc::clone(&cache));
+        let cache = Arc::new(Cache::new(location.clone()));
+        let before = caches.insert(location.prefix.as_bytes().into(), Arc::clone(&cache));
         drop(caches);
         if let Some(before) = before {
             before.reset();
@@ -93,8 +93,8 @@ impl Storage {
     }
 
     /// Gives back the memory of a place that is served no longer.
-    pub(crate) fn forget(&self, place: &Place) {
-        let cache = self.caches.by_prefix.write().remove(place.prefix.as_bytes());
+    pub(crate) fn forget(&self, location: &StorageLocation) {
+        let cache = self.caches.by_prefix.write().remove(location.prefix.as_bytes());
         if let Some(cache) = cache {
             cache.reset();
         }
@@ -156,14 +156,14 @@ impl Storage {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Arc<Encoded>>, Status> {
-        let read = Range::new(KeyRange::Key(self.key(&cache.place, namespace, name)));
+        let read = Range::new(KeyRange::Key(self.key(&cache.location, namespace, name)));
         let found = self.request(self.kv.range(read)).await?;
         Ok(found.kvs.first().and_then(|kv| cache.object(kv)))
     }
 
     /// The store's key of an object.
-    pub(crate) fn key(&self, place: &Place, namespace: &str, name: &str) -> Bytes {
-        let mut out = place.prefix.clone();
+    pub(crate) fn key(&self, location: &StorageLocation, namespace: &str, name: &str) -> Bytes {
+        let mut out = location.prefix.clone();
         out.push_str(&key(namespace, name));
         out.into()
     }
@@ -228,7 +228,7 @@ impl Storage {
             drop(reached);
             let ticket = cache.begin_filling();
             let mut objects = Objects::new();
-            let read = self.scan(&cache.place.prefix, "", Revision(0), |kv| {
+            let read = self.scan(&cache.location.prefix, "", Revision(0), |kv| {
                 if let Some(object) = cache.object(kv) {
                     objects.insert(cache.name_of(&kv.key), object);
                 }
@@ -239,12 +239,14 @@ impl Storage {
                     Filling::Done | Filling::Superseded => return,
                     Filling::Overflowed => {
                         tracing::warn!(
-                            prefix = cache.place.prefix,
+                            prefix = cache.location.prefix,
                             "too much changed while reading; reading again"
                         );
                     }
                 },
-                Err(why) => tracing::debug!(prefix = cache.place.prefix, %why, "cannot read the store yet"),
+                Err(why) => {
+                    tracing::debug!(prefix = cache.location.prefix, %why, "cannot read the store yet")
+                }
             }
             tokio::time::sleep(pause).await;
             pause = next_pause(pause);

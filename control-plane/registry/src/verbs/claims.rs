@@ -101,7 +101,7 @@ impl Core {
 
     fn holders<'h>(&self, held: &'h Held) -> [(String, &'h crate::Snapshot); 2] {
         let addresses = crate::catalog::prefix("networking.k8s.io", "ipaddresses");
-        [(addresses, &held.addresses), (super::core::ports_place().prefix, &held.ports)]
+        [(addresses, &held.addresses), (super::core::ports_location().prefix, &held.ports)]
     }
 
     async fn take_missing(&self, claim: &Claim, holder: &Value) -> Result<(), Status> {
@@ -134,7 +134,7 @@ impl Core {
     fn claim_key(&self, claim: &Claim) -> bytes::Bytes {
         let prefix = match claim {
             Claim::Address(_) => crate::catalog::prefix("networking.k8s.io", "ipaddresses"),
-            Claim::Port(_) => super::core::ports_place().prefix,
+            Claim::Port(_) => super::core::ports_location().prefix,
         };
         format!("{prefix}{}", claim.name()).into()
     }

@@ -106,8 +106,10 @@ impl Write<'_> {
 
     /// The schema of the objects that the verbs work on.
     fn stored_schema(&self) -> Option<Schema> {
-        match self.row.place.as_ref() {
-            Some(place) if self.row.is_converted() && !self.row.is_custom() => Schema::builtin(&place.kind),
+        match self.row.location.as_ref() {
+            Some(location) if self.row.is_converted() && !self.row.is_custom() => {
+                Schema::builtin(&location.kind)
+            }
             _ => self.row.schema.clone(),
         }
     }
@@ -208,9 +210,9 @@ impl Write<'_> {
     /// it is how upstream tells people to bring objects up to date.
     pub(super) async fn is_up_to_date(&self, current: &Encoded, old: &Value) -> Result<bool, Status> {
         let storage = &self.core.storage;
-        let has_version = match &self.row.place {
-            Some(place) if self.row.is_custom() => {
-                codec::says_version(&current.json, &place.kind.api_version())
+        let has_version = match &self.row.location {
+            Some(location) if self.row.is_custom() => {
+                codec::says_version(&current.json, &location.kind.api_version())
             }
             _ => true,
         };
@@ -218,8 +220,8 @@ impl Write<'_> {
     }
 
     fn key(&self, object: &Value) -> Result<Bytes, Status> {
-        let place = self.row.place.as_ref().ok_or_else(Status::no_such_resource)?;
-        Ok(self.core.storage.key(place, meta::namespace(object), meta::name(object)))
+        let location = self.row.location.as_ref().ok_or_else(Status::no_such_resource)?;
+        Ok(self.core.storage.key(location, meta::namespace(object), meta::name(object)))
     }
 
     /// What the caller is shown of what was stored.

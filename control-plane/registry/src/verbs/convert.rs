@@ -36,8 +36,10 @@ impl Core {
 
     /// The reverse: what is written to the store.
     pub(super) async fn to_be_stored(&self, row: &Resource, object: Value) -> Result<Value, Status> {
-        match &row.place {
-            Some(place) if row.is_custom() => self.as_version(row, object, &place.kind.api_version()).await,
+        match &row.location {
+            Some(location) if row.is_custom() => {
+                self.as_version(row, object, &location.kind.api_version()).await
+            }
             _ => Ok(object),
         }
     }
@@ -103,7 +105,7 @@ impl Core {
         places: Vec<usize>,
     ) -> Result<(), Status> {
         let version: Arc<str> = row.api_version().into();
-        let declared_at = row.place.as_ref().map_or(0, |place| place.declared_at);
+        let declared_at = row.location.as_ref().map_or(0, |location| location.declared_at);
         let mut missing = Vec::new();
         for at in places {
             let wish = Wish { version: Arc::clone(&version), declared_at, json: objects[at].json.clone() };

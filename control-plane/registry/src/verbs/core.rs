@@ -15,7 +15,7 @@ use crate::{
         self, Lookup, policies,
         webhooks::{Configured, Half},
     },
-    catalog::{self, Place},
+    catalog::{self, StorageLocation},
     contract::Encoded,
     limits,
     outbound::{Authorization, Webhooks},
@@ -43,9 +43,9 @@ pub(crate) struct Core {
 }
 
 /// Where node ports are held.
-pub(crate) fn ports_place() -> Place {
+pub(crate) fn ports_location() -> StorageLocation {
     let kind = api::GroupVersionKind::new("ranges", "v1", "NodePort");
-    Place::new(kind, catalog::prefix("ranges", "nodeports"), Arc::default())
+    StorageLocation::new(kind, catalog::prefix("ranges", "nodeports"), Arc::default())
 }
 
 impl Core {
@@ -85,11 +85,11 @@ impl Core {
 
     /// Its place and cache; resources without storage have none.
     pub(crate) fn cache(&self, row: &Resource) -> Result<Arc<Cache>, Status> {
-        let place = row
-            .place
+        let location = row
+            .location
             .as_ref()
             .ok_or_else(|| Status::method_not_allowed(&row.group_resource(), "this verb"))?;
-        Ok(self.storage.cache(place))
+        Ok(self.storage.cache(location))
     }
 
     /// The cache of a built-in resource.
@@ -100,7 +100,7 @@ impl Core {
 
     /// The cache of held node ports.
     pub(crate) fn ports(&self) -> Arc<Cache> {
-        self.storage.cache(&ports_place())
+        self.storage.cache(&ports_location())
     }
 
     /// How writes end: for real, or as if.
@@ -179,9 +179,9 @@ impl Lookup for Core {
     }
 
     fn equivalents(&self, row: &Resource, subresource: &str) -> Vec<Arc<Resource>> {
-        let Some(place) = &row.place else { return Vec::new() };
+        let Some(location) = &row.location else { return Vec::new() };
         let is_same = |other: &Resource| {
-            other.place.as_ref().is_some_and(|other| other.prefix == place.prefix)
+            other.location.as_ref().is_some_and(|other| other.prefix == location.prefix)
                 && (other.version != row.version || other.group != row.group)
                 && (subresource.is_empty() || other.subresource(subresource).is_some())
         };

@@ -29,7 +29,7 @@ pub(crate) async fn create(
             return binding::bind(core, caller, target, body, options).await;
         }
         ("", "pods", "eviction") => return eviction::evict(core, caller, target, body, options).await,
-        (_, _, "") if row.place.is_some() && row.serves("create") => {}
+        (_, _, "") if row.location.is_some() && row.serves("create") => {}
         _ => return Err(Status::method_not_allowed(&row.group_resource(), "create")),
     }
     check_scope(&row, &target.scope.namespace, false)?;

@@ -158,7 +158,7 @@ pub(crate) async fn delete(
     options: &WriteOptions,
 ) -> Result<Deletion, Status> {
     let row = core.row(&target.scope)?;
-    if row.place.is_none() || !row.serves("delete") || !target.subresource.is_empty() {
+    if row.location.is_none() || !row.serves("delete") || !target.subresource.is_empty() {
         return Err(Status::method_not_allowed(&row.group_resource(), "delete"));
     }
     check_scope(&row, &target.scope.namespace, true)?;

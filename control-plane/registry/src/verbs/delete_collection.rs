@@ -24,7 +24,7 @@ pub(crate) async fn delete_collection(
     write: &WriteOptions,
 ) -> Result<Listed, Status> {
     let row = core.row(scope)?;
-    if row.place.is_none() || !row.serves("deletecollection") {
+    if row.location.is_none() || !row.serves("deletecollection") {
         return Err(Status::method_not_allowed(&row.group_resource(), "deletecollection"));
     }
     let wish = delete::Wish::parse(&delete_options)?;

@@ -27,6 +27,6 @@ pub(super) async fn side(core: &Core, fence: Option<&Fence>, fresh: bool) -> Res
     if text(&lease, "/spec/holderIdentity") != fence.holder || transitions != fence.transitions {
         return Err(lost());
     }
-    let key = core.storage.key(&cache.place, &fence.namespace, &fence.name);
+    let key = core.storage.key(&cache.location, &fence.namespace, &fence.name);
     Ok(Side { compare: vec![Compare::mod_revision(key, Revision(found.revision))], ops: Vec::new() })
 }

@@ -9,7 +9,7 @@ use super::{Core, core::check_scope, facet::Facet};
 pub(crate) async fn get(core: &Core, target: &Target, resource_version: &str) -> Result<Bytes, Status> {
     let row = core.row(&target.scope)?;
     let facet = Facet::of(&row, &target.subresource)?;
-    if row.place.is_none() || !row.serves("get") {
+    if row.location.is_none() || !row.serves("get") {
         return Err(Status::method_not_allowed(&row.group_resource(), "get"));
     }
     check_scope(&row, &target.scope.namespace, true)?;

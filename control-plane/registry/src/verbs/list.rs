@@ -16,7 +16,7 @@ use crate::{
 /// See [`crate::Registry::list`].
 pub(crate) async fn list(core: &Core, scope: &Scope, options: &ListOptions) -> Result<Listed, Status> {
     let row = core.row(scope)?;
-    if row.place.is_none() || !row.serves("list") {
+    if row.location.is_none() || !row.serves("list") {
         return Err(Status::method_not_allowed(&row.group_resource(), "list"));
     }
     check_scope(&row, &scope.namespace, false)?;
@@ -198,7 +198,7 @@ async fn at_revision(
         "" => String::new(),
         namespace => format!("{namespace}/"),
     };
-    let prefix = format!("{}{namespace}", cache.place.prefix);
+    let prefix = format!("{}{namespace}", cache.location.prefix);
     let start = position.start.strip_prefix(&namespace).unwrap_or_default();
     let mut items = Vec::new();
     let mut next = None;

@@ -35,7 +35,7 @@ pub(crate) async fn patch(
 ) -> Result<Written, Status> {
     let row = core.row(&target.scope)?;
     let facet = Facet::of(&row, &target.subresource)?;
-    if row.place.is_none() || !row.serves("patch") {
+    if row.location.is_none() || !row.serves("patch") {
         return Err(Status::method_not_allowed(&row.group_resource(), "patch"));
     }
     check_scope(&row, &target.scope.namespace, true)?;

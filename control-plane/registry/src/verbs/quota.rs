@@ -143,7 +143,7 @@ fn side(
     let (mut side, mut changed) = (Side::default(), Vec::new());
     for (Known { revision, mut object }, used) in quotas.into_iter().zip(costs) {
         let name = api::meta::name(&object).to_owned();
-        let key = core.storage.key(&cache.place, namespace, &name);
+        let key = core.storage.key(&cache.location, namespace, &name);
         side.compare.push(Compare::mod_revision(key.clone(), Revision(revision)));
         let Some(used) = used else { continue };
         set(&mut object, &["status", "used"], used.to_value());

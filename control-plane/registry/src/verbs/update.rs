@@ -26,7 +26,7 @@ pub(crate) async fn update(
 ) -> Result<Written, Status> {
     let row = core.row(&target.scope)?;
     let facet = Facet::of(&row, &target.subresource)?;
-    if row.place.is_none() || !row.serves("update") {
+    if row.location.is_none() || !row.serves("update") {
         return Err(Status::method_not_allowed(&row.group_resource(), "update"));
     }
     check_scope(&row, &target.scope.namespace, true)?;

@@ -20,7 +20,7 @@ pub(crate) async fn watch(
     options: &WatchOptions,
 ) -> Result<WatchStream, Status> {
     let row = core.row(scope)?;
-    if row.place.is_none() || !row.serves("watch") {
+    if row.location.is_none() || !row.serves("watch") {
         return Err(Status::method_not_allowed(&row.group_resource(), "watch"));
     }
     check_scope(&row, &scope.namespace, false)?;

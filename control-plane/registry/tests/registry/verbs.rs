@@ -153,7 +153,7 @@ async fn every_stored_kind_can_be_listed_and_its_row_is_complete() {
     for row in catalog.rows() {
         // Metrics are defined outside of Kubernetes' own API.
         assert!(row.schema.is_some() || row.group == "metrics.k8s.io", "{row:?} has no schema");
-        if row.place.is_some() {
+        if row.location.is_some() {
             let scope = api::objects::Scope { resource: row.gvr(), namespace: String::new() };
             assert!(
                 world

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::kinds::{ObjectRef, RouteRule};
 use crate::{
     backends::{Fraction, Target},
-    behaviour::{Behaviour, HeaderChanges, Place, Redirect, Retry, Rewrite, Timeouts},
+    behaviour::{Behaviour, HeaderChanges, Redirect, RedirectTarget, Retry, Rewrite, Timeouts},
     cors::Cors,
     limits,
 };
@@ -139,8 +139,12 @@ fn redirect(of: &Value) -> Result<Redirect, String> {
     let text = |name: &str| of[name].as_str().map(str::to_owned);
     let port = of["port"].as_u64().and_then(|port| u16::try_from(port).ok());
     let code = of["statusCode"].as_u64().and_then(|code| u16::try_from(code).ok()).unwrap_or(302);
-    let to =
-        Place::Parts { scheme: text("scheme"), host: text("hostname"), port, path: new_path(&of["path"])? };
+    let to = RedirectTarget::Parts {
+        scheme: text("scheme"),
+        host: text("hostname"),
+        port,
+        path: new_path(&of["path"])?,
+    };
     Ok(Redirect { code, to })
 }
 

@@ -9,7 +9,7 @@ use crate::{
     access::Access,
     affinity::Affinity,
     backends::Fraction,
-    behaviour::{Behaviour, HeaderChanges, Place, Redirect, Rewrite, Timeouts},
+    behaviour::{Behaviour, HeaderChanges, Redirect, RedirectTarget, Rewrite, Timeouts},
     canary::Canary,
     cors::Cors,
     table::{Text, regex},
@@ -95,7 +95,7 @@ fn behaviour(of: &mut Annotations<'_>) -> Behaviour {
 }
 
 fn redirect(of: &mut Annotations<'_>, name: &str, usual_code: u16) -> Option<Redirect> {
-    let to = of.read(name, |url| is_header(url).then(|| Place::Url(url.to_owned())))?;
+    let to = of.read(name, |url| is_header(url).then(|| RedirectTarget::Url(url.to_owned())))?;
     let code =
         of.read(&format!("{name}-code"), |code| code.parse().ok().filter(|code| (300..400).contains(code)));
     Some(Redirect { code: code.unwrap_or(usual_code), to })

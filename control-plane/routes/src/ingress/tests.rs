@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    behaviour::{Place, Redirect},
+    behaviour::{Redirect, RedirectTarget},
     fixtures::{get, headers, lookup, object, outcome, read, rule, with_backends},
     gateway,
 };
@@ -105,7 +105,10 @@ fn annotations_are_followed_or_named() {
     let of = &rule(&plan, 80, "a.io/").unwrap().behaviour;
     assert_eq!((of.refusal, of.redirects_to_tls, of.body_max), (None, false, Some(8 << 20)));
     assert_eq!(of.timeouts.answer, Some(Duration::from_secs(3600)));
-    assert_eq!(of.redirect, Some(Redirect { code: 308, to: Place::Url("https://example.com".into()) }));
+    assert_eq!(
+        of.redirect,
+        Some(Redirect { code: 308, to: RedirectTarget::Url("https://example.com".into()) })
+    );
     assert_eq!(of.access.allowed, ["10.0.0.0/8", "192.0.2.1/32"].map(|range| range.parse().unwrap()));
     assert_eq!(of.access.limits.rates[1].map(|rate| (rate.interval.as_secs(), rate.burst)), Some((2, 150)));
     assert!(!of.cors.as_ref().unwrap().allows_credentials, "not to every site on the internet");

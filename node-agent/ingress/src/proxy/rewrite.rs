@@ -2,7 +2,7 @@
 
 use http::{Uri, uri::PathAndQuery};
 use routes::{
-    behaviour::{Place, Rewrite},
+    behaviour::{RedirectTarget, Rewrite},
     path,
     table::Path,
 };
@@ -27,12 +27,14 @@ pub struct Origin<'a> {
 }
 
 /// Where a client is sent.
-pub fn location(own: Origin<'_>, by: &Path, to: &Place, uri: &Uri) -> String {
+pub fn location(own: Origin<'_>, by: &Path, to: &RedirectTarget, uri: &Uri) -> String {
     let (scheme, host, port, path) = match to {
-        Place::Url(url) => {
+        RedirectTarget::Url(url) => {
             return url.replace("$request_uri", uri.path_and_query().map_or("/", PathAndQuery::as_str));
         }
-        Place::Parts { scheme, host, port, path } => (scheme.as_deref(), host.as_deref(), port, path),
+        RedirectTarget::Parts { scheme, host, port, path } => {
+            (scheme.as_deref(), host.as_deref(), port, path)
+        }
     };
     let usual = |scheme: &str| if scheme == "https" { 443 } else { 80 };
     // Another scheme means its usual port, unless one is named.
@@ -113,7 +115,7 @@ mod tests {
     #[test]
     fn redirects_keep_what_they_do_not_change() {
         let own = Origin { scheme: "http", host: "x.io", port: 8080 };
-        let to = |scheme: Option<&str>, port, path| Place::Parts {
+        let to = |scheme: Option<&str>, port, path| RedirectTarget::Parts {
             scheme: scheme.map(str::to_owned),
             host: None,
             port,
@@ -123,8 +125,8 @@ mod tests {
             (to(Some("https"), None, None), "https://x.io/a/b?c"),
             (to(None, None, None), "http://x.io:8080/a/b?c"),
             (to(None, Some(80), Some(Rewrite::Prefix("/z".into()))), "http://x.io/z/b?c"),
-            (Place::Url("/new".into()), "/new"),
-            (Place::Url("https://y.io$request_uri".into()), "https://y.io/a/b?c"),
+            (RedirectTarget::Url("/new".into()), "/new"),
+            (RedirectTarget::Url("https://y.io$request_uri".into()), "https://y.io/a/b?c"),
         ] {
             assert_eq!(location(own, &Path::prefix("/a"), &place, &"/a/b?c".parse().unwrap()), expect);
         }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::pods::{container, pod, run};
 use crate::{
-    place::Place,
+    listeners::Listeners,
     requests::{Body, Server, attempts},
 };
 
@@ -63,7 +63,7 @@ pub fn the_server_asks_nothing_of_itself(cluster: &Cluster) -> anyhow::Result<()
 }
 
 /// What the API server says to somebody on the node.
-fn version(place: &Place, cluster: &Cluster) -> anyhow::Result<String> {
+fn version(place: &Listeners, cluster: &Cluster) -> anyhow::Result<String> {
     let namespace = File::open(format!("/run/netns/{}", place.namespace))?;
     let ask = || {
         // Only this thread moves.
@@ -77,7 +77,7 @@ fn version(place: &Place, cluster: &Cluster) -> anyhow::Result<String> {
 
 /// A Service that claims the API server's address (CVE-2020-8554), and a pod that claims the port of its agent.
 pub fn traffic_goes_where_it_belongs(cluster: &Cluster) -> anyhow::Result<()> {
-    let place = Place::of(cluster)?;
+    let place = Listeners::of(cluster)?;
     ensure!(version(&place, cluster)?.contains("kontiki"), "the node does not reach the API");
     let mut thief = pod("thief", &[container("c", "exec /bin/hello", &Value::Null)], &Value::Null);
     thief["metadata"]["labels"] = json!({"app": "thief"});

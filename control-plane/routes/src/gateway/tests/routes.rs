@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::{backends::Fraction, behaviour::Place, port::Port};
+use crate::{backends::Fraction, behaviour::RedirectTarget, port::Port};
 
 fn web(routes: Vec<Arc<HTTPRoute>>) -> Objects {
     Objects { http_routes: routes, ..objects(json!({"listeners": [listener("web", "HTTP", 80, "")]})) }
@@ -135,7 +135,7 @@ fn filters_timeouts_and_retries_are_read() {
     let redirect = of("/to").redirect.as_ref().unwrap();
     assert_eq!(
         (redirect.code, &redirect.to),
-        (307, &Place::Parts { scheme: Some("https".into()), host: None, port: None, path: None })
+        (307, &RedirectTarget::Parts { scheme: Some("https".into()), host: None, port: None, path: None })
     );
     let parts = of("/mirror")
         .mirrors

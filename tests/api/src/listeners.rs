@@ -7,7 +7,7 @@ use harness::Cluster;
 use serde_json::Value;
 
 /// The first server and the first node.
-pub struct Place {
+pub struct Listeners {
     /// The API, as nodes reach it.
     pub api: SocketAddr,
     /// The etcd API of the store.
@@ -22,7 +22,7 @@ pub struct Place {
     pub node: String,
 }
 
-impl Place {
+impl Listeners {
     /// Reads the plan of a cluster that has nodes.
     pub fn of(cluster: &Cluster) -> anyhow::Result<Self> {
         let plan = std::fs::read(cluster.data_dir().join("cluster.json"))?;
