@@ -91,10 +91,18 @@ pub struct Options {
     pub authentication_config: Option<PathBuf>,
     /// Bearer tokens with their users, as kube-apiserver's `--token-auth-file`; it is read once.
     pub token_auth_file: Option<PathBuf>,
+    /// A token webhook, and proxies that name the user in headers; none.
+    pub delegated_authentication: apiserver::authn::delegated::Options,
+    /// Who is asked what somebody may do, such as a webhook: an `AuthorizationConfiguration`. The rules for nodes and RBAC when not set.
+    pub authorization_config: Option<PathBuf>,
+    /// Seats that the priority levels of this server share; 600.
+    pub concurrency_limit: usize,
     /// What is recorded of requests, and where; by default in `audit/audit.log` in `data_dir`.
     pub audit: apiserver::audit::Options,
     /// Whether this server stands for election as scheduler.
     pub scheduler: bool,
+    /// Profiles and extenders of the scheduler: a `KubeSchedulerConfiguration`, read once. Give all servers the same.
+    pub scheduler_config: Option<PathBuf>,
     /// Whether this server stands for election as controller manager.
     pub controllers: bool,
     /// Seconds that others wait for a silent scheduler or controller manager, at least 3. Writes are fenced, so a
@@ -133,8 +141,12 @@ impl Default for Options {
             encryption_provider_config: None,
             authentication_config: None,
             token_auth_file: None,
+            delegated_authentication: apiserver::authn::delegated::Options::default(),
+            authorization_config: None,
+            concurrency_limit: apiserver::limits::CONCURRENCY_LIMIT,
             audit: apiserver::audit::Options::default(),
             scheduler: true,
+            scheduler_config: None,
             controllers: true,
             leadership_s: 3,
             node_grace_s: 40,
@@ -233,6 +245,7 @@ impl ControlPlane {
         }
         options.check_ranges().map_err(Error::Options)?;
         virtual_ip::check(&options).map_err(Error::Options)?;
+        let scheduling = crate::scheduling::options(options.scheduler_config.as_deref())?;
         let pki = Pki::open(&options.authorities())?;
         let stop = CancellationToken::new();
         let mut parts = JoinSet::new();
@@ -289,7 +302,7 @@ impl ControlPlane {
             let context = context(&options, &api, "kube-scheduler", &stop);
             let election = scheduler_election(&options.name, options.leadership_s);
             parts.spawn(async move {
-                lead_scheduler(election, context).await;
+                lead_scheduler(election, scheduling, context).await;
                 ("the scheduler", Ok(()))
             });
         }
@@ -399,11 +412,16 @@ fn context(options: &Options, api: &apiserver::Handle, name: &str, stop: &Cancel
 }
 
 /// Runs the scheduler while this server leads.
-pub(crate) async fn lead_scheduler(options: election::Options, context: Context) {
+pub(crate) async fn lead_scheduler(
+    options: election::Options,
+    scheduling: scheduler::Options,
+    context: Context,
+) {
     let (objects, stop) = (Arc::clone(&context.objects), context.shutdown.clone());
     let term = |fence, term| {
         let context = context.for_term(fence, term);
-        async move { scheduler::Scheduling::default().run(context).await }
+        let plugin = scheduler::Scheduling::new(scheduling.clone());
+        async move { plugin.run(context).await }
     };
     Elector::new(objects, options).run_while_leading(stop, term).await;
 }
@@ -545,6 +563,9 @@ fn api_options(options: &Options, pki: &Pki) -> Result<apiserver::Options, Error
         }),
         authentication_config: options.authentication_config.clone(),
         token_auth_file: options.token_auth_file.clone(),
+        delegated_authentication: options.delegated_authentication.clone(),
+        authorization_config: options.authorization_config.clone(),
+        concurrency_limit: options.concurrency_limit,
         audit,
         ..apiserver::Options::default()
     })

@@ -31,6 +31,7 @@ mod presence;
 pub mod program;
 mod ranges;
 pub mod roles;
+mod scheduling;
 mod virtual_ip;
 
 pub use agent::Agent;

@@ -10,7 +10,7 @@
 //! | `replicaset` | Pods of ReplicaSets and ReplicationControllers |
 //! | `endpoints` | EndpointSlices and Endpoints of Services |
 //! | `endpointslicemirroring` | EndpointSlices of Endpoints that people write themselves |
-//! | `loadbalancer` | addresses of Services of type LoadBalancer: those of the nodes |
+//! | `loadbalancer` | addresses of Services of type LoadBalancer, of the nodes or from pools; statuses of Ingresses and Gateways |
 //! | `namespace` | the content of namespaces that end |
 //! | `certificates` | approval and signatures of requests for certificates of the cluster |
 //! | `serviceaccount` | the default account and root certificate of each namespace |
@@ -30,6 +30,8 @@
 //! | `ephemeralvolume` | claims for the generic ephemeral volumes of pods |
 //! | `volumeprotection` | the finalizers of claims in use and volumes that are bound |
 //! | `volumeexpand` | the growth of volumes whose claims ask for more |
+//! | `resourceclaim` | ResourceClaims from templates, and the release of their devices |
+//! | `devicetainteviction` | pods whose devices are tainted |
 //! | `podgc` | pods nobody else removes |
 //! | `resourcequota` | what is enforced and used of ResourceQuotas |
 //! | `clusterrole` | rules of ClusterRoles that collect those of others |
@@ -45,6 +47,7 @@ mod clusterrole;
 mod cronjob;
 mod daemonset;
 mod deployment;
+mod devicetainteviction;
 mod disruption;
 mod endpoints;
 mod endpointslicemirroring;
@@ -72,6 +75,7 @@ mod podcontrol;
 mod podgc;
 mod pods;
 mod replicaset;
+mod resourceclaim;
 mod resourcequota;
 mod run;
 mod serviceaccount;

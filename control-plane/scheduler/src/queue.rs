@@ -23,11 +23,32 @@ pub const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// A parked pod is tried again after this, whatever happened. kube-scheduler's default.
 pub const PARKED_MAX: Duration = Duration::from_secs(300);
 
+/// How long a pod waits between tries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Backoff {
+    /// After the first failure; doubles each time.
+    pub min: Duration,
+    /// At most.
+    pub max: Duration,
+}
+
+impl Default for Backoff {
+    fn default() -> Self {
+        Self { min: BACKOFF_MIN, max: BACKOFF_MAX }
+    }
+}
+
+impl Backoff {
+    fn after(self, failures: u32) -> Duration {
+        self.min.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(self.max)
+    }
+}
+
 /// Identity of a waiting pod.
 pub type Uid = String;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum SubQueue {
     Active {
         rank: (i64, u64),
     },
@@ -41,9 +62,20 @@ enum Place {
     Taken,
 }
 
+impl SubQueue {
+    /// When a pod becomes active by itself.
+    fn due(self) -> Option<Instant> {
+        match self {
+            Self::BackingOff { until } => Some(until),
+            Self::Parked { since } => Some(since + PARKED_MAX),
+            Self::Active { .. } | Self::Taken => None,
+        }
+    }
+}
+
 #[derive(Debug)]
 struct Waiting {
-    place: Place,
+    place: SubQueue,
     priority: i32,
     failures: u32,
     /// Something helpful happened while the pod was taken: do not park it on what was true before.
@@ -57,9 +89,17 @@ pub struct Queue {
     /// Highest priority first, then oldest.
     active: BTreeMap<(i64, u64), Uid>,
     next: u64,
+    backoff: Backoff,
+    /// No pod is due before this, so that most ticks need not look at any. `None` if none is parked or backs off.
+    due: Option<Instant>,
 }
 
 impl Queue {
+    /// An empty queue.
+    pub fn new(backoff: Backoff) -> Self {
+        Self { backoff, ..Self::default() }
+    }
+
     /// How many pods wait, wherever.
     pub fn len(&self) -> usize {
         self.waiting.len()
@@ -76,12 +116,12 @@ impl Queue {
         match self.waiting.get_mut(uid) {
             Some(known) => {
                 known.priority = priority;
-                if let Place::Parked { .. } = known.place {
+                if let SubQueue::Parked { .. } = known.place {
                     self.activate(uid);
                 }
             }
             None => {
-                let place = Place::Taken;
+                let place = SubQueue::Taken;
                 self.waiting.insert(uid.to_owned(), Waiting { place, priority, failures: 0, helped: false });
                 self.activate(uid);
             }
@@ -90,19 +130,29 @@ impl Queue {
 
     /// A pod needs no node any more.
     pub fn remove(&mut self, uid: &str) {
-        if let Some(Waiting { place: Place::Active { rank }, .. }) = self.waiting.remove(uid) {
+        if let Some(Waiting { place: SubQueue::Active { rank }, .. }) = self.waiting.remove(uid) {
             self.active.remove(&rank);
         }
     }
 
-    fn activate(&mut self, uid: &str) {
+    /// A pod is scheduled now, out of turn.
+    pub fn take(&mut self, uid: &str) {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
-        if let Place::Active { rank } = waiting.place {
+        if let SubQueue::Active { rank } = std::mem::replace(&mut waiting.place, SubQueue::Taken) {
+            self.active.remove(&rank);
+        }
+        waiting.helped = false;
+    }
+
+    /// A pod gets its turn without a back-off.
+    pub fn activate(&mut self, uid: &str) {
+        let Some(waiting) = self.waiting.get_mut(uid) else { return };
+        if let SubQueue::Active { rank } = waiting.place {
             self.active.remove(&rank);
         }
         self.next += 1;
         let rank = (-i64::from(waiting.priority), self.next);
-        waiting.place = Place::Active { rank };
+        waiting.place = SubQueue::Active { rank };
         waiting.helped = false;
         self.active.insert(rank, uid.to_owned());
     }
@@ -111,7 +161,7 @@ impl Queue {
     pub fn pop(&mut self) -> Option<Uid> {
         let (_, uid) = self.active.pop_first()?;
         if let Some(waiting) = self.waiting.get_mut(&uid) {
-            waiting.place = Place::Taken;
+            waiting.place = SubQueue::Taken;
             waiting.helped = false;
         }
         Some(uid)
@@ -127,17 +177,19 @@ impl Queue {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
         waiting.failures += 1;
         waiting.place = if waiting.helped {
-            Place::BackingOff { until: now + backoff(waiting.failures) }
+            SubQueue::BackingOff { until: now + self.backoff.after(waiting.failures) }
         } else {
-            Place::Parked { since: now }
+            SubQueue::Parked { since: now }
         };
+        self.due = earlier(self.due, waiting.place.due());
     }
 
     /// Binding failed: try again after a back-off.
     pub fn retry(&mut self, uid: &str, now: Instant) {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
         waiting.failures += 1;
-        waiting.place = Place::BackingOff { until: now + backoff(waiting.failures) };
+        waiting.place = SubQueue::BackingOff { until: now + self.backoff.after(waiting.failures) };
+        self.due = earlier(self.due, waiting.place.due());
     }
 
     /// Nodes or placed pods changed in a way that may help: parked pods are tried again after their back-off.
@@ -147,43 +199,47 @@ impl Queue {
 
     /// The same for some of them.
     pub fn help_some(&mut self, now: Instant, is_helped: impl Fn(&str) -> bool) {
-        for (_, waiting) in self.waiting.iter_mut().filter(|(uid, _)| is_helped(uid)) {
+        let can_be_helped =
+            |waiting: &Waiting| matches!(waiting.place, SubQueue::Parked { .. } | SubQueue::Taken);
+        for (_, waiting) in
+            self.waiting.iter_mut().filter(|(uid, waiting)| can_be_helped(waiting) && is_helped(uid))
+        {
             match waiting.place {
-                Place::Parked { since } => {
-                    waiting.place = Place::BackingOff { until: (since + backoff(waiting.failures)).max(now) };
+                SubQueue::Parked { since } => {
+                    waiting.place = SubQueue::BackingOff {
+                        until: (since + self.backoff.after(waiting.failures)).max(now),
+                    };
+                    self.due = earlier(self.due, waiting.place.due());
                 }
-                Place::Taken => waiting.helped = true,
-                Place::Active { .. } | Place::BackingOff { .. } => {}
+                SubQueue::Taken => waiting.helped = true,
+                SubQueue::Active { .. } | SubQueue::BackingOff { .. } => {}
             }
         }
     }
 
     /// Activates what has waited long enough; answers when to call again.
     pub fn tick(&mut self, now: Instant) -> Option<Instant> {
+        if self.due.is_none_or(|at| at > now) {
+            return self.due;
+        }
         let mut due = Vec::new();
-        let mut next: Option<Instant> = None;
+        self.due = None;
         for (uid, waiting) in &self.waiting {
-            let at = match waiting.place {
-                Place::BackingOff { until } => until,
-                Place::Parked { since } => since + PARKED_MAX,
-                Place::Active { .. } | Place::Taken => continue,
-            };
-            if at <= now {
-                due.push(uid.clone());
-            } else {
-                next = Some(next.map_or(at, |other| other.min(at)));
+            match waiting.place.due() {
+                Some(at) if at <= now => due.push(uid.clone()),
+                later => self.due = earlier(self.due, later),
             }
         }
         due.sort();
         for uid in due {
             self.activate(&uid);
         }
-        next
+        self.due
     }
 }
 
-fn backoff(failures: u32) -> Duration {
-    BACKOFF_MIN.saturating_mul(1 << failures.saturating_sub(1).min(8)).min(BACKOFF_MAX)
+fn earlier(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
+    a.into_iter().chain(b).min()
 }
 
 #[cfg(test)]
@@ -230,7 +286,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn backoff_doubles_up_to_its_bound() {
-        let waits: Vec<u64> = (1..=6).map(|n| backoff(n).as_secs()).collect();
+        let waits: Vec<u64> = (1..=6).map(|n| Backoff::default().after(n).as_secs()).collect();
         assert_eq!(waits, [1, 2, 4, 8, 10, 10]);
     }
 

@@ -11,12 +11,11 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
 };
-use tokio_rustls::TlsAcceptor;
 use tokio_util::task::TaskTracker;
 
-use super::connection_limits::Place;
+use super::{connection_limits::ConnectionPermit, tls::Settings};
 use crate::{
-    authn::{Identity, Peer, x509},
+    authn::{Identity, Peer},
     gateway::Gateway,
     limits,
 };
@@ -28,26 +27,26 @@ pub struct Connection {
     pub peer: Peer,
     /// The other end, if it came by network.
     pub remote: Option<SocketAddr>,
-    place: Option<Place>,
+    permit: Option<ConnectionPermit>,
 }
 
 impl Connection {
     /// One in memory, with an identity of its own.
     pub fn local(who: Identity) -> Self {
-        Self { peer: Peer::Fixed(who), remote: None, place: None }
+        Self { peer: Peer::Fixed(who), remote: None, permit: None }
     }
 
     /// A request was authenticated.
     pub fn belongs_to(&self, who: &Identity) {
-        if let Some(place) = self.place.as_ref().filter(|_| !who.is_anonymous()) {
-            place.belongs_to(&who.caller.user);
+        if let Some(permit) = self.permit.as_ref().filter(|_| !who.is_anonymous()) {
+            permit.belongs_to(&who.caller.user);
         }
     }
 
     /// Waits until the place is needed for another connection.
     async fn lost(&self) {
-        match &self.place {
-            Some(place) => place.lost().await,
+        match &self.permit {
+            Some(permit) => permit.lost().await,
             None => std::future::pending().await,
         }
     }
@@ -56,29 +55,25 @@ impl Connection {
 /// Performs the handshake and serves until either side closes, or the place is lost.
 pub async fn serve_tls(
     gateway: Arc<Gateway>,
-    acceptor: TlsAcceptor,
+    tls: Arc<Settings>,
     stream: TcpStream,
     remote: SocketAddr,
-    place: Place,
+    permit: ConnectionPermit,
 ) {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%remote, %error, "setting TCP_NODELAY");
     }
     let shaken = tokio::select! {
-        shaken = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, acceptor.accept(stream)) => shaken,
-        () = place.lost() => return,
+        shaken = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, tls.acceptor.accept(stream)) => shaken,
+        () = permit.lost() => return,
     };
     let stream = match shaken {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return tracing::debug!(%remote, %error, "the TLS handshake failed"),
         Err(_) => return tracing::debug!(%remote, "the TLS handshake took too long"),
     };
-    let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let peer = match certificate.and_then(|leaf| x509::identity(leaf)) {
-        Some(who) => Peer::Certificate(who),
-        None => Peer::Unknown,
-    };
-    let connection = Connection { peer, remote: Some(remote), place: Some(place) };
+    let peer = tls.peer(stream.get_ref().1.peer_certificates().unwrap_or_default());
+    let connection = Connection { peer, remote: Some(remote), permit: Some(permit) };
     if let Peer::Certificate(who) = &connection.peer {
         connection.belongs_to(who);
     }

@@ -1,0 +1,285 @@
+//! What the API server costs: the targets A1 to A13, ours beside kube-apiserver and etcd where they are installed.
+//!
+//! ```text
+//!   figures: what is compared, and the goals      work: the requests      servers: the processes
+//! ```
+//!
+//! CPU and memory are always those of API server and store together. Requests come over TLS and HTTP/2 with a client certificate, from a user who
+//! has rights by RBAC.
+
+mod figures;
+mod servers;
+mod work;
+
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+
+use anyhow::Context;
+use clap::Args;
+
+use self::{
+    figures::{Figure, Figures},
+    servers::{Program, Server},
+    work::{Clients, JSON, Kind, PROTOBUF},
+};
+use crate::{limits::SETTLE, load::Load, machine, process, store::members};
+
+/// The targets A1 to A13 of the API server: ours, those of kube-apiserver with etcd, and ratios
+#[derive(Args)]
+pub struct Options {
+    /// Times that everything is measured, ours and the peer in turns [default: 3; 1 with --quick]
+    #[arg(long)]
+    rounds: Option<usize>,
+    /// Seconds for each figure that is measured for a time [default: 5; 0.3]
+    #[arg(long)]
+    seconds: Option<f64>,
+    /// Pods to create; a LIST returns them all [default: 10000; 500]
+    #[arg(long)]
+    pods: Option<u64>,
+    /// Targets to measure, as in `A1,A6` [default: all]
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<String>,
+    /// The peer's program [default: kube-apiserver on PATH]
+    #[arg(long, env = "KUBE_APISERVER")]
+    peer: Option<PathBuf>,
+    /// The peer's store [default: etcd on PATH]
+    #[arg(long, env = "ETCD")]
+    peer_store: Option<PathBuf>,
+    /// Measure ours alone
+    #[arg(long)]
+    no_peer: bool,
+    /// Let servers and generator share all cores
+    #[arg(long)]
+    no_pin: bool,
+    /// Take seconds, not minutes; the figures mean little
+    #[arg(long)]
+    quick: bool,
+}
+
+/// Sizes and times of a run.
+struct Plan {
+    limit: Duration,
+    pods: u64,
+    watchers: usize,
+    /// Writes that watchers and lists wait for.
+    writes: u64,
+    only: Vec<String>,
+    pinned: bool,
+}
+
+impl Plan {
+    /// Whether any of these targets is to be measured.
+    fn wants(&self, targets: &[&str]) -> bool {
+        self.only.is_empty() || self.only.iter().any(|only| targets.contains(&only.as_str()))
+    }
+}
+
+/// Lists at once of A5.
+const LISTS_AT_ONCE: usize = 16;
+const MB: f64 = 1e6;
+
+/// Runs the program.
+pub async fn run(options: Options) -> anyhow::Result<()> {
+    let kontiki = process::kontiki()?;
+    let pinned = !options.no_pin && process::can_pin();
+    machine::introduce("api", &kontiki, pinned)?;
+    let mut programs = vec![Program::Kontiki { path: kontiki.clone(), with_plugins: false }];
+    let peer = options.peer.or_else(|| process::find("kube-apiserver"));
+    match peer.zip(options.peer_store.or_else(|| process::find("etcd"))).filter(|_| !options.no_peer) {
+        Some((path, etcd)) => {
+            println!("peer: {} ({})", machine::first_line(&path, "--version")?, path.display());
+            programs.push(Program::Upstream { path, etcd: members::Program::etcd(etcd)? });
+        }
+        None => println!("peer: absent (it takes kube-apiserver and etcd on PATH), so there are no ratios\n"),
+    }
+    if pinned {
+        process::pin_generator()?;
+    }
+    let (rounds, seconds, pods, watchers, writes) =
+        if options.quick { (1, 0.3, 500, 100, 10) } else { (3, 5.0, 10_000, 1000, 100) };
+    let limit = Duration::from_secs_f64(options.seconds.unwrap_or(seconds));
+    let plan = Plan {
+        limit,
+        pods: options.pods.unwrap_or(pods).max(10),
+        watchers,
+        writes,
+        only: options.only,
+        pinned,
+    };
+    let (rounds, mut figures) = (options.rounds.unwrap_or(rounds).max(1), Figures::default());
+    for round in 0..rounds {
+        // In turns, and the peer first in every other round.
+        for at in (0..programs.len()).map(|turn| (turn + round) % programs.len()) {
+            let name = if at == 0 { "kontiki" } else { "the peer" };
+            one_round(&programs[at], at, &plan, &mut figures)
+                .await
+                .with_context(|| format!("measuring {name}"))?;
+        }
+        if plan.wants(&["A6"]) {
+            let whole =
+                Server::start(&Program::Kontiki { path: kontiki.clone(), with_plugins: true }, pinned)
+                    .await?;
+            let (_, bytes) = fill(&whole, &Clients::connect(&whole).await?, Kind::Pod, &plan).await?;
+            figures.note(Figure::PodMemoryWithPlugins, 0, bytes / 1e3);
+            if let Some(alone) = figures.last(Figure::PodMemory, 1) {
+                figures.note(Figure::PodMemoryWithPlugins, 1, alone);
+            }
+            whole.stop().await?;
+        }
+        eprintln!("round {} of {rounds} is done", round + 1);
+    }
+    println!("{}", figures::table(&figures, programs.get(1).map(|_| "peer")));
+    println!(
+        "  {} Pods, {} watchers, 10 connections with 10 requests each; medians of the rounds",
+        plan.pods, plan.watchers
+    );
+    println!(
+        "  CPU and memory: of API server and store together, without scheduler and controllers unless a row says so"
+    );
+    Ok(())
+}
+
+fn millis(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
+}
+
+/// Everything once, each part on a fresh server.
+async fn one_round(program: &Program, at: usize, plan: &Plan, figures: &mut Figures) -> anyhow::Result<()> {
+    let mut note = |figure, value| figures.note(figure, at, value);
+    if plan.wants(&["A7", "A8", "A9", "A12"]) {
+        let server = Server::start(program, plan.pinned).await?;
+        small_objects(&server, plan, &mut note).await?;
+        server.stop().await?;
+    }
+    if plan.wants(&["A1", "A2", "A3", "A4", "A5", "A6", "A10", "A11", "A13"]) {
+        let mut server = Server::start(program, plan.pinned).await?;
+        let of_pods = pods(&mut server, plan, &mut note).await?;
+        server.stop().await?;
+        if plan.wants(&["A13"]) {
+            let custom = custom_resources(program, plan).await.context("custom resources")?;
+            note(Figure::CustomMemory, custom.memory / of_pods.memory);
+            note(Figure::CustomListCpu, custom.list_cpu / of_pods.list_cpu);
+        }
+    }
+    Ok(())
+}
+
+async fn small_objects(
+    server: &Server,
+    plan: &Plan,
+    note: &mut impl FnMut(Figure, f64),
+) -> anyhow::Result<()> {
+    if plan.wants(&["A9"]) {
+        note(Figure::Start, millis(server.start));
+        tokio::time::sleep(SETTLE).await;
+        note(Figure::IdleMemory, server.memory(|memory| memory.resident)? / MB);
+    }
+    let clients = Clients::connect(server).await?;
+    if plan.wants(&["A8"]) {
+        note(Figure::ListWait, millis(clients.list_wait(plan.writes).await.context("lists after writes")?));
+    }
+    if plan.wants(&["A7"]) {
+        let (cpu_us, delays) =
+            clients.fan_out(server, plan.watchers, plan.writes).await.context("watches")?;
+        note(Figure::EventCpu, cpu_us);
+        note(Figure::EventDelay, millis(delays.quantile(0.99)));
+    }
+    if plan.wants(&["A12"]) {
+        let load = clients.renew(plan.limit).await.context("leases")?;
+        note(Figure::LeaseRate, load.rate());
+        note(Figure::LeaseCpu, load.server_us());
+    }
+    Ok(())
+}
+
+/// What objects cost for each byte of their JSON, so that kinds can be compared.
+struct PerByte {
+    memory: f64,
+    list_cpu: f64,
+}
+
+impl PerByte {
+    fn new(plan: &Plan, memory_per_object: f64, (list, list_bytes): &(Load, usize)) -> Self {
+        let bytes = *list_bytes as f64;
+        Self { memory: memory_per_object * plan.pods as f64 / bytes, list_cpu: list.server_us() / bytes }
+    }
+}
+
+/// Creates all objects. The first fifth warms the server up; of the rest, gives the load and the bytes of memory for each.
+async fn fill(server: &Server, clients: &Clients, kind: Kind, plan: &Plan) -> anyhow::Result<(Load, f64)> {
+    let settled = async || {
+        if plan.wants(&["A6", "A13"]) {
+            tokio::time::sleep(SETTLE).await;
+        }
+        server.memory(|memory| memory.resident)
+    };
+    let first = plan.pods / 5;
+    clients.create(kind, 0..first).await.context("creating")?;
+    let before = settled().await?;
+    let load = clients.create(kind, first..plan.pods).await.context("creating")?;
+    Ok((load, (settled().await? - before) / (plan.pods - first) as f64))
+}
+
+async fn pods(
+    server: &mut Server,
+    plan: &Plan,
+    note: &mut impl FnMut(Figure, f64),
+) -> anyhow::Result<PerByte> {
+    let mut clients = Clients::connect(server).await?;
+    let (created, memory) = fill(server, &clients, Kind::Pod, plan).await?;
+    note(Figure::CreateCpu, created.server_us());
+    note(Figure::CreateRate, created.rate());
+    if plan.wants(&["A6"]) {
+        note(Figure::PodMemory, memory / 1e3);
+    }
+    // Before other lists, whose memory the server may keep.
+    if plan.wants(&["A5"]) {
+        server.pids().into_iter().try_for_each(process::forget_peak)?;
+        let before = server.memory(|memory| memory.resident)?;
+        clients.list_at_once(LISTS_AT_ONCE).await.context("lists at once")?;
+        note(Figure::ListMemory, (server.memory(|memory| memory.peak)? - before).max(0.0) / MB);
+    }
+    if plan.wants(&["A3"]) {
+        note(Figure::GetCpu, clients.get(plan.pods, false, plan.limit).await?.server_us());
+        note(
+            Figure::GetAlone,
+            millis(clients.get(plan.pods, true, plan.limit).await?.latencies.quantile(0.5)),
+        );
+    }
+    let listed = clients.list(Kind::Pod, JSON, plan.limit).await?;
+    if plan.wants(&["A4"]) {
+        note(Figure::JsonListCpu, listed.0.server_us() / 1e3);
+        note(
+            Figure::ProtobufListCpu,
+            clients.list(Kind::Pod, PROTOBUF, plan.limit).await?.0.server_us() / 1e3,
+        );
+    }
+    if plan.wants(&["A11"]) {
+        let begin = Instant::now();
+        server.restart().await?;
+        // Both refuse this, or make it wait, until their cache of pods is filled.
+        let from_cache = format!("{}?resourceVersion=0&labelSelector=app%3Dnone", Kind::Pod.collection());
+        server.wait_for(&server.target.clone(), &["/readyz", &from_cache]).await?;
+        note(Figure::Restart, millis(begin.elapsed()));
+        clients = Clients::connect(server).await?;
+    }
+    if plan.wants(&["A10"]) {
+        let deleted = clients.delete_all().await.context("deleting")?;
+        note(Figure::DeleteTime, millis(deleted.elapsed));
+        note(Figure::DeleteCpu, millis(deleted.server_cpu));
+    }
+    Ok(PerByte::new(plan, memory, &listed))
+}
+
+async fn custom_resources(program: &Program, plan: &Plan) -> anyhow::Result<PerByte> {
+    let mut server = Server::start(program, plan.pinned).await?;
+    let clients = Clients::connect(&server).await?;
+    clients.define().await?;
+    server.wait_for(&server.target.clone(), &[Kind::Custom.collection()]).await?;
+    let (_, memory) = fill(&server, &clients, Kind::Custom, plan).await?;
+    let listed = clients.list(Kind::Custom, JSON, plan.limit).await?;
+    server.stop().await?;
+    Ok(PerByte::new(plan, memory, &listed))
+}
