@@ -4,7 +4,10 @@ use std::{
     fs, io,
     os::{
         fd::AsRawFd,
-        unix::{ffi::OsStrExt, fs::DirBuilderExt},
+        unix::{
+            ffi::OsStrExt,
+            fs::{DirBuilderExt, PermissionsExt},
+        },
     },
     path::{Path, PathBuf},
     time::Duration,
@@ -34,7 +37,7 @@ pub fn channel(socket: &Path) -> Channel {
     Endpoint::from_static("http://localhost").connect_with_connector_lazy(tower::service_fn(connect))
 }
 
-/// Listens in the place of whoever did before. Its directory is made if it is missing, closed to other users.
+/// Listens in the place of whoever did before. Its directory is made if it is missing. Both are closed to other users.
 pub fn listen(socket: &Path) -> io::Result<UnixListenerStream> {
     socket.parent().map_or(Ok(()), |dir| fs::DirBuilder::new().recursive(true).mode(0o750).create(dir))?;
     match fs::remove_file(socket) {
@@ -42,7 +45,9 @@ pub fn listen(socket: &Path) -> io::Result<UnixListenerStream> {
         _ => {}
     }
     let (address, _directory) = address(socket)?;
-    UnixListener::bind(address).map(UnixListenerStream::new)
+    let listener = UnixListener::bind(address)?;
+    fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
+    Ok(UnixListenerStream::new(listener))
 }
 
 /// A path that is short enough. For a longer one it leads through the directory, which must stay open meanwhile.
@@ -75,4 +80,17 @@ pub async fn ask<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, String> {
     within(limit, call).await.map_err(|status| format!("{name} failed: {}", status.message()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_socket_is_closed_to_other_users() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("kubelet.sock");
+        let _listener = listen(&socket).unwrap();
+        assert_eq!(fs::metadata(socket).unwrap().permissions().mode() & 0o777, 0o600);
+    }
 }
