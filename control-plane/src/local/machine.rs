@@ -199,8 +199,9 @@ pub fn remove(segment: &Segment, agents: &[Agent]) -> Result<(), Error> {
     run_with_input(&["nft", "-f", "-"], &format!("add table ip {0}\ndelete table ip {0}\n", segment.bridge))
 }
 
+/// Not by `/sys/class/net`: that shows the network namespace of whoever mounted it, which need not be ours.
 fn exists(link: &str) -> bool {
-    std::path::Path::new("/sys/class/net").join(link).exists()
+    run(&["ip", "link", "show", "dev", link]).is_ok()
 }
 
 fn run(command: &[&str]) -> Result<(), Error> {
