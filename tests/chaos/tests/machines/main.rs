@@ -114,7 +114,10 @@ fn machines_leave(network: &mut Network) -> anyhow::Result<()> {
     ensure!(!links.contains("kv"), "a pod is left: {links}");
 
     wait_for_voters(network, 3)?;
-    network.run("s1", "leave")?;
+    // It is refused while the store has no leader, and an answer may be lost when the server ends.
+    wait_for("the server leaves", || {
+        network.run("s1", "leave").map(drop).or_else(|why| network.has_ended("s1").context(why))
+    })?;
     wait_for("the server has ended", || network.has_ended("s1"))?;
     wait_for_voters(network, 2)?;
     // One that has joined starts again without a token.
