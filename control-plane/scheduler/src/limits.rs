@@ -14,6 +14,11 @@ pub const SEARCH_STEPS_MAX: usize = 2_000_000;
 pub const SEARCH_STEPS_MIN: usize = 10_000;
 /// What selectors may cost for one pod, in CEL's units: about half a second. Answers are kept, so the next try gets further.
 pub const SELECTOR_COST_MAX: u64 = 10_000_000;
+/// Times that a device is held against a request or a selector for one pod, about a second: 5,000 nodes of 128 devices, 30 times.
+/// Nodes that come later count as unfit.
+pub const DEVICE_CHECKS_MAX: usize = 20_000_000;
+/// Alternatives and selectors of all requests of one pod. Each selector may have to be compiled.
+pub const POD_SELECTORS_MAX: usize = 1_024;
 /// Compiled selectors that are kept, and selectors whose answers one pool keeps. At the bound all are forgotten.
 pub const SELECTORS_MAX: usize = 64;
 /// Time between two tries to write a claim while the API fails.

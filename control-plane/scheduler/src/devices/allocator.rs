@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     cluster::Node,
-    limits::{CLAIM_DEVICES_MAX, SEARCH_DEPTH_MAX},
+    limits::{CLAIM_DEVICES_MAX, DEVICE_CHECKS_MAX, SEARCH_DEPTH_MAX, SELECTOR_COST_MAX},
 };
 
 /// Why the claims get no devices on a node.
@@ -28,6 +28,18 @@ pub(crate) enum Failure {
 }
 
 const TIMED_OUT: Failure = Failure::Unfit("timed out trying to allocate devices");
+
+/// What may be spent on finding the devices that match, for one pod on all nodes together.
+pub(crate) struct Allowance {
+    cost: Budget,
+    checks: usize,
+}
+
+impl Default for Allowance {
+    fn default() -> Self {
+        Self { cost: Budget::new(SELECTOR_COST_MAX), checks: DEVICE_CHECKS_MAX }
+    }
+}
 
 /// A device that matches an alternative.
 #[derive(Clone)]
@@ -70,13 +82,13 @@ pub(crate) struct Choice<'a> {
     pub(super) offer: Offer<'a>,
 }
 
-/// The devices for all requests. `steps` bounds the search, and `budget` what selectors cost.
+/// The devices for all requests. `steps` bounds the search, and `budget` what is done before it.
 pub(crate) fn allocate<'a>(
     requests: &Requests<'_>,
     node: &Node,
     devices: &'a Devices,
     steps: usize,
-    budget: &mut Budget,
+    budget: &mut Allowance,
 ) -> Result<Vec<Choice<'a>>, Failure> {
     let pools = pools_of(node, devices);
     let mut offers = Vec::with_capacity(requests.requests.len());
@@ -118,7 +130,7 @@ fn offers_for<'a>(
     pools: &[&'a Pool],
     node: &Node,
     devices: &'a Devices,
-    budget: &mut Budget,
+    budget: &mut Allowance,
     origin: &dyn Fn() -> String,
 ) -> Offers<'a> {
     let mut all = Vec::new();
@@ -136,6 +148,12 @@ fn offers_for<'a>(
                 return Offers { all, error: Some(Failure::Error(why)) };
             }
         }
+        // An answer that is known is looked up by the text of its selector, so a long one counts as several.
+        let checks: usize = wanted.selectors.iter().map(|(_, text, _)| 1 + text.len() / 128).sum();
+        let Some(left) = budget.checks.checked_sub(pool.len() * (1 + checks)) else {
+            return Offers { all, error: Some(TIMED_OUT) };
+        };
+        budget.checks = left;
         let usage = devices.usage.get(&pool.id);
         for (at, device) in pool.devices().enumerate().filter(|(at, _)| pool.reach(*at).includes(node)) {
             let usage = usage.and_then(|of_pool| of_pool.get(&device.name));
@@ -164,10 +182,10 @@ fn is_selected(
     wanted: &Alternative<'_>,
     pool: &Pool,
     at: usize,
-    budget: &mut Budget,
+    budget: &mut Allowance,
 ) -> Result<bool, Failure> {
     for (origin, text, selector) in &wanted.selectors {
-        match pool.matches(at, text, selector, budget) {
+        match pool.matches(at, text, selector, &mut budget.cost) {
             Ok(true) => {}
             Ok(false) => return Ok(false),
             Err(EvaluationError::OutOfBudget) => {

@@ -13,7 +13,7 @@ use super::{
     Devices,
     capacity::{self, Amounts},
 };
-use crate::limits::SELECTORS_MAX;
+use crate::limits::{POD_SELECTORS_MAX, SELECTORS_MAX};
 
 /// Why a pod's claims cannot be allocated, on whichever node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,7 +95,7 @@ macro_rules! written {
 
 impl<'a> Requests<'a> {
     pub(crate) fn read(claims: Vec<&'a ResourceClaim>, devices: &'a Devices) -> Result<Self, Obstacle> {
-        let mut requests = Vec::new();
+        let (mut requests, mut size) = (Vec::new(), 0);
         for (at, claim) in claims.iter().copied().enumerate() {
             for request in claim.spec.devices.iter().flat_map(|asked| asked.requests.iter().flatten()) {
                 let mut alternatives = Vec::new();
@@ -107,6 +107,13 @@ impl<'a> Requests<'a> {
                 for one in request.first_available.iter().flatten() {
                     let name = format!("{}/{}", request.name, one.name);
                     alternatives.push(Alternative::read(name, &written!(one), claim, devices)?);
+                }
+                size += alternatives.iter().map(|one| 1 + one.selectors.len()).sum::<usize>();
+                if size > POD_SELECTORS_MAX {
+                    let why = format!(
+                        "the claims of a pod may have {POD_SELECTORS_MAX} requests and selectors together"
+                    );
+                    return Err(Obstacle::Unschedulable(why));
                 }
                 requests.push(Request { claim: at, name: &request.name, alternatives });
             }

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use client::{ObjectKey, refs};
-use expressions::Budget;
 use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
 
 use super::Reason;
@@ -13,10 +12,10 @@ use crate::{
     cluster::Node,
     devices::{
         Devices, Reservation, allocation,
-        allocator::{self, Failure},
+        allocator::{self, Allowance, Failure},
         request::{Obstacle, Requests},
     },
-    limits::{SEARCH_STEPS_MAX, SEARCH_STEPS_MIN, SELECTOR_COST_MAX},
+    limits::{SEARCH_STEPS_MAX, SEARCH_STEPS_MIN},
     pod::{DeviceClaim, Pod},
 };
 
@@ -41,7 +40,7 @@ pub(crate) struct DynamicResources<'a> {
     allocated: Vec<(&'a Arc<ResourceClaim>, &'a Arc<AllocationResult>)>,
     unallocated: Vec<&'a ResourceClaim>,
     requests: Requests<'a>,
-    budget: Budget,
+    budget: Allowance,
     /// A claim that kept the pod from a node, and that the pod could give up.
     pub(crate) stranded: Option<ObjectKey>,
 }
@@ -69,7 +68,7 @@ impl<'a> DynamicResources<'a> {
             allocated,
             unallocated,
             requests,
-            budget: Budget::new(SELECTOR_COST_MAX),
+            budget: Allowance::default(),
             stranded: None,
         })
     }

@@ -245,6 +245,11 @@ fn a_search_that_would_take_years_ends() {
         (0..21).map(|at| json!({"name": format!("r{at}"), "exactly": asking(json!({}))})).collect();
     let why = allocate(&mut cluster, "c", json!({"requests": requests}));
     assert!(why.contains("1 timed out trying to allocate devices"), "{why}");
+    let wordy = asking(json!({"selectors": vec![json!({"cel": {"expression": "true"}}); 32]}));
+    let requests: Vec<Value> =
+        (0..32).map(|at| json!({"name": format!("r{at}"), "exactly": wordy})).collect();
+    let why = allocate(&mut cluster, "c", json!({"requests": requests}));
+    assert!(why.contains("may have 1024 requests and selectors"), "{why}");
 }
 
 #[test]
