@@ -10,6 +10,8 @@ mod family;
 pub mod firewall;
 pub mod forwarding;
 mod limits;
+#[cfg(feature = "proxy")]
+pub mod load_balancer;
 pub mod pod;
 #[cfg(feature = "proxy")]
 pub mod policy;

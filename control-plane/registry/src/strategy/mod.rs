@@ -22,6 +22,7 @@ pub(crate) mod definition;
 mod devices;
 mod endpoints;
 pub(crate) mod event;
+mod flow_control;
 mod job;
 mod label_keys;
 mod misc;
@@ -304,6 +305,8 @@ pub fn of(group: &str, plural: &str) -> &'static dyn Strategy {
         ("storage.k8s.io", "csidrivers") => &storage_driver::CsiDriver,
         ("storage.k8s.io", "csinodes") => &storage_driver::CsiNode,
         ("storage.k8s.io", "volumeattachments") => &storage_driver::VolumeAttachment,
+        ("flowcontrol.apiserver.k8s.io", "flowschemas") => &flow_control::FlowSchema,
+        ("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations") => &flow_control::PriorityLevel,
         ("resource.k8s.io", "deviceclasses") => &devices::DeviceClass,
         ("resource.k8s.io", "resourceclaims") => &devices::ResourceClaim,
         ("resource.k8s.io", "resourceclaimtemplates") => &devices::ResourceClaimTemplate,
