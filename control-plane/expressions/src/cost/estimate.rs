@@ -125,6 +125,8 @@ impl Estimator<'_> {
         let place = self.place(operand);
         self.places[id] = self.below(&place, |schema| match &schema.form {
             Form::Object(object) => object.field(field),
+            // `map.key` has no known size to upstream, except for the attributes of a device.
+            Form::Map { values } if matches!(values.form, Form::Plain(Type::Dyn)) => Some(values.clone()),
             _ => None,
         });
         let costs = matches!(self.checked.types[operand.id], Type::Map(_) | Type::Object(_) | Type::Named(_));
