@@ -62,8 +62,7 @@ fn of_service(name: &str, service: &Service, out: &mut BTreeMap<String, String>)
 
 fn url(address: &str, port: &ServicePort) -> String {
     let protocol = port.protocol.as_deref().unwrap_or("TCP").to_lowercase();
-    let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
-    format!("{protocol}://{host}:{}", port.port)
+    format!("{protocol}://{address}:{}", port.port)
 }
 
 fn upper(name: &str) -> String {
