@@ -160,7 +160,8 @@ fn cluster(name: &str) -> Option<(InNamespace, [Node; 3])> {
     let router = namespace(name)?;
     inside(&router, || FAMILIES.map(|family| crate::forwarding::enable(family).unwrap()));
     for lan in [1, 2] {
-        ip(&router, &format!("link add lan{lan} up type bridge"));
+        // Without an address of its own, a bridge changes it with its ports, and nodes would send to the old one.
+        ip(&router, &format!("link add lan{lan} address 02:00:00:00:00:0{lan} up type bridge"));
         ip(&router, &format!("address add 192.168.{lan}.254/24 dev lan{lan}"));
         ip(&router, &format!("address add fd00:{lan}::254/64 dev lan{lan} nodad"));
     }
@@ -235,7 +236,7 @@ fn pods_talk_by_routes_on_one_link_and_by_vxlan_across_a_router() {
 
 #[test]
 fn only_nodes_send_packets_into_a_tunnel() {
-    let Some((router, [one, _, three])) = cluster("kontiki-spoof") else { return };
+    let Some((router, [one, _two, three])) = cluster("kontiki-spoof") else { return };
     let victim = three.socket(Family::V4, 7);
     let tunnel = SocketAddr::new(three.peer.addresses[0], pod::VXLAN_PORT);
     let shown = ip(&three.namespace, "link show kontiki-vxlan4");
@@ -330,7 +331,7 @@ fn sctp_init(from: u16, to: u16) -> Vec<u8> {
 
 #[test]
 fn sctp_reaches_pods_by_services_node_ports_and_host_ports() {
-    let Some((router, [one, _, three])) = cluster("kontiki-sctp") else { return };
+    let Some((router, [one, _two, three])) = cluster("kontiki-sctp") else { return };
     let objects = Arc::new(fake::Objects::new());
     let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
     create_service(&client, "SCTP");
