@@ -54,7 +54,7 @@ impl Claims for ServiceClaims {
         } else if is_external(object) {
             check_node_ports(options, object)?;
         }
-        Ok(())
+        health_check_port(options, &|number| held.has(&Claim::Port(number)), old, object)
     }
 
     fn taken(&self, object: &Value, claim: &Claim) -> Status {
@@ -261,9 +261,57 @@ fn node_ports(
     Ok(())
 }
 
+/// A load balancer with the policy `Local` has a port for health checks. An update that leaves it out keeps it.
+fn health_check_port(
+    options: &Options,
+    is_held: &dyn Fn(u16) -> bool,
+    old: Option<&Value>,
+    object: &mut Value,
+) -> Result<(), Status> {
+    let given = |service: &Value| {
+        service.pointer("/spec/healthCheckNodePort")?.as_u64().filter(|number| *number != 0)
+    };
+    if text(object, "/spec/type") != "LoadBalancer" || text(object, "/spec/externalTrafficPolicy") != "Local"
+    {
+        return Ok(());
+    }
+    let (low, high) = (u64::from(options.node_port_min), u64::from(options.node_port_max));
+    let here: BTreeSet<u64> =
+        items(object.pointer("/spec/ports")).filter_map(|p| p.get("nodePort")?.as_u64()).collect();
+    let is_free =
+        |number: &u64| !here.contains(number) && u16::try_from(*number).is_ok_and(|number| !is_held(number));
+    let (before, start) = (old.and_then(given), low + clock::pick(high - low + 1));
+    let Some(number) = given(object).or(before).or_else(|| (start..=high).chain(low..start).find(is_free))
+    else {
+        return Err(Status::internal("failed to allocate a HealthCheck NodePort: range is full"));
+    };
+    // The nodes listen on it, so it must not be one that their own programs use.
+    if Some(number) != before && !(low..=high).contains(&number) {
+        let why =
+            format!("provided port is not in the valid range. The range of valid ports is {low}-{high}");
+        return Err(invalid(object, Cause::invalid("spec.healthCheckNodePort", &number.into(), &why)));
+    }
+    set(object, &["spec", "healthCheckNodePort"], number);
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_local_load_balancer_gets_a_port_for_health_checks_and_keeps_it() {
+        let options = Options { node_port_min: 30_000, node_port_max: 30_002, ..Options::default() };
+        let service = |policy: &str, port: u16| json!({"spec": {"type": "LoadBalancer", "externalTrafficPolicy": policy, "ports": [{"nodePort": 30_000}], "healthCheckNodePort": port}});
+        let chosen = |old: Option<Value>, mut new: Value| {
+            health_check_port(&options, &|number| number == 30_002, old.as_ref(), &mut new).ok()?;
+            new["spec"]["healthCheckNodePort"].as_u64()
+        };
+        assert_eq!(chosen(None, service("Local", 0)), Some(30_001));
+        assert_eq!(chosen(None, service("Cluster", 0)), Some(0));
+        assert_eq!(chosen(Some(service("Local", 31_000)), service("Local", 0)), Some(31_000));
+        assert_eq!(chosen(None, service("Local", 22)), None);
+    }
 
     #[test]
     fn families_follow_the_cluster_but_for_foreign_endpoints() {
