@@ -4,14 +4,14 @@ use std::{
     pin::Pin,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::{Context, Poll, ready},
 };
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
-use http_body_util::{Full, Limited};
+use http_body_util::{Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use tokio::sync::mpsc;
 
@@ -26,13 +26,21 @@ pub enum RequestBody {
     /// Passed on as it comes.
     Streamed {
         body: Limited<Incoming>,
-        /// Counts the pieces, so that a long upload is not taken for a pod that does not answer.
-        progress: Arc<AtomicU64>,
+        progress: Arc<Progress>,
         /// Mirrors. `None` tells them that the body is complete.
         copies: Vec<mpsc::Sender<Option<Bytes>>>,
     },
     /// What a mirror gets of a streamed body.
     Copy(mpsc::Receiver<Option<Bytes>>),
+}
+
+/// How far a streamed body has come.
+#[derive(Default)]
+pub struct Progress {
+    /// Counts its pieces, so that a long upload is not taken for a pod that does not answer.
+    pub frames: AtomicU64,
+    /// It has gone over its limit. The error that HTTP/2 reports then does not say so.
+    pub is_too_long: AtomicBool,
 }
 
 impl RequestBody {
@@ -66,8 +74,8 @@ impl RequestBody {
         Some(Self::Copy(receiver))
     }
 
-    /// A number that grows while the body is being sent.
-    pub fn progress(&self) -> Option<Arc<AtomicU64>> {
+    /// Tells about the body while it is being sent.
+    pub fn progress(&self) -> Option<Arc<Progress>> {
         match self {
             Self::Streamed { progress, .. } => Some(Arc::clone(progress)),
             Self::Whole(_) | Self::Copy(_) => None,
@@ -87,7 +95,7 @@ impl Body for RequestBody {
             Self::Whole(bytes) => Pin::new(bytes).poll_frame(context).map_err(|never| match never {}),
             Self::Streamed { body, progress, copies } => {
                 let frame = ready!(Pin::new(&mut *body).poll_frame(context));
-                progress.fetch_add(1, Ordering::Relaxed);
+                progress.frames.fetch_add(1, Ordering::Relaxed);
                 let is_complete = match &frame {
                     Some(Ok(frame)) => {
                         if let Some(bytes) = frame.data_ref() {
@@ -95,7 +103,10 @@ impl Body for RequestBody {
                         }
                         frame.is_trailers() || body.is_end_stream()
                     }
-                    Some(Err(_)) => false,
+                    Some(Err(why)) => {
+                        progress.is_too_long.store(why.is::<LengthLimitError>(), Ordering::Relaxed);
+                        false
+                    }
                     None => true,
                 };
                 if is_complete {

@@ -1,14 +1,13 @@
 //! A request whose rule is known, until its answer begins.
 
 use std::{
-    error::Error,
     net::SocketAddr,
     sync::{Arc, atomic::Ordering},
 };
 
 use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts, uri::PathAndQuery};
 use http_body::Body as _;
-use http_body_util::{BodyExt, Full, LengthLimitError};
+use http_body_util::{BodyExt, Full};
 use hyper::{body::Incoming, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
 use routes::{backends::Target, behaviour::Behaviour, cors, port::Listener, table::Rule};
@@ -274,7 +273,10 @@ impl Exchange<'_> {
         request: Request<RequestBody>,
     ) -> Result<Response<Answer>, Failed> {
         let counter = request.body().progress();
-        let progress = || counter.as_ref().map(|counter| counter.load(Ordering::Relaxed));
+        let progress = || counter.as_ref().map(|counter| counter.frames.load(Ordering::Relaxed));
+        let is_too_long =
+            || counter.as_ref().is_some_and(|counter| counter.is_too_long.load(Ordering::Relaxed));
+        let explained = |failed| if is_too_long() { (upstream::Error::TooLong, None) } else { failed };
         let mut sent = std::pin::pin!(self.proxy.pool.send(
             pod,
             Dialer::new(target, self.listener, self.behaviour),
@@ -283,9 +285,11 @@ impl Exchange<'_> {
         loop {
             let (before, patience) =
                 (progress(), self.behaviour.timeouts.answer.map(|limit| Instant::now() + limit));
-            let Some(until) = deadline.into_iter().chain(patience).min() else { return sent.await };
+            let Some(until) = deadline.into_iter().chain(patience).min() else {
+                return sent.await.map_err(explained);
+            };
             match timeout_at(until, &mut sent).await {
-                Ok(result) => return result,
+                Ok(result) => return result.map_err(explained),
                 // The pod is still taking the body.
                 Err(_) if Some(until) != deadline && progress() != before => {}
                 Err(_) => return Err((upstream::Error::Timeout, None)),
@@ -304,13 +308,10 @@ fn again(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
 
 /// What the client is told if a failed try is the last one.
 fn failure(why: &upstream::Error, is_unseen: bool) -> (StatusCode, Outcome) {
-    let mut causes = std::iter::successors(why.source(), |cause| (*cause).source());
     match why {
         upstream::Error::Timeout => (StatusCode::GATEWAY_TIMEOUT, Outcome::Timeout),
         _ if is_unseen => (StatusCode::BAD_GATEWAY, Outcome::Unreached),
-        _ if causes.any(|cause| cause.is::<LengthLimitError>()) => {
-            (StatusCode::PAYLOAD_TOO_LARGE, Outcome::Broken)
-        }
+        upstream::Error::TooLong => (StatusCode::PAYLOAD_TOO_LARGE, Outcome::Broken),
         upstream::Error::Connect(_) | upstream::Error::Broken(_) => {
             (StatusCode::BAD_GATEWAY, Outcome::Broken)
         }

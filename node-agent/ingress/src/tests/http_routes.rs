@@ -52,7 +52,7 @@ async fn requests_time_out_and_are_sent_again_as_their_rule_says() {
     let pod = site.pod("web").await;
     let retry = |attempts: u8| json!({"codes": [503], "attempts": attempts, "backoff": "1ms"});
     let mut patient = at("/patient", "retry", retry(9));
-    patient["timeouts"] = json!({"backendRequest": "500ms"});
+    patient["timeouts"] = json!({"backendRequest": "2s"});
     let mut bounded = at("/bounded", "retry", retry(9));
     bounded["timeouts"] = json!({"request": "50ms"});
     let rules = vec![

@@ -31,7 +31,7 @@ async fn requests_find_the_pods_that_are_there() {
         (seen.len() == 2).then_some(())
     })
     .await;
-    assert_eq!(site.ask(get("a.io/app/break-once"), "").await.code, 200, "a GET is sent again");
+
     assert_eq!(site.ask(get("a.io/other"), "").await.code, 404);
     assert_eq!(site.ask(get("elsewhere/app"), "").await.code, 404);
     let metrics = site.metrics.to_string();
@@ -39,6 +39,17 @@ async fn requests_find_the_pods_that_are_there() {
         [r#"requests_total{kind="Ingress",namespace="ns",name="web",code="200"} "#, r#"name="",code="404"} "#]
     {
         assert!(metrics.contains(line), "{metrics}");
+    }
+}
+
+#[tokio::test]
+async fn a_broken_request_is_sent_again_only_if_that_is_safe() {
+    let site = Site::start().await;
+    site.pod("web").await;
+    site.ingress("web", "a.io/", "web", &[]).await;
+    site.until("a.io/", 200).await;
+    for (method, expect) in [("GET", 200), ("POST", 502)] {
+        assert_eq!(site.ask(get(&format!("a.io/{method}/break-once")).method(method), "").await.code, expect);
     }
 }
 

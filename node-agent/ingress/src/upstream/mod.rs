@@ -34,6 +34,9 @@ pub enum Error {
     /// The connection broke while it had the request.
     #[error("{0}")]
     Broken(#[source] hyper::Error),
+    /// The body of the request was longer than its rule allows.
+    #[error("the body is too long")]
+    TooLong,
     /// It took too long.
     #[error("no answer in time")]
     Timeout,
