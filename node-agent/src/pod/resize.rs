@@ -225,6 +225,9 @@ pub fn summary(pod: &Pod, what: &str, error: Option<&str>) -> String {
             summary.insert(name.into(), rows.into());
         }
     }
+    if let Some(own) = &spec::of(pod).resources {
+        summary.insert("resources".into(), json!(own));
+    }
     summary.insert("generation".into(), json!(pod.metadata.generation.unwrap_or(0)));
     if let Some(error) = error {
         summary.insert("error".into(), json!(error));
