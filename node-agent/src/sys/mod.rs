@@ -1,6 +1,7 @@
 //! Everything the agent takes from the machine: the clock, mounts, facts about the node. Each is behind a
 //! trait or a value with a fake, so that decisions are tested without root.
 
+pub mod authority;
 pub mod clock;
 pub mod facts;
 pub mod kernel;

@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use hyper_util::rt::TokioIo;
 use tokio::net::{UnixListener, UnixStream};
 use tokio_stream::wrappers::UnixListenerStream;
@@ -20,6 +21,8 @@ use tonic::{
     Response, Status,
     transport::{Channel, Endpoint, Uri},
 };
+
+use super::authority::Connection;
 
 /// Longest path that a socket's address holds, in bytes.
 const PATH_BYTES_MAX: usize = 107;
@@ -38,7 +41,7 @@ pub fn channel(socket: &Path) -> Channel {
 }
 
 /// Listens in the place of whoever did before. Its directory is made if it is missing. Both are closed to other users.
-pub fn listen(socket: &Path) -> io::Result<UnixListenerStream> {
+pub fn listen(socket: &Path) -> io::Result<BoxStream<'static, io::Result<Connection>>> {
     socket.parent().map_or(Ok(()), |dir| fs::DirBuilder::new().recursive(true).mode(0o750).create(dir))?;
     match fs::remove_file(socket) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -47,7 +50,7 @@ pub fn listen(socket: &Path) -> io::Result<UnixListenerStream> {
     let (address, _directory) = address(socket)?;
     let listener = UnixListener::bind(address)?;
     fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
-    Ok(UnixListenerStream::new(listener))
+    Ok(UnixListenerStream::new(listener).map_ok(Connection::new).boxed())
 }
 
 /// A path that is short enough. For a longer one it leads through the directory, which must stay open meanwhile.
