@@ -97,7 +97,9 @@ impl Call {
         let class = flow_control.classify(&self.who, what);
         let seats = flow_control.enter(&self.gateway.registry, &class, &self.who, what).await?;
         self.gateway.authorizer.require(&self.who, what).await?;
-        if aggregation::elsewhere(&self.gateway.registry, &what.path).is_none() {
+        if !pod_addresses::is_asked(what)
+            && aggregation::elsewhere(&self.gateway.registry, &what.path).is_none()
+        {
             let row = served::find(&self.gateway.registry, what).await?;
             if connect::handles(what) {
                 let mut status = Status::method_not_allowed(&row.group_resource(), &what.verb);

@@ -12,6 +12,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::request::Attributes;
 
+/// Whether this resource is listed or watched. The catalog has no row for it.
+pub fn is_asked(what: &Attributes) -> bool {
+    let resource = (what.group.as_str(), what.version.as_str(), what.resource.as_str());
+    resource == ("networking.kontiki.io", "v1", "podaddresses")
+        && matches!(what.verb.as_str(), "list" | "watch")
+}
+
 /// What a list or a watch shows of the objects that it finds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum View {
@@ -24,8 +31,7 @@ pub enum View {
 impl View {
     /// How a request is answered, and which stored objects it is answered from.
     pub fn of(what: &Attributes) -> Result<(Self, Scope), Status> {
-        let asked = (what.group.as_str(), what.version.as_str(), what.resource.as_str());
-        if asked != ("networking.kontiki.io", "v1", "podaddresses") {
+        if !is_asked(what) {
             return Ok((Self::Whole, what.scope()));
         }
         if !what.field_selector.is_empty() {

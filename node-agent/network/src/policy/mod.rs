@@ -147,6 +147,10 @@ impl Enforcer {
         let (mut pod_changes, mut namespace_changes) = (pods.changes(), namespaces.changes());
         self.until_known(async {
             pods.wait_synced().await;
+            // A server that does not have the resource counts as synced, but that must not mean that there are no pods.
+            while pods.revision() == 0 {
+                sleep(limits::LOAD_RETRY_MIN).await;
+            }
             namespaces.wait_synced().await;
         })
         .await;
