@@ -18,7 +18,7 @@ use super::{
     plan::{Agent, Cluster, Offer, Segment, ipv6_beside},
 };
 
-/// Port of the first server when it is free, as everywhere.
+/// Port of the API when it is free, as everywhere.
 const API_PORT: u16 = 6443;
 /// Port of the first agent when it is free, as everywhere.
 const AGENT_PORT: u16 = 10250;
@@ -34,7 +34,7 @@ pub fn is_root() -> bool {
 pub fn offer(servers: u16, agents: u16) -> Result<Offer, Error> {
     Ok(Offer {
         id: format!("{:04x}", uuid::Uuid::new_v4().as_u128() & 0xffff),
-        ports: free_ports(usize::from(servers) * 3, usize::from(agents))?,
+        ports: free_ports(usize::from(servers > 1) + usize::from(servers) * 3, usize::from(agents))?,
         routed: routed(),
         address: own_address(),
         hostname: hostname(),
@@ -44,7 +44,7 @@ pub fn offer(servers: u16, agents: u16) -> Result<Offer, Error> {
 fn free_ports(servers: usize, agents: usize) -> Result<Vec<u16>, Error> {
     // All are held until all are known, so that none is offered twice.
     let mut held = Vec::new();
-    for n in 0..=servers + agents {
+    for n in 0..servers + agents {
         let preferred = match n {
             0 => API_PORT,
             n if n == servers && agents > 0 => AGENT_PORT,

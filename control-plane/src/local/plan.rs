@@ -171,7 +171,7 @@ pub struct Agent {
 pub struct Offer {
     /// Four hex digits nobody uses yet.
     pub id: String,
-    /// Free TCP ports: three for each server, then one for each agent, then one that the servers share.
+    /// Free TCP ports: one that the servers share if there are several, three for each server, then one for each agent.
     pub ports: Vec<u16>,
     /// Ranges that are routed already.
     pub routed: Vec<Ipv4Net>,
@@ -210,6 +210,7 @@ pub fn cluster(
     let isolated = agents > 1 || agents == 1 && (isolated || cluster_cidr.of(Family::V6).is_some());
     let mut ports = offer.ports.iter().copied();
     let mut port = || ports.next().ok_or("the machine has no free ports left");
+    let shared_port = (servers > 1).then(&mut port).transpose()?;
     let mut planned_servers = Vec::new();
     for n in 1..=servers {
         planned_servers.push(Server {
@@ -252,7 +253,7 @@ pub fn cluster(
         service_cidr,
         domain: "cluster.local".to_owned(),
         segment,
-        shared_port: if servers > 1 { Some(port()?) } else { None },
+        shared_port,
         servers: planned_servers,
         agents: planned_agents,
     })
@@ -309,6 +310,7 @@ mod tests {
         assert_eq!(addresses, [Ipv4Addr::new(172, 30, 0, 11), Ipv4Addr::new(172, 30, 0, 12)]);
         let mut ports: Vec<_> =
             cluster.servers.iter().flat_map(|s| [s.api_port, s.peer_port, s.etcd_port]).collect();
+        assert_eq!(cluster.shared_port, Some(7000), "the first of the offer is the API's usual port");
         ports.extend(cluster.shared_port);
         ports.dedup();
         assert_eq!(ports.len(), 10);
