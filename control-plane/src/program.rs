@@ -68,7 +68,11 @@ pub fn start_log() {
 
 /// The same, with another choice of what is logged than ours; that of the environment still comes first. Each line may be an object of JSON.
 pub fn start_log_at(filter: &str, json: bool) {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(filter));
+    let chosen = std::env::var(EnvFilter::DEFAULT_ENV).ok().filter(|text| EnvFilter::try_new(text).is_ok());
+    let chosen = chosen.as_deref().unwrap_or(filter);
+    // Audit records have a file of their own, and are repeated here only for who asks for them by name.
+    let is_named = chosen.split(',').any(|directive| directive.split('=').next() == Some("audit"));
+    let filter = EnvFilter::new(if is_named { chosen.to_owned() } else { format!("{chosen},audit=off") });
     if let Err(error) = stderr::start() {
         eprintln!("there will be no log: {error}");
         return;

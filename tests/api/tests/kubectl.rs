@@ -18,6 +18,31 @@ fn kubectl_is_at_home_and_attackers_are_not() -> anyhow::Result<()> {
     share(&Cluster::up(1, 0)?, &[&KUBECTL[..], &attacks::ON_SERVERS].concat())
 }
 
+#[test]
+fn audit_records_are_in_the_log_only_for_who_asks() -> anyhow::Result<()> {
+    if missing(&[Need::Kubectl]) {
+        return Ok(());
+    }
+    let cluster = Cluster::up(1, 0)?;
+    let log = || std::fs::read_to_string(cluster.data_dir().join("servers/server-1/log"));
+    cluster.kubectl(&["create", "configmap", "unseen"])?;
+    ensure!(!log()?.contains("configmaps"), "{}", log()?);
+
+    cluster.kill("server-1")?;
+    wait_for("the server runs again, with another filter", || {
+        let mut up = std::process::Command::new(harness::kontiki()?);
+        up.env("RUST_LOG", "info,audit=info").args(["up", "--data-dir"]).arg(cluster.data_dir());
+        ensure!(up.output()?.status.success());
+        Ok(())
+    })?;
+    cluster.kubectl(&["delete", "configmap", "unseen"])?;
+    wait_for("the record is in the log", || {
+        let log = log()?;
+        ensure!(log.contains(r#"verb="delete" uri="/api/v1/namespaces/default/configmaps/unseen"#), "{log}");
+        Ok(())
+    })
+}
+
 fn kubectl_finds_everything_where_it_expects_it(cluster: &Cluster) -> anyhow::Result<()> {
     let contains = |arguments: &[&str], expect: &[&str]| -> anyhow::Result<()> {
         let text = cluster.kubectl(arguments)?;

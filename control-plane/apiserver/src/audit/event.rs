@@ -176,6 +176,18 @@ impl Event {
         }
     }
 
+    /// Writes the gist to the log of the program, under the target `audit`. What a client wrote is quoted, so it cannot begin a line.
+    pub fn trace(&self) {
+        tracing::info!(
+            target: "audit",
+            user = ?self.user.username,
+            impersonated = self.impersonated_user.as_ref().map(|user| tracing::field::debug(&user.username)),
+            verb = ?self.verb,
+            uri = ?self.uri,
+            code = self.response_status.as_ref().map(|status| status.code),
+        );
+    }
+
     /// The record as one line, without its end. Too large objects are left out.
     pub fn line(mut self) -> Bytes {
         let mut text = serde_json::to_string(&self).expect("strings, numbers and trees can be written");

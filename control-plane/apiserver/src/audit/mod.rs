@@ -258,6 +258,7 @@ impl Auditor {
 
     fn emit(&self, event: Event) {
         self.events.inc();
+        event.trace();
         let line = event.line();
         if let Some(webhook) = &self.webhook {
             webhook.send(line.clone());
