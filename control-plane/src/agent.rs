@@ -416,10 +416,16 @@ impl Agent {
         };
         let server = ingress::Server::new(of, objects.clone(), informers.clone(), stop.clone())
             .map_err(Error::Ingress)?;
+        let ingress_metrics = server.metrics();
         let ending = stop.clone();
         parts.spawn(async move {
             server.run(ending).await;
             ("ingress", Ok(()))
+        });
+        let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
+        parts.spawn(async move {
+            network::load_balancer::run(name, of, ending).await;
+            ("load balancers", Ok(()))
         });
         let (enforcer, of, ending) = (Enforcer::new(options.policy()), informers.clone(), stop.clone());
         let policies = enforcer.handle();
@@ -442,6 +448,7 @@ impl Agent {
             Box::pin(async move { policies.isolate(&pod, &addresses).await })
         }));
         let agent = agent.with_metrics(Arc::new(move |text| dns_metrics.write(text)));
+        let agent = agent.with_metrics(Arc::new(move |text| text.push_str(&ingress_metrics.to_string())));
         let (handle, ending) = (agent.handle(), stop.clone());
         parts.spawn(async move { ("the node agent", agent.run(ending).await.map_err(Error::from)) });
         info!(node = options.name, address = %options.address, "node started");

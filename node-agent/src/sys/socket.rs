@@ -4,12 +4,16 @@ use std::{
     fs, io,
     os::{
         fd::AsRawFd,
-        unix::{ffi::OsStrExt, fs::DirBuilderExt},
+        unix::{
+            ffi::OsStrExt,
+            fs::{DirBuilderExt, PermissionsExt},
+        },
     },
     path::{Path, PathBuf},
     time::Duration,
 };
 
+use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use hyper_util::rt::TokioIo;
 use tokio::net::{UnixListener, UnixStream};
 use tokio_stream::wrappers::UnixListenerStream;
@@ -17,6 +21,8 @@ use tonic::{
     Response, Status,
     transport::{Channel, Endpoint, Uri},
 };
+
+use super::authority::Connection;
 
 /// Longest path that a socket's address holds, in bytes.
 const PATH_BYTES_MAX: usize = 107;
@@ -34,15 +40,17 @@ pub fn channel(socket: &Path) -> Channel {
     Endpoint::from_static("http://localhost").connect_with_connector_lazy(tower::service_fn(connect))
 }
 
-/// Listens in the place of whoever did before. Its directory is made if it is missing, closed to other users.
-pub fn listen(socket: &Path) -> io::Result<UnixListenerStream> {
+/// Listens in the place of whoever did before. Its directory is made if it is missing. Both are closed to other users.
+pub fn listen(socket: &Path) -> io::Result<BoxStream<'static, io::Result<Connection>>> {
     socket.parent().map_or(Ok(()), |dir| fs::DirBuilder::new().recursive(true).mode(0o750).create(dir))?;
     match fs::remove_file(socket) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
     let (address, _directory) = address(socket)?;
-    UnixListener::bind(address).map(UnixListenerStream::new)
+    let listener = UnixListener::bind(address)?;
+    fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
+    Ok(UnixListenerStream::new(listener).map_ok(Connection::new).boxed())
 }
 
 /// A path that is short enough. For a longer one it leads through the directory, which must stay open meanwhile.
@@ -75,4 +83,17 @@ pub async fn ask<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, String> {
     within(limit, call).await.map_err(|status| format!("{name} failed: {}", status.message()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_socket_is_closed_to_other_users() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("kubelet.sock");
+        let _listener = listen(&socket).unwrap();
+        assert_eq!(fs::metadata(socket).unwrap().permissions().mode() & 0o777, 0o600);
+    }
 }

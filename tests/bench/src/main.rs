@@ -1,6 +1,6 @@
 //! `kontiki-bench`: the programs of the library, by name.
 
-use bench::{api, failover, limits::PROGRAM_MAX, pod, start, store};
+use bench::{api, failover, limits::PROGRAM_MAX, net, pod, start, store};
 use clap::{Parser, Subcommand};
 use tokio::{
     runtime::Builder,
@@ -25,6 +25,7 @@ enum Program {
     Api(api::Options),
     Store(store::Options),
     Scheduler(bench::scheduler::Options),
+    Net(net::Options),
     /// A gRPC server that does nothing, for the floor of `store`
     #[command(hide = true)]
     NoOpServer,
@@ -71,6 +72,7 @@ async fn run(program: Program) -> anyhow::Result<()> {
         Program::Api(options) => api::run(options).await,
         Program::Store(options) => store::run(options).await,
         Program::Scheduler(options) => bench::scheduler::run(options).await,
+        Program::Net(options) => net::run(options).await,
         Program::NoOpServer | Program::InProcessTxns { .. } => unreachable!("they were run above"),
     }
 }

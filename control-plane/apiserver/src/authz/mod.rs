@@ -8,6 +8,7 @@ pub mod chain;
 pub mod escalation;
 pub mod expressions;
 pub mod impersonate;
+mod ingress;
 pub mod node;
 pub mod policy;
 pub mod rbac;

@@ -31,7 +31,7 @@
 //! A proxy serves one address family; a node with both runs two. After a transaction, UDP flows that lead to an endpoint
 //! that is gone are deleted from connection tracking (see [`flows`]).
 //!
-//! Not done: health-check node ports.
+//! Health check node ports are answered by [`crate::load_balancer`].
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
