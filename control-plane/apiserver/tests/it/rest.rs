@@ -303,7 +303,7 @@ async fn a_node_reaches_only_what_its_pods_refer_to() {
     assert_eq!(n1.get(&secret("other")).await.code, 200);
     assert_eq!(n2.get(&secret("other")).await.code, 403);
 
-    // A role can show nodes all pods, as network policies need it, and opens no more of what is decided by the node's name.
+    // A role opens other kinds to nodes, and nothing of what is decided by the node's name.
     let rbac = "rbac.authorization.k8s.io";
     let role = json!({"apiVersion": format!("{rbac}/v1"), "kind": "ClusterRole", "metadata": {"name": "wide"},
         "rules": [{"apiGroups": ["", "apps"], "resources": ["deployments", "pods", "secrets"], "verbs": ["*"]}]});
@@ -317,8 +317,9 @@ async fn a_node_reaches_only_what_its_pods_refer_to() {
     let deployments = "/apis/apps/v1/deployments";
     wait_for("the role to count", || async { node.lock().await.get(deployments).await.code == 200 }).await;
     let mut n2 = node.into_inner();
-    assert_eq!(n2.get("/api/v1/pods").await.code, 200);
-    for closed in [format!("{pods}/p"), secret("used"), "/api/v1/secrets".to_owned()] {
+    for closed in
+        ["/api/v1/pods".to_owned(), format!("{pods}/p"), secret("used"), "/api/v1/secrets".to_owned()]
+    {
         assert_eq!(n2.get(&closed).await.code, 403, "{closed}");
     }
 }
