@@ -100,5 +100,7 @@ async fn kubectl_discovers_applies_reads_and_explains() {
     assert!(kubectl.run("auth whoami", "").await.contains("system:masters"));
     assert_eq!(kubectl.run("create serviceaccount bot", "").await, "serviceaccount/bot created\n");
     assert_eq!(kubectl.run("create token bot", "").await.matches('.').count(), 2);
-    assert_eq!(kubectl.run("delete deploy web --wait=false", "").await, "deployment.apps \"web\" deleted\n");
+    // Newer versions of kubectl also name the namespace.
+    let deleted = kubectl.run("delete deploy web --wait=false", "").await;
+    assert_eq!(deleted.replace(" from default namespace", ""), "deployment.apps \"web\" deleted\n");
 }
