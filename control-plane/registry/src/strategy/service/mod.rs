@@ -9,7 +9,7 @@ use api::status::Cause;
 use serde_json::{Value, json};
 
 use super::{
-    Context, NameRule, Strategy,
+    Context, NameRule, Selectable, Strategy,
     claims::Claims,
     endpoints, pod_rules,
     rules::{dns_label, dns_subdomain, items, labels, network, one_of, port, qualified_name, same, text},
@@ -21,7 +21,17 @@ pub(super) struct Service;
 
 const NONE: &str = "None";
 
+/// kube-proxy and the kubelet leave headless Services out by the first.
+const FIELDS: &[Selectable] = &[
+    Selectable::text("spec.clusterIP", &["spec", "clusterIP"]),
+    Selectable::text("spec.type", &["spec", "type"]),
+];
+
 impl Strategy for Service {
+    fn selectable(&self) -> &'static [Selectable] {
+        FIELDS
+    }
+
     fn name_rule(&self) -> NameRule {
         NameRule::Label
     }
