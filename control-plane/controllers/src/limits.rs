@@ -27,6 +27,9 @@ pub const ENDPOINTS_ADDRESSES: usize = 1_000;
 pub const MIRRORED_ADDRESSES: usize = 1_000;
 /// Characters of a ReplicaSet's revision history annotation, as upstream.
 pub const REVISION_HISTORY_CHARS: usize = 2_000;
+/// Time from the deletion of a namespace until its content is deleted. Install files begin with their namespace, and
+/// `kubectl delete -f` fails on each object that is gone before it gets there. Upstream waits for five seconds.
+pub const NAMESPACE_DELETION_DELAY: Duration = Duration::from_secs(2);
 /// Time between looks at the remaining content of an ending namespace.
 pub const NAMESPACE_RECHECK: Duration = Duration::from_secs(1);
 /// Time between looks for orphaned and superfluous pods, as upstream.

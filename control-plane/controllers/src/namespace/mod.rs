@@ -13,10 +13,7 @@ use client::{
 };
 use k8s_openapi::api::core::v1::Namespace;
 
-use crate::{
-    environment::{Environment, enqueue_changes},
-    kinds::Kinds,
-};
+use crate::{environment::Environment, kinds::Kinds, limits};
 
 struct Controller {
     client: Client,
@@ -27,7 +24,15 @@ struct Controller {
 pub(crate) fn start(env: &Environment) {
     let namespaces = env.informers.get::<Namespace>();
     let queue = Queue::default();
-    enqueue_changes(&namespaces, &queue);
+    let ending = queue.clone();
+    namespaces.on_change(move |change| {
+        let is_terminating = |state: Option<&Namespace>| state.is_some_and(refs::is_terminating);
+        match (is_terminating(change.old.as_deref()), is_terminating(change.new.as_deref())) {
+            (false, true) => ending.add_after(change.key(), limits::NAMESPACE_DELETION_DELAY),
+            (true, true) => ending.add(change.key()),
+            (_, false) => {}
+        }
+    });
     let controller = Controller { client: env.client.clone(), namespaces, kinds: Kinds::new(&env.informers) };
     env.drive("namespace", controller, queue);
 }

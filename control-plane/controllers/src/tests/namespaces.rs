@@ -31,6 +31,16 @@ async fn a_namespace_gets_its_account_and_ends_with_all_its_content() {
     assert!(cluster.client.list::<Deployment>("ns", "").await.unwrap().is_empty());
 }
 
+/// As `kubectl delete -f` does with an install file.
+#[tokio::test(start_paused = true)]
+async fn who_deletes_a_namespace_and_then_its_content_still_finds_it() {
+    let cluster = Cluster::start().await;
+    cluster.create::<ConfigMap>(json!({"metadata": {"name": "settings", "namespace": "ns"}})).await;
+    cluster.client.delete::<Namespace>("", "ns", &Deletion::default()).await.unwrap();
+    tokio::time::sleep(std::time::Duration::from_millis(900)).await;
+    cluster.client.get::<ConfigMap>("ns", "settings").await.unwrap();
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_namespace_that_ends_keeps_all_else_until_its_pods_are_gone() {
     let cluster = Cluster::start().await;
