@@ -588,7 +588,8 @@ fn user_facing() -> Vec<Value> {
         collecting("admin", together(&[ADMIN, EDIT, VIEW]), &[]),
         collecting("edit", together(&[EDIT, VIEW]), &["admin"]),
         collecting("view", together(&[VIEW]), &["edit"]),
-        collected("system:aggregated-metrics-reader", rules_of(METRICS), &["admin", "edit", "view"]),
+        // Not `system:aggregated-metrics-reader`: metrics-server installs and removes a role of that name.
+        collected("kontiki:metrics-reader", rules_of(METRICS), &["admin", "edit", "view"]),
     ]
 }
 
