@@ -220,4 +220,5 @@ async fn mounts_of_a_driver_reach_other_pods(stage: &mut Stage) {
     assert!(stage.is_mounted("agent/plugins/d/disk"), "the node sees it, too");
     assert_eq!(stage.exec("driver", "c", "umount /v/disk && echo done").await, "done\n");
     assert!(!stage.is_mounted("agent/plugins/d/disk"));
+    devices::remove(stage, &["driver", "user"]).await;
 }
