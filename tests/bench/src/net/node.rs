@@ -145,6 +145,8 @@ impl Node {
             .arg(program)
             .args(arguments)
             .current_dir(self.files.path());
+        // nginx would take this variable for a list of sockets that it inherits.
+        command.env_remove("NGINX");
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true).spawn()?;
         Ok(Peer { pid: child.id().context("the peer has ended")?, _child: child })
     }
