@@ -79,7 +79,11 @@ impl Presence {
         }
         let live = self.live().await?;
         if !self.is_published || live != self.settings.servers {
-            registry::bootstrap::publish_servers(&self.registry, &live).await?;
+            match registry::bootstrap::publish_servers(&self.registry, &live).await {
+                // Loopback cannot be the endpoint of a Service, and trying again would not change that.
+                Err(why) if why.is(Reason::Invalid) && self.address.ip().is_loopback() => {}
+                published => published?,
+            }
             self.settings.servers = live;
             let config_maps = GroupVersionResource::new("", "v1", "configmaps");
             upsert(&self.registry, config_maps, self.settings.config_map()).await?;
