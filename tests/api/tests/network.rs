@@ -4,14 +4,11 @@ use anyhow::{Context, ensure};
 use harness::{Cluster, Need, missing, wait_for};
 use serde_json::{Value, json};
 
+/// One after the other: clusters that start at the same moment would choose the same free ranges.
 #[test]
-fn a_cluster_has_both_families() -> anyhow::Result<()> {
-    check("10.231.0.0/16,fd00:10:231::/56", &["IPv4", "IPv6"])
-}
-
-#[test]
-fn a_cluster_has_ipv6_alone() -> anyhow::Result<()> {
-    check("fd00:10:232::/56", &["IPv6"])
+fn a_cluster_has_both_families_or_ipv6_alone() -> anyhow::Result<()> {
+    check("10.231.0.0/16,fd00:10:231::/56", &["IPv4", "IPv6"]).context("with both families")?;
+    check("fd00:10:232::/56", &["IPv6"]).context("with IPv6 alone")
 }
 
 fn check(cluster_cidr: &str, families: &[&str]) -> anyhow::Result<()> {
