@@ -15,15 +15,12 @@ fn kubectl_is_at_home_and_attackers_are_not() -> anyhow::Result<()> {
     if missing(&[Need::Kubectl]) {
         return Ok(());
     }
-    share(&Cluster::up(1, 0)?, &[&KUBECTL[..], &attacks::ON_SERVERS].concat())
+    share(&Cluster::up(1, 0)?, &[&KUBECTL[..], &attacks::ON_SERVERS].concat())?;
+    // Not a test of its own: two clusters that start at the same moment would both choose the usual port.
+    audit_records_are_in_the_log_only_for_who_asks(&Cluster::up(1, 0)?)
 }
 
-#[test]
-fn audit_records_are_in_the_log_only_for_who_asks() -> anyhow::Result<()> {
-    if missing(&[Need::Kubectl]) {
-        return Ok(());
-    }
-    let cluster = Cluster::up(1, 0)?;
+fn audit_records_are_in_the_log_only_for_who_asks(cluster: &Cluster) -> anyhow::Result<()> {
     let log = || std::fs::read_to_string(cluster.data_dir().join("servers/server-1/log"));
     cluster.kubectl(&["create", "configmap", "unseen"])?;
     ensure!(!log()?.contains("configmaps"), "{}", log()?);
