@@ -139,8 +139,25 @@ fn a_workload_lives_its_life(cluster: &Cluster) -> anyhow::Result<()> {
     })?;
     ensure!(cluster.kubectl(&["-n", "hello", "exec", &victim, "--", "hostname"])?.trim() == victim);
 
+    runs_under_the_restricted_standard(cluster)?;
+
     // Nothing is left.
     cluster.kubectl(&["delete", "namespace", "hello", "--timeout=120s"])?;
     ensure!(cluster.get(&["pods", "-A", "-l", "app=hello"])?["items"].as_array().is_some_and(Vec::is_empty));
+    Ok(())
+}
+
+fn runs_under_the_restricted_standard(cluster: &Cluster) -> anyhow::Result<()> {
+    cluster.kubectl(&["label", "namespace", "hello", "pod-security.kubernetes.io/enforce=restricted"])?;
+    let patch = serde_json::json!({"spec": {"template": {"spec": {
+        "securityContext": {"runAsNonRoot": true, "runAsUser": 65534, "seccompProfile": {"type": "RuntimeDefault"}},
+        "containers": [{"name": "web", "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}}}],
+    }}}});
+    cluster.kubectl(&["-n", "hello", "patch", "deployment/hello", "-p", &patch.to_string()])?;
+    cluster.kubectl(&["-n", "hello", "rollout", "status", "deployment/hello", "--timeout=120s"])?;
+    let pods = wait_for_ready(cluster, 2)?;
+    let script = "id -u; wget -qO- http://localhost:8080/";
+    let said = cluster.kubectl(&["-n", "hello", "exec", name(&pods[0]), "--", "sh", "-c", script])?;
+    ensure!(said.starts_with("65534\n") && said.contains("Hello from Kontiki"), "{said}");
     Ok(())
 }
