@@ -125,6 +125,10 @@ pub(crate) fn find(cluster: &Cluster, at: usize, target: Target) -> anyhow::Resu
     if target == Target::Table {
         // One may be being written.
         files.retain(|file| fs::read(file).is_ok_and(|bytes| bytes.ends_with(&TABLE_END)));
+        // A table counts once the manifest names it. A member that is killed before that starts without it, and rightly so.
+        let written = |file: &PathBuf| fs::metadata(file).and_then(|metadata| metadata.modified()).ok();
+        let recorded = named(&state, |name| name.starts_with("MANIFEST"))?.iter().filter_map(written).max();
+        files.retain(|file| written(file) <= recorded);
     }
     // The newest segment is not full yet, and the first is.
     ensure!(target != Target::Log || files.len() > 1, "no segment is full");
