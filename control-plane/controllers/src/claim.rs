@@ -10,13 +10,13 @@ use client::{
     labels::{self, Labels},
     refs::{self, controller_of},
 };
-use k8s_openapi::{
-    api::core::v1::Pod,
-    apimachinery::pkg::apis::meta::v1::{LabelSelector, OwnerReference},
-};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, OwnerReference};
 use serde_json::{Value, json};
 
-use crate::environment::{owners, patch_seen};
+use crate::{
+    environment::{owners, patch_seen},
+    pods::Pod,
+};
 
 /// Index over pods without a controller, by namespace.
 pub(crate) const ORPHANS: &str = "orphans";

@@ -6,11 +6,11 @@
 use std::collections::HashMap;
 
 use client::{Informer, ObjectKey, refs};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::Pod as KubePod;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::limits;
+use crate::{limits, pods::Pod};
 
 #[derive(Default)]
 pub(crate) struct Expectations {
@@ -25,7 +25,7 @@ struct Expected {
 
 impl Expectations {
     /// The owner's pods were created: the cache must have seen the newest.
-    pub(crate) fn created<'a>(&self, owner: &ObjectKey, pods: impl Iterator<Item = &'a Pod>) {
+    pub(crate) fn created<'a>(&self, owner: &ObjectKey, pods: impl Iterator<Item = &'a KubePod>) {
         let Some(newest) = pods.map(|p| refs::revision(&p.metadata)).max() else { return };
         let mut owners = self.owners.lock();
         let expected = owners.entry(owner.clone()).or_insert_with(Expected::now);

@@ -41,6 +41,7 @@
 //! happens without leadership (C4); every pass bounds what it writes (`limits`).
 
 mod attachdetach;
+mod bare;
 mod certificates;
 mod claim;
 mod clusterrole;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use client::{Client, Error, Object, ObjectKey, error::chain, events::Recorder, refs};
 use k8s_openapi::{
-    api::core::v1::{Pod, PodTemplateSpec},
+    api::core::v1::{Pod as KubePod, PodTemplateSpec},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
-use crate::{expect::Expectations, limits};
+use crate::{expect::Expectations, limits, pods::Pod};
 
 pub(crate) struct PodControl {
     pub(crate) client: Client,
@@ -17,7 +17,7 @@ pub(crate) struct PodControl {
 }
 
 /// A pod of an owner from its template, named by the server.
-pub(crate) fn from_template<O: Object>(owner: &O, template: &PodTemplateSpec) -> Pod {
+pub(crate) fn from_template<O: Object>(owner: &O, template: &PodTemplateSpec) -> KubePod {
     let meta = template.metadata.clone().unwrap_or_default();
     let metadata = ObjectMeta {
         namespace: owner.metadata().namespace.clone(),
@@ -28,19 +28,19 @@ pub(crate) fn from_template<O: Object>(owner: &O, template: &PodTemplateSpec) ->
         owner_references: Some(vec![refs::controller_reference(owner)]),
         ..ObjectMeta::default()
     };
-    Pod { metadata, spec: template.spec.clone(), status: None }
+    KubePod { metadata, spec: template.spec.clone(), status: None }
 }
 
 impl PodControl {
     /// Creates pods in batches that double in size and stops at the first failure. Answers how many were made.
-    pub(crate) async fn create<O: Object>(&self, owner: &O, pods: &[Pod]) -> Result<usize, Error> {
+    pub(crate) async fn create<O: Object>(&self, owner: &O, pods: &[KubePod]) -> Result<usize, Error> {
         let key = ObjectKey::of(owner.metadata());
         let (mut made, mut batch) = (0, limits::SLOW_START_FIRST);
         while made < pods.len() {
             let end = pods.len().min(made + batch);
             let outcomes = self.client.create_many(&pods[made..end]).await?;
             let (created, failed): (Vec<_>, Vec<_>) = outcomes.into_iter().partition(Result::is_ok);
-            let created: Vec<Pod> = created.into_iter().filter_map(Result::ok).collect();
+            let created: Vec<KubePod> = created.into_iter().filter_map(Result::ok).collect();
             self.expectations.created(&key, created.iter());
             for pod in &created {
                 self.recorder.normal(owner, "SuccessfulCreate", format!("Created pod: {}", refs::name(pod)));

@@ -130,11 +130,11 @@ async fn keep(client: &Client, mut pod: Pod) {
     if pod.metadata.deletion_timestamp.is_some() {
         let now = Deletion { grace_seconds: Some(0), ..Deletion::default() };
         let _ = client.delete::<Pod>(&namespace, &name, &now).await;
-    } else if pods::node_name(&pod).is_empty() {
+    } else if pods::node_name(&cached(&pod)).is_empty() {
         let target = api::objects::Target::new(client::typed::resource_of::<Pod>(), &namespace, &name);
         let body = bytes::Bytes::from_static(br#"{"target": {"name": "node"}}"#);
         let _ = client.objects().create(&target.subresource("binding"), body, &Default::default()).await;
-    } else if !pods::is_ready(&pod) && !pods::is_terminal(&pod) {
+    } else if !pods::is_ready(&cached(&pod)) && !pods::is_terminal(&cached(&pod)) {
         let octet = client::refs::revision(&pod.metadata) % 250;
         pod.status = serde_json::from_value(json!({
             "phase": "Running", "podIP": format!("10.0.0.{octet}"),
@@ -179,4 +179,9 @@ async fn a_write_refused_for_a_lost_fence_changes_nothing() {
     let all =
         api::objects::Scope { resource: client::typed::resource_of::<Namespace>(), namespace: String::new() };
     assert!(objects.list(&all, &Default::default()).await.unwrap().items.is_empty());
+}
+
+/// What the controllers keep of a pod.
+fn cached(pod: &Pod) -> pods::Pod {
+    serde_json::from_value(json!(pod)).unwrap()
 }

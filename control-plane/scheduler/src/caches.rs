@@ -1,6 +1,6 @@
 //! What the scheduler follows of the API.
 
-use client::{Informer, Informers};
+use client::{Informer, Informers, informer::Selection, typed::resource_of};
 use k8s_openapi::api::{
     core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod},
     policy::v1::PodDisruptionBudget,
@@ -8,9 +8,11 @@ use k8s_openapi::api::{
     storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass},
 };
 
+use crate::known::KnownPod;
+
 /// One informer for each kind.
 pub(crate) struct Caches {
-    pub(crate) pods: Informer<Pod>,
+    pub(crate) pods: Informer<KnownPod>,
     pub(crate) nodes: Informer<Node>,
     pub(crate) namespaces: Informer<Namespace>,
     pub(crate) claims: Informer<PersistentVolumeClaim>,
@@ -29,7 +31,7 @@ pub(crate) struct Caches {
 impl Caches {
     pub(crate) fn new(informers: &Informers) -> Self {
         Self {
-            pods: informers.get(),
+            pods: informers.custom(&resource_of::<Pod>(), Selection::default()),
             nodes: informers.get(),
             namespaces: informers.get(),
             claims: informers.get(),

@@ -11,10 +11,10 @@ use client::{
     refs,
     volumes::{self, BOUND_BY_CONTROLLER, SELECTED_NODE, annotation},
 };
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod as KubePod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;
 
-use crate::{bind::Placed, storage::Decision};
+use crate::{bind::Placed, known::KnownPod, storage::Decision};
 
 /// How often to see whether the pod is still there. Claims are followed.
 const POD_RECHECK: Duration = Duration::from_secs(1);
@@ -23,7 +23,7 @@ const POD_RECHECK: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct Claims {
     pub(crate) client: Client,
-    pub(crate) pods: Informer<KubePod>,
+    pub(crate) pods: Informer<KnownPod>,
     pub(crate) claims: Informer<PersistentVolumeClaim>,
     pub(crate) volumes: Informer<PersistentVolume>,
     pub(crate) nodes: Informer<Node>,
@@ -47,7 +47,7 @@ impl Claims {
         let mut changes = self.claims.changes();
         loop {
             let known = self.pods.find(&placed.pod.namespace, &placed.pod.name);
-            if known.is_none_or(|pod| refs::uid(&*pod) != placed.pod.uid || refs::is_terminating(&*pod)) {
+            if known.is_none_or(|known| !known.is_alive(&placed.pod.uid)) {
                 return Err("pod does not exist any more".to_owned());
             }
             let mut are_bound = true;

@@ -10,7 +10,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::refs;
+use client::{Client, error::chain, refs};
 use k8s_openapi::api::core::v1::{Node, Pod as KubePod};
 use serde_json::{Value, json};
 use tracing::warn;
@@ -77,15 +77,19 @@ impl Verdict {
 
 /// A pod and the nodes that it fits, for the extenders that care for it.
 pub(crate) struct Consultation {
+    pub(crate) client: Client,
     pub(crate) extenders: Vec<Arc<Extender>>,
-    pub(crate) pod: Arc<KubePod>,
+    pub(crate) pod: Pod,
     pub(crate) nodes: Vec<Arc<Node>>,
 }
 
 impl Consultation {
     /// Each extender filters what the one before has left; then all score.
     pub(crate) async fn run(self) -> Result<Verdict, String> {
-        let Self { extenders, pod, mut nodes } = self;
+        let Self { client, extenders, pod, mut nodes } = self;
+        // Extenders get the whole pod, which the scheduler does not keep.
+        let whole = client.find::<KubePod>(&pod.namespace, &pod.name).await.map_err(|why| chain(&why))?;
+        let pod = whole.filter(|whole| refs::uid(whole) == pod.uid).ok_or("pod does not exist any more")?;
         let mut verdict = Verdict::default();
         for extender in &extenders {
             let Some(verb) = extender.filter_verb.as_ref().filter(|_| !nodes.is_empty()) else { continue };

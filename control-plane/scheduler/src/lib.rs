@@ -36,6 +36,7 @@ pub mod devices;
 mod evict;
 pub mod extender;
 mod gang;
+mod known;
 pub mod limits;
 pub mod plugins;
 pub mod pod;

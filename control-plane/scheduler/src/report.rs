@@ -10,7 +10,6 @@ use client::{
     Client, Context, Error, Informer, ObjectKey,
     error::chain,
     events::{EventType, Recorder},
-    refs,
 };
 use k8s_openapi::api::core::v1::{ObjectReference, Pod as KubePod};
 use parking_lot::Mutex;
@@ -18,7 +17,7 @@ use serde_json::{Value, json};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::warn;
 
-use crate::{pod::Pod, profile::Profile};
+use crate::{known::KnownPod, pod::Pod, profile::Profile};
 
 /// Most reports on their way at once; further ones wait.
 const REPORTS_MAX: usize = 64;
@@ -45,14 +44,14 @@ pub(crate) struct Reporter {
     /// By profile: events name the scheduler that their pod asked for.
     events: HashMap<String, Recorder>,
     client: Client,
-    pods: Informer<KubePod>,
+    pods: Informer<KnownPod>,
     backlog: Arc<Mutex<Backlog>>,
     shutdown: CancellationToken,
     tasks: TaskTracker,
 }
 
 impl Reporter {
-    pub(crate) fn new(context: &Context, profiles: &[Profile], pods: Informer<KubePod>) -> Self {
+    pub(crate) fn new(context: &Context, profiles: &[Profile], pods: Informer<KnownPod>) -> Self {
         let (mut events, tasks) = (HashMap::new(), TaskTracker::new());
         for Profile { name, .. } in profiles {
             let (recorder, writer) = Recorder::new(Client::new(Arc::clone(&context.objects)), name, "");
@@ -111,7 +110,7 @@ impl Reporter {
     }
 }
 
-async fn write_all(client: Client, pods: Informer<KubePod>, backlog: Arc<Mutex<Backlog>>) {
+async fn write_all(client: Client, pods: Informer<KnownPod>, backlog: Arc<Mutex<Backlog>>) {
     let next = || {
         let mut backlog = backlog.lock();
         let next = backlog.reports.pop_first();
@@ -129,13 +128,19 @@ async fn write_all(client: Client, pods: Informer<KubePod>, backlog: Arc<Mutex<B
 }
 
 /// The patch names the version that it was made for, so that a report that is late does not call a bound pod unschedulable.
-async fn write(client: &Client, mut pod: Arc<KubePod>, report: &Report) -> Result<(), Error> {
+async fn write(client: &Client, mut known: Arc<KnownPod>, report: &Report) -> Result<(), Error> {
     for _ in 0..TRIES_MAX {
-        let Some(status) = changes(&pod, report) else { break };
-        let patch = json!({"metadata": {"resourceVersion": pod.metadata.resource_version}, "status": status});
-        let (namespace, name) = (refs::namespace(&*pod), refs::name(&*pod));
+        let Some(status) = changes(&known, report) else { break };
+        let patch =
+            json!({"metadata": {"resourceVersion": known.metadata.resource_version}, "status": status});
+        let (namespace, name) = (&known.pod.namespace, &known.pod.name);
         match client.patch::<KubePod>(namespace, name, "status", PatchType::Strategic, &patch).await {
-            Err(error) if error.is_conflict() => pod = Arc::new(client.get(namespace, name).await?),
+            Err(error) if error.is_conflict() => {
+                let Ok(newer) = KnownPod::try_from(client.get::<KubePod>(namespace, name).await?) else {
+                    break;
+                };
+                known = Arc::new(newer);
+            }
             outcome => return outcome.map(drop),
         }
     }
@@ -143,13 +148,12 @@ async fn write(client: &Client, mut pod: Arc<KubePod>, report: &Report) -> Resul
 }
 
 /// What the status lacks of a report; `None` if nothing, or if the report is outdated.
-fn changes(pod: &KubePod, report: &Report) -> Option<Value> {
-    if refs::uid(pod) != report.uid || pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()) {
+fn changes(known: &KnownPod, report: &Report) -> Option<Value> {
+    if known.pod.uid != report.uid || !known.pod.node.is_empty() {
         return None;
     }
     let mut status = json!({});
-    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    let said = conditions.find(|one| one.type_ == "PodScheduled" && one.status == "False");
+    let said = known.unscheduled.as_deref();
     if let Some((reason, why)) = &report.condition
         && said.is_none_or(|said| said.message.as_ref() != Some(why))
     {
@@ -157,12 +161,8 @@ fn changes(pod: &KubePod, report: &Report) -> Option<Value> {
             said.and_then(|said| said.last_transition_time.clone()).unwrap_or_else(client::clock::time);
         status["conditions"] = json!([{"type": "PodScheduled", "status": "False", "reason": reason, "message": why, "lastTransitionTime": since}]);
     }
-    if nominated_of(pod) != report.nominated {
+    if known.pod.nominated != report.nominated {
         status["nominatedNodeName"] = json!(Some(&report.nominated).filter(|name| !name.is_empty()));
     }
     (status != json!({})).then_some(status)
-}
-
-fn nominated_of(pod: &KubePod) -> &str {
-    pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref()).unwrap_or("")
 }

@@ -17,6 +17,7 @@ use tracing::debug;
 use crate::{
     bind::Placed,
     devices::{Reservation, allocation},
+    known::KnownPod,
     limits::{CLAIM_RETRY, DEVICES_RECHECK, RELEASE_TIMEOUT},
     pod::Pod,
 };
@@ -25,7 +26,7 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct Reserver {
     pub(crate) client: Client,
-    pub(crate) pods: Informer<KubePod>,
+    pub(crate) pods: Informer<KnownPod>,
     pub(crate) claims: Informer<ResourceClaim>,
     pub(crate) timeout: Duration,
 }
@@ -66,7 +67,7 @@ impl Reserver {
         let mut changes = self.claims.changes();
         while !self.are_ready(reservations)? {
             let known = self.pods.find(&pod.namespace, &pod.name);
-            if known.is_none_or(|known| refs::uid(&*known) != pod.uid || refs::is_terminating(&*known)) {
+            if known.is_none_or(|known| !known.is_alive(&pod.uid)) {
                 return Err("pod does not exist any more".to_owned());
             }
             tokio::select! {

@@ -8,7 +8,7 @@ mod place;
 use std::collections::HashMap;
 
 use api::{Reason, Status};
-use client::{Client, Context, Informer, Informers, ObjectKey, events::EventType, refs};
+use client::{Client, Context, Informer, Informers, ObjectKey, events::EventType};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -207,9 +207,10 @@ impl Work {
 
     /// Whether the API has told us that the pod has a node.
     fn is_confirmed(&self, pod: &Pod) -> bool {
-        self.caches.pods.find(&pod.namespace, &pod.name).is_some_and(|known| {
-            refs::uid(known.as_ref()) == pod.uid && known.spec.as_ref().is_some_and(|s| s.node_name.is_some())
-        })
+        self.caches
+            .pods
+            .find(&pod.namespace, &pod.name)
+            .is_some_and(|known| known.pod.uid == pod.uid && !known.pod.node.is_empty())
     }
 
     /// Something happened that may help those of the waiting pods.

@@ -6,7 +6,7 @@ use api::objects::PatchType;
 use client::{Error, ObjectKey, attachments, clock, driver::After, refs, typed::Deletion};
 use k8s_openapi::{
     api::{
-        core::v1::{AttachedVolume, CSIPersistentVolumeSource, Node, PersistentVolume, Pod},
+        core::v1::{AttachedVolume, CSIPersistentVolumeSource, Node, PersistentVolume},
         storage::v1::{VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
@@ -18,7 +18,7 @@ use super::{
     BY_VOLUME, Controller,
     plan::{self, Host, State, Step, World},
 };
-use crate::limits;
+use crate::{limits, pods::Pod};
 
 /// Whom the nodes' pods are, by nodes.
 type Wanted = BTreeMap<String, Vec<Arc<Pod>>>;

@@ -20,12 +20,17 @@ use client::{
 };
 use jiff::Timestamp;
 use k8s_openapi::api::{
-    core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod},
+    core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume, PersistentVolumeClaim},
     storage::v1::{CSIDriver, VolumeAttachment},
 };
 use parking_lot::Mutex;
 
-use crate::{environment::Environment, limits, pods, written::Written};
+use crate::{
+    environment::Environment,
+    limits,
+    pods::{self, Pod},
+    written::Written,
+};
 
 /// A volume and a node.
 type AttachmentKey = (String, String);

@@ -7,11 +7,11 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::{attachments, refs};
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolume, Pod},
+    core::v1::{Node, PersistentVolume},
     storage::v1::VolumeAttachment,
 };
 
-use crate::pods;
+use crate::pods::{self, Pod};
 
 /// What is known of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

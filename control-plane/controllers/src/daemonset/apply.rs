@@ -5,11 +5,13 @@ use std::{collections::BTreeSet, sync::Arc};
 use client::{Error, clock, driver::After};
 use k8s_openapi::api::{
     apps::v1::DaemonSet,
-    core::v1::{Affinity, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod},
+    core::v1::{
+        Affinity, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod as KubePod,
+    },
 };
 
 use super::{Controller, plan};
-use crate::{history, podcontrol::from_template};
+use crate::{history, podcontrol::from_template, pods::Pod};
 
 impl Controller {
     pub(super) async fn apply(&self, set: &DaemonSet, pods: &[Arc<Pod>]) -> Result<After, Error> {
@@ -23,7 +25,7 @@ impl Controller {
                 .await?;
         }
         self.control.delete(set, &plan.delete).await?;
-        let new: Vec<Pod> = plan.create.iter().map(|node| new_pod(set, node, &hash)).collect();
+        let new: Vec<KubePod> = plan.create.iter().map(|node| new_pod(set, node, &hash)).collect();
         self.control.create(set, &new).await?;
         let label = |p: &Arc<Pod>| p.metadata.labels.as_ref()?.get(history::HASH_LABEL).cloned();
         let live: BTreeSet<String> = pods.iter().filter_map(label).collect();
@@ -41,7 +43,7 @@ impl Controller {
 }
 
 /// A pod that can only go to this node.
-fn new_pod(set: &DaemonSet, node: &str, hash: &str) -> Pod {
+fn new_pod(set: &DaemonSet, node: &str, hash: &str) -> KubePod {
     let template = set.spec.as_ref().map(|s| s.template.clone()).unwrap_or_default();
     let mut pod = from_template(set, &template);
     pod.metadata.labels.get_or_insert_default().insert(history::HASH_LABEL.to_owned(), hash.to_owned());

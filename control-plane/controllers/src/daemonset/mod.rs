@@ -14,7 +14,7 @@ use client::{
 };
 use k8s_openapi::api::{
     apps::v1::{ControllerRevision, DaemonSet},
-    core::v1::{Node, Pod},
+    core::v1::Node,
 };
 
 use crate::{
@@ -22,6 +22,7 @@ use crate::{
     environment::{Environment, enqueue, enqueue_changes, owners},
     limits,
     podcontrol::PodControl,
+    pods::Pod,
 };
 
 struct Controller {

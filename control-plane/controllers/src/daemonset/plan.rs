@@ -7,12 +7,15 @@ use jiff::Timestamp;
 use k8s_openapi::{
     api::{
         apps::v1::{DaemonSet, DaemonSetStatus},
-        core::v1::{Node, Pod, Toleration},
+        core::v1::{Node, Toleration},
     },
     apimachinery::pkg::util::intstr::IntOrString,
 };
 
-use crate::{fit, history, limits, pods};
+use crate::{
+    fit, history, limits,
+    pods::{self, Pod},
+};
 
 /// Taints that do not keep daemons away, with their effects.
 const TOLERATED: [(&str, &str); 6] = [

@@ -29,15 +29,12 @@ use client::{
     informer::Change,
     labels, refs,
 };
-use k8s_openapi::api::{
-    apps::v1::{Deployment, ReplicaSet},
-    core::v1::Pod,
-};
+use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 
 use crate::{
     claim::{claim, settle},
     environment::{Environment, enqueue, enqueue_changes, owners},
-    pods,
+    pods::{self, Pod},
 };
 
 struct Controller {

@@ -10,14 +10,11 @@ use client::{
     refs,
     typed::Deletion,
 };
-use k8s_openapi::api::{
-    core::v1::Pod,
-    resource::v1::{ResourceClaim, ResourceSlice},
-};
+use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceSlice};
 
 use crate::{
     environment::{Environment, after, enqueue, enqueue_changes},
-    pods,
+    pods::{self, Pod},
 };
 
 /// Name of the indexes of slices and of claims by `driver/pool`.
@@ -89,9 +86,8 @@ impl Controller {
     async fn evict(&self, pod: &Pod) -> Result<(), Error> {
         // Whoever owns the pod can tell this from a failure of its own.
         let message = "Device Taint manager: deleting due to NoExecute taint";
-        self.client
-            .update_status(&pods::disrupted(pod, "DeletionByDeviceTaintManager", message, clock::now()))
-            .await?;
+        let marked = pods::disrupted(pod, "DeletionByDeviceTaintManager", message, clock::now());
+        pods::write_state(&self.client, &marked).await?;
         self.client
             .delete::<Pod>(refs::namespace(pod), refs::name(pod), &Deletion::of_uid(refs::uid(pod)))
             .await?;

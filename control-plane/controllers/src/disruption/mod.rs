@@ -15,11 +15,13 @@ use client::{
 };
 use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet, StatefulSet},
-    core::v1::Pod,
     policy::v1::PodDisruptionBudget,
 };
 
-use crate::environment::{Environment, enqueue, enqueue_changes};
+use crate::{
+    environment::{Environment, enqueue, enqueue_changes},
+    pods::Pod,
+};
 
 struct Controller {
     client: Client,

@@ -5,17 +5,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use client::{clock::whole_seconds, refs};
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::{
-        core::v1::Pod,
-        policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus},
-    },
+    api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus},
     apimachinery::pkg::{
         apis::meta::v1::{Condition, Time},
         util::intstr::IntOrString,
     },
 };
 
-use crate::pods;
+use crate::pods::{self, Pod};
 
 /// Seconds an eviction that was allowed may take to show on the pod, as upstream.
 const DISRUPTION_SECONDS: i64 = 120;

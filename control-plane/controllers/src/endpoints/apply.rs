@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use client::{Error, ObjectKey, refs, typed::Deletion};
 use k8s_openapi::api::{
-    core::v1::{Endpoints, Pod, Service},
+    core::v1::{Endpoints, Service},
     discovery::v1::EndpointSlice,
 };
 
 use super::{Controller, hints::Topology, legacy, slices};
-use crate::podcontrol::why;
+use crate::{podcontrol::why, pods::Pod};
 
 impl Controller {
     pub(super) async fn apply_slices(

@@ -2,11 +2,11 @@
 
 use client::refs;
 use k8s_openapi::{
-    api::core::v1::{Container, ObjectReference, Pod, Service},
+    api::core::v1::{ObjectReference, Service},
     apimachinery::pkg::util::intstr::IntOrString,
 };
 
-use crate::pods;
+use crate::pods::{self, Container, Pod};
 
 /// One port, resolved for a pod.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

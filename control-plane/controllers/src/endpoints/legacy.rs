@@ -3,10 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use client::refs;
-use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service};
+use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
 
 use super::backends::{self, Port};
-use crate::{limits, pods};
+use crate::{
+    limits,
+    pods::{self, Pod},
+};
 
 pub(super) const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 const MANAGER: &str = "endpoint-controller";

@@ -20,7 +20,7 @@ use client::{
     labels, refs,
 };
 use k8s_openapi::api::{
-    core::v1::{Endpoints, Node, Pod, Service},
+    core::v1::{Endpoints, Node, Service},
     discovery::v1::EndpointSlice,
 };
 
@@ -30,7 +30,8 @@ pub(crate) use self::{
 };
 use crate::{
     environment::{Environment, enqueue, enqueue_changes, owners},
-    limits, pods,
+    limits,
+    pods::{self, Pod},
     written::Written,
 };
 

@@ -10,7 +10,7 @@ use std::{
 use client::refs;
 use k8s_openapi::{
     api::{
-        core::v1::{Pod, Service},
+        core::v1::Service,
         discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
@@ -20,7 +20,10 @@ use super::{
     backends::{self, Port},
     hints::{self, Topology},
 };
-use crate::{limits, pods};
+use crate::{
+    limits,
+    pods::{self, Pod},
+};
 
 pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 pub(crate) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";

@@ -8,11 +8,14 @@ use client::{
     refs, volumes,
 };
 use k8s_openapi::{
-    api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimTemplate, Pod},
+    api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimTemplate},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
-use crate::environment::{Environment, enqueue};
+use crate::{
+    environment::{Environment, enqueue},
+    pods::{Pod, claim_of},
+};
 
 struct Controller {
     client: Client,
@@ -48,7 +51,7 @@ fn templates(pod: &Pod) -> impl Iterator<Item = (&str, String, &PersistentVolume
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     volumes.filter_map(|volume| {
         let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
-        Some((volume.name.as_str(), volumes::claim_of(pod, volume)?, template))
+        Some((volume.name.as_str(), claim_of(pod, volume)?, template))
     })
 }
 

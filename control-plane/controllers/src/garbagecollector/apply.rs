@@ -9,7 +9,6 @@ use client::{
     Error,
     driver::After,
     events::EventType,
-    informer::PartialObject,
     typed::{Deletion, decode},
 };
 use k8s_openapi::{
@@ -19,10 +18,10 @@ use k8s_openapi::{
 use serde_json::{Value, json};
 
 use super::{Controller, Item, plan};
-use crate::limits;
+use crate::{bare::BareObject, limits};
 
 impl Controller {
-    pub(super) async fn apply(&self, item: &Item, object: &PartialObject) -> Result<After, Error> {
+    pub(super) async fn apply(&self, item: &Item, object: &BareObject) -> Result<After, Error> {
         let meta = &object.metadata;
         if plan::orphans_dependents(meta) {
             return self.orphan(item, meta).await;
@@ -90,7 +89,7 @@ impl Controller {
         }
         match self.client.objects().get(&target(&item)).await {
             Ok(body) => {
-                let found: PartialObject = decode(&body)?;
+                let found: BareObject = decode(&body)?;
                 let same = found.metadata.uid.as_ref() == Some(&owner.uid);
                 Ok(Some(if same { present(&found.metadata) } else { plan::Owner::Absent }))
             }

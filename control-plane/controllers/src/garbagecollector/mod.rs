@@ -19,12 +19,13 @@ use client::{
     Client, Error, Informer, Informers, ObjectKey, Queue,
     driver::{After, Reconcile},
     events::Recorder,
-    informer::{Change, PartialObject},
+    informer::Change,
 };
 use k8s_openapi::api::core::v1::Namespace;
 use parking_lot::RwLock;
 
 use crate::{
+    bare::{self, BareObject},
     environment::Environment,
     kinds::{Kind, Kinds},
     limits,
@@ -41,7 +42,7 @@ struct Item {
 #[derive(Clone)]
 struct Graph {
     informers: Informers,
-    followed: Arc<RwLock<BTreeMap<GroupVersionResource, Informer<PartialObject>>>>,
+    followed: Arc<RwLock<BTreeMap<GroupVersionResource, Informer<BareObject>>>>,
 }
 
 struct Controller {
@@ -78,7 +79,7 @@ impl Graph {
         if followed.contains_key(&kind.resource) {
             return;
         }
-        let informer = self.informers.partial(&kind.resource);
+        let informer = bare::follow(&self.informers, &kind.resource);
         followed.insert(kind.resource.clone(), informer.clone());
         drop(followed);
         let (graph, queue, resource) = (self.clone(), queue.clone(), kind.resource.clone());
@@ -87,7 +88,7 @@ impl Graph {
 
     /// Puts what a change concerns into the queue: the object itself if it has owners or ends, its dependents
     /// if it is gone or ends, and its owners that may wait for it.
-    fn note(&self, resource: &GroupVersionResource, change: &Change<PartialObject>, queue: &Queue<Item>) {
+    fn note(&self, resource: &GroupVersionResource, change: &Change<BareObject>, queue: &Queue<Item>) {
         if let Some(new) = &change.new
             && plan::needs_attention(&new.metadata)
         {
@@ -113,7 +114,7 @@ impl Graph {
     fn waits_for(&self, dependent: &Item, owner_uid: &str) -> bool {
         let (mut open, mut seen) = (vec![dependent.clone()], BTreeSet::new());
         while let Some(item) = open.pop() {
-            let waits = |o: &Arc<PartialObject>| plan::waits_for_dependents(&o.metadata);
+            let waits = |o: &Arc<BareObject>| plan::waits_for_dependents(&o.metadata);
             let Some(object) = self.get(&item).filter(waits) else { continue };
             let uid = object.metadata.uid.as_deref().unwrap_or("");
             if uid == owner_uid {
@@ -138,7 +139,7 @@ impl Graph {
         })
     }
 
-    fn get(&self, item: &Item) -> Option<Arc<PartialObject>> {
+    fn get(&self, item: &Item) -> Option<Arc<BareObject>> {
         self.followed.read().get(&item.resource)?.get(&item.key)
     }
 
@@ -150,7 +151,7 @@ impl Graph {
         let followed = self.followed.read();
         let items = followed.iter().flat_map(|(resource, informer)| {
             let item =
-                |o: Arc<PartialObject>| Item { resource: resource.clone(), key: ObjectKey::of(&o.metadata) };
+                |o: Arc<BareObject>| Item { resource: resource.clone(), key: ObjectKey::of(&o.metadata) };
             informer.owned_by(uid).into_iter().map(item)
         });
         items.collect()

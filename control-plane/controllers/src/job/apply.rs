@@ -11,7 +11,7 @@ use client::{
 use futures::future::join_all;
 use k8s_openapi::api::{
     batch::v1::Job,
-    core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod},
+    core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod as KubePod},
 };
 use serde_json::json;
 
@@ -20,7 +20,7 @@ use super::{
     plan::{New, Plan},
     tracking::{self, is_indexed},
 };
-use crate::{environment::patch_seen, limits, podcontrol::from_template};
+use crate::{environment::patch_seen, limits, podcontrol::from_template, pods::Pod};
 
 /// Labels that tie a pod to its Job, old and new spelling.
 const UID_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
@@ -65,7 +65,7 @@ impl Controller {
     async fn scale(&self, key: &ObjectKey, job: &Job, plan: &Plan) -> Result<usize, Error> {
         self.release(key, &plan.surplus).await?;
         self.control.delete(job, &plan.surplus).await?;
-        let pods: Vec<Pod> = plan.create.iter().filter_map(|new| new_pod(job, new)).collect();
+        let pods: Vec<KubePod> = plan.create.iter().filter_map(|new| new_pod(job, new)).collect();
         self.control.create(job, &pods).await
     }
 
@@ -132,7 +132,7 @@ pub(super) fn job_of_orphan(pod: &Pod) -> Option<ObjectKey> {
     orphan.then(|| ObjectKey::new(refs::namespace(pod), name))
 }
 
-fn new_pod(job: &Job, new: &New) -> Option<Pod> {
+fn new_pod(job: &Job, new: &New) -> Option<KubePod> {
     let spec = job.spec.as_ref()?;
     let mut pod = from_template(job, &spec.template);
     pod.metadata.finalizers.get_or_insert_default().push(tracking::FINALIZER.to_owned());
@@ -157,7 +157,7 @@ fn new_pod(job: &Job, new: &New) -> Option<Pod> {
 }
 
 /// Name, annotation, host name and environment of one index.
-fn number(pod: &mut Pod, job: &Job, index: i32) {
+fn number(pod: &mut KubePod, job: &Job, index: i32) {
     pod.metadata.generate_name = Some(prefix(refs::name(job), index));
     pod.metadata.annotations.get_or_insert_default().insert(indexes::INDEX.to_owned(), index.to_string());
     let Some(spec) = &mut pod.spec else { return };

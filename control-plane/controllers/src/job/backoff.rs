@@ -1,9 +1,8 @@
 //! How long a Job waits after failures before it tries again. Pure.
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 
-use crate::pods;
+use crate::pods::{self, ContainerStatus, Pod};
 
 /// Wait after the first failure of a pod, in seconds; it doubles up to the maximum, as upstream.
 const FIRST: i64 = 10;

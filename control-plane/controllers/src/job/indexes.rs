@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use k8s_openapi::api::core::v1::Pod;
+use crate::pods::Pod;
 
 pub(super) const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 

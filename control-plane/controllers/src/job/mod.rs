@@ -32,13 +32,14 @@ use client::{
     events::Recorder,
     labels, refs,
 };
-use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use k8s_openapi::api::batch::v1::Job;
 
 use crate::{
     claim::{ORPHANS, claim, concerned, orphan_namespace, selects, settle_holding},
     environment::{Environment, enqueue, enqueue_changes},
     limits,
     podcontrol::PodControl,
+    pods::Pod,
     written::Written,
 };
 

@@ -4,17 +4,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::{clock::whole_seconds, refs};
 use jiff::Timestamp;
-use k8s_openapi::api::{
-    batch::v1::{Job, JobCondition, JobSpec, JobStatus},
-    core::v1::Pod,
-};
+use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 
 use super::{
     policy::{self, Failure},
     scale::scale,
     tracking::{self, Seen, number},
 };
-use crate::pods::{is_ready, phase};
+use crate::pods::{Pod, is_ready, phase};
 
 /// Who works on a Job that names nobody else.
 const MANAGER: &str = "kubernetes.io/job-controller";

@@ -1,15 +1,13 @@
 //! What the author of a Job says about failures of pods and about success. Pure.
 
 use client::refs;
-use k8s_openapi::api::{
-    batch::v1::{
-        PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule, SuccessPolicy,
-        SuccessPolicyRule,
-    },
-    core::v1::Pod,
+use k8s_openapi::api::batch::v1::{
+    PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule, SuccessPolicy,
+    SuccessPolicyRule,
 };
 
 use super::indexes::Indexes;
+use crate::pods::Pod;
 
 /// What the failure of a pod means for its Job.
 #[derive(Debug, PartialEq)]

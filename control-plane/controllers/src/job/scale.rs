@@ -6,7 +6,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
+use k8s_openapi::api::batch::v1::JobSpec;
 
 use super::{
     backoff, indexes,
@@ -14,7 +14,10 @@ use super::{
     policy::{self, Failure},
     tracking::{self, Seen, number},
 };
-use crate::{limits, pods, pods::phase};
+use crate::{
+    limits,
+    pods::{self, Pod, phase},
+};
 
 /// Plans what is missing, after a back-off if pods failed, or what is too much; never both at once. `replaceable`
 /// has the last failed pod of each index that waits for its next one.

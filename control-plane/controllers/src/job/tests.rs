@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use jiff::Timestamp;
-use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use k8s_openapi::api::batch::v1::Job;
 use serde_json::{Value, json};
 
 use super::{
@@ -11,6 +11,7 @@ use super::{
     plan::{New, Plan, plan},
     tracking,
 };
+use crate::pods::Pod;
 
 fn job(spec: Value, status: Value) -> Job {
     let mut full = json!({"template": {"spec": {"containers": [], "restartPolicy": "Never"}}});

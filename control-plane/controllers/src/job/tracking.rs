@@ -9,17 +9,17 @@ use std::{
 };
 
 use client::refs;
-use k8s_openapi::api::{
-    batch::v1::{Job, JobSpec, JobStatus},
-    core::v1::Pod,
-};
+use k8s_openapi::api::batch::v1::{Job, JobSpec, JobStatus};
 
 use super::{
     backoff,
     indexes::{self, Indexes},
     policy::{self, Failure},
 };
-use crate::{limits, pods};
+use crate::{
+    limits,
+    pods::{self, Pod},
+};
 
 /// Keeps a pod until it is counted.
 pub(super) const FINALIZER: &str = "batch.kubernetes.io/job-tracking";

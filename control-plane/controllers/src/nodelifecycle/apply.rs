@@ -3,11 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use client::{Error, clock, events::EventType, refs, typed::Deletion};
-use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
+use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use serde_json::json;
 
 use super::{BY_NODE, Controller, evict, health, taints, taints::Eviction};
-use crate::{environment::patch_seen, pods};
+use crate::{
+    environment::patch_seen,
+    pods::{self, Pod},
+};
 
 /// Part of the nodes that must be lost for the fault to be elsewhere.
 const UNHEALTHY_PERCENT: usize = 55;
@@ -68,8 +71,8 @@ impl Controller {
                 condition.status = "False".to_owned();
                 condition.last_transition_time = Some(clock::time());
             }
-            match self.client.update_status(&changed).await {
-                Ok(_) => self.recorder.warning(&*pod, "NodeNotReady", "Node is not ready"),
+            match pods::write_state(&self.client, &changed).await {
+                Ok(()) => self.recorder.warning(&*pod, "NodeNotReady", "Node is not ready"),
                 Err(error) if error.is_not_found() => {}
                 Err(error) => return Err(error),
             }
@@ -83,10 +86,10 @@ impl Controller {
         if pods::condition(pod, "DisruptionTarget").is_none_or(|c| c.status != "True") {
             let message = "Taint manager: deleting due to NoExecute taint";
             let marked = pods::disrupted(pod, "DeletionByTaintManager", message, clock::now());
-            match self.client.update_status(&marked).await {
+            match pods::write_state(&self.client, &marked).await {
                 Err(error) if error.is_not_found() => return Ok(()),
                 Err(error) => return Err(error),
-                Ok(_) => {}
+                Ok(()) => {}
             }
         }
         match self.client.delete::<Pod>(namespace, name, &Deletion::of_uid(refs::uid(&**pod))).await {

@@ -3,10 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Pod, Taint};
+use k8s_openapi::api::core::v1::{Node, Taint};
 
 use super::taints::NO_EXECUTE;
-use crate::fit::tolerates;
+use crate::{fit::tolerates, pods::Pod};
 
 /// Who leaves.
 #[derive(Debug, Default, PartialEq)]

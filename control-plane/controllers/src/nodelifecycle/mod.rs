@@ -16,14 +16,11 @@ use client::{
     events::Recorder,
     informer::Selection,
 };
-use k8s_openapi::api::{
-    coordination::v1::Lease,
-    core::v1::{Node, Pod},
-};
+use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 
 use crate::{
     environment::{Environment, enqueue, enqueue_changes},
-    pods,
+    pods::{self, Pod},
 };
 
 /// Index over pods by the node they are bound to.

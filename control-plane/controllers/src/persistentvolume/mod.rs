@@ -17,11 +17,16 @@ use client::{
     refs, volumes as matching,
 };
 use k8s_openapi::api::{
-    core::v1::{PersistentVolume, PersistentVolumeClaim, Pod},
+    core::v1::{PersistentVolume, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
 
-use crate::{environment::Environment, limits, pods, written::Written};
+use crate::{
+    environment::Environment,
+    limits,
+    pods::{self, Pod},
+    written::Written,
+};
 
 /// What to look at.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -32,7 +32,7 @@ use client::{
     driver::{After, Reconcile},
     events::Recorder,
 };
-use k8s_openapi::api::{autoscaling::v2::HorizontalPodAutoscaler, core::v1::Pod};
+use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use parking_lot::Mutex;
 
 use self::{
@@ -47,6 +47,7 @@ use self::{
 use crate::{
     environment::{Environment, enqueue},
     kinds::Kinds,
+    pods::Pod,
 };
 
 struct Controller {

@@ -8,9 +8,8 @@ use std::{
 use api::quantity::Quantity;
 use client::refs;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 
-use crate::pods;
+use crate::pods::{self, Container, Pod, Requests};
 
 /// What one pod uses.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -235,8 +234,8 @@ fn requests<'a>(
     resource: &str,
     container: &str,
 ) -> Result<BTreeMap<&'a str, i64>, String> {
-    let of = |resources: Option<&ResourceRequirements>| {
-        let quantity = resources?.requests.as_ref()?.get(resource)?;
+    let of = |resources: Option<&Requests>| {
+        let quantity = resources?.get(resource)?;
         quantity.0.parse::<Quantity>().ok().map(Quantity::millis)
     };
     let request = |pod: &Pod| -> Result<i64, String> {

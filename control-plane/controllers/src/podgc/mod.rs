@@ -6,12 +6,16 @@ mod plan;
 use std::{collections::HashMap, sync::Arc};
 
 use client::{Client, Error, Informer, error::chain, events::Recorder, refs, typed::Deletion};
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::{environment::Environment, limits, pods};
+use crate::{
+    environment::Environment,
+    limits,
+    pods::{self, Pod},
+};
 
 struct Controller {
     client: Client,
@@ -91,7 +95,7 @@ impl Controller {
         let (namespace, name) = (refs::namespace(pod), refs::name(pod));
         if !pods::is_terminal(pod) {
             // There is no node that would say so, and its owner may wait for it.
-            match self.client.update_status(&failed(pod, why)).await {
+            match pods::write_state(&self.client, &failed(pod, why)).await {
                 Err(error) if !error.is_not_found() => return Err(error),
                 _ => {}
             }

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use client::refs;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::Node;
 
-use crate::pods;
+use crate::pods::{self, Pod};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Why {

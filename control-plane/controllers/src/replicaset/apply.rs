@@ -3,10 +3,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use client::{Error, clock, driver::After, refs};
-use k8s_openapi::api::{
-    apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus},
-    core::v1::Pod,
-};
+use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 
 use super::{
     Controller,
@@ -15,7 +12,7 @@ use super::{
 };
 use crate::{
     podcontrol::{from_template, why},
-    pods,
+    pods::{self, Pod},
 };
 
 /// Condition that says pods could not be created or deleted.

@@ -14,10 +14,7 @@ use client::{
     driver::{After, Reconcile},
     labels, refs,
 };
-use k8s_openapi::api::{
-    apps::v1::ReplicaSet,
-    core::v1::{Pod, ReplicationController},
-};
+use k8s_openapi::api::{apps::v1::ReplicaSet, core::v1::ReplicationController};
 
 use self::kind::Replicated;
 use crate::{
@@ -25,7 +22,7 @@ use crate::{
     environment::{Environment, enqueue, enqueue_changes},
     limits,
     podcontrol::PodControl,
-    pods,
+    pods::{self, Pod},
 };
 
 struct Controller<S> {

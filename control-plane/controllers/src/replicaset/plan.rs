@@ -4,13 +4,13 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use client::labels;
 use jiff::Timestamp;
-use k8s_openapi::api::{
-    apps::v1::{ReplicaSet, ReplicaSetStatus},
-    core::v1::Pod,
-};
+use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
 
 use super::rank;
-use crate::{limits, pods};
+use crate::{
+    limits,
+    pods::{self, Pod},
+};
 
 /// What to do about the number of pods.
 #[derive(Debug, PartialEq)]

@@ -3,9 +3,8 @@
 use std::{cmp::Ordering, cmp::Reverse, collections::HashMap, sync::Arc};
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
 
-use crate::pods;
+use crate::pods::{self, Pod};
 
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 

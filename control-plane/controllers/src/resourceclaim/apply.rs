@@ -13,13 +13,16 @@ use client::{
     typed::Deletion,
 };
 use k8s_openapi::api::{
-    core::v1::{Pod, PodResourceClaimStatus},
+    core::v1::PodResourceClaimStatus,
     resource::v1::{ResourceClaim, ResourceClaimConsumerReference, ResourceClaimTemplate},
 };
 use serde_json::{Value, json};
 
 use super::plan::{self, Need};
-use crate::{pods, written::Written};
+use crate::{
+    pods::{self, Pod},
+    written::Written,
+};
 
 /// When to look again whether the cache shows a claim that was just made. Its arrival usually comes first.
 const CACHE_RECHECK: Duration = Duration::from_secs(1);

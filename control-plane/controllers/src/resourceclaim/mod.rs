@@ -7,10 +7,11 @@ mod apply;
 mod plan;
 
 use client::{Informer, ObjectKey, Queue, refs};
-use k8s_openapi::api::{core::v1::Pod, resource::v1::ResourceClaim};
+use k8s_openapi::api::resource::v1::ResourceClaim;
 
 use crate::{
     environment::{Environment, enqueue, enqueue_changes, owners},
+    pods::Pod,
     written::Written,
 };
 

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use client::refs;
 use k8s_openapi::{
     api::{
-        core::v1::{Pod, PodResourceClaim},
+        core::v1::PodResourceClaim,
         resource::v1::{ResourceClaim, ResourceClaimConsumerReference, ResourceClaimTemplate},
     },
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
 };
 
-use crate::pods;
+use crate::pods::{self, Pod};
 
 /// On claims that the scheduler has allocated.
 pub(super) const FINALIZER: &str = "resource.kubernetes.io/delete-protection";

@@ -19,7 +19,7 @@ use api::{
 use async_trait::async_trait;
 use client::{
     Informer, Informers, ObjectKey, Queue,
-    informer::{Cached, PartialObject, Selection},
+    informer::{Cached, Selection},
     typed::resource_of,
 };
 use jiff::Timestamp;
@@ -36,7 +36,10 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::Value;
 
 use super::Item;
-use crate::kinds::{Kind, Kinds};
+use crate::{
+    bare::{self, BareObject},
+    kinds::{Kind, Kinds},
+};
 
 /// What objects take, and when some of it will be given back by itself.
 pub(super) struct Measured {
@@ -130,7 +133,7 @@ impl<K: Resource + 'static> Source for Informer<Priced<K>> {
 /// Objects that cost no more than their number.
 struct Counted {
     resource: GroupResource,
-    informer: Informer<PartialObject>,
+    informer: Informer<BareObject>,
 }
 
 #[async_trait]
@@ -232,7 +235,7 @@ impl Sources {
         if !kind.namespaced || followed.contains_key(&resource) {
             return;
         }
-        let informer = self.shared.informers.partial(&resource);
+        let informer = bare::follow(&self.shared.informers, &resource);
         let counted = Counted { resource: resource.group_resource(), informer: informer.clone() };
         followed.insert(resource.clone(), Arc::new(counted));
         drop(followed);

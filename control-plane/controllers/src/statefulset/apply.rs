@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use client::{Error, ObjectKey, clock, driver::After, refs, typed::Deletion};
 use k8s_openapi::api::{
     apps::v1::StatefulSet,
-    core::v1::{PersistentVolumeClaim, Pod, PodTemplateSpec},
+    core::v1::{PersistentVolumeClaim, PodTemplateSpec},
 };
 use serde_json::json;
 
@@ -18,7 +18,7 @@ use crate::{
     environment::patch_seen,
     history::{self, History},
     podcontrol::why,
-    pods,
+    pods::{self, Pod},
 };
 
 impl Controller {

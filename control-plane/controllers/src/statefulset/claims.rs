@@ -4,14 +4,12 @@
 
 use client::{Object, refs};
 use k8s_openapi::{
-    api::{
-        apps::v1::StatefulSet,
-        core::v1::{PersistentVolumeClaim, Pod},
-    },
+    api::{apps::v1::StatefulSet, core::v1::PersistentVolumeClaim},
     apimachinery::pkg::apis::meta::v1::OwnerReference,
 };
 
 use super::plan;
+use crate::pods::Pod;
 
 /// What to do about the owners of a claim.
 #[derive(Debug, PartialEq)]

@@ -17,7 +17,7 @@ use client::{
 };
 use k8s_openapi::api::{
     apps::v1::{ControllerRevision, StatefulSet},
-    core::v1::{PersistentVolumeClaim, Pod},
+    core::v1::PersistentVolumeClaim,
 };
 
 use crate::{
@@ -25,6 +25,7 @@ use crate::{
     environment::{Environment, enqueue, enqueue_changes, owners},
     expect::Expectations,
     limits,
+    pods::Pod,
 };
 
 struct Controller {

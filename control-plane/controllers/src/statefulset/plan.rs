@@ -8,14 +8,14 @@ use std::{collections::BTreeMap, sync::Arc};
 use client::refs;
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::{
-        apps::v1::{StatefulSet, StatefulSetStatus},
-        core::v1::Pod,
-    },
+    api::apps::v1::{StatefulSet, StatefulSetStatus},
     apimachinery::pkg::util::intstr::IntOrString,
 };
 
-use crate::{history, limits, pods};
+use crate::{
+    history, limits,
+    pods::{self, Pod},
+};
 
 /// What to do.
 #[derive(Debug, Default)]

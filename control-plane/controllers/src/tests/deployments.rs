@@ -7,7 +7,7 @@ use k8s_openapi::api::{
 };
 use serde_json::json;
 
-use super::{Cluster, image, web};
+use super::{Cluster, cached, image, web};
 use crate::pods;
 
 #[tokio::test(start_paused = true)]
@@ -48,8 +48,8 @@ async fn an_update_rolls_within_its_bounds_and_can_be_undone() {
     cluster.create::<Deployment>(web(4)).await;
     cluster.rolled_out(4, "one").await;
     let watcher = cluster.watch_pods(|pods| {
-        let active = pods.iter().filter(|p| pods::is_active(p));
-        let ready = active.clone().filter(|p| pods::is_ready(p)).count();
+        let active = pods.iter().filter(|p| pods::is_active(&cached(p)));
+        let ready = active.clone().filter(|p| pods::is_ready(&cached(p))).count();
         active.count() > 5 || ready < 3
     });
     cluster.patch(image("two")).await;
@@ -140,7 +140,9 @@ async fn a_deleted_pod_is_replaced_and_a_relabeled_one_released() {
         .wait("a new pod", async |c| {
             let pods = c.pods().await;
             (pods.len() == 2
-                && pods.iter().all(|p| p.metadata.name.as_ref() != Some(&first) && pods::is_ready(p)))
+                && pods
+                    .iter()
+                    .all(|p| p.metadata.name.as_ref() != Some(&first) && pods::is_ready(&cached(p))))
             .then_some(())
         })
         .await;

@@ -4,7 +4,7 @@ use client::typed::{Deletion, Propagation};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use serde_json::json;
 
-use super::Cluster;
+use super::{Cluster, cached};
 use crate::pods;
 
 #[tokio::test(start_paused = true)]
@@ -22,7 +22,7 @@ async fn a_job_counts_its_pods_and_completes() {
     let finisher = tokio::spawn(async move {
         loop {
             for pod in client.list::<Pod>("ns", "").await.unwrap() {
-                if pods::phase(&pod) == "Running" {
+                if pods::phase(&cached(&pod)) == "Running" {
                     let mut done = pod.clone();
                     done.status.as_mut().unwrap().phase = Some("Succeeded".to_owned());
                     let _ = client.update_status(&done).await;

@@ -12,7 +12,7 @@ use k8s_openapi::{
 };
 use serde_json::json;
 
-use super::Cluster;
+use super::{Cluster, cached};
 use crate::{Options, pods};
 
 #[tokio::test(start_paused = true)]
@@ -52,7 +52,7 @@ async fn a_silent_node_is_tainted_and_its_pods_leave() {
             let taints = node.spec?.taints?.len();
             assert!(stays.metadata.deletion_timestamp.is_none());
             (leaves.metadata.deletion_timestamp.is_some()
-                && !pods::is_ready(&stays)
+                && !pods::is_ready(&cached(&stays))
                 && taints == 2
                 && cidr.starts_with("10.244."))
             .then_some(())
@@ -109,6 +109,7 @@ async fn a_node_gets_the_certificate_it_asks_for() {
         },
         status: None,
     };
+    cluster.create::<Node>(json!({"metadata": {"name": "n1"}})).await;
     cluster.client.create(&request("ann", "dev")).await.unwrap();
     cluster.client.create(&request("system:node:n1", "system:nodes")).await.unwrap();
     let certificate = async |c: &Cluster| {

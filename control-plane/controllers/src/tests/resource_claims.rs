@@ -7,7 +7,7 @@ use k8s_openapi::api::{
 };
 use serde_json::{Value, json};
 
-use super::Cluster;
+use super::{Cluster, cached};
 
 async fn pod(cluster: &Cluster, name: &str, claim: Value) -> Pod {
     let spec = json!({"nodeName": name, "containers": [{"name": "c"}], "resourceClaims": [claim]});
@@ -101,6 +101,7 @@ async fn a_pod_leaves_a_device_that_gets_a_taint() {
     cluster.create::<ResourceSlice>(json!({"metadata": {"name": "s"}, "spec": spec})).await;
     let is_evicted = async |c: &Cluster| c.pods().await.pop().filter(client::refs::is_terminating);
     let evicted = cluster.wait("the eviction", is_evicted).await;
+    let evicted = cached(&evicted);
     let reason = crate::pods::condition(&evicted, "DisruptionTarget").unwrap().reason.as_deref();
     assert_eq!(reason, Some("DeletionByDeviceTaintManager"));
 }

@@ -6,14 +6,13 @@ use client::{
     driver::{After, Reconcile},
     informer::Change,
     refs,
-    volumes::claim_of,
 };
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
 use super::{Due, add, due, remove};
 use crate::{
     environment::{Environment, enqueue, enqueue_changes},
-    pods,
+    pods::{self, Pod, claim_of},
 };
 
 const FINALIZER: &str = "kubernetes.io/pvc-protection";

@@ -149,7 +149,7 @@ impl Work {
     }
 
     pub(crate) fn pod_changed(&mut self, key: &ObjectKey) {
-        let pod = self.caches.pods.get(key).and_then(|pod| Pod::read(&pod));
+        let pod = self.caches.pods.get(key).map(|known| known.pod.clone());
         let before = self.uids.get(key).cloned();
         if let Some(before) = before.filter(|before| pod.as_ref().is_none_or(|pod| pod.uid != *before)) {
             self.forget(&before);

@@ -91,20 +91,18 @@ impl Work {
             Some(Ok(verdict)) => scheduler.choose_with(&pod, &mut self.cluster, &verdict),
             Some(Err(why)) => Err(Unschedulable::failed(why)),
             None if extenders.is_empty() => scheduler.choose(&pod, &mut self.cluster),
-            None => match (
-                scheduler.feasible(&pod, &mut self.cluster),
-                self.caches.pods.find(&pod.namespace, &pod.name),
-            ) {
-                (Ok(slots), Some(whole)) => {
+            None => match scheduler.feasible(&pod, &mut self.cluster) {
+                Ok(slots) => {
                     let nodes = slots
                         .iter()
                         .filter_map(|slot| self.caches.nodes.find("", &self.cluster.nodes[*slot].name));
-                    round.consultation = Some(Consultation { extenders, pod: whole, nodes: nodes.collect() });
-                    self.consulting = Consulting::Asked(pod.uid);
+                    self.consulting = Consulting::Asked(pod.uid.clone());
+                    let client = self.client.clone();
+                    round.consultation =
+                        Some(Consultation { client, extenders, pod, nodes: nodes.collect() });
                     return;
                 }
-                (Ok(_), None) => Err(Unschedulable::failed("pod does not exist any more".to_owned())),
-                (Err(refused), _) => Err(refused),
+                Err(refused) => Err(refused),
             },
         };
         match chosen {

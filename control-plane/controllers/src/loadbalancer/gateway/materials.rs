@@ -7,20 +7,23 @@ use std::{
 };
 
 use api::GroupVersionResource;
-use client::{Client, Error, Informer, Queue, informer::PartialObject};
+use client::{Client, Error, Informer, Queue};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use parking_lot::Mutex;
 use routes::material::{Lookup, Material, Source};
 
-use crate::environment::Environment;
+use crate::{
+    bare::{self, BareObject},
+    environment::Environment,
+};
 
 /// What the last pass read; nothing for an object that did not exist.
 type Known = BTreeMap<Source, Option<Arc<Material>>>;
 
 pub(super) struct Materials {
     client: Client,
-    secrets: Informer<PartialObject>,
-    config_maps: Informer<PartialObject>,
+    secrets: Informer<BareObject>,
+    config_maps: Informer<BareObject>,
     known: Mutex<Known>,
 }
 
@@ -29,7 +32,7 @@ impl Materials {
     pub fn new(env: &Environment, queue: &Queue<()>) -> Self {
         let [secrets, config_maps] = ["secrets", "configmaps"].map(|resource| {
             let (informer, queue) =
-                (env.informers.partial(&GroupVersionResource::new("", "v1", resource)), queue.clone());
+                (bare::follow(&env.informers, &GroupVersionResource::new("", "v1", resource)), queue.clone());
             informer.on_change(move |_| queue.add(()));
             informer
         });

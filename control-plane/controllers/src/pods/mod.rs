@@ -1,8 +1,14 @@
 //! What a pod's state means to the controllers.
 
-use client::{ObjectKey, clock::whole_seconds, refs, volumes::claim_of};
+mod cached;
+
+use api::objects::PatchType;
+use client::{Client, Error, ObjectKey, clock::whole_seconds, refs};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodCondition};
+use k8s_openapi::api::core::v1::PodCondition;
+use serde_json::json;
+
+pub(crate) use self::cached::{Container, ContainerStatus, Pod, Requests, Volume};
 
 pub(crate) fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or("")
@@ -69,6 +75,12 @@ pub(crate) fn claims(pod: &Pod) -> Vec<String> {
     claims.map(|name| ObjectKey::new(refs::namespace(pod), &name).to_string()).collect()
 }
 
+/// The claim behind a pod's volume. That of an ephemeral volume is named after pod and volume.
+pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
+    let named = volume.persistent_volume_claim.as_ref().map(|source| source.claim_name.clone());
+    named.or_else(|| volume.ephemeral.as_ref().map(|_| format!("{}-{}", refs::name(pod), volume.name)))
+}
+
 /// The pod with the condition that says that it goes for reasons that are not its own.
 pub(crate) fn disrupted(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> Pod {
     let mut pod = pod.clone();
@@ -83,4 +95,46 @@ pub(crate) fn disrupted(pod: &Pod, reason: &str, message: &str, now: Timestamp) 
         ..PodCondition::default()
     });
     pod
+}
+
+/// Writes the phase and the conditions of a pod; refused with a conflict if it has changed since it was read.
+pub(crate) async fn write_state(client: &Client, pod: &Pod) -> Result<(), Error> {
+    let status = pod.status.as_ref();
+    let patch = json!({
+        "metadata": {"uid": pod.metadata.uid, "resourceVersion": pod.metadata.resource_version},
+        "status": {
+            "phase": status.and_then(|status| status.phase.as_ref()),
+            "conditions": status.and_then(|status| status.conditions.as_ref()),
+        },
+    });
+    let (namespace, name) = (refs::namespace(pod), refs::name(pod));
+    client.patch::<Pod>(namespace, name, "status", PatchType::Merge, &patch).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use k8s_openapi::api::core::v1::Pod as KubePod;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn what_is_not_kept_of_a_pod_outlasts_our_writes() {
+        let client = Client::new(Arc::new(client::fake::Objects::new()));
+        let whole = json!({"metadata": {"namespace": "ns", "name": "p"},
+            "spec": {"containers": [{"name": "c", "image": "i"}]}});
+        client.create::<KubePod>(&serde_json::from_value(whole).unwrap()).await.unwrap();
+        let running = json!({"status": {"phase": "Running", "hostIP": "10.0.0.1"}});
+        let pod: Pod = client.patch("ns", "p", "status", PatchType::Merge, &running).await.unwrap();
+        assert!(client.update_status(&pod).await.is_err());
+
+        write_state(&client, &disrupted(&pod, "Why", "", Timestamp::UNIX_EPOCH)).await.unwrap();
+        assert!(write_state(&client, &pod).await.unwrap_err().is_conflict());
+        let stored: KubePod = client.get("ns", "p").await.unwrap();
+        assert_eq!(stored.spec.unwrap().containers[0].image.as_deref(), Some("i"));
+        let status = stored.status.unwrap();
+        assert_eq!((status.phase.as_deref(), status.host_ip.as_deref()), (Some("Running"), Some("10.0.0.1")));
+        assert_eq!(status.conditions.unwrap()[0].reason.as_deref(), Some("Why"));
+    }
 }

@@ -1,0 +1,55 @@
+//! What the scheduler keeps of each pod of the cluster. A whole pod of k8s-openapi takes four times as much.
+
+use client::informer::Cached;
+use k8s_openapi::{
+    api::core::v1::{Pod as KubePod, PodCondition},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
+use serde::Deserialize;
+
+use crate::pod::Pod;
+
+/// A pod as the API last showed it.
+#[derive(Deserialize)]
+#[serde(try_from = "KubePod")]
+pub(crate) struct KnownPod {
+    /// Only what names the pod and its version.
+    pub(crate) metadata: ObjectMeta,
+    pub(crate) pod: Pod,
+    /// The condition PodScheduled, while it is false.
+    pub(crate) unscheduled: Option<Box<PodCondition>>,
+}
+
+impl KnownPod {
+    /// Whether it is the pod with this UID, and is not being deleted.
+    pub(crate) fn is_alive(&self, uid: &str) -> bool {
+        self.pod.uid == uid && !self.pod.terminating
+    }
+}
+
+impl TryFrom<KubePod> for KnownPod {
+    type Error = &'static str;
+
+    fn try_from(whole: KubePod) -> Result<Self, Self::Error> {
+        let pod = Pod::read(&whole).ok_or("a pod has a name and a spec")?;
+        let ObjectMeta { namespace, name, uid, resource_version, .. } = whole.metadata;
+        let mut conditions = whole.status.and_then(|status| status.conditions).into_iter().flatten();
+        Ok(Self {
+            metadata: ObjectMeta { namespace, name, uid, resource_version, ..ObjectMeta::default() },
+            pod,
+            unscheduled: conditions
+                .find(|one| one.type_ == "PodScheduled" && one.status == "False")
+                .map(Box::new),
+        })
+    }
+}
+
+impl Cached for KnownPod {
+    fn meta(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
