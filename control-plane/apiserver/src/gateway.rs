@@ -146,14 +146,18 @@ impl Gateway {
     }
 
     /// Answers one request. Never fails: every failure is an answer, a panic included.
-    pub async fn handle(self: &Arc<Self>, from: &Connection, request: Request<Incoming>) -> Response {
+    pub async fn handle(self: &Arc<Self>, from: &Connection, mut request: Request<Incoming>) -> Response {
         let is_head = request.method() == Method::HEAD;
+        // In the request, it reaches the record and the servers behind this one.
+        let id = audit::id_of(request.headers());
+        request.headers_mut().insert(audit::AUDIT_ID, id.clone());
         let work = AssertUnwindSafe(self.answer(from, request)).catch_unwind();
-        let response = work.await.unwrap_or_else(|_| {
+        let mut response = work.await.unwrap_or_else(|_| {
             tracing::error!("a request handler panicked");
             self.metrics.panics.inc();
             reply::status(&Status::internal("the server had an unexpected failure"))
         });
+        response.headers_mut().insert(audit::AUDIT_ID, id);
         if is_head { reply::only_head(response) } else { response }
     }
 
@@ -202,7 +206,7 @@ impl Gateway {
         let remote = from.remote.map(|remote| remote.ip());
         let context = Context { gateway, who, what: what.clone(), query, headers, remote, audit };
         let class = self.flow_control.classify(&context.who, &what);
-        let answer = self.guarded(&context, &class, request).await;
+        let answer = self.guarded(&context, &class, &entry, request).await;
         let (mut response, code, took) = match answer {
             Ok(response)
                 if what.is_long_running() || response.status() == StatusCode::SWITCHING_PROTOCOLS =>
@@ -230,6 +234,7 @@ impl Gateway {
         &self,
         context: &Context,
         class: &Classification,
+        entry: &audit::Entry<'_>,
         request: Request<Incoming>,
     ) -> Result<Response, Status> {
         let what = &context.what;
@@ -241,7 +246,7 @@ impl Gateway {
         if is_open {
             return Ok(present(context, Box::pin(discovery::serve(context)).await?));
         }
-        self.authorizer.require(&context.who, what).await?;
+        entry.authorized(self.authorizer.authorize(&context.who, what).await)?;
         let long = what.is_long_running();
         let elsewhere = aggregation::elsewhere(&self.registry, &what.path);
         // A watch has its seat until it begins. Nobody knows when another server lets it begin.

@@ -323,3 +323,12 @@ pub const USER_AGENT_BYTES_MAX: usize = 1024;
 
 /// Addresses that a client may name as its own.
 pub const SOURCE_IPS_MAX: usize = 16;
+
+/// Levels of arrays, maps and tags in a body in CBOR: what the parser of JSON takes.
+pub const CBOR_DEPTH_MAX: usize = 128;
+
+/// Bytes of an `Audit-Id` that a client gives; a UUID has 36. A longer one is replaced by one of ours.
+pub const AUDIT_ID_BYTES_MAX: usize = 256;
+
+/// Bytes of the reason of an authorizer in an audit record. A webhook may say much more.
+pub const AUDIT_REASON_BYTES_MAX: usize = 1024;

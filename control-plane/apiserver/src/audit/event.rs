@@ -8,10 +8,13 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::policy::{Level, Stage};
-use crate::{authn::Identity, limits, request::Attributes};
+use crate::{authn::Identity, authz::Decision, limits, request::Attributes};
 
 /// Says that the objects of a request were left out because they were too large; upstream's word.
 pub(super) const TRUNCATED: &str = "audit.k8s.io/truncated";
+/// What the authorizers have decided, and why; upstream's words.
+const DECISION: &str = "authorization.k8s.io/decision";
+const REASON: &str = "authorization.k8s.io/reason";
 
 /// A record.
 #[derive(Clone, Debug, Serialize)]
@@ -174,6 +177,18 @@ impl Event {
             request_received_timestamp: at,
             annotations: BTreeMap::new(),
         }
+    }
+
+    /// Adds what the authorizers have decided. Nothing is decided when one could not be asked.
+    pub(super) fn annotate_authorization(&mut self, decision: &Decision) {
+        let (decided, reason) = match decision {
+            Decision::Allow(why) => (Some("allow"), why.as_str()),
+            Decision::NoOpinion(why) | Decision::Deny(why) => (Some("forbid"), why.as_str()),
+            Decision::Failed(_) => (None, "internal error"),
+        };
+        let reason = &reason[..reason.floor_char_boundary(limits::AUDIT_REASON_BYTES_MAX)];
+        self.annotations.extend(decided.map(|decided| (DECISION.to_owned(), decided.to_owned())));
+        self.annotations.insert(REASON.to_owned(), reason.to_owned());
     }
 
     /// Writes the gist to the log of the program, under the target `audit`. What a client wrote is quoted, so it cannot begin a line.

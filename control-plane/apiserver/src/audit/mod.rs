@@ -14,6 +14,7 @@
 //! service: what that cannot keep up with is dropped. Whatever is lost is counted in `apiserver_audit_error_total`.
 
 pub mod event;
+mod id;
 pub mod log;
 mod objects;
 pub mod policy;
@@ -34,6 +35,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use serde::{Deserialize, Serialize};
 
+pub use id::{AUDIT_ID, id_of};
 pub use objects::Objects;
 
 use self::{
@@ -42,7 +44,7 @@ use self::{
     policy::{Decision, Level, Policy, Stage},
     webhook::{Sending, Webhook},
 };
-use crate::{authn::Identity, limits, metrics::Metrics, reply::Response, request::Attributes};
+use crate::{authn::Identity, authz, limits, metrics::Metrics, reply::Response, request::Attributes};
 
 /// The code of a request that got no answer, because its client left. Proxies log the same.
 const UNANSWERED: u16 = 499;
@@ -119,13 +121,21 @@ pub struct Origin {
     /// The addresses that the client names: `X-Forwarded-For` and `X-Real-Ip`.
     named: [Option<HeaderValue>; 2],
     remote: Option<SocketAddr>,
+    /// Until a record takes it. A call of gRPC may ask for many actions, and the others get IDs of their own.
+    id: Mutex<Option<HeaderValue>>,
 }
 
 impl Origin {
     /// Of a request over HTTP.
     pub fn new(uri: &http::Uri, headers: &HeaderMap, remote: Option<SocketAddr>) -> Self {
         let named = ["x-forwarded-for", "x-real-ip"].map(|name| headers.get(name).cloned());
-        Self { uri: uri.clone(), user_agent: headers.get(header::USER_AGENT).cloned(), named, remote }
+        let id = Mutex::new(headers.get(AUDIT_ID).cloned());
+        Self { uri: uri.clone(), user_agent: headers.get(header::USER_AGENT).cloned(), named, remote, id }
+    }
+
+    fn take_id(&self) -> String {
+        let id = self.id.lock().take();
+        id.as_ref().and_then(|id| id.to_str().ok()).map_or_else(id::new_id, str::to_owned)
     }
 
     fn uri(&self) -> String {
@@ -237,6 +247,7 @@ impl Auditor {
             received,
             started: Instant::now(),
             id: OnceLock::new(),
+            authorization: OnceLock::new(),
             outcome: None,
             is_over: false,
         };
@@ -300,6 +311,7 @@ pub struct Entry<'a> {
     started: Instant,
     /// Made with the first record.
     id: OnceLock<String>,
+    authorization: OnceLock<authz::Decision>,
     outcome: Option<ResponseStatus>,
     is_over: bool,
 }
@@ -308,6 +320,11 @@ impl Entry<'_> {
     /// What handlers tell about objects.
     pub fn objects(&self) -> Objects {
         self.objects.clone()
+    }
+
+    /// Notes what the authorizers have decided, and refuses the request unless they allow it.
+    pub fn authorized(&self, decision: authz::Decision) -> Result<(), Status> {
+        self.authorization.get_or_init(|| decision).require(self.acting.unwrap_or(self.sender), self.what)
     }
 
     /// Ends with the code of the answer, and the failure if it was one. Returns how long it took.
@@ -374,7 +391,7 @@ impl Entry<'_> {
 
     fn event(&self) -> Event {
         let at = |time: jiff::Timestamp| time.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string();
-        let id = self.id.get_or_init(|| uuid::Uuid::new_v4().to_string()).clone();
+        let id = self.id.get_or_init(|| self.origin.take_id()).clone();
         let mut event = Event::new(self.decision.level, id, at(self.received));
         event.uri = self.origin.uri();
         event.user_agent = self.origin.user_agent();
@@ -386,6 +403,9 @@ impl Entry<'_> {
         event.response_status.clone_from(&self.outcome);
         event.stage_timestamp = at(jiff::Timestamp::now());
         self.objects.complete(&mut event, self.decision.omit_managed_fields);
+        if let Some(decision) = self.authorization.get() {
+            event.annotate_authorization(decision);
+        }
         event
     }
 }

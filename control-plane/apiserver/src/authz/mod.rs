@@ -54,6 +54,15 @@ impl Decision {
         }
     }
 
+    /// As a result with upstream's 403, or its 500 if an authorizer has failed.
+    pub fn require(&self, who: &Identity, what: &Attributes) -> Result<(), Status> {
+        match self {
+            Self::Allow(_) => Ok(()),
+            Self::NoOpinion(why) | Self::Deny(why) => Err(forbidden(who, what, why)),
+            Self::Failed(why) => Err(Status::internal(why)),
+        }
+    }
+
     /// Whether it is a yes.
     pub fn is_allowed(&self) -> bool {
         matches!(self, Self::Allow(_))
@@ -116,13 +125,9 @@ impl Authorizer {
         outcome
     }
 
-    /// As [`Authorizer::authorize`], as a result with upstream's 403, or its 500 if an authorizer has failed.
+    /// As [`Authorizer::authorize`], as a result: see [`Decision::require`].
     pub async fn require(&self, who: &Identity, what: &Attributes) -> Result<(), Status> {
-        match self.authorize(who, what).await {
-            Decision::Allow(_) => Ok(()),
-            Decision::NoOpinion(why) | Decision::Deny(why) => Err(forbidden(who, what, &why)),
-            Decision::Failed(why) => Err(Status::internal(why)),
-        }
+        self.authorize(who, what).await.require(who, what)
     }
 
     /// Whether roles are all that gives a user who is no node their rights.

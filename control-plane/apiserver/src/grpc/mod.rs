@@ -92,11 +92,11 @@ pub(crate) struct Call {
 
 impl Call {
     /// Takes seats for an action, authorizes it, and looks whether it is served.
-    async fn admit(&self, what: &Attributes) -> Result<Option<Seats>, Status> {
+    async fn admit(&self, entry: &audit::Entry<'_>, what: &Attributes) -> Result<Option<Seats>, Status> {
         let flow_control = &self.gateway.flow_control;
         let class = flow_control.classify(&self.who, what);
         let seats = flow_control.enter(&self.gateway.registry, &class, &self.who, what).await?;
-        self.gateway.authorizer.require(&self.who, what).await?;
+        entry.authorized(self.gateway.authorizer.authorize(&self.who, what).await)?;
         if !pod_addresses::is_asked(what)
             && aggregation::elsewhere(&self.gateway.registry, &what.path).is_none()
         {
@@ -126,7 +126,8 @@ impl Call {
         action: impl Future<Output = Result<T, Status>>,
     ) -> Result<(T, Option<audit::Open>), Status> {
         let entry = self.begin(what).await;
-        match self.admitted(what, action).await {
+        let outcome = self.admitted(&entry, what, action).await;
+        match outcome {
             Err(status) => self.ended(entry, what, Err(status)),
             Ok(begun) => {
                 let (record, took) = entry.begins(200);
@@ -170,16 +171,17 @@ impl Call {
         what: &Attributes,
         action: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        let outcome = self.admitted(what, action).await;
+        let outcome = self.admitted(&entry, what, action).await;
         self.ended(entry, what, outcome)
     }
 
     async fn admitted<T>(
         &self,
+        entry: &audit::Entry<'_>,
         what: &Attributes,
         action: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        let _seats = self.admit(what).await?;
+        let _seats = self.admit(entry, what).await?;
         match tokio::time::timeout(limits::REQUEST_TIMEOUT, action).await {
             Ok(outcome) => outcome,
             Err(_) => Err(Status::timeout("request did not complete within the allotted timeout")),

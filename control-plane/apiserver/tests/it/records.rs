@@ -83,6 +83,28 @@ async fn every_write_refusal_and_read_of_a_secret_leaves_one_record() {
     assert_eq!(records[0]["objectRef"]["name"], "s");
 }
 
+#[tokio::test]
+async fn a_record_has_the_id_of_its_answer_and_says_what_authorization_decided() {
+    let (cluster, log) = recorded().await;
+    let clients = [
+        (cluster.admin().await, SECRETS, json!("allow")),
+        (cluster.admin().await.with("audit-id", "mine"), SECRETS, json!("allow")),
+        // This is recorded only because it is refused.
+        (cluster.admin().await.with("impersonate-user", "bob"), "/api/v1/pods", json!("forbid")),
+        (cluster.without_certificate().await, SECRETS, Value::Null),
+    ];
+    let mut expected = Vec::new();
+    for (mut client, path, decision) in clients {
+        let answer = client.open(Method::GET, path, "", "").await;
+        expected.push(json!([answer.headers()["audit-id"].to_str().unwrap(), decision]));
+    }
+    assert_eq!(expected[1][0], "mine");
+    wait_for("the records", async || log.read().len() >= expected.len()).await;
+    let told =
+        |record: &Value| json!([record["auditID"], record["annotations"]["authorization.k8s.io/decision"]]);
+    assert_eq!(log.read().iter().map(told).collect::<Vec<_>>(), expected);
+}
+
 const STARTED: &str = "ResponseStarted";
 const COMPLETE: &str = "ResponseComplete";
 
@@ -191,7 +213,9 @@ async fn what_a_policy_says_is_in_the_record() {
     }
     assert_eq!(admin.post(SECRETS, &json!({"metadata": {"name": "s"}})).await.code, 201);
     wait_for("the annotation", async || {
-        std::fs::read_to_string(&log.path).unwrap().contains(r#""annotations":{"p/type":"Opaque"}"#)
+        std::fs::read_to_string(&log.path)
+            .unwrap()
+            .contains(r#""authorization.k8s.io/reason":"","p/type":"Opaque"}"#)
     })
     .await;
 }
