@@ -24,10 +24,6 @@
 //! * C2: what is authorized is what is executed: [`request::Attributes`] is made once and never read again from
 //!   the URL.
 //! * S8: every body, stream, queue and wait has a bound in [`limits`].
-//!
-//! # Not done here
-//!
-//! CBOR: clients that prefer it are answered in JSON, which every Kubernetes client accepts too.
 
 #![allow(
     clippy::result_large_err,

@@ -1,4 +1,4 @@
-//! Bodies of requests: bounded reading, and decoding of JSON and YAML to a tree.
+//! Bodies of requests: bounded reading, and decoding of JSON, YAML, protobuf and CBOR to a tree.
 
 use api::{GroupVersionKind, Reason, Status, protobuf, schema};
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use registry::FieldValidation;
 use serde_json::Value;
 use serde_saphyr::options::DuplicateKeyPolicy;
 
+use super::cbor;
 use crate::limits;
 
 /// Bytes of an unrecognized body that its error shows, as upstream's does.
@@ -69,8 +70,27 @@ pub fn decode(
                 .map_err(|why| unrecognized(expected, &why.to_string(), body))?;
             Ok(value.into())
         }
+        cbor::MEDIA_TYPE => {
+            object(expected, &from_cbor(body, |why| unrecognized(expected, why, body))?, validation)
+        }
         _ => Err(unsupported()),
     }
+}
+
+/// A patch in CBOR as the same patch in JSON, with the media type that it has then. Any other stays as it is.
+pub fn without_cbor(media: &str, patch: Bytes) -> Result<(&str, Bytes), Status> {
+    let media = match media {
+        "application/apply-patch+cbor" => "application/apply-patch+yaml",
+        "application/strategic-merge-patch+cbor" => "application/strategic-merge-patch+json",
+        _ => return Ok((media, patch)),
+    };
+    let json = from_cbor(&patch, |why| Status::bad_request(format!("error decoding patch: {why}")))?;
+    Ok((media, json.into()))
+}
+
+fn from_cbor(body: &[u8], invalid: impl Fn(&str) -> Status) -> Result<Vec<u8>, Status> {
+    cbor::to_json(body)
+        .map_err(|why| if why == cbor::Error::TooLarge { too_large() } else { invalid(&why.to_string()) })
 }
 
 /// Refuses an object that says it is of another kind, in the words of upstream's converter. That the version is another one is

@@ -6,9 +6,10 @@ use api::{Status, protobuf};
 use bytes::Bytes;
 use futures::stream;
 use registry::{Encoded, Listed, Resource};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::{
+    cbor,
     form::Form,
     negotiate::{Encoding, Shape, Wanted},
     object,
@@ -34,8 +35,10 @@ pub(super) async fn answer(
     }
     let form = Form::new(context, row, wanted)?;
     let head = head(row, &form, metadata(&listed));
-    if wanted.encoding == Encoding::Yaml {
-        return in_yaml(&head, form, listed.items);
+    match wanted.encoding {
+        Encoding::Yaml => return in_yaml(&head, form, listed.items),
+        Encoding::Cbor => return in_cbor(&head, form, listed.items),
+        Encoding::Json | Encoding::Protobuf => {}
     }
     let mut pieces = Pieces { head, form, items: listed.items, next: 0, state: State::Head };
     let first = pieces.next_frame().unwrap_or_default();
@@ -134,45 +137,65 @@ impl Pieces {
     }
 }
 
-/// The head is JSON that ends where the items begin, under the last of its keys.
-fn in_yaml(head: &[u8], form: Form, items: Vec<Arc<Encoded>>) -> Result<Response, Status> {
-    let empty = [head, b"]}"].concat();
-    if items.is_empty() {
-        return object::write(200, Encoding::Yaml, &empty);
-    }
-    let mut around: Value = serde_json::from_slice(&empty).map_err(Status::internal)?;
+/// The fields of a list but its items, and the name of those. The head is JSON that ends where the items begin.
+fn around_items(head: &[u8], form: &Form) -> Result<(Map<String, Value>, &'static str), Status> {
+    let mut around: Map<String, Value> =
+        serde_json::from_slice(&[head, b"]}"].concat()).map_err(Status::internal)?;
     let list = if matches!(form, Form::Table(_)) { "rows" } else { "items" };
-    around.as_object_mut().and_then(|around| around.remove(list));
+    around.remove(list);
+    Ok((around, list))
+}
+
+fn in_cbor(head: &[u8], form: Form, items: Vec<Arc<Encoded>>) -> Result<Response, Status> {
+    let (around, list) = around_items(head, &form)?;
+    let begin = cbor::list_head(&around, list, items.len());
+    Ok(transcoded(cbor::MEDIA_TYPE, begin, form, items, |out, json| Ok(cbor::put_json(out, json)?)))
+}
+
+fn in_yaml(head: &[u8], form: Form, items: Vec<Arc<Encoded>>) -> Result<Response, Status> {
+    if items.is_empty() {
+        return object::write(200, Encoding::Yaml, &[head, b"]}"].concat());
+    }
+    let (around, list) = around_items(head, &form)?;
     let mut text = serde_saphyr::to_string(&around).map_err(Status::internal)?;
     text.push_str(&format!("{list}:\n"));
+    Ok(transcoded(reply::YAML, text.into_bytes(), form, items, put_yaml))
+}
+
+/// A list whose items `put` makes from their JSON, in frames of bounded size.
+fn transcoded(
+    media: &'static str,
+    mut begin: Vec<u8>,
+    form: Form,
+    items: Vec<Arc<Encoded>>,
+    put: fn(&mut Vec<u8>, &[u8]) -> Result<(), BoxError>,
+) -> Response {
     let mut items = items.into_iter();
-    let frames = std::iter::from_fn(move || {
-        let mut frame = std::mem::take(&mut text);
+    let mut next_frame = move || -> Result<Option<Bytes>, BoxError> {
+        let mut frame = std::mem::take(&mut begin);
         while frame.len() < limits::LIST_FRAME_BYTES
             && let Some(item) = items.next()
         {
-            if let Err(why) = put_yaml(&mut frame, &form, &item.json) {
-                return Some(Err(why));
-            }
+            let mut json = Vec::with_capacity(item.json.len());
+            form.put(&mut json, &item.json, jiff::Timestamp::now()).map_err(|status| status.message)?;
+            put(&mut frame, &json)?;
         }
-        (!frame.is_empty()).then(|| Ok(Bytes::from(frame)))
-    });
-    Ok(reply::stream(reply::YAML, stream::iter(frames)))
+        Ok((!frame.is_empty()).then(|| frame.into()))
+    };
+    reply::stream(media, stream::iter(std::iter::from_fn(move || next_frame().transpose())))
 }
 
 /// Appends an object as an item of a block sequence: a hyphen before its first line, and blanks before the others.
-fn put_yaml(out: &mut String, form: &Form, object: &[u8]) -> Result<(), BoxError> {
-    let mut json = Vec::with_capacity(object.len());
-    form.put(&mut json, object, jiff::Timestamp::now()).map_err(|status| status.message)?;
-    let item = serde_saphyr::to_string(&serde_json::from_slice::<Value>(&json)?)?;
+fn put_yaml(out: &mut Vec<u8>, json: &[u8]) -> Result<(), BoxError> {
+    let item = serde_saphyr::to_string(&serde_json::from_slice::<Value>(json)?)?;
     for (at, line) in item.lines().enumerate() {
         match (at, line) {
-            (0, _) => out.push_str("- "),
+            (0, _) => out.extend_from_slice(b"- "),
             (_, "") => {}
-            _ => out.push_str("  "),
+            _ => out.extend_from_slice(b"  "),
         }
-        out.push_str(line);
-        out.push('\n');
+        out.extend_from_slice(line.as_bytes());
+        out.push(b'\n');
     }
     Ok(())
 }

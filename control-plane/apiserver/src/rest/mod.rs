@@ -2,6 +2,7 @@
 //! into an answer.
 
 pub mod body;
+pub mod cbor;
 mod components;
 mod form;
 mod frames;

@@ -3,6 +3,8 @@
 use api::{Reason, Status, protobuf};
 use http::{HeaderMap, header};
 
+use super::cbor;
+
 /// How an answer is written down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Encoding {
@@ -12,6 +14,8 @@ pub enum Encoding {
     Yaml,
     /// Kubernetes' protobuf.
     Protobuf,
+    /// CBOR.
+    Cbor,
 }
 
 /// What of the objects is answered.
@@ -36,7 +40,7 @@ pub struct Wanted {
     pub meta_version: &'static str,
 }
 
-/// What can be answered besides whole objects in JSON and YAML.
+/// What can be answered besides whole objects in JSON, YAML and CBOR.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Offer {
     /// Whole objects in protobuf: built-in kinds have field numbers, custom resources have none.
@@ -114,12 +118,13 @@ fn serve(range: &Range, offer: Offer) -> Option<Wanted> {
         "*/*" | "application/*" | "application/json" => Encoding::Json,
         "application/yaml" => Encoding::Yaml,
         protobuf::MEDIA_TYPE => Encoding::Protobuf,
+        cbor::MEDIA_TYPE => Encoding::Cbor,
         _ => return None,
     };
     // YAML has no form of a stream, and there is only one kind of stream.
     if !matches!(
         (range.parameter("stream"), encoding),
-        ("", _) | ("watch", Encoding::Json | Encoding::Protobuf)
+        ("", _) | ("watch", Encoding::Json | Encoding::Protobuf | Encoding::Cbor)
     ) {
         return None;
     }
@@ -142,7 +147,7 @@ fn serve(range: &Range, offer: Offer) -> Option<Wanted> {
     Some(Wanted { encoding, shape, meta_version })
 }
 
-/// 406. `parameter` stands behind each media type: streams have one.
+/// 406. `parameter` stands behind each media type: streams have one. CBOR is not named, since upstream's words lack it by default.
 pub fn not_acceptable(offer: Offer, parameter: &str) -> Status {
     // YAML has no form of a stream.
     let all = [
@@ -203,6 +208,7 @@ mod tests {
         );
         check("application/*;as=Table;v=v1;g=meta.k8s.io", ALL, Some((Encoding::Json, Shape::Table)));
         check("application/yaml;stream=watch, application/json", ALL, Some((Encoding::Json, Shape::Object)));
+        check("application/json;q=0.9,application/cbor;q=1", ALL, Some((Encoding::Cbor, Shape::Object)));
         check("application/json;stream=other", ALL, None);
         check("application/json;as=Other;g=meta.k8s.io;v=v1", ALL, None);
         check("application/json;as=Table;v=v1", ALL, None);

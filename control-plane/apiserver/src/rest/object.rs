@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
+    cbor,
     form::Form,
     negotiate::{self, Encoding, Offer, Shape, Wanted},
 };
@@ -79,6 +80,9 @@ pub(super) fn write(code: u16, encoding: Encoding, json: &[u8]) -> Result<Respon
         Encoding::Yaml => {
             let value: Value = serde_json::from_slice(json).map_err(Status::internal)?;
             reply::bytes(code, reply::YAML, serde_saphyr::to_string(&value).map_err(Status::internal)?)
+        }
+        Encoding::Cbor => {
+            reply::bytes(code, cbor::MEDIA_TYPE, cbor::from_json(json).map_err(Status::internal)?)
         }
         Encoding::Protobuf => {
             let named: Named = serde_json::from_slice(json).map_err(Status::internal)?;

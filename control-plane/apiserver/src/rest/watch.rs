@@ -11,6 +11,7 @@ use registry::{Event, EventKind, ListOptions, Resource, WatchStream};
 use serde_json::json;
 
 use super::{
+    cbor,
     form::Form,
     frames::Look,
     negotiate::{self, Encoding, Wanted},
@@ -70,6 +71,7 @@ pub async fn watch(
     }
     let media = match wanted.encoding {
         Encoding::Protobuf => protobuf::WATCH_MEDIA_TYPE,
+        Encoding::Cbor => cbor::SEQUENCE_MEDIA_TYPE,
         Encoding::Json | Encoding::Yaml => reply::JSON,
     };
     Ok(reply::stream(media, frames(writer, events).take_until(end)))
@@ -171,7 +173,7 @@ impl Writer {
         let encoder = match (wanted.encoding, &form) {
             (Encoding::Protobuf, Form::Metadata(version)) => Some(protobuf::Encoder::partial(version)),
             (Encoding::Protobuf, _) => Some(protobuf::Encoder::new(&row.gvk()).map_err(Status::internal)?),
-            (Encoding::Json | Encoding::Yaml, _) => None,
+            (Encoding::Json | Encoding::Yaml | Encoding::Cbor, _) => None,
         };
         let (kind, api_version) = (row.kind.clone(), row.api_version());
         let gateway = Arc::clone(&context.gateway);
@@ -193,7 +195,7 @@ impl Writer {
         let with_columns = !std::mem::replace(&mut self.columns_sent, true);
         match &event.object {
             // Nothing is to be made but a line around shared bytes.
-            Some(object) if self.encoder.is_none() && matches!(self.form, Form::Object) => {
+            Some(object) if self.wanted.encoding == Encoding::Json && matches!(self.form, Form::Object) => {
                 put_line(out, kind, &object.json);
             }
             Some(object) if self.is_initial => out.put_slice(&self.frame(kind, &object.json, with_columns)),
@@ -227,8 +229,18 @@ impl Writer {
             }
             form => form.put(&mut shown, object, jiff::Timestamp::now()).expect(JSON),
         }
+        self.around(kind, &shown)
+    }
+
+    /// The event of an object that is JSON, in JSON or in CBOR.
+    fn around(&self, kind: &str, shown: &[u8]) -> Bytes {
+        if self.wanted.encoding == Encoding::Cbor {
+            // A table around an object may be nested deeper than can be read.
+            let failed = |why| self.around("ERROR", &json_of(&Status::internal(why)));
+            return cbor::watch_event(kind, shown).map_or_else(failed, Bytes::from);
+        }
         let mut line = BytesMut::with_capacity(shown.len() + 40);
-        put_line(&mut line, kind, &shown);
+        put_line(&mut line, kind, shown);
         line.freeze()
     }
 
@@ -241,14 +253,18 @@ impl Writer {
     }
 
     fn error(&self, out: &mut BytesMut, status: &Status) {
-        let text = serde_json::to_vec(status).expect("a Status is made of strings and numbers");
+        let text = json_of(status);
         if self.encoder.is_none() {
-            return put_line(out, "ERROR", &text);
+            return out.put_slice(&self.around("ERROR", &text));
         }
         let encoder = protobuf::Encoder::new(&GroupVersionKind::new("", "v1", "Status"));
         let body = encoder.and_then(|encoder| encoder.body(&text));
         out.put_slice(&protobuf::watch_event("ERROR", &body.expect("the table has the kind Status")));
     }
+}
+
+fn json_of(status: &Status) -> Vec<u8> {
+    serde_json::to_vec(status).expect("a Status is made of strings and numbers")
 }
 
 fn put_line(out: &mut BytesMut, kind: &str, object: &[u8]) {

@@ -64,9 +64,9 @@ pub async fn patch(context: &Context, row: &Resource, incoming: Incoming) -> Res
     let wanted = object::wanted(context, row)?;
     let options = write_options(context, "PatchOptions")?;
     let media = body::media(&context.headers);
-    let bytes = body::read(incoming).await?;
+    let (media, bytes) = body::without_cbor(&media, body::read(incoming).await?)?;
     context.audit.patched(&bytes);
-    let (patch, warnings) = read_patch(context, row, &media, &bytes, &options)?;
+    let (patch, warnings) = read_patch(context, row, media, &bytes, &options)?;
     let target = context.what.target();
     let gateway = &context.gateway;
     if matches!(patch, PatchBody::Apply { .. }) {
@@ -93,7 +93,7 @@ fn read_patch(
     options: &WriteOptions,
 ) -> Result<(PatchBody, Vec<String>), Status> {
     let force = context.query.get("force").is_some().then(|| context.query.flag("force"));
-    let apply = matches!(media, "application/apply-patch+yaml" | "application/apply-patch+cbor");
+    let apply = media == "application/apply-patch+yaml";
     if force.is_some() && !apply {
         return Err(invalid_options(Cause::forbidden("force", "may not be specified for non-apply patch")));
     }

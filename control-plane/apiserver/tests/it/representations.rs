@@ -1,10 +1,11 @@
-//! One object in everything that clients ask for: protobuf, tables, indented text, WebSockets.
+//! One object in everything that clients ask for: protobuf, CBOR, tables, indented text, WebSockets.
 
 use api::{GroupVersionKind, protobuf, schema::Table};
 use futures::StreamExt;
 use http::Method;
 use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
+use kontiki_apiserver::rest::cbor;
 use serde_json::{Value, json};
 use tokio_tungstenite::{
     WebSocketStream,
@@ -65,6 +66,47 @@ async fn a_watch_in_protobuf_frames_its_events() {
     let at = got.windows(4).position(|window| window == b"k8s\0").expect("the body of the object");
     let kind = GroupVersionKind::new("", "v1", "ConfigMap");
     assert_eq!(protobuf::decode(Table::builtin(), &kind, &got[at..]).unwrap()["metadata"]["name"], "a");
+}
+
+fn from_cbor(body: &[u8]) -> Value {
+    serde_json::from_slice(&cbor::to_json(body).unwrap()).unwrap()
+}
+
+#[tokio::test]
+async fn cbor_says_the_same_as_json() {
+    let cluster = Cluster::start().await;
+    let (mut plain, mut client) =
+        (cluster.admin().await, cluster.admin().await.with("accept", cbor::MEDIA_TYPE));
+    let in_cbor = |value: Value| cbor::from_json(value.to_string().as_bytes()).unwrap();
+    let made = client.send(Method::POST, CONFIG_MAPS, cbor::MEDIA_TYPE, in_cbor(config_map("a"))).await;
+    let path = format!("{CONFIG_MAPS}/a");
+    assert_eq!(from_cbor(&made.body), plain.get(&path).await.json());
+
+    let applied = format!("{path}?fieldManager=test");
+    for (patch, key) in [("apply-patch", "x"), ("strategic-merge-patch", "y")] {
+        let body =
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {key: patch}});
+        let answer =
+            client.send(Method::PATCH, &applied, &format!("application/{patch}+cbor"), in_cbor(body)).await;
+        assert_eq!(from_cbor(&answer.body)["data"][key], patch);
+    }
+    let (object, only) =
+        (plain.get(&path).await.json(), format!("{CONFIG_MAPS}?fieldSelector=metadata.name%3Da"));
+    let list = from_cbor(&client.get(&only).await.body);
+    assert_eq!((&list["kind"], &list["items"]), (&json!("ConfigMapList"), &json!([object])));
+    let mut tables = cluster.admin().await.with("accept", "application/cbor;as=Table;v=v1;g=meta.k8s.io");
+    assert_eq!(from_cbor(&tables.get(&only).await.body)["rows"][0]["cells"][0], "a");
+    let refused = client.send(Method::POST, CONFIG_MAPS, cbor::MEDIA_TYPE, vec![0xa1]).await;
+    assert_eq!(from_cbor(&refused.body)["reason"], "BadRequest");
+
+    let response = client.open(Method::GET, &format!("{only}&watch=true"), "", "").await;
+    assert_eq!(response.headers()["content-type"], cbor::SEQUENCE_MEDIA_TYPE);
+    let (mut body, mut got) = (response.into_body(), Vec::new());
+    while cbor::to_json(&got) == Err(cbor::Error::Truncated) {
+        let frame = tokio::time::timeout(DEADLINE, body.frame()).await.expect("in time").unwrap().unwrap();
+        got.extend_from_slice(frame.data_ref().unwrap());
+    }
+    assert_eq!(from_cbor(&got), json!({"type": "ADDED", "object": object}));
 }
 
 #[tokio::test]
