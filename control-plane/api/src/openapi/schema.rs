@@ -134,10 +134,13 @@ impl Schemas {
             }
             version_2::simplify(&mut schema);
         }
-        let Shape::Object { fields, .. } = &table.get(id).shape else { return None };
+        // They are described in the words of a built-in kind, as `kubectl explain` shows them upstream.
+        let builtin = Table::builtin();
+        let model = builtin.get(builtin.by_name("io.k8s.api.core.v1.ConfigMap")?);
+        let Shape::Object { fields, .. } = &model.shape else { return None };
         let properties = schema.entry("properties").or_insert_with(|| json!({}));
         for field in fields.iter().filter(|f| matches!(f.name.as_str(), "apiVersion" | "kind" | "metadata")) {
-            properties[&field.name] = self.field(table, field);
+            properties[&field.name] = self.field(builtin, field);
         }
         Some(schema)
     }

@@ -171,6 +171,9 @@ fn a_custom_resource_is_described_like_any_other() {
     let boat = &schemas["com.example.v1.Boat"];
     assert_eq!(boat["properties"]["spec"]["description"], "Wanted.");
     assert_eq!(boat["properties"]["spec"]["properties"]["n"]["minimum"], 1.0);
+    for common in ["apiVersion", "kind", "metadata"] {
+        assert!(boat["properties"][common]["description"].is_string(), "{common}");
+    }
     assert!(schemas.get("com.example.v1.BoatList").is_some());
     let meta = &schemas["io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"];
     assert!(meta["description"].as_str().is_some_and(|d| !d.is_empty()));
