@@ -40,6 +40,8 @@ pub const SETUP_RETRY_MIN: Duration = Duration::from_millis(500);
 pub const SETUP_RETRY_MAX: Duration = Duration::from_secs(60);
 /// A pod is evaluated at least this often, whatever events say.
 pub const POD_RESYNC: Duration = Duration::from_secs(60);
+/// How long the status does not show that a container has ended which is being replaced. A kubelet looks at its containers once a second.
+pub const REPLACEMENT_UNREPORTED: Duration = Duration::from_secs(1);
 /// Wait before the runtime is asked again after it failed to answer.
 pub const OBSERVE_RETRY: Duration = Duration::from_secs(1);
 /// Shortest grace of a kill: a container always has the time to see the signal.

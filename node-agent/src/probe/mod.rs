@@ -17,7 +17,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Probe};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, Semaphore},
+    sync::{Notify, Semaphore, watch},
     task::JoinSet,
 };
 
@@ -70,6 +70,8 @@ pub struct Set {
     tasks: JoinSet<()>,
     running: BTreeMap<Key, tokio::task::AbortHandle>,
     changed: Arc<Notify>,
+    /// Tells the probes that wait for a startup probe of each new verdict.
+    verdict_given: watch::Sender<()>,
     at_once: Arc<Semaphore>,
     clock: Clock,
     report: Report,
@@ -107,6 +109,7 @@ impl Set {
             tasks: JoinSet::new(),
             running: BTreeMap::new(),
             changed,
+            verdict_given: watch::Sender::new(()),
             at_once,
             clock,
             report,
@@ -170,6 +173,7 @@ impl Set {
             has_startup: container.subject.container.startup_probe.is_some(),
             verdicts: Arc::clone(&self.verdicts),
             changed: Arc::clone(&self.changed),
+            verdict_given: self.verdict_given.clone(),
             at_once: Arc::clone(&self.at_once),
             clock: self.clock.clone(),
             report: Arc::clone(&self.report),
@@ -187,6 +191,7 @@ struct Task {
     has_startup: bool,
     verdicts: Arc<Mutex<BTreeMap<Key, bool>>>,
     changed: Arc<Notify>,
+    verdict_given: watch::Sender<()>,
     at_once: Arc<Semaphore>,
     clock: Clock,
     report: Report,
@@ -200,14 +205,13 @@ impl Task {
         let period = seconds(self.probe.period_seconds, 10).max(Duration::from_secs(1));
         let first = clock::after(self.started_at, seconds(self.probe.initial_delay_seconds, 0));
         self.clock.sleep_until(first).await;
+        let mut verdicts = self.verdict_given.subscribe();
+        while self.is_early() && verdicts.changed().await.is_ok() {}
         let mut tally = Tally::new(&self.probe);
         let mut ticks = tokio::time::interval(period);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            if self.is_early() {
-                continue;
-            }
             if self.is_over() {
                 return;
             }
@@ -242,6 +246,7 @@ impl Task {
         let Some(verdict) = tally.count(*finding == Finding::Success) else { return };
         if self.verdicts.lock().insert(self.key.clone(), verdict) != Some(verdict) {
             self.changed.notify_one();
+            self.verdict_given.send_replace(());
         }
     }
 }

@@ -21,6 +21,7 @@ pub use self::{
 };
 use super::observed::{Container, Observed, State};
 use crate::{
+    limits,
     spec::{self, RestartPolicy, Role},
     sys::clock::after,
 };
@@ -53,6 +54,9 @@ pub struct Plan {
     pub resizing: bool,
     /// Those of them whose limits can be changed, by id.
     pub resizes: Vec<String>,
+    /// A container whose definition changed is about to run again. The status is not reported in between, so that a pod without a
+    /// readiness probe stays ready when its image changes, as it does under a kubelet.
+    pub replacing: bool,
     /// Nothing of the pod runs any more and nothing of it is left outside the runtime.
     pub finished: bool,
     /// The agent's own reason to stop the pod, to be remembered.
@@ -87,9 +91,23 @@ pub fn plan(context: Context<'_>) -> Plan {
         if let Some(at) = deadline_at(context.pod) {
             plan.wake_at(at);
         }
+        if let Some(until) = replacement_unreported_until(context) {
+            plan.replacing = true;
+            plan.wake_at(until);
+        }
         stop::collect(context, &mut plan);
     }
     plan
+}
+
+fn replacement_unreported_until(context: Context<'_>) -> Option<Timestamp> {
+    let Context { pod, observed, now, .. } = context;
+    let replaced = spec::regular(pod).iter().filter_map(|wanted| {
+        let last = observed.containers.iter().find(|c| c.name == wanted.name && c.state != State::Created)?;
+        let changed = last.state == State::Exited && !last.hash.is_empty() && last.hash != spec::hash(wanted);
+        last.finished_at.filter(|_| changed && restarts(context, Role::Regular, Some(last)))
+    });
+    replaced.map(|ended| after(ended, limits::REPLACEMENT_UNREPORTED)).filter(|until| *until > now).min()
 }
 
 fn deadline_at(pod: &Pod) -> Option<Timestamp> {

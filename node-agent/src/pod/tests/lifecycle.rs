@@ -7,6 +7,7 @@ use serde_json::json;
 use super::{Node, is_ready, phase, restarts, row, waiting};
 use crate::{
     cri::{Error, Kind},
+    limits,
     pod::tests::Pod,
 };
 
@@ -249,6 +250,19 @@ async fn probes_gate_readiness_and_restart_what_hangs() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn readiness_is_probed_as_soon_as_the_startup_probe_succeeds() {
+    let node = Node::start().await;
+    let began = tokio::time::Instant::now();
+    node.create(json!({"containers": [{"name": "web", "image": "web:1",
+        "startupProbe": {"exec": {"command": ["check"]}, "initialDelaySeconds": 5},
+        "readinessProbe": {"exec": {"command": ["check"]}, "periodSeconds": 600},
+    }]}))
+    .await;
+    node.wait_for_pod("ready", is_ready).await;
+    assert!((5..10).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_changed_config_map_shows_in_its_files() {
     let node = Node::start().await;
     let map = |text: &str| -> ConfigMap {
@@ -384,6 +398,19 @@ async fn a_new_image_restarts_its_container() {
     node.client.merge::<Pod>("default", "p", &patch).await.unwrap();
     node.wait_for_event("Killing", "Container web definition changed, will be restarted").await;
     node.wait_for_pod("restarted", |p| is_ready(p) && restarts(p, "web") == 1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_stays_ready_for_a_moment_while_its_image_is_replaced() {
+    let node = Node::start().await;
+    node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    let patch = json!({"spec": {"containers": [{"name": "web", "image": "nowhere:1"}]}});
+    let began = tokio::time::Instant::now();
+    node.client.merge::<Pod>("default", "p", &patch).await.unwrap();
+    node.wait_for_pod("not ready", |p| !is_ready(p)).await;
+    let took = began.elapsed();
+    assert!(took >= limits::REPLACEMENT_UNREPORTED && took < 2 * limits::REPLACEMENT_UNREPORTED, "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -288,6 +288,9 @@ impl Worker {
         if self.memory.removed {
             return self.shared.reporter.forget(&self.uid);
         }
+        if plan.replacing {
+            return;
+        }
         let node = self.shared.node.read().clone();
         let context = Context { pod: &self.pod, observed, memory: &self.memory, now };
         let mut status = status::generate(context, plan, &node, &self.last);
