@@ -43,6 +43,8 @@ pub struct Options {
     pub autoscaler_readiness_delay_seconds: u64,
     /// Share of the goal by which usage may miss it before a target is scaled. Default 0.1, as upstream.
     pub autoscaler_tolerance: f64,
+    /// Whether Services of type `LoadBalancer` without a class are left to a cloud-controller-manager. Default false.
+    pub external_cloud_provider: bool,
     /// Keys each controller works on at the same time. Default 5, as upstream.
     pub workers: usize,
     /// Certificates of the cluster's authority as PEM, published in every namespace; empty publishes none.
@@ -74,6 +76,7 @@ impl Default for Options {
             autoscaler_cpu_initialization_seconds: 300,
             autoscaler_readiness_delay_seconds: 30,
             autoscaler_tolerance: 0.1,
+            external_cloud_provider: false,
             workers: 5,
             root_ca: String::new(),
             signing_key: Secret::default(),

@@ -77,6 +77,8 @@ pub struct Plan {
     pub udp_ports: BTreeMap<u16, Port>,
     /// What is wrong with Ingresses.
     pub faults: Vec<Fault>,
+    /// While Gateways are added: the ports of each that has addresses of its own, by the numbers of its listeners.
+    apart: BTreeMap<Key, Plan>,
 }
 
 impl Plan {

@@ -26,12 +26,14 @@ pub struct Port {
     pub transport: Transport,
     /// Who takes them.
     pub listeners: Hosts<Listener>,
+    /// The port that clients dial, if the Service of a Gateway leads them here.
+    pub service_port: Option<u16>,
 }
 
 impl Port {
     /// Without listeners yet.
     pub fn new(transport: Transport) -> Self {
-        Self { transport, listeners: Hosts::default() }
+        Self { transport, listeners: Hosts::default(), service_port: None }
     }
 }
 

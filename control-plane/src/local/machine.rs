@@ -171,6 +171,15 @@ pub fn route(agents: &[Agent], pods: &BTreeMap<String, Vec<String>>) -> Result<(
     Ok(())
 }
 
+/// Leads from the machine to Services, through the first node. A Gateway that gets no other address has that of a Service.
+pub fn route_services(cluster: &Cluster) -> Result<(), Error> {
+    let Some(agent) = cluster.agents.first() else { return Ok(()) };
+    for (range, node) in cluster.service_cidr.iter().zip(cluster.addresses(agent.address)) {
+        run(&["ip", "route", "replace", &range.to_string(), "via", &node.to_string()])?;
+    }
+    Ok(())
+}
+
 /// Lets the nodes reach the world through the machine, for pulling images.
 fn masquerade(table: &str, subnet: Ipv4Net) -> Result<(), Error> {
     let rules = format!(

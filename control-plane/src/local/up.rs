@@ -97,6 +97,7 @@ pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<St
     let pods = wait_for_nodes(&layout, &cluster, &probe).await?;
     if cluster.segment.is_some() {
         machine::route(&cluster.agents, &pods)?;
+        machine::route_services(&cluster)?;
     }
     if !cluster.agents.is_empty() {
         progress(&format!("{} of {} nodes are ready", cluster.agents.len(), cluster.agents.len()));

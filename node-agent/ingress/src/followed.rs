@@ -129,6 +129,11 @@ impl Followed {
                 backend_tls_policies: api.backend_tls_policies.list(),
                 grants: api.grants.list(),
                 namespaces: self.namespaces.list(),
+                services: services
+                    .iter()
+                    .filter(|service| gateway::is_of_gateway(service))
+                    .cloned()
+                    .collect(),
             };
             plan.add_gateways(&objects, &mut backends, lookup);
         }

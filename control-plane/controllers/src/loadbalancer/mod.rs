@@ -1,7 +1,7 @@
 //! Addresses for Services of type `LoadBalancer` where no cloud gives them: from a pool, or else those of the nodes.
 //!
-//! Owns `status.loadBalancer` of such Services, unless they name another `loadBalancerClass` or somebody else has written
-//! an address there. The service proxies of all nodes lead what comes for these addresses to the pods.
+//! Owns `status.loadBalancer` of such Services, unless they name another `loadBalancerClass`, are left to a cloud, or
+//! somebody else has written an address there. The service proxies of all nodes lead what comes for these addresses to the pods.
 
 mod gateway;
 mod ingress;
@@ -43,6 +43,7 @@ struct Controller {
     nodes: Informer<Node>,
     slices: Informer<EndpointSlice>,
     pools: Informer<ConfigMap>,
+    has_cloud: bool,
     /// The revision at which an address of a pool was given last. It is held while one is chosen, and none is chosen
     /// before the informer shows that revision, so no address is given twice.
     given_at: Mutex<u64>,
@@ -51,6 +52,7 @@ struct Controller {
 pub(crate) fn start(env: &Environment) {
     ingress::start(env);
     gateway::start(env);
+    let has_cloud = env.options.external_cloud_provider;
     let controller = Controller {
         client: env.client.clone(),
         recorder: env.recorder("service-controller"),
@@ -61,6 +63,7 @@ pub(crate) fn start(env: &Environment) {
             namespace: pools::NAMESPACE.into(),
             ..Selection::of_fields(&format!("metadata.name={}", pools::NAME))
         }),
+        has_cloud,
         given_at: Mutex::default(),
     };
     controller
@@ -69,13 +72,14 @@ pub(crate) fn start(env: &Environment) {
     let queue = Queue::default();
     let services = controller.services.clone();
     let balanced = move || {
-        let all = services.list().into_iter().filter(|service| plan::is_ours(service));
+        let all = services.list().into_iter().filter(|service| plan::is_ours(service, has_cloud));
         all.map(|service| ObjectKey::of(&service.metadata)).collect::<Vec<_>>()
     };
     // A port that one Service gives back is there for another.
     let all = balanced.clone();
     enqueue(&controller.services, &queue, move |change| {
-        let concerns = [&change.old, &change.new].into_iter().flatten().any(|service| plan::is_ours(service));
+        let concerns =
+            [&change.old, &change.new].into_iter().flatten().any(|service| plan::is_ours(service, has_cloud));
         if concerns { all() } else { Vec::new() }
     });
     let all = balanced.clone();
@@ -104,13 +108,15 @@ impl Reconcile for Controller {
         if self.services.revision() < *given_at {
             return Ok(After::Delay(limits::ADDRESS_CATCH_UP));
         }
-        let Some(service) = self.services.get(key).filter(|service| plan::is_ours(service)) else {
+        let Some(service) = self.services.get(key).filter(|service| plan::is_ours(service, self.has_cloud))
+        else {
             return Ok(After::Change);
         };
-        let (nodes, others) = (self.nodes.list(), self.services.list());
+        let (nodes, mut others) = (self.nodes.list(), self.services.list());
         let pools = Pools::read(self.pools.find(pools::NAMESPACE, pools::NAME).as_deref());
         let of_pool = pools.plan(&service, &nodes, &others);
         let is_of_pool = of_pool.is_some();
+        others.retain(|other| plan::is_ours(other, self.has_cloud));
         let slices = || self.slices.by_index(OF_SERVICE, &key.to_string());
         let addresses = match of_pool.unwrap_or_else(|| plan::plan(&service, &nodes, &others, &slices())) {
             Answer::Leave => return Ok(After::Change),

@@ -7,9 +7,9 @@ use k8s_openapi::api::{
     core::v1::{Node, Service},
     discovery::v1::EndpointSlice,
 };
-use routes::limits::RESERVED_PORTS;
+use routes::{gateway::is_of_gateway, limits::RESERVED_PORTS};
 
-/// The `loadBalancerClass` that means us. A Service without one means us, too.
+/// The `loadBalancerClass` that means us. A Service without one means us, too, unless there is a cloud.
 const CLASS: &str = "kontiki.io/load-balancer";
 
 /// Keeps a node's addresses from being given away; upstream's label.
@@ -34,10 +34,10 @@ pub(super) enum Answer {
 }
 
 /// Whether a Service asks whoever is there for addresses.
-pub(super) fn is_ours(service: &Service) -> bool {
+pub(super) fn is_ours(service: &Service, has_cloud: bool) -> bool {
     let Some(spec) = &service.spec else { return false };
     spec.type_.as_deref() == Some("LoadBalancer")
-        && spec.load_balancer_class.as_deref().is_none_or(|class| class == CLASS)
+        && spec.load_balancer_class.as_deref().map_or(!has_cloud, |class| class == CLASS)
         && !refs::is_terminating(service)
 }
 
@@ -68,7 +68,7 @@ pub(super) fn given(service: &Service) -> Vec<String> {
     ingress.map(|one| one.ip.clone().or_else(|| one.hostname.clone()).unwrap_or_default()).collect()
 }
 
-/// Decides about a Service that [`is_ours`] and gets no address of a pool.
+/// Decides about a Service that [`is_ours`] and gets no address of a pool. `others` are all that are ours.
 pub(super) fn plan(
     service: &Service,
     nodes: &[Arc<Node>],
@@ -78,11 +78,16 @@ pub(super) fn plan(
     if is_of_another(service) {
         return Answer::Leave;
     }
+    let spec = service.spec.as_ref().expect("it is ours");
+    // At the nodes' addresses it would take the port from the Gateways and Ingresses that are there.
+    if is_of_gateway(service) {
+        let refusal = |wanted| Answer::Refuse(format!("no address pool has {wanted}"));
+        return spec.load_balancer_ip.as_ref().map_or(Answer::Addresses(Vec::new()), refusal);
+    }
     if let Some(why) = conflict(service, others) {
         return Answer::Refuse(why);
     }
     let mut offers: Vec<(String, BTreeSet<String>)> = nodes.iter().filter_map(|node| offered(node)).collect();
-    let spec = service.spec.as_ref().expect("it is ours");
     if spec.external_traffic_policy.as_deref() == Some("Local") {
         let hosts = hosts(slices);
         offers.retain(|(node, _)| hosts.contains(node.as_str()));
@@ -140,8 +145,9 @@ fn conflict(service: &Service, others: &[Arc<Service>]) -> Option<String> {
     let age = |service: &Service| {
         (service.metadata.creation_timestamp.as_ref().map(|time| time.0), ObjectKey::of(&service.metadata))
     };
-    let older =
-        others.iter().filter(|other| is_ours(other) && !is_announced(other) && age(other) < age(service));
+    let older = others
+        .iter()
+        .filter(|other| !is_of_gateway(other) && !is_announced(other) && age(other) < age(service));
     let mut taken = older.flat_map(|other| ports(other).map(move |port| (port, other)));
     taken.find(|(port, _)| ports(service).any(|ours| ours == *port)).map(|((_, port), other)| {
         let other = ObjectKey::of(&other.metadata);
@@ -188,9 +194,31 @@ mod tests {
         assert_eq!(plan(&one, &nodes(), &[], &[]), addresses(&["10.0.0.1"]));
         let none = service("web", 80, json!({"loadBalancerIP": "10.9.9.9"}));
         assert!(matches!(plan(&none, &nodes(), &[], &[]), Answer::Refuse(_)));
-        assert!(!is_ours(&service("web", 80, json!({"loadBalancerClass": "x.io/y"}))));
-        assert!(is_ours(&service("web", 80, json!({"loadBalancerClass": CLASS}))));
-        assert!(!is_ours(&service("web", 80, json!({"type": "NodePort"}))));
+    }
+
+    #[test]
+    fn a_service_without_a_class_is_left_to_the_cloud() {
+        for (spec, expect) in [
+            (json!({}), [true, false]),
+            (json!({"loadBalancerClass": CLASS}), [true, true]),
+            (json!({"loadBalancerClass": "x.io/y"}), [false, false]),
+            (json!({"type": "NodePort"}), [false, false]),
+        ] {
+            assert_eq!(
+                [false, true].map(|has_cloud| is_ours(&service("web", 80, spec.clone()), has_cloud)),
+                expect
+            );
+        }
+    }
+
+    #[test]
+    fn the_service_of_a_gateway_takes_no_port_of_the_nodes() {
+        let (mut first, second) = (service("a", 80, json!({})), service("b", 80, json!({})));
+        let (label, value) = routes::gateway::SERVICE_LABEL;
+        first.metadata.labels = Some([(label.to_owned(), value.to_owned())].into());
+        let others = [Arc::new(first.clone()), Arc::new(second.clone())];
+        assert_eq!(plan(&first, &nodes(), &others, &[]), addresses(&[]));
+        assert_eq!(plan(&second, &nodes(), &others, &[]), addresses(&["10.0.0.1", "198.51.100.2"]));
     }
 
     #[test]

@@ -13,6 +13,7 @@ use std::{
 use client::{ObjectKey, refs};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
+use routes::gateway::ADDRESS_POOL;
 
 use super::plan::{Answer, given, is_announced, is_of_another};
 
@@ -20,8 +21,6 @@ use super::plan::{Answer, given, is_announced, is_of_another};
 pub(super) const NAMESPACE: &str = "kube-system";
 pub(super) const NAME: &str = "address-pools";
 
-/// Names the pool of a Service.
-const POOL: &str = "kontiki.io/address-pool";
 /// The pool of Services that name none, if it exists.
 const DEFAULT: &str = "default";
 
@@ -44,7 +43,8 @@ impl Pools {
         let spec = service.spec.as_ref()?;
         let own = if is_announced(service) { addresses(service) } else { Vec::new() };
         let wanted: Option<IpAddr> = spec.load_balancer_ip.as_ref().and_then(|ip| ip.parse().ok());
-        let named = service.metadata.annotations.as_ref().and_then(|all| all.get(POOL)).map(String::as_str);
+        let named =
+            service.metadata.annotations.as_ref().and_then(|all| all.get(ADDRESS_POOL)).map(String::as_str);
         let name = match (named, wanted) {
             (Some(name), _) => name,
             (None, Some(wanted)) => self.pool_of(wanted, own.contains(&wanted))?,
@@ -205,7 +205,7 @@ mod tests {
         let pools = pools(json!({"public": "10.0.1.1", "broken": "10.0.2.9-10.0.2.1"}));
         let of = |pool: &str, has: &str| {
             let mut service = service("m", json!({}), has);
-            service.metadata.annotations = Some([(POOL.to_owned(), pool.to_owned())].into());
+            service.metadata.annotations = Some([(ADDRESS_POOL.to_owned(), pool.to_owned())].into());
             plan(&pools, &service, &[])
         };
         assert_eq!(plan(&pools, &service("m", json!({}), ""), &[]), "nodes");

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use k8s_openapi::api::core::v1::{ConfigMap, Service};
+use k8s_openapi::api::{
+    core::v1::{ConfigMap, Node, Service},
+    discovery::v1::EndpointSlice,
+};
 use routes::gateway::{
     CONTROLLER,
     kinds::{BackendTLSPolicy, Gateway, GatewayClass, ListenerSet, TLSRoute, WithStatus},
@@ -91,4 +94,46 @@ async fn statuses_follow_what_is_named_and_then_rest() {
 
     // Paused time moves on only when nothing is being written any more.
     tokio::time::sleep(Duration::from_secs(1)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_second_gateway_on_a_port_gets_a_service_and_then_an_address_of_a_pool() {
+    let cluster = Cluster::start().await;
+    for (name, controller) in [("ours", CONTROLLER), ("theirs", "example.com/other")] {
+        cluster
+            .create::<GatewayClass>(
+                json!({"metadata": {"name": name}, "spec": {"controllerName": controller}}),
+            )
+            .await;
+    }
+    let status = json!({"addresses": [{"type": "InternalIP", "address": "10.0.0.1"}]});
+    cluster.create::<Node>(json!({"metadata": {"name": "n"}})).await;
+    let patch = json!({"status": status});
+    cluster.client.patch::<Node>("", "n", "status", api::objects::PatchType::Merge, &patch).await.unwrap();
+    for name in ["first", "x"] {
+        let spec = json!({"gatewayClassName": "ours", "listeners": [{"name": "web", "protocol": "HTTP", "port": 80}]});
+        cluster.create::<Gateway>(json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec})).await;
+    }
+    cluster
+        .wait("its Service", async |c: &Cluster| c.client.find::<Service>("ns", "x-ours").await.unwrap())
+        .await;
+    // The API in memory allocates nothing.
+    let port = json!({"name": "tcp-80", "protocol": "TCP", "port": 80, "targetPort": 80, "nodePort": 30_080});
+    let allocated = json!({"spec": {"clusterIPs": ["10.96.0.9"], "ipFamilies": ["IPv4"], "ports": [port]}});
+    cluster.client.merge::<Service>("ns", "x-ours", &allocated).await.unwrap();
+    says::<Gateway>(&cluster, "ns", "/addresses/0/value", json!("10.96.0.9")).await;
+    let slice = async |c: &Cluster| c.client.find::<EndpointSlice>("ns", "x-ours-ipv4-0").await.unwrap();
+    assert_eq!(json!(cluster.wait("its slice", slice).await)["ports"][0]["port"], 30_080);
+
+    let pools = json!({"metadata": {"namespace": "kube-system", "name": "address-pools"}, "data": {"default": "192.0.2.1"}});
+    cluster.create::<ConfigMap>(pools).await;
+    says::<Gateway>(&cluster, "ns", "/addresses/0/value", json!("192.0.2.1")).await;
+
+    cluster
+        .client
+        .merge::<Gateway>("ns", "x", &json!({"spec": {"gatewayClassName": "theirs"}}))
+        .await
+        .unwrap();
+    let none = async |c: &Cluster| c.client.list::<Service>("ns", "").await.unwrap().is_empty().then_some(());
+    cluster.wait("no Service", none).await;
 }

@@ -3,7 +3,7 @@
 use super::{
     Condition, Objects, Route,
     kinds::{GROUP, ParentRef},
-    listeners::{Open, hosts_key},
+    listeners::{Open, covers, hosts_key},
 };
 use crate::key;
 
@@ -57,11 +57,6 @@ pub(super) fn common_hosts(listener: Option<&str>, route: &[String]) -> Vec<Stri
         return vec![hosts_key(listener)];
     }
     let common = |host: &String| -> Option<String> {
-        let covers = |wide: &str, narrow: &str| {
-            wide.is_empty()
-                || wide == narrow
-                || wide.strip_prefix('*').is_some_and(|end| narrow.ends_with(end) && narrow != end)
-        };
         if covers(listener, host) {
             Some(hosts_key(host))
         } else if covers(host, listener) {

@@ -24,6 +24,8 @@ pub(super) struct Parent<'a> {
     pub gateway: &'a Gateway,
     /// What the Gateway shows to pods.
     pub client_certificate: Option<Identity>,
+    /// Whether the Gateway is at the addresses of the nodes, some of whose ports are reserved.
+    pub is_at_nodes: bool,
 }
 
 /// A listener of one of our Gateways.
@@ -38,6 +40,7 @@ impl Open<'_> {
     /// What the nodes do for it, if it is served.
     pub fn served<'p>(&self, plan: &'p mut Plan) -> Option<&'p mut port::Listener> {
         let number = u16::try_from(self.listener.port).ok().filter(|_| self.status.holds("Programmed"))?;
+        let plan = plan.of(&self.gateway);
         let ports = if self.listener.protocol == "UDP" { &mut plan.udp_ports } else { &mut plan.ports };
         ports.get_mut(&number)?.listeners.get_mut(&host_of(self.listener))
     }
@@ -75,6 +78,8 @@ impl<'a> Parent<'a> {
         listeners: &'a [Listener],
         lookup: Lookup<'_>,
     ) -> Vec<Open<'a>> {
+        let gateway = key(&self.gateway.metadata);
+        let plan = plan.of(&gateway);
         let open = listeners.iter().map(|listener| {
             let mut status = ListenerStatus {
                 name: listener.name.clone(),
@@ -92,10 +97,10 @@ impl<'a> Parent<'a> {
                         faults.push(Condition::no("Programmed", "Invalid", "see the other conditions"));
                     }
                     // A conflict says the most, so it comes first.
-                    faults.splice(
-                        ..0,
-                        take_port(plan, listener, listeners, protocol, served).err().into_iter().flatten(),
-                    );
+                    let taken = self
+                        .may_have_port(listener)
+                        .and_then(|()| take_port(plan, listener, listeners, protocol, served));
+                    faults.splice(..0, taken.err().into_iter().flatten());
                 }
                 None => faults.extend(refused(
                     "UnsupportedProtocol",
@@ -108,9 +113,19 @@ impl<'a> Parent<'a> {
                     .conditions
                     .push(faults.iter().find(|fault| fault.kind == usual.kind).cloned().unwrap_or(usual));
             }
-            Open { parent: self.owner.clone(), gateway: key(&self.gateway.metadata), listener, status }
+            Open { parent: self.owner.clone(), gateway: gateway.clone(), listener, status }
         });
         open.collect()
+    }
+
+    fn may_have_port(&self, listener: &Listener) -> Result<(), Vec<Condition>> {
+        let reserved = RESERVED_PORTS.iter().find(|(port, _)| *port == listener.port);
+        match reserved.filter(|_| self.is_at_nodes && listener.protocol != "UDP") {
+            Some((port, of)) => {
+                Err(refused("PortUnavailable", &format!("port {port} of the nodes is that of {of}")))
+            }
+            None => Ok(()),
+        }
     }
 
     /// What the nodes do for a listener, without routes yet. It is closed if its TLS cannot be as it asks.
@@ -207,9 +222,6 @@ fn take_port(
     served: port::Listener,
 ) -> Result<(), Vec<Condition>> {
     let is_udp = transport == Transport::Udp;
-    if let Some((port, of)) = RESERVED_PORTS.iter().find(|(port, _)| *port == listener.port && !is_udp) {
-        return Err(refused("PortUnavailable", &format!("port {port} of the nodes is that of {of}")));
-    }
     let number =
         u16::try_from(listener.port).map_err(|_| refused("PortUnavailable", "there is no such port"))?;
     let conflict = |reason, why| {
@@ -217,12 +229,12 @@ fn take_port(
         conditions.push(Condition::because("Conflicted", reason, why));
         conditions
     };
-    // Among the listeners of one object nobody is the older, so none of them wins.
+    // The protocol that has the port keeps it. On a free port no listener of one object is the older, so none of them wins.
     let mut others = siblings.iter().filter(|other| other.port == listener.port).filter_map(protocol);
     let is_disputed =
         others.any(|other| other.transport != transport && (other.transport == Transport::Udp) == is_udp);
     let ports = if is_udp { &mut plan.udp_ports } else { &mut plan.ports };
-    if is_disputed || ports.get(&number).is_some_and(|port| port.transport != transport) {
+    if ports.get(&number).map_or(is_disputed, |port| port.transport != transport) {
         return Err(conflict("ProtocolConflict", "another listener has this port with another protocol"));
     }
     let (listeners, host) =
@@ -232,6 +244,22 @@ fn take_port(
     }
     listeners.get_or_insert(&host, || served);
     Ok(())
+}
+
+/// Whether a connection or a request could be meant for both, if they had the same address.
+pub(super) fn overlap(one: &Listener, other: &Listener) -> bool {
+    let (Some(first), Some(second)) = (protocol(one), protocol(other)) else { return false };
+    let [host, other_host] = [one, other].map(|listener| listener.hostname.as_deref().unwrap_or_default());
+    one.port == other.port
+        && (first.transport == Transport::Udp) == (second.transport == Transport::Udp)
+        && (first.transport != second.transport || covers(host, other_host) || covers(other_host, host))
+}
+
+/// Whether all hosts that `narrow` stands for are among those of `wide`. Empty stands for all.
+pub(super) fn covers(wide: &str, narrow: &str) -> bool {
+    wide.is_empty()
+        || wide == narrow
+        || wide.strip_prefix('*').is_some_and(|end| narrow.ends_with(end) && narrow != end)
 }
 
 fn refused(reason: &'static str, why: &str) -> Vec<Condition> {

@@ -1,7 +1,7 @@
 //! What Gateways and their routes mean, in the order of the specification: listeners, who may attach, rules.
 //!
-//! All Gateways share the addresses of the nodes. So a listener can conflict with that of another Gateway, and the
-//! older Gateway wins.
+//! Gateways share the addresses of the nodes as long as no request could be meant for two of them. Otherwise the younger one
+//! is served behind a Service of its own: see [`Placement`].
 
 mod attachment;
 mod backend_tls;
@@ -10,6 +10,7 @@ pub mod kinds;
 mod listeners;
 mod matches;
 mod parents;
+mod placement;
 mod references;
 mod rules;
 mod status;
@@ -19,9 +20,11 @@ mod tests;
 use std::{collections::BTreeSet, sync::Arc};
 
 pub use api::GATEWAY_CONTROLLER as CONTROLLER;
-use k8s_openapi::{api::core::v1::Namespace, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use k8s_openapi::{
+    api::core::v1::{Namespace, Service},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
 
-pub use self::status::{Condition, FEATURES, ListenerStatus, ParentStatus, Statuses, Summary};
 use self::{
     attachment::{attach, common_hosts},
     backend_tls::Policies,
@@ -30,6 +33,10 @@ use self::{
         RouteSpec, TCPRoute, TLSRoute, UDPRoute,
     },
     listeners::Open,
+};
+pub use self::{
+    placement::{ADDRESS_POOL, Placement, SERVICE_LABEL, is_of_gateway},
+    status::{Condition, ListenerStatus, ParentStatus, Statuses, Summary, features},
 };
 use crate::{Owner, Plan, backends::Backends, key, material::Lookup, seniority};
 
@@ -58,6 +65,8 @@ pub struct Objects {
     pub grants: Vec<Arc<ReferenceGrant>>,
     /// For their labels.
     pub namespaces: Vec<Arc<Namespace>>,
+    /// The Services for which [`is_of_gateway`] holds.
+    pub services: Vec<Arc<Service>>,
 }
 
 /// A route of any kind.
@@ -105,8 +114,14 @@ impl Plan {
             let parents = self.add_route(route, &mut open, objects, backends, &mut policies);
             statuses.routes.insert(Owner { kind: route.kind, key: key(route.metadata) }, parents);
         }
-        for Open { parent, status, .. } in open {
+        for Open { parent, gateway, listener, status } in open {
+            let protocol = if listener.protocol == "UDP" { "UDP" } else { "TCP" };
+            let port = status.holds("Accepted").then_some((protocol, listener.port));
+            statuses.placements.entry(gateway).or_default().ports.extend(port);
             statuses.summaries.entry(parent).or_default().listeners.push(status);
+        }
+        for (gateway, placement) in &statuses.placements {
+            self.move_to_node_ports(gateway, placement);
         }
         statuses.policies = policies.statuses();
         statuses

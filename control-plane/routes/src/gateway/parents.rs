@@ -1,7 +1,5 @@
 //! Gateways and ListenerSets: whether they are accepted, and in which order their listeners get ports.
 
-use serde_json::Value;
-
 use super::{
     Condition, Objects, Statuses,
     kinds::{GROUP, Gateway, GatewayClass, ListenerSet, ObjectRef},
@@ -30,7 +28,7 @@ pub(super) fn open<'a>(
 ) -> Vec<Open<'a>> {
     let mut gateways: Vec<&Gateway> = objects.ours().map(|gateway| &**gateway).collect();
     gateways.sort_by_key(|gateway| seniority(&gateway.metadata));
-    let (mut all, mut parents) = (Vec::new(), Vec::new());
+    let (mut all, mut parents, mut at_nodes) = (Vec::new(), Vec::new(), Vec::new());
     for gateway in gateways {
         let owner = Owner { kind: "Gateway", key: key(&gateway.metadata) };
         let named =
@@ -38,13 +36,21 @@ pub(super) fn open<'a>(
         let certificate =
             named.ok().map(|one| objects.identity(&owner, &one, lookup, "InvalidClientCertificateRef"));
         let client_certificate = certificate.clone().and_then(Result::ok);
-        let parent = Parent { owner: owner.clone(), gateway, client_certificate };
+        let placement = objects.place(gateway, &at_nodes);
+        let parent =
+            Parent { owner: owner.clone(), gateway, client_certificate, is_at_nodes: placement.is_at_nodes };
         let refusal = refusal(objects, gateway);
         let conditions = &mut statuses.summaries.entry(owner).or_default().conditions;
         if let Some(refusal) = &refusal {
             conditions
                 .extend([refusal.clone(), Condition::no("Programmed", "Invalid", "it is not accepted")]);
         } else {
+            if placement.is_at_nodes {
+                at_nodes.push(gateway);
+            } else {
+                plan.apart.insert(parent.owner.key.clone(), Plan::default());
+            }
+            statuses.placements.insert(parent.owner.key.clone(), placement);
             let open = parent.open(plan, objects, &gateway.spec.listeners, lookup);
             conditions.extend(of_gateway(gateway, &open, certificate.and_then(Result::err)));
             all.extend(open);
@@ -102,14 +108,8 @@ fn refusal(objects: &Objects, gateway: &Gateway) -> Option<Condition> {
             "neither it nor its class may have a parametersRef",
         ));
     }
-    // Who asks for one address may not want to be reached at the others.
-    let is_any_address = |address: &Value| {
-        address["type"].as_str().unwrap_or("IPAddress") == "IPAddress"
-            && address["value"].as_str().unwrap_or("").is_empty()
-    };
-    let why = "Gateways are served at all addresses of the nodes and cannot choose one";
-    (!gateway.spec.addresses.iter().all(is_any_address))
-        .then(|| Condition::no("Accepted", "UnsupportedAddress", why))
+    (!gateway.asks_only_for_ip_addresses())
+        .then(|| Condition::no("Accepted", "UnsupportedAddress", "addresses have to be of type IPAddress"))
 }
 
 fn of_gateway(gateway: &Gateway, open: &[Open<'_>], certificate_fault: Option<Condition>) -> Vec<Condition> {

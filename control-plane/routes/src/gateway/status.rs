@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::kinds::ParentRef;
+use super::{Placement, kinds::ParentRef};
 use crate::{Key, Owner};
 
 /// The specification's names for what is served, in alphabetical order, as the status of a GatewayClass wants them.
-pub const FEATURES: &[&str] = &[
+const FEATURES: &[&str] = &[
     "BackendTLSPolicy",
     "BackendTLSPolicySANValidation",
     "GRPCRoute",
@@ -18,6 +18,7 @@ pub const FEATURES: &[&str] = &[
     "GatewayFrontendClientCertificateValidationInsecureFallback",
     "GatewayHTTPListenerIsolation",
     "GatewayHTTPSListenerDetectMisdirectedRequests",
+    "GatewayInfrastructurePropagation",
     "GatewayPort8080",
     "HTTPRoute",
     "HTTPRoute303RedirectStatusCode",
@@ -55,11 +56,18 @@ pub const FEATURES: &[&str] = &[
     "UDPRoute",
 ];
 
+/// What can be used with the kinds of a channel. Those of the standard one have no field for retries.
+pub fn features(is_experimental: bool) -> impl Iterator<Item = &'static str> {
+    FEATURES.iter().copied().filter(move |name| is_experimental || !name.starts_with("HTTPRouteRetry"))
+}
+
 /// All that a controller writes.
 #[derive(Debug, Default)]
 pub struct Statuses {
     /// By Gateway or ListenerSet.
     pub summaries: BTreeMap<Owner, Summary>,
+    /// By Gateway, unless it is refused as a whole.
+    pub placements: BTreeMap<Key, Placement>,
     /// By route.
     pub routes: BTreeMap<Owner, Vec<ParentStatus>>,
     /// By BackendTLSPolicy: one entry for each Gateway that leads to its Services.

@@ -1,17 +1,25 @@
-//! Says on the objects of the Gateway API what the nodes do with them. One pass looks at all of them, since each depends
-//! on the others.
+//! Says on the objects of the Gateway API what the nodes do with them, and owns the Services by which Gateways have addresses
+//! of their own. One pass looks at all of them, since each depends on the others.
 
+mod addresses;
+mod apply;
 mod materials;
+mod service;
 mod status;
 
-use api::objects::PatchType;
+use api::{GroupVersionResource, objects::PatchType};
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, Object, Queue,
     driver::{After, Reconcile},
+    events::Recorder,
+    informer::{PartialObject, Selection},
     refs,
 };
-use k8s_openapi::api::core::v1::{Namespace, Node, Service};
+use k8s_openapi::api::{
+    core::v1::{Namespace, Node, Service},
+    discovery::v1::EndpointSlice,
+};
 use routes::{
     Owner, Plan,
     backends::Backends,
@@ -26,11 +34,12 @@ use routes::{
 use serde_json::{Value, json};
 
 use self::materials::Materials;
-use super::ingress::addresses;
+use super::ingress;
 use crate::environment::Environment;
 
 struct Controller {
     client: Client,
+    recorder: Recorder,
     classes: Informer<GatewayClass>,
     gateways: Informer<Gateway>,
     listener_sets: Informer<ListenerSet>,
@@ -43,7 +52,10 @@ struct Controller {
     grants: Informer<ReferenceGrant>,
     namespaces: Informer<Namespace>,
     services: Informer<Service>,
+    slices: Informer<EndpointSlice>,
     nodes: Informer<Node>,
+    /// The definition of HTTPRoute, which says which channel of the Gateway API is installed.
+    definition: Informer<PartialObject>,
     materials: Materials,
 }
 
@@ -57,8 +69,15 @@ pub(super) fn start(env: &Environment) {
         informer.on_change(move |_| queue.add(ALL));
         informer
     }
+    let definition: Informer<PartialObject> = env.informers.custom(
+        &GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions"),
+        Selection::of_fields("metadata.name=httproutes.gateway.networking.k8s.io"),
+    );
+    let rings = queue.clone();
+    definition.on_change(move |_| rings.add(ALL));
     let controller = Controller {
         client: env.client.clone(),
+        recorder: env.recorder("gateway-controller"),
         classes: get(env, &queue),
         gateways: get(env, &queue),
         listener_sets: get(env, &queue),
@@ -71,9 +90,17 @@ pub(super) fn start(env: &Environment) {
         grants: get(env, &queue),
         namespaces: get(env, &queue),
         services: get(env, &queue),
+        slices: env.informers.get(),
         nodes: get(env, &queue),
+        definition,
         materials: Materials::new(env, &queue),
     };
+    let rings = queue.clone();
+    controller.slices.on_change(move |change| {
+        if [&change.old, &change.new].into_iter().flatten().any(|slice| service::is_our_slice(slice)) {
+            rings.add(ALL);
+        }
+    });
     env.drive("gateway", controller, queue);
 }
 
@@ -82,24 +109,38 @@ impl Reconcile for Controller {
     type Key = ();
 
     async fn reconcile(&self, _: &()) -> Result<After, Error> {
-        let objects = self.objects();
+        let mut objects = self.objects();
         let services = if objects.gateways.is_empty() { Vec::new() } else { self.services.list() };
+        objects.services.extend(services.iter().filter(|service| gateway::is_of_gateway(service)).cloned());
         // No status depends on which pods a Service has.
         let statuses = self
             .materials
             .with(|lookup| Plan::default().add_gateways(&objects, &mut Backends::new(&services, &[]), lookup))
             .await?;
         let summary = |kind, metadata| statuses.summaries.get(&Owner { kind, key: routes::key(metadata) });
-        let addresses = addresses(&self.nodes.list());
+        let nodes = self.nodes.list();
+        let of_nodes = ingress::addresses(&nodes);
         // An object that cannot be written does not hold up the others.
         let mut written = Vec::new();
         for class in objects.classes.iter().filter(|class| class.spec.controller_name == gateway::CONTROLLER)
         {
-            written.push(self.write(&**class, status::of_class(class)).await);
+            written.push(self.write(&**class, status::of_class(class, self.is_experimental())).await);
         }
         for gateway in &objects.gateways {
-            let Some(summary) = summary("Gateway", &gateway.metadata) else { continue };
-            written.push(self.write(&**gateway, status::of_gateway(gateway, summary, &addresses)).await);
+            let Some(summary) = summary("Gateway", &gateway.metadata) else {
+                written.push(self.release(gateway, &objects).await);
+                continue;
+            };
+            let placement = statuses.placements.get(&routes::key(&gateway.metadata));
+            if let Some(placement) = placement {
+                let exposed = self.expose(gateway, placement, &nodes).await;
+                let tell = |error: &Error| {
+                    self.recorder.warning(&**gateway, "SyncServiceFailed", client::error::chain(error))
+                };
+                written.push(exposed.inspect_err(tell));
+            }
+            let reached = placement.map(|placement| addresses::plan(gateway, placement, &of_nodes));
+            written.push(self.write(&**gateway, status::of_gateway(gateway, summary, reached)).await);
         }
         for set in &objects.listener_sets {
             let Some(summary) = summary("ListenerSet", &set.metadata) else { continue };
@@ -122,6 +163,14 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
+    fn is_experimental(&self) -> bool {
+        self.definition.list().iter().filter_map(|one| one.metadata.annotations.as_ref()).any(|annotations| {
+            annotations
+                .get("gateway.networking.k8s.io/channel")
+                .is_some_and(|channel| channel == "experimental")
+        })
+    }
+
     fn objects(&self) -> gateway::Objects {
         gateway::Objects {
             classes: self.classes.list(),
@@ -135,6 +184,7 @@ impl Controller {
             backend_tls_policies: self.backend_tls_policies.list(),
             grants: self.grants.list(),
             namespaces: self.namespaces.list(),
+            services: Vec::new(),
         }
     }
 

@@ -1,10 +1,10 @@
 //! Statuses of the Gateway API, as they are written.
 
-use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use client::Object;
 use routes::gateway::{
-    CONTROLLER, Condition, FEATURES, ParentStatus, Summary,
+    CONTROLLER, Condition, ParentStatus, Summary, features,
     kinds::{GROUP, Gateway, GatewayClass, WithStatus},
 };
 use serde_json::{Value, json};
@@ -12,23 +12,28 @@ use serde_json::{Value, json};
 /// Addresses that the status of a Gateway has room for.
 const ADDRESSES_MAX: usize = 16;
 
-pub(super) fn of_class(class: &GatewayClass) -> Value {
+pub(super) fn of_class(class: &GatewayClass, is_experimental: bool) -> Value {
     json!({
         "conditions": conditions(&[class.accepted()], &class.status, class),
-        "supportedFeatures": FEATURES.iter().map(|name| json!({"name": name})).collect::<Vec<_>>(),
+        "supportedFeatures": features(is_experimental).map(|name| json!({"name": name})).collect::<Vec<_>>(),
     })
 }
 
-pub(super) fn of_gateway(gateway: &Gateway, summary: &Summary, addresses: &BTreeSet<String>) -> Value {
+/// `reached` has its addresses and what they mean for `Programmed`, unless it is refused as a whole.
+pub(super) fn of_gateway(
+    gateway: &Gateway,
+    summary: &Summary,
+    reached: Option<(Vec<String>, Condition)>,
+) -> Value {
+    let (addresses, programmed) = reached.unzip();
     let mut summary = summary.clone();
-    for condition in &mut summary.conditions {
-        if condition.kind == "Programmed" && condition.holds && addresses.is_empty() {
-            *condition = Condition::no("Programmed", "AddressNotAssigned", "no node is ready");
-        }
+    let of_listeners_alone = summary.conditions.iter_mut().find(|one| one.kind == "Programmed" && one.holds);
+    if let Some((condition, programmed)) = of_listeners_alone.zip(programmed) {
+        *condition = programmed;
     }
     let mut status = of_listeners(gateway, &summary);
-    let addresses = addresses.iter().take(if summary.listeners.is_empty() { 0 } else { ADDRESSES_MAX });
-    status["addresses"] = addresses.map(|address| json!({"type": "IPAddress", "value": address})).collect();
+    let entry = |address: &String| json!({"type": if address.parse::<IpAddr>().is_ok() { "IPAddress" } else { "Hostname" }, "value": address});
+    status["addresses"] = addresses.iter().flatten().take(ADDRESSES_MAX).map(entry).collect();
     status["attachedListenerSets"] = summary.attached_sets.into();
     status
 }
@@ -92,4 +97,17 @@ fn conditions<K: Object>(now: &[Condition], before: &Value, about: &K) -> Vec<Va
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_condition_names_the_generation_that_it_is_about_and_keeps_its_time() {
+        let before = json!({"type": "Accepted", "status": "True", "observedGeneration": 1, "lastTransitionTime": "then"});
+        let class = json!({"metadata": {"generation": 2}, "status": {"conditions": [before]}});
+        let now = &of_class(&serde_json::from_value(class).unwrap(), false)["conditions"][0];
+        assert_eq!(json!([now["observedGeneration"], now["lastTransitionTime"]]), json!([2, "then"]));
+    }
 }

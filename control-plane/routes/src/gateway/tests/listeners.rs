@@ -34,7 +34,10 @@ fn a_gateway_is_accepted_while_one_listener_is() {
 fn a_gateway_that_asks_for_what_cannot_be_done_is_not_served() {
     for (more, expect) in [
         (json!({"addresses": [{"type": "IPAddress"}]}), ""),
-        (json!({"addresses": [{"value": "192.0.2.1"}]}), "!Accepted:UnsupportedAddress !Programmed:Invalid"),
+        (
+            json!({"addresses": [{"type": "Hostname", "value": "a.io"}]}),
+            "!Accepted:UnsupportedAddress !Programmed:Invalid",
+        ),
         (
             json!({"infrastructure": {"parametersRef": {"name": "x"}}}),
             "!Accepted:InvalidParameters !Programmed:Invalid",
@@ -75,18 +78,8 @@ fn protocols_share_a_port_only_if_clients_can_be_told_apart() {
         listener("http", "HTTP", 80, ""),
         listener("tcp", "TCP", 80, ""),
     ]);
-    let mut objects = objects(json!({"listeners": listeners}));
-    let listeners = json!([listener("same", "HTTPS", 443, "a.io"), listener("plain", "HTTP", 443, "c.io")]);
-    objects
-        .gateways
-        .push(object("other/younger", json!({"gatewayClassName": "k", "listeners": [listeners[0]]})));
-    objects
-        .gateways
-        .push(object("other/youngest", json!({"gatewayClassName": "k", "listeners": [listeners[1]]})));
-    let (_, statuses) = plan(&objects);
+    let (_, statuses) = plan(&objects(json!({"listeners": listeners})));
     assert_eq!(statuses.of_listeners("gw"), ["", "", "", PROTOCOL_CONFLICT, PROTOCOL_CONFLICT]);
-    assert_eq!(statuses.of_listeners("younger"), [HOSTNAME_CONFLICT]);
-    assert_eq!(statuses.of_listeners("youngest"), [PROTOCOL_CONFLICT]);
 }
 
 #[test]
@@ -139,6 +132,7 @@ fn the_gateway_and_then_the_older_set_win_a_conflict() {
         set("a", json!([http("g.io"), http("a.io")])),
         set("b", json!([http("a.io")])),
         set("c", json!([listener("raw", "TCP", 80, "")])),
+        set("d", json!([listener("raw", "TCP", 80, ""), http("d.io")])),
     ];
     let (_, statuses) = plan(&objects);
     assert_eq!(statuses.of_listeners("a"), [HOSTNAME_CONFLICT, ""]);
@@ -146,12 +140,13 @@ fn the_gateway_and_then_the_older_set_win_a_conflict() {
         [statuses.of_listeners("b"), statuses.of_listeners("c")],
         [[HOSTNAME_CONFLICT], [PROTOCOL_CONFLICT]]
     );
+    assert_eq!(statuses.of_listeners("d"), [PROTOCOL_CONFLICT, ""]);
     let said = ["gw", "a", "b"].map(|name| unusual(&statuses.summary(name).conditions));
     assert_eq!(
         said,
         ["", "Accepted:ListenersNotValid", "!Accepted:ListenersNotValid !Programmed:ListenersNotValid"]
     );
-    assert_eq!(statuses.summary("gw").attached_sets, 1);
+    assert_eq!(statuses.summary("gw").attached_sets, 2);
 }
 
 #[test]
@@ -165,11 +160,19 @@ fn a_route_reaches_the_listeners_of_a_set_only_by_naming_the_set() {
         object("whole", route("", "a")),
         object("section", route("added", "a")),
         object("stranger", with(route("", "b"), on_set.clone())),
-        object("other/neighbour", with(route("", "c"), on_set)),
+        object("other/neighbour", with(route("", "c"), on_set.clone())),
+        object(
+            "other/two",
+            with(
+                route("", "c"),
+                json!({"parentRefs": [route("added", "")["parentRefs"][0], on_set["parentRefs"][0]]}),
+            ),
+        ),
     ];
     let (plan, statuses) = plan(&objects);
     assert_eq!(["g.io/", "s.io/"].map(|url| get(&plan, 80, url)), ["a", "c"]);
     assert_eq!(statuses.of_route("section"), ["!Accepted:NoMatchingParent"]);
     assert_eq!(statuses.of_route("stranger"), ["!Accepted:NotAllowedByListeners"]);
-    assert_eq!([statuses.attached("gw"), statuses.attached("set")], [[1], [1]]);
+    assert_eq!(statuses.of_route("two"), ["!Accepted:NoMatchingParent", ""]);
+    assert_eq!([statuses.attached("gw"), statuses.attached("set")], [[1], [2]]);
 }

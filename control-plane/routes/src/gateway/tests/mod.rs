@@ -2,6 +2,9 @@
 //! Gateway API's conformance suite asks for.
 
 mod listeners;
+mod matching;
+mod placement;
+mod route_kinds;
 mod routes;
 mod tls;
 
@@ -80,5 +83,8 @@ impl Statuses {
 
 #[test]
 fn features_are_listed_as_the_api_wants_them() {
-    assert!(FEATURES.is_sorted() && FEATURES.len() <= 64);
+    let [standard, experimental] =
+        [false, true].map(|is_experimental| features(is_experimental).collect::<Vec<_>>());
+    assert!(experimental.is_sorted() && experimental.len() <= 64);
+    assert!(experimental.contains(&"HTTPRouteRetry") && !standard.contains(&"HTTPRouteRetry"));
 }

@@ -1,0 +1,88 @@
+//! Writes the Services of Gateways and their slices. They go with their Gateway, by the garbage collector.
+
+use std::sync::Arc;
+
+use client::{Error, Object, refs, typed::Deletion};
+use k8s_openapi::api::{
+    core::v1::{Node, Service},
+    discovery::v1::EndpointSlice,
+};
+use routes::gateway::{CONTROLLER, Objects, Placement, kinds::Gateway};
+use serde_json::{Value, json};
+
+use super::{Controller, service};
+
+impl Controller {
+    /// Takes the next step towards the Service of a Gateway. Each write brings another pass.
+    pub(super) async fn expose(
+        &self,
+        gateway: &Gateway,
+        placement: &Placement,
+        nodes: &[Arc<Node>],
+    ) -> Result<(), Error> {
+        let wanted = service::wanted(gateway, placement).filter(|_| !refs::is_terminating(gateway));
+        let Some(mut wanted) = wanted else { return Ok(()) };
+        let namespace = refs::namespace(gateway);
+        let Some(known) = placement.service.as_deref() else {
+            let metadata = &mut wanted["metadata"];
+            metadata["namespace"] = namespace.into();
+            metadata["name"] = service::name(gateway, |name| self.services.find(namespace, name)).into();
+            metadata["ownerReferences"] = json!([refs::controller_reference(gateway)]);
+            return self.put::<Service>(None, wanted).await;
+        };
+        if refs::is_terminating(known) {
+            return Ok(());
+        }
+        self.put(Some(known), wanted).await?;
+        let mut slices = self.slices.owned_by(refs::uid(known));
+        slices.retain(|slice| service::is_our_slice(slice));
+        for wanted in service::slices(known, placement, nodes) {
+            let at = slices.iter().position(|slice| wanted["metadata"]["name"] == refs::name(&**slice));
+            self.put::<EndpointSlice>(at.map(|at| slices.swap_remove(at)).as_deref(), wanted).await?;
+        }
+        for slice in slices {
+            self.delete(&*slice).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes the Service from a Gateway that another controller serves now. A class that is missing may come back, so that
+    /// costs no address.
+    pub(super) async fn release(&self, gateway: &Gateway, objects: &Objects) -> Result<(), Error> {
+        let class = self.classes.find("", &gateway.spec.gateway_class_name);
+        let is_of_another = class.is_some_and(|class| class.spec.controller_name != CONTROLLER);
+        match objects
+            .service_of(gateway)
+            .filter(|service| is_of_another && !refs::is_terminating(&***service))
+        {
+            Some(service) => self.delete(&**service).await,
+            None => Ok(()),
+        }
+    }
+
+    /// An informer that is behind causes no error: what it has yet to show brings another pass.
+    async fn put<K: Object>(&self, known: Option<&K>, wanted: Value) -> Result<(), Error> {
+        let written = match known {
+            Some(known) if service::has(&json!(known), &wanted) => return Ok(()),
+            Some(known) => self.client.merge_seen(known, wanted).await,
+            None => {
+                let object = serde_json::from_value(service::without_nulls(&wanted));
+                self.client.create::<K>(&object.expect("the fields are those of the kind")).await
+            }
+        };
+        match written {
+            Err(error) if !error.is_not_found() && !error.is_conflict() && !error.is_already_exists() => {
+                Err(error)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn delete<K: Object>(&self, object: &K) -> Result<(), Error> {
+        match self.client.delete::<K>(refs::namespace(object), refs::name(object), &Deletion::default()).await
+        {
+            Err(error) if !error.is_not_found() => Err(error),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! The Service that gives a Gateway addresses of its own, and the slices that lead it to the nodes. Pure.
+//!
+//! Every node is an endpoint and both traffic policies are `Local`. So a connection stays on the node that it reached, and
+//! the Gateway sees the client's address.
+
+use std::{net::IpAddr, sync::Arc};
+
+use api::selector::{is_dns_label, is_label_value};
+use client::refs;
+use k8s_openapi::api::{
+    core::v1::{Node, Service},
+    discovery::v1::EndpointSlice,
+};
+use routes::gateway::{Placement, SERVICE_LABEL, is_of_gateway, kinds::Gateway};
+use serde_json::{Value, json};
+
+use crate::endpoints::{MANAGED_BY, SERVICE_NAME};
+
+/// The specification's label for what is made for a Gateway.
+const GATEWAY_NAME: &str = "gateway.networking.k8s.io/gateway-name";
+
+/// Remembers which labels and annotations came from the Gateway, so that those of others stay when it drops one.
+const PROPAGATED: &str = "kontiki.io/propagated";
+
+/// Who manages the slices.
+const MANAGER: &str = "gateway-controller.kontiki.io";
+
+/// Endpoints that a slice has room for.
+const ENDPOINTS_MAX: usize = 1000;
+
+/// The name that the specification suggests, unless no Service can have it or that of somebody else does.
+pub(super) fn name(gateway: &Gateway, find: impl Fn(&str) -> Option<Arc<Service>>) -> String {
+    let usual = format!("{}-{}", refs::name(gateway), gateway.spec.gateway_class_name);
+    // That of an earlier Gateway of the same name is about to be collected.
+    let is_leftover = |service: Arc<Service>| {
+        let owner = refs::controller_of(&service.metadata);
+        is_of_gateway(&service) && owner.is_some_and(|owner| owner.name == refs::name(gateway))
+    };
+    let is_valid = is_dns_label(&usual) && usual.starts_with(|first: char| first.is_ascii_alphabetic());
+    if is_valid && find(&usual).is_none_or(is_leftover) {
+        usual
+    } else {
+        format!("gateway-{}", refs::uid(gateway))
+    }
+}
+
+/// The fields of the Service that are ours, as a merge patch; nothing if the Gateway needs none. A Service that is there
+/// stays, since clients know its addresses.
+pub(super) fn wanted(gateway: &Gateway, placement: &Placement) -> Option<Value> {
+    let is_needed = !placement.is_at_nodes || gateway.asks_for_service() || placement.service.is_some();
+    if !is_needed || placement.ports.is_empty() {
+        return None;
+    }
+    let record =
+        placement.service.as_ref().and_then(|service| service.metadata.annotations.as_ref()?.get(PROPAGATED));
+    let before: Value = record.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+    let mut metadata = json!({"labels": {}, "annotations": {}});
+    let mut propagated = json!({});
+    for field in ["labels", "annotations"] {
+        for key in before[field].as_array().into_iter().flatten().filter_map(Value::as_str) {
+            metadata[field][key] = Value::Null;
+        }
+        let entries = || {
+            let all = gateway.spec.infrastructure[field].as_object().into_iter().flatten();
+            all.filter(|(_, value)| value.is_string())
+        };
+        entries().for_each(|(key, value)| metadata[field][key] = value.clone());
+        propagated[field] = entries().map(|(key, _)| key.as_str()).collect();
+    }
+    metadata["annotations"][PROPAGATED] = propagated.to_string().into();
+    metadata["labels"][SERVICE_LABEL.0] = SERVICE_LABEL.1.into();
+    metadata["labels"][GATEWAY_NAME] = Some(refs::name(gateway)).filter(|name| is_label_value(name)).into();
+    let ports = placement.ports.iter().map(|&(protocol, port)| {
+        let node_port = placement.node_port((protocol, port));
+        json!({"name": port_name(protocol, port), "protocol": protocol, "port": port, "targetPort": port, "nodePort": node_port})
+    });
+    let spec = json!({
+        "type": "LoadBalancer",
+        "ipFamilyPolicy": "PreferDualStack",
+        "externalTrafficPolicy": "Local",
+        "internalTrafficPolicy": "Local",
+        "loadBalancerIP": gateway.static_addresses().first(),
+        "ports": ports.collect::<Vec<_>>(),
+    });
+    Some(json!({"metadata": metadata, "spec": spec}))
+}
+
+/// Whether an object has all that a patch says.
+pub(super) fn has(object: &Value, patch: &Value) -> bool {
+    match patch {
+        Value::Object(fields) => fields.iter().all(|(name, value)| has(&object[name], value)),
+        Value::Array(items) => {
+            let known = object.as_array().map_or(&[][..], Vec::as_slice);
+            known.len() == items.len() && known.iter().zip(items).all(|(known, item)| has(known, item))
+        }
+        _ => object == patch,
+    }
+}
+
+/// A patch as a new object.
+pub(super) fn without_nulls(patch: &Value) -> Value {
+    match patch {
+        Value::Object(fields) => {
+            let set = fields.iter().filter(|(_, value)| !value.is_null());
+            set.map(|(name, value)| (name.clone(), without_nulls(value))).collect()
+        }
+        Value::Array(items) => items.iter().map(without_nulls).collect(),
+        other => other.clone(),
+    }
+}
+
+/// The slices of a Gateway's Service. A node that is not ready is in them too: it may only have lost the control plane, and
+/// no other node sends to it.
+pub(super) fn slices(service: &Service, placement: &Placement, nodes: &[Arc<Node>]) -> Vec<Value> {
+    let ports = placement.ports.iter().filter_map(|&(protocol, port)| {
+        let target = if placement.is_at_nodes { port } else { placement.node_port((protocol, port))? };
+        Some(json!({"name": port_name(protocol, port), "protocol": protocol, "port": target}))
+    });
+    let ports: Vec<Value> = ports.collect();
+    let mut nodes: Vec<&Node> = nodes.iter().map(|node| &**node).collect();
+    nodes.sort_by_key(|node| refs::name(*node));
+    let mut slices = Vec::new();
+    for family in service.spec.iter().flat_map(|spec| spec.ip_families.iter().flatten()) {
+        let endpoints: Vec<Value> = nodes.iter().filter_map(|node| endpoint(node, family)).collect();
+        slices.extend(endpoints.chunks(ENDPOINTS_MAX).enumerate().map(|(number, endpoints)| {
+            let metadata = json!({
+                "namespace": refs::namespace(service),
+                "name": format!("{}-{}-{number}", refs::name(service), family.to_lowercase()),
+                "labels": {SERVICE_NAME: refs::name(service), MANAGED_BY: MANAGER},
+                "ownerReferences": [refs::controller_reference(service)],
+            });
+            json!({"metadata": metadata, "addressType": family, "ports": ports, "endpoints": endpoints})
+        }));
+    }
+    slices
+}
+
+pub(super) fn is_our_slice(slice: &EndpointSlice) -> bool {
+    slice.metadata.labels.as_ref().and_then(|labels| labels.get(MANAGED_BY)).is_some_and(|by| by == MANAGER)
+}
+
+/// The API takes no endpoint on loopback.
+fn endpoint(node: &Node, family: &str) -> Option<Value> {
+    let internal = node.status.as_ref()?.addresses.iter().flatten().filter(|one| one.type_ == "InternalIP");
+    let mut addresses = internal.filter_map(|one| one.address.parse::<IpAddr>().ok());
+    let address =
+        addresses.find(|address| address.is_ipv4() == (family == "IPv4") && !address.is_loopback())?;
+    Some(json!({"addresses": [address], "nodeName": refs::name(node), "conditions": {"ready": true}}))
+}
+
+fn port_name(protocol: &str, port: i32) -> String {
+    format!("{}-{port}", protocol.to_lowercase())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn gateway(name: &str, spec: Value) -> Gateway {
+        let mut gateway: Gateway =
+            serde_json::from_value(json!({"metadata": {"name": name, "uid": "u"}, "spec": spec})).unwrap();
+        gateway.spec.gateway_class_name = "k".into();
+        gateway
+    }
+
+    fn placed(is_at_nodes: bool, service: Option<&Value>) -> Placement {
+        let service =
+            service.map(|service| Arc::new(serde_json::from_value(without_nulls(service)).unwrap()));
+        Placement { is_at_nodes, service, ports: [("TCP", 80)].into() }
+    }
+
+    #[test]
+    fn a_service_has_the_usual_name_if_it_can() {
+        let owned_by = |owner: &str| {
+            let owner = refs::controller_reference(&gateway(owner, json!({})));
+            json!({"metadata": {"labels": {SERVICE_LABEL.0: SERVICE_LABEL.1}, "ownerReferences": [owner]}})
+        };
+        for (own, there, expect) in [
+            ("web", None, "web-k"),
+            ("web", Some(owned_by("web")), "web-k"),
+            ("web", Some(owned_by("other")), "gateway-u"),
+            ("web", Some(json!({})), "gateway-u"),
+            ("a.io", None, "gateway-u"),
+            ("1st", None, "gateway-u"),
+        ] {
+            let there = placed(false, there.as_ref()).service;
+            assert_eq!(name(&gateway(own, json!({})), |_| there.clone()), expect);
+        }
+    }
+
+    #[test]
+    fn a_gateway_at_the_nodes_gets_a_service_only_if_it_asks() {
+        for (spec, is_at_nodes, expect) in [
+            (json!({}), true, false),
+            (json!({}), false, true),
+            (json!({"addresses": [{}]}), true, true),
+            (json!({"infrastructure": {"labels": {"a": "b"}}}), true, true),
+        ] {
+            assert_eq!(wanted(&gateway("web", spec), &placed(is_at_nodes, None)).is_some(), expect);
+        }
+    }
+
+    #[test]
+    fn what_a_gateway_drops_goes_and_what_others_wrote_stays() {
+        let infrastructure = json!({"labels": {"team": "a"}, "annotations": {"old": "1", "kept": "1"}});
+        let first =
+            gateway("web", json!({"infrastructure": infrastructure, "addresses": [{"value": "192.0.2.1"}]}));
+        let mut service = wanted(&first, &placed(false, None)).unwrap();
+        assert!(has(&service, &json!({"metadata": infrastructure, "spec": {"loadBalancerIP": "192.0.2.1"}})));
+        assert_eq!(service["metadata"]["labels"][GATEWAY_NAME], "web");
+        service["metadata"]["annotations"]["theirs"] = "1".into();
+        service["spec"]["ports"][0]["nodePort"] = 30_080.into();
+        let placement = placed(false, Some(&service));
+        assert!(has(&service, &wanted(&first, &placement).unwrap()));
+
+        let second = gateway("web", json!({"infrastructure": {"annotations": {"kept": "2"}}}));
+        let patch = wanted(&second, &placement).unwrap();
+        let record = json!({"labels": [], "annotations": ["kept"]}).to_string();
+        assert_eq!(patch["metadata"]["annotations"], json!({"old": null, "kept": "2", PROPAGATED: record}));
+        assert_eq!(
+            [patch.pointer("/metadata/labels/team"), patch.pointer("/spec/loadBalancerIP")],
+            [Some(&Value::Null); 2]
+        );
+        assert_eq!(patch["spec"]["ports"][0]["nodePort"], 30_080);
+    }
+
+    #[test]
+    fn slices_lead_to_the_port_on_which_the_nodes_listen() {
+        let service = json!({"metadata": {"name": "s"}, "spec": {"ipFamilies": ["IPv4", "IPv6"], "ports": [{"port": 80, "nodePort": 30_080}]}});
+        let addresses =
+            ["10.0.0.1", "fd00::1"].map(|address| json!({"type": "InternalIP", "address": address}));
+        let node = json!({"metadata": {"name": "n"}, "status": {"addresses": addresses}});
+        let node = Arc::new(serde_json::from_value(node).unwrap());
+        let nodes = vec![node; ENDPOINTS_MAX + 1];
+        for (is_at_nodes, port) in [(true, 80), (false, 30_080)] {
+            let placement = placed(is_at_nodes, Some(&service));
+            let slices = slices(placement.service.as_ref().unwrap(), &placement, &nodes);
+            let names: Vec<_> = slices.iter().map(|slice| &slice["metadata"]["name"]).collect();
+            assert_eq!(names, ["s-ipv4-0", "s-ipv4-1", "s-ipv6-0", "s-ipv6-1"]);
+            let expect = json!({"ports": [{"name": "tcp-80", "port": port}], "endpoints": [{"addresses": ["fd00::1"], "nodeName": "n"}]});
+            assert!(has(&slices[3], &expect));
+        }
+    }
+}
