@@ -79,6 +79,11 @@ pub struct Options {
     pub encapsulation: Encapsulation,
     /// DNS suffix of the cluster.
     pub domain: String,
+    /// With one, the node waits for the cloud to initialize it, and leaves its addresses to the cloud.
+    pub cloud_provider: Option<crate::CloudProvider>,
+    /// What the cloud calls this machine, where its controller cannot find that out.
+    #[serde(rename = "providerID")]
+    pub provider_id: Option<String>,
     /// Pods the node takes.
     pub pods_max: u32,
     /// Pods that say nothing about system calls get the profile `RuntimeDefault` instead of none.
@@ -137,6 +142,8 @@ impl Default for Options {
             service_cidr: defaults.service_cidr,
             encapsulation: Encapsulation::default(),
             domain: defaults.domain,
+            cloud_provider: None,
+            provider_id: None,
             pods_max: 110,
             seccomp_default: false,
             allowed_unsafe_sysctls: Vec::new(),
@@ -267,6 +274,8 @@ impl Options {
             cluster_dns: vec![plan::dns_address(self.service_cidr)],
             cluster_domain: self.domain.clone(),
             resolv_conf: resolv_conf(),
+            external_cloud_provider: self.cloud_provider.is_some(),
+            provider_id: self.provider_id.clone(),
             pods_max: self.pods_max,
             server_addr: SocketAddr::new(self.wildcard(), self.port),
             server_tls: Some(node_agent::ServerTls {

@@ -112,6 +112,8 @@ pub struct Options {
     pub node_grace_s: u64,
     /// What pods may do in namespaces whose labels don't say it, as upstream's `PodSecurityConfiguration`; everything.
     pub pod_security: registry::pod_security::PodSecurityConfiguration,
+    /// With one, Services of type `LoadBalancer` without a class are left to the cloud; none.
+    pub cloud_provider: Option<crate::CloudProvider>,
     /// Whether Services may have no new `externalIPs`; false.
     pub deny_service_external_ips: bool,
     /// What is left out of admission, by upstream's names; nothing. For an API server without nodes.
@@ -151,6 +153,7 @@ impl Default for Options {
             leadership_s: 3,
             node_grace_s: 40,
             pod_security: registry::pod_security::PodSecurityConfiguration::default(),
+            cloud_provider: None,
             deny_service_external_ips: false,
             disabled_admission_plugins: Vec::new(),
         }
@@ -310,6 +313,7 @@ impl ControlPlane {
             let cluster = options.cluster_cidr;
             let settings = controllers::Options {
                 signing_key: controllers::Secret(pki.ca_key().to_owned()),
+                external_cloud_provider: options.cloud_provider.is_some(),
                 ..controller_options(cluster, options.node_grace_s, options.leadership_s, pki.ca().to_owned())
             };
             let plugin =

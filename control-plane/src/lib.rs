@@ -21,6 +21,7 @@
 
 pub mod agent;
 mod certificates;
+mod cloud;
 pub mod control_plane;
 mod http;
 pub mod join;
@@ -35,6 +36,7 @@ mod scheduling;
 mod virtual_ip;
 
 pub use agent::Agent;
+pub use cloud::CloudProvider;
 pub use control_plane::{ControlPlane, Error, Options, Peer};
 pub use network::Cidrs;
 

@@ -29,6 +29,8 @@ pub struct Options {
     pub key: PathBuf,
     /// For the scheduler: its profiles and extenders, a `KubeSchedulerConfiguration`.
     pub scheduler_config: Option<PathBuf>,
+    /// For the controllers: with one, Services of type `LoadBalancer` without a class are left to the cloud.
+    pub cloud_provider: Option<crate::CloudProvider>,
     /// What the whole cluster shares: ranges, domain, patience.
     pub cluster: Shared,
 }
@@ -94,8 +96,10 @@ pub async fn controllers(options: Options, stop: CancellationToken) -> Result<()
     let context = options.context(&stop)?;
     let ca = String::from_utf8_lossy(&Options::read(&options.ca)?).into_owned();
     let shared = &options.cluster;
-    let settings =
-        control_plane::controller_options(shared.cluster_cidr, shared.node_grace_s, shared.leadership_s, ca);
+    let settings = controllers::Options {
+        external_cloud_provider: options.cloud_provider.is_some(),
+        ..control_plane::controller_options(shared.cluster_cidr, shared.node_grace_s, shared.leadership_s, ca)
+    };
     let plugin = controllers::Controllers::new(settings)
         .map_err(|why| control_plane::Error::Options(why.to_string()))?;
     plugin.run(context).await;

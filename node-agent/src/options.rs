@@ -26,6 +26,10 @@ pub struct Options {
     pub node_ip: IpAddr,
     /// A second InternalIP, of the other address family.
     pub secondary_node_ip: Option<IpAddr>,
+    /// Whether a cloud-controller-manager initializes the Node and says what its addresses are.
+    pub external_cloud_provider: bool,
+    /// What the cloud calls this machine. It is written when the Node is created.
+    pub provider_id: Option<String>,
     /// Labels put on the Node besides the well-known ones.
     pub labels: BTreeMap<String, String>,
     /// Everything of the agent: pods' files below `pods/`, the data of node-local volumes below `volumes/`.
@@ -125,6 +129,8 @@ impl Default for Options {
             node_name: String::new(),
             node_ip: IpAddr::V4(Ipv4Addr::LOCALHOST),
             secondary_node_ip: None,
+            external_cloud_provider: false,
+            provider_id: None,
             labels: BTreeMap::new(),
             root_dir: PathBuf::from("/var/lib/kontiki/agent"),
             log_dir: None,

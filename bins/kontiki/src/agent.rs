@@ -9,7 +9,7 @@ use std::{
 use anyhow::Context;
 use clap::Args;
 use kontiki::{
-    Cidrs,
+    Cidrs, CloudProvider,
     agent::{self, Options},
     join::node,
     program,
@@ -53,6 +53,12 @@ pub struct Agent {
     /// Addresses of Services, as the servers have them [default: 10.96.0.0/16]
     #[arg(long, value_name = "CIDRS")]
     service_cidr: Option<Cidrs>,
+    /// With `external`, the node waits for a cloud-controller-manager and leaves its addresses to it
+    #[arg(long, value_name = "external")]
+    cloud_provider: Option<CloudProvider>,
+    /// What the cloud calls this machine, where its controller cannot find that out
+    #[arg(long, value_name = "ID")]
+    provider_id: Option<String>,
     /// Socket of another CRI runtime, such as containerd's
     #[arg(long, value_name = "SOCKET")]
     container_runtime_endpoint: Option<PathBuf>,
@@ -103,6 +109,8 @@ impl Agent {
         options.secondary_address = self.secondary_address.or(options.secondary_address);
         options.cluster_cidr = self.cluster_cidr.unwrap_or(options.cluster_cidr);
         options.service_cidr = self.service_cidr.unwrap_or(options.service_cidr);
+        options.cloud_provider = self.cloud_provider.or(options.cloud_provider);
+        options.provider_id = self.provider_id.or(options.provider_id);
         options.container_runtime_endpoint =
             self.container_runtime_endpoint.or(options.container_runtime_endpoint);
         Ok(options)

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use kontiki::{Cidrs, ControlPlane, Options, Peer, join, program};
+use kontiki::{Cidrs, CloudProvider, ControlPlane, Options, Peer, join, program};
 
 use crate::join::{Join, SERVER_DIR};
 
@@ -55,6 +55,9 @@ pub struct Server {
     /// Addresses of Services, in the same families [default: 10.96.0.0/16]
     #[arg(long, value_name = "CIDRS")]
     service_cidr: Option<Cidrs>,
+    /// With `external`, Services of type LoadBalancer without a class are left to a cloud-controller-manager
+    #[arg(long, value_name = "external")]
+    cloud_provider: Option<CloudProvider>,
     /// Profiles and extenders of the scheduler, a KubeSchedulerConfiguration of Kubernetes
     #[arg(long, value_name = "FILE")]
     scheduler_config: Option<PathBuf>,
@@ -185,6 +188,7 @@ impl Server {
         options.listen_etcd = self.listen_etcd.or(options.listen_etcd);
         options.cluster_cidr = self.cluster_cidr.unwrap_or(options.cluster_cidr);
         options.service_cidr = self.service_cidr.unwrap_or(options.service_cidr);
+        options.cloud_provider = self.cloud_provider.or(options.cloud_provider);
         options.scheduler_config = self.scheduler_config.or(options.scheduler_config);
         options.encryption_provider_config =
             self.encryption_provider_config.or(options.encryption_provider_config);

@@ -4,9 +4,11 @@
 //! |---|---|
 //! | [`status`] | pure: what the Node says, from facts |
 //! | [`register`] | creating the Node, writing its status |
+//! | `cloud` | pure: what is left to the controller of a cloud |
 //! | [`lease`] | the heartbeat |
 //! | [`shutdown`] | ending pods before the machine ends |
 
+mod cloud;
 pub mod lease;
 pub mod register;
 pub mod shutdown;

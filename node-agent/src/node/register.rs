@@ -10,7 +10,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use super::status::{self, Inputs};
+use super::{
+    cloud,
+    status::{self, Inputs},
+};
 use crate::{
     cri, limits,
     shared::Shared,
@@ -82,7 +85,9 @@ impl Registrar {
             Ok(_) => Ok(()),
             Err(error) if error.is(Reason::AlreadyExists) => {
                 let labels = status::labels(options, &inputs.facts);
-                let annotations = status::annotations(options);
+                let mut annotations = json!(status::annotations(options));
+                // Null removes it from a node that has left its cloud.
+                annotations[cloud::PROVIDED_NODE_IP] = cloud::provided_node_ip(options).into();
                 let patch = json!({"metadata": {"labels": labels, "annotations": annotations}});
                 self.shared.client.merge::<Node>("", &options.node_name, &patch).await.map(|_| ())
             }

@@ -15,6 +15,7 @@ use k8s_openapi::{
     },
 };
 
+use super::cloud;
 use crate::{
     cri::v1,
     device, limits,
@@ -57,10 +58,12 @@ pub fn labels(options: &Options, facts: &Facts) -> BTreeMap<String, String> {
         ("kubernetes.io/arch", facts.architecture.as_str()),
         ("beta.kubernetes.io/os", "linux"),
         ("beta.kubernetes.io/arch", facts.architecture.as_str()),
-        ("node.kubernetes.io/instance-type", "kontiki"),
     ];
-    let well_known = well_known.map(|(key, value)| (key.to_owned(), value.to_owned()));
-    well_known.into_iter().chain(options.labels.clone()).collect()
+    // A cloud knows better.
+    let instance_type =
+        (!options.external_cloud_provider).then_some(("node.kubernetes.io/instance-type", "kontiki"));
+    let well_known = well_known.into_iter().chain(instance_type);
+    well_known.map(|(key, value)| (key.to_owned(), value.to_owned())).chain(options.labels.clone()).collect()
 }
 
 /// Annotations that an agent puts on its Node.
@@ -71,7 +74,9 @@ pub fn annotations(options: &Options) -> BTreeMap<String, String> {
         // The control plane attaches volumes, not the node.
         (attachments::MANAGED.to_owned(), "true".to_owned()),
     ]
-    .into()
+    .into_iter()
+    .chain(cloud::provided_node_ip(options).map(|addresses| (cloud::PROVIDED_NODE_IP.to_owned(), addresses)))
+    .collect()
 }
 
 /// The Node as it is first registered: not ready, so that nothing is put on it before it can run pods.
@@ -85,7 +90,11 @@ pub fn registration(options: &Options, inputs: &Inputs) -> Node {
             annotations: Some(annotations(options)),
             ..ObjectMeta::default()
         },
-        spec: Some(NodeSpec { taints: Some(vec![taint]), ..NodeSpec::default() }),
+        spec: Some(NodeSpec {
+            taints: Some([taint].into_iter().chain(cloud::taint(options)).collect()),
+            provider_id: options.provider_id.clone(),
+            ..NodeSpec::default()
+        }),
         status: Some(of(options, inputs, &NodeStatus::default())),
     }
 }
@@ -104,7 +113,7 @@ pub fn of(options: &Options, inputs: &Inputs, last: &NodeStatus) -> NodeStatus {
     NodeStatus {
         capacity: Some(capacity),
         allocatable: Some(allocatable),
-        addresses: Some(addresses(options)),
+        addresses: Some(cloud::addresses(options, last).unwrap_or_else(|| addresses(options))),
         conditions: Some(conditions(inputs, last)),
         daemon_endpoints: (inputs.port > 0).then(|| NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(inputs.port) }),
@@ -368,6 +377,23 @@ mod tests {
         assert_eq!(labels["kubernetes.io/arch"], "amd64");
         assert_eq!(node.spec.unwrap().taints.unwrap()[0].key, "node.kubernetes.io/not-ready");
         assert_eq!(node.status.unwrap().capacity.unwrap()["memory"].0, "4Ki");
+    }
+
+    #[test]
+    fn a_node_in_a_cloud_waits_for_it_and_keeps_the_addresses_that_it_writes() {
+        let own = Options::default();
+        let options =
+            Options { external_cloud_provider: true, provider_id: Some("x://1".into()), ..own.clone() };
+        let node = serde_json::json!(registration(&options, &inputs(true)));
+        assert_eq!(node["spec"]["taints"][1]["key"], "node.cloudprovider.kubernetes.io/uninitialized");
+        assert_eq!(node["spec"]["providerID"], "x://1");
+        assert_eq!(node["metadata"]["annotations"]["alpha.kubernetes.io/provided-node-ip"], "127.0.0.1");
+        assert!(node["metadata"]["labels"]["node.kubernetes.io/instance-type"].is_null());
+        assert_eq!(node["status"]["addresses"][0]["address"], "127.0.0.1");
+        let written = serde_json::json!({"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]});
+        let written: NodeStatus = serde_json::from_value(written).unwrap();
+        assert_eq!(of(&options, &inputs(true), &written).addresses, written.addresses);
+        assert_ne!(of(&own, &inputs(true), &written).addresses, written.addresses);
     }
 
     #[test]

@@ -392,6 +392,8 @@ fn fronts(service: &Service, family: Family) -> Option<Fronts> {
     let balanced = status
         .into_iter()
         .flat_map(|lb| lb.ingress.iter().flatten())
+        // Such a balancer may end TLS or add a header, so pods have to go through it too.
+        .filter(|i| i.ip_mode.as_deref() != Some("Proxy"))
         .filter_map(|i| address_of(i.ip.as_ref()?, family));
     let is = |policy: &Option<String>| policy.as_deref() == Some("Local");
     Some(Fronts {
