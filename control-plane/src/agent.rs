@@ -65,6 +65,10 @@ pub struct Options {
     pub network_namespace: Option<PathBuf>,
     /// Ports on which Ingresses are served, plain and by TLS, while there are any.
     pub ingress_ports: [u16; 2],
+    /// Ranges of the proxies and load balancers that Ingresses and Gateways believe about the addresses of clients.
+    pub ingress_trusted_proxies: Vec<ipnet::IpNet>,
+    /// Whether those begin each connection with the PROXY protocol.
+    pub ingress_proxy_protocol: bool,
     /// Directories whose image archives are imported at start.
     pub image_dirs: Vec<PathBuf>,
     /// Socket of another CRI runtime; our own when not set.
@@ -135,6 +139,8 @@ impl Default for Options {
             server_key: PathBuf::new(),
             network_namespace: None,
             ingress_ports: [80, 443],
+            ingress_trusted_proxies: Vec::new(),
+            ingress_proxy_protocol: false,
             image_dirs: Vec::new(),
             container_runtime_endpoint: None,
             shim_command: Vec::new(),
@@ -191,6 +197,9 @@ impl Options {
         }
         if self.secondary_address.is_some_and(|other| Family::of(other) == Family::of(self.address)) {
             return refuse("the two addresses of a node must be of different families");
+        }
+        if self.ingress_proxy_protocol && self.ingress_trusted_proxies.is_empty() {
+            return refuse("ingressProxyProtocol needs ingressTrustedProxies, which says who speaks it");
         }
         crate::ranges::check(self.cluster_cidr, self.service_cidr).map_err(Error::Options)
     }
@@ -421,6 +430,10 @@ impl Agent {
             address: options.wildcard(),
             ports: options.ingress_ports,
             reserved: vec![options.port],
+            trusted_proxies: ingress::TrustedProxies {
+                ranges: options.ingress_trusted_proxies.clone(),
+                use_proxy_protocol: options.ingress_proxy_protocol,
+            },
             node_name: options.name.clone(),
         };
         let server = ingress::Server::new(of, objects.clone(), informers.clone(), stop.clone())

@@ -27,4 +27,5 @@ mod tests;
 mod upstream;
 
 pub use metrics::Metrics;
+pub use proxy::TrustedProxies;
 pub use server::{Options, Server};

@@ -89,3 +89,6 @@ pub const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Bytes of the largest datagram.
 pub const DATAGRAM_BYTES_MAX: usize = 65_535;
+
+/// Bytes of the addresses and extensions in a header of the PROXY protocol. Balancers send about a hundred.
+pub const PROXY_HEADER_BYTES_MAX: usize = 4096;

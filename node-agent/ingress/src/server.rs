@@ -23,7 +23,7 @@ use crate::{
     limits,
     listen::{Socket, Terminator},
     materials::Materials,
-    proxy::Proxy,
+    proxy::{Proxy, TrustedProxies},
 };
 
 /// How the server behaves.
@@ -35,6 +35,8 @@ pub struct Options {
     pub ports: [u16; 2],
     /// Ports that others of this node have, which no Gateway gets.
     pub reserved: Vec<u16>,
+    /// Who is believed about the addresses of clients.
+    pub trusted_proxies: TrustedProxies,
     /// Name of the node, for events.
     pub node_name: String,
 }
@@ -62,7 +64,8 @@ impl Server {
         informers: Informers,
         shutdown: CancellationToken,
     ) -> Result<Self, String> {
-        let (proxy, terminator) = (Arc::new(Proxy::new()), Arc::new(Terminator::new()?));
+        let (proxy, terminator) =
+            (Arc::new(Proxy::new(options.trusted_proxies.clone())), Arc::new(Terminator::new()?));
         Ok(Self { options, proxy, terminator, objects, informers, shutdown, tasks: TaskTracker::new() })
     }
 

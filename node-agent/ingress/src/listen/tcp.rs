@@ -2,6 +2,7 @@
 
 use std::{
     convert::Infallible,
+    net::IpAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -17,11 +18,11 @@ use routes::port::{Listener, Mode, Transport};
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
-    time::{Instant, timeout_at},
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Instant, timeout, timeout_at},
 };
 
-use super::{Socket, handshake::Hello};
+use super::{Socket, handshake::Hello, proxy_protocol};
 use crate::{
     limits,
     proxy::{Client, Session},
@@ -47,9 +48,9 @@ impl Socket {
             let place = Arc::clone(&places).acquire_owned().await.expect("the semaphore is never closed");
             match listener.accept().await {
                 Ok((stream, from)) => {
-                    let (socket, client) = (self.clone(), Client::new(from.ip(), self.address.port(), place));
+                    let socket = self.clone();
                     self.tasks.spawn(async move {
-                        if let Err(why) = socket.serve(stream, client).await {
+                        if let Err(why) = socket.serve(stream, from.ip(), place).await {
                             tracing::debug!(client = %from, %why, "a connection broke");
                         }
                     });
@@ -62,10 +63,21 @@ impl Socket {
         }
     }
 
-    async fn serve(&self, stream: TcpStream, mut client: Client) -> Result<(), Failure> {
+    async fn serve(
+        &self,
+        mut stream: TcpStream,
+        mut from: IpAddr,
+        place: OwnedSemaphorePermit,
+    ) -> Result<(), Failure> {
         _ = stream.set_nodelay(true);
         // The kernel then notices clients that are gone without a word.
         _ = nix::sys::socket::setsockopt(&stream, nix::sys::socket::sockopt::KeepAlive, &true);
+        if self.proxy.trusted.expects_proxy_protocol(from) {
+            from =
+                timeout(limits::HANDSHAKE_TIMEOUT, proxy_protocol::read(&mut stream)).await??.unwrap_or(from);
+        }
+        let dialed = self.port.load().service_port.unwrap_or(self.address.port());
+        let mut client = Client::new(from, dialed, place);
         match Box::pin(self.begin(stream, &mut client)).await? {
             Next::Requests(stream) => self.answer(stream, client).await,
             Next::Join(mut ours, mut theirs) => {
@@ -102,7 +114,7 @@ impl Socket {
             Mode::Http => {
                 let stream = timeout_at(deadline, self.terminator.accept(listener, hello, stream)).await??;
                 let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-                client.tls = Some(Session::new(name, certificates, listener));
+                client.secure(Session::new(name, certificates, listener));
                 Ok(Next::Requests(Box::new(stream)))
             }
         }
@@ -117,7 +129,7 @@ impl Socket {
     ) -> Result<Box<dyn Stream>, Failure> {
         let rule = listener.table.for_connection(name).ok_or("no route takes it")?;
         let behaviour = &rule.behaviour;
-        if behaviour.refusal.is_some() || !behaviour.access.admits(client.address) {
+        if behaviour.refusal.is_some() || !behaviour.access.admits(client.peer.address) {
             return Err("its route refuses it".into());
         }
         let mut target = rule.backends.pick(rand::random()).ok_or("its route has no backend")?.clone();
@@ -128,7 +140,7 @@ impl Socket {
         for pod in target.backend.tries().take(limits::TRIES_MAX) {
             match dialer.dial(pod, None).await {
                 Ok(stream) => {
-                    self.proxy.note_connection(rule, client.address, pod);
+                    self.proxy.note_connection(rule, client.peer.address, pod);
                     return Ok(stream);
                 }
                 Err(why) => failure = why.into(),

@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use http::{HeaderValue, StatusCode};
+use http::StatusCode;
 use parking_lot::Mutex;
 use routes::{
     port::{Listener, Mode, Port, Transport},
@@ -11,16 +11,14 @@ use routes::{
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::sender::Sender;
+
 /// Where requests come from.
 pub struct Client {
-    /// Its address; never one of IPv4 written as IPv6.
-    pub address: IpAddr,
-    /// The port it reached.
-    pub port: u16,
+    /// Who has connected, or whom the PROXY protocol names.
+    pub peer: Sender,
     /// If it speaks TLS.
-    pub tls: Option<Session>,
-    pub(super) address_header: HeaderValue,
-    pub(super) port_header: HeaderValue,
+    tls: Option<Session>,
     /// Its place among the connections of the port.
     _place: OwnedSemaphorePermit,
 }
@@ -57,15 +55,12 @@ impl Session {
 impl Client {
     /// Without TLS, so far.
     pub fn new(address: IpAddr, port: u16, place: OwnedSemaphorePermit) -> Self {
-        let address = address.to_canonical();
-        let address_header =
-            HeaderValue::try_from(address.to_string()).expect("an address is a header value");
-        Self { address, port, tls: None, address_header, port_header: port.into(), _place: place }
+        Self { peer: Sender::new(address, port, false), tls: None, _place: place }
     }
 
-    /// `http` or `https`.
-    pub fn scheme(&self) -> &'static str {
-        if self.tls.is_some() { "https" } else { "http" }
+    /// After its handshake.
+    pub fn secure(&mut self, session: Session) {
+        (self.tls, self.peer.is_secure) = (Some(session), true);
     }
 
     /// The listener for a host. 421 tells a client to make a new connection: this one was made for another listener, whose

@@ -17,6 +17,7 @@ use super::{
     Client, Proxy, headers,
     retry::{Outcome, Tries},
     rewrite::{self, Origin},
+    sender::Sender,
     target::Host,
 };
 use crate::{
@@ -30,6 +31,7 @@ use crate::{
 pub(super) struct Exchange<'a> {
     pub proxy: &'a Proxy,
     pub client: &'a Arc<Client>,
+    pub sender: &'a Sender,
     pub host: &'a Host,
     pub listener: &'a Listener,
     pub rule: &'a Rule,
@@ -57,11 +59,11 @@ impl Exchange<'_> {
         if let Some(code) = self.behaviour.refusal {
             return reply::status(StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR));
         }
-        if !access.admits(self.client.address) {
+        if !access.admits(self.sender.address) {
             return reply::status(StatusCode::FORBIDDEN);
         }
         let Ok(permit) =
-            self.proxy.limiter.admit(&self.rule.owner, &access.limits, self.client.address, self.began)
+            self.proxy.limiter.admit(&self.rule.owner, &access.limits, self.sender.address, self.began)
         else {
             return reply::status(StatusCode::SERVICE_UNAVAILABLE);
         };
@@ -85,7 +87,7 @@ impl Exchange<'_> {
     fn answer_at_once(&self, head: &Parts) -> Option<Reply> {
         let (behaviour, host) = (self.behaviour, self.host.name.as_str());
         let wants_tls = behaviour.redirects_to_tls || behaviour.always_redirects_to_tls && !self.claims_tls;
-        if self.client.tls.is_none() && wants_tls {
+        if !self.sender.is_secure && wants_tls {
             let path = head.uri.path_and_query().map_or("/", PathAndQuery::as_str);
             return Some(reply::redirect(308, &format!("https://{host}{path}")));
         }
@@ -93,7 +95,7 @@ impl Exchange<'_> {
             return Some(reply::status(StatusCode::NO_CONTENT).map(|_| ReplyBody::text("")));
         }
         if let Some(redirect) = &behaviour.redirect {
-            let own = Origin { scheme: self.client.scheme(), host, port: self.client.port };
+            let own = Origin { scheme: self.sender.scheme(), host, port: self.sender.port };
             return Some(reply::redirect(
                 redirect.code,
                 &rewrite::location(own, &self.rule.path, &redirect.to, &head.uri),
@@ -121,7 +123,7 @@ impl Exchange<'_> {
         let is_given =
             |name: &str| server.response_headers.iter().any(|given| given.as_str().replace('_', "-") == name);
         headers::remove_where(&mut head.headers, is_given);
-        match guards::ask_server(&self.proxy.pool, server, self.client.scheme(), &self.host.name, head).await
+        match guards::ask_server(&self.proxy.pool, server, self.sender.scheme(), &self.host.name, head).await
         {
             guards::Verdict::Refused(reply) => Some(*reply),
             guards::Verdict::Admitted(said) => {
@@ -162,7 +164,7 @@ impl Exchange<'_> {
         let Answered { mut answer, pod, deadline } =
             self.send(target, session, Request::from_parts(head, body)).await?;
         if let Some(affinity) = affinity.filter(|_| session != Some(pod))
-            && let Some(cookie) = affinity.set_cookie(pod, self.client.tls.is_some())
+            && let Some(cookie) = affinity.set_cookie(pod, self.sender.is_secure)
         {
             answer.headers_mut().append(header::SET_COOKIE, cookie);
         }

@@ -1,8 +1,8 @@
-//! Which headers pass. What a client says about its own origin is replaced by what the node saw.
+//! Which headers pass. What a client says about its own origin is replaced by what the node or a trusted proxy saw.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
-use super::Client;
+use super::sender::Sender;
 
 /// Headers that concern one connection only.
 const HOP_BY_HOP: [&str; 8] = [
@@ -70,7 +70,7 @@ pub fn remove_where(headers: &mut HeaderMap, is_picked: impl Fn(&str) -> bool) {
 }
 
 /// Makes a client's headers those of a request of ours.
-pub fn forward(headers: &mut HeaderMap, client: &Client, authority: &HeaderValue) {
+pub fn forward(headers: &mut HeaderMap, client: &Sender, authority: &HeaderValue) {
     strip(headers);
     remove_where(headers, |name| {
         OF_PROXIES.contains(&name) || PREFIXES_OF_PROXIES.iter().any(|start| name.starts_with(start))

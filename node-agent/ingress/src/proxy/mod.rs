@@ -5,6 +5,7 @@ mod exchange;
 mod headers;
 mod retry;
 mod rewrite;
+mod sender;
 mod target;
 
 use std::{
@@ -21,7 +22,10 @@ use routes::{
 };
 use tokio::{sync::Semaphore, time::Instant};
 
-pub use self::client::{Client, Session};
+pub use self::{
+    client::{Client, Session},
+    sender::TrustedProxies,
+};
 use self::{exchange::Exchange, target::Host};
 use crate::{
     Metrics,
@@ -39,6 +43,8 @@ const ACCESS_LOG: &str = "kontiki_ingress::access";
 pub struct Proxy {
     /// What was served.
     pub metrics: Metrics,
+    /// Who is believed about the addresses of clients.
+    pub trusted: TrustedProxies,
     pool: Pool,
     limiter: RateLimiter,
     passwords: Passwords,
@@ -50,9 +56,10 @@ pub struct Proxy {
 
 impl Proxy {
     /// Without connections yet.
-    pub fn new() -> Self {
+    pub fn new(trusted: TrustedProxies) -> Self {
         Self {
             metrics: Metrics::default(),
+            trusted,
             pool: Pool::default(),
             limiter: RateLimiter::default(),
             passwords: Passwords::default(),
@@ -77,7 +84,9 @@ impl Proxy {
         let upgrade = headers::upgrade_of(&head.headers);
         // Believing this harms nobody but the client that says it: it only spares a redirect.
         let claims_tls = head.headers.get("x-forwarded-proto").is_some_and(|by| by == "https");
-        headers::forward(&mut head.headers, client, &host.authority);
+        let forwarded = self.trusted.behind(&client.peer, &head.headers);
+        let sender = forwarded.as_ref().unwrap_or(&client.peer);
+        headers::forward(&mut head.headers, sender, &host.authority);
         let (listener, rule) = match find(port, client, &host, &head) {
             Ok(found) => found,
             Err(code) => return self.unmatched(code, began),
@@ -90,6 +99,7 @@ impl Proxy {
         let exchange = Exchange {
             proxy: self,
             client,
+            sender,
             host: &host,
             listener,
             rule,
@@ -109,7 +119,7 @@ impl Proxy {
         self.metrics.count_request(&rule.owner, code, took);
         // The query is left out: it often has secrets.
         let (client, host, path, Owner { kind, key: (namespace, name) }) =
-            (client.address, &host.name, uri.path(), &*rule.owner);
+            (sender.address, &host.name, uri.path(), &*rule.owner);
         match behaviour.logs_access {
             true => {
                 tracing::info!(target: ACCESS_LOG, %client, host, %method, path, code, ?took, kind, namespace, name, "request")

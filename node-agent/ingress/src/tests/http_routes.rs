@@ -1,6 +1,6 @@
 //! Filters, timeouts and retries of HTTPRoutes.
 
-use routes::gateway::kinds::HTTPRoute;
+use routes::gateway::kinds::{GRPCRoute, HTTPRoute};
 
 use super::*;
 
@@ -126,4 +126,95 @@ async fn each_backend_adds_its_filters_to_those_of_the_rule() {
         assert_eq!(eventually(expect, attempt).await.pod["x-by"], expect);
     }
     assert_eq!(site.ask(get("a.io/nobody"), "").await.code, 500);
+}
+
+#[tokio::test]
+async fn a_redirect_changes_the_parts_that_it_names() {
+    let site = Site::start().await;
+    site.pod("web").await;
+    let whole = json!({"type": "ReplaceFullPath", "replaceFullPath": "/new"});
+    let prefix = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": "/new"});
+    let cases = [
+        (json!({"hostname": "b.io"}), 302, format!("http://b.io:{PLAIN}/0/x")),
+        (json!({"scheme": "https", "statusCode": 301}), 301, "https://a.io/1/x".into()),
+        (json!({"scheme": "https", "port": 8443, "statusCode": 303}), 303, "https://a.io:8443/2/x".into()),
+        (json!({"port": 80, "path": whole, "statusCode": 307}), 307, "http://a.io/new".into()),
+        (json!({"port": 81, "path": prefix, "statusCode": 308}), 308, "http://a.io:81/new/x".into()),
+    ];
+    let rules = cases.iter().enumerate().map(|(number, (to, ..))| {
+        at(&format!("/{number}"), "filters", json!([{"type": "RequestRedirect", "requestRedirect": to}]))
+    });
+    serve(&site, rules.collect()).await;
+    for (number, (_, code, location)) in cases.iter().enumerate() {
+        let got = site.ask(get(&format!("a.io/{number}/x")), "").await;
+        assert_eq!((got.code, got.header("location")), (*code, location.as_str()));
+    }
+}
+
+#[tokio::test]
+async fn hosts_paths_and_headers_are_changed_on_the_way() {
+    let site = Site::start().await;
+    site.pod("web").await;
+    let changes = |set: &str, add: &str, remove: &str| json!({"set": [{"name": set, "value": "set"}], "add": [{"name": add, "value": "added"}], "remove": [remove]});
+    let filters = |path: Value| {
+        json!([
+            {"type": "URLRewrite", "urlRewrite": {"hostname": "b.io", "path": path}},
+            {"type": "RequestHeaderModifier", "requestHeaderModifier": changes("X-Set", "X-Add", "X-Remove")},
+            {"type": "ResponseHeaderModifier", "responseHeaderModifier": changes("X-User", "X-New", "Set-Cookie")},
+        ])
+    };
+    let rules = vec![
+        at("/whole", "filters", filters(json!({"type": "ReplaceFullPath", "replaceFullPath": "/new/login"}))),
+        at("/prefix", "filters", filters(json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": "/"}))),
+    ];
+    serve(&site, rules).await;
+    for (url, uri) in [("a.io/whole/x", "/new/login"), ("a.io/prefix/login", "/login")] {
+        let request = get(url).header("authorization", "good");
+        let got = site
+            .ask(request.header("x-set", "own").header("x-add", "own").header("x-remove", "own"), "")
+            .await;
+        let seen = ["host", "uri", "x-set", "x-add", "x-remove"]
+            .map(|name| got.pod[name].as_str().unwrap_or_default());
+        assert_eq!(seen, ["b.io", uri, "set", "own,added", ""]);
+        assert_eq!(["x-user", "x-new", "set-cookie"].map(|name| got.header(name)), ["set", "added", ""]);
+    }
+}
+
+#[tokio::test]
+async fn pods_are_asked_by_http2_if_their_service_or_the_kind_of_route_says_so() {
+    let site = Site::start().await;
+    site.pod("web").await;
+    site.pod("h2c").await;
+    let port = json!({"name": "tcp", "port": 80, "appProtocol": "kubernetes.io/h2c"});
+    site.put::<Service>("h2c", json!({"spec": {"clusterIP": "None", "ports": [port]}})).await;
+    serve(&site, vec![at("/h2c", "backendRefs", to("h2c"))]).await;
+    let rule = json!({"matches": [{"method": {"service": "shop.Cart"}}], "backendRefs": to("web")});
+    site.route::<GRPCRoute>("web", json!([rule])).await;
+    for (path, version) in [("/ready", "HTTP/1.1"), ("/h2c", "HTTP/2.0"), ("/shop.Cart/Add", "HTTP/2.0")] {
+        let attempt = async || {
+            let got = site.ask(get(&format!("a.io{path}")).method("POST"), "").await;
+            (got.pod["version"] == version).then_some(())
+        };
+        eventually(path, attempt).await;
+    }
+}
+
+#[tokio::test]
+async fn a_gateway_behind_its_service_names_the_port_that_clients_dial() {
+    let site = Site::start().await;
+    site.pod("web").await;
+    let listeners = json!([{"name": "web", "protocol": "HTTP", "port": 8080}]);
+    let spec =
+        json!({"gatewayClassName": "k", "listeners": listeners, "addresses": [{"value": "192.0.2.1"}]});
+    site.put::<Gateway>("gw", json!({"spec": spec})).await;
+    let owner = client::refs::controller_reference(&site.api.get::<Gateway>("ns", "gw").await.unwrap());
+    let (label, value) = routes::gateway::SERVICE_LABEL;
+    let metadata = json!({"labels": {label: value}, "ownerReferences": [owner]});
+    site.put::<Service>(
+        "gw-k",
+        json!({"metadata": metadata, "spec": {"ports": [{"port": 8080, "nodePort": PLAIN}]}}),
+    )
+    .await;
+    site.route::<HTTPRoute>("web", json!([{"backendRefs": to("web")}])).await;
+    assert_eq!(site.until("a.io/", 200).await.pod["x-forwarded-port"], "8080");
 }

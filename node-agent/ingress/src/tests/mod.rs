@@ -6,6 +6,7 @@ mod ingress;
 mod peers;
 mod streams;
 mod tls;
+mod trusted_proxies;
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -27,7 +28,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use self::peers::{Authority, Connection, Got, Issued, Pod, get};
-use crate::{Metrics, Options, Server};
+use crate::{Metrics, Options, Server, TrustedProxies};
 
 /// Below the ports that the kernel hands out. Each site has a loopback address of its own, so all can use the same.
 const PLAIN: u16 = 18_471;
@@ -64,12 +65,21 @@ async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) 
 
 impl Site {
     async fn start() -> Self {
+        Self::behind(TrustedProxies::default()).await
+    }
+
+    async fn behind(trusted_proxies: TrustedProxies) -> Self {
         static SITES: AtomicU8 = AtomicU8::new(2);
         let [_, _, high, low] = std::process::id().to_be_bytes();
         let address = IpAddr::from([127, high, low, SITES.fetch_add(1, Ordering::Relaxed)]);
         let (objects, shutdown) = (Arc::new(fake::Objects::new()), CancellationToken::new());
-        let options =
-            Options { address, ports: [PLAIN, SECURE], reserved: Vec::new(), node_name: "n1".into() };
+        let options = Options {
+            address,
+            ports: [PLAIN, SECURE],
+            reserved: Vec::new(),
+            trusted_proxies,
+            node_name: "n1".into(),
+        };
         let informers = Informers::new(objects.clone(), shutdown.clone());
         let server = Server::new(options, objects.clone(), informers, shutdown.clone()).unwrap();
         let site = Self {

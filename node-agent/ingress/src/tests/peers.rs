@@ -214,8 +214,11 @@ pub enum Connection {
 
 impl Connection {
     pub async fn plain(to: SocketAddr) -> Option<Self> {
-        let (sender, connection) =
-            http1::handshake(TokioIo::new(TcpStream::connect(to).await.ok()?)).await.ok()?;
+        Self::over(TcpStream::connect(to).await.ok()?).await
+    }
+
+    pub async fn over(stream: TcpStream) -> Option<Self> {
+        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
         tokio::spawn(connection);
         Some(Self::Plain(sender))
     }

@@ -1,0 +1,97 @@
+//! The PROXY protocol of HAProxy, versions 1 and 2: a load balancer begins a connection by naming its client.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
+
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+use crate::limits;
+
+/// How version 2 begins. No header of version 1 is shorter.
+const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
+
+/// Longest header of version 1, by the specification.
+const LINE_BYTES_MAX: usize = 107;
+
+/// Reads the header and not a byte more. Answers the client, unless the balancer speaks for itself, as in a health check.
+pub async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<IpAddr>> {
+    let mut start = [0; SIGNATURE.len()];
+    stream.read_exact(&mut start).await?;
+    let client = if start == SIGNATURE {
+        let [command, family] = stream.read_u16().await?.to_be_bytes();
+        let length = usize::from(stream.read_u16().await?);
+        if length > limits::PROXY_HEADER_BYTES_MAX {
+            return Err(io::Error::other("the header of the PROXY protocol is too long"));
+        }
+        let mut addresses = vec![0; length];
+        stream.read_exact(&mut addresses).await?;
+        binary(command, family, &addresses)
+    } else {
+        let mut line = start.to_vec();
+        while line.starts_with(b"PROXY ") && !line.ends_with(b"\r\n") && line.len() < LINE_BYTES_MAX {
+            line.push(stream.read_u8().await?);
+        }
+        text(&line)
+    };
+    client.ok_or_else(|| io::Error::other("the connection does not begin with the PROXY protocol"))
+}
+
+/// Nothing if it is malformed. The high half of each byte is the version and the address family.
+fn binary(command: u8, family: u8, addresses: &[u8]) -> Option<Option<IpAddr>> {
+    const LOCAL: u8 = 0x20;
+    const PROXY: u8 = 0x21;
+    match (command, family >> 4) {
+        (PROXY, 1) => Some(Some(Ipv4Addr::from(*addresses.first_chunk::<4>()?).into())),
+        (PROXY, 2) => Some(Some(Ipv6Addr::from(*addresses.first_chunk::<16>()?).into())),
+        (LOCAL | PROXY, _) => Some(None),
+        _ => None,
+    }
+}
+
+/// Nothing if it is malformed.
+fn text(line: &[u8]) -> Option<Option<IpAddr>> {
+    let words: Vec<&str> = str::from_utf8(line).ok()?.strip_suffix("\r\n")?.split(' ').collect();
+    match words[..] {
+        ["PROXY", "UNKNOWN", ..] => Some(None),
+        ["PROXY", "TCP4" | "TCP6", client, _, _, _] => client.parse().ok().map(Some),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_header_names_the_client_and_leaves_what_follows() {
+        let second = |command: u8, family: u8, rest: &[u8]| {
+            [&SIGNATURE[..], &[command, family], &u16::try_from(rest.len()).unwrap().to_be_bytes(), rest]
+                .concat()
+        };
+        let first = |line: &str| line.as_bytes().to_vec();
+        for (header, expect) in [
+            (first("PROXY TCP4 192.0.2.1 10.0.0.1 5000 80\r\n"), "192.0.2.1"),
+            (first("PROXY TCP6 fd00::1 fd00::2 5000 80\r\n"), "fd00::1"),
+            (first("PROXY UNKNOWN\r\n"), "itself"),
+            (first("PROXY TCP4 192.0.2.1\r\n"), "refused"),
+            (first(&format!("PROXY UNKNOWN {}\r\n", "x".repeat(100))), "refused"),
+            (first("GET / HTTP/1.1\r\n"), "refused"),
+            (second(0x21, 0x11, &[192, 0, 2, 1, 10, 0, 0, 1, 0, 1, 0, 80, 4, 0, 0]), "192.0.2.1"),
+            (second(0x21, 0x21, &[1; 36]), "101:101:101:101:101:101:101:101"),
+            (second(0x20, 0x11, &[1; 12]), "itself"),
+            (second(0x21, 0x11, &[1; 2]), "refused"),
+            (second(0x31, 0x11, &[1; 12]), "refused"),
+            (second(0x21, 0x11, &[1; limits::PROXY_HEADER_BYTES_MAX + 1]), "refused"),
+        ] {
+            let bytes = [&header[..], b"rest"].concat();
+            let mut stream = &bytes[..];
+            let found = read(&mut stream).await;
+            assert!(found.is_err() || stream == b"rest", "{header:?}");
+            let name =
+                |client: Option<IpAddr>| client.map_or("itself".to_owned(), |client| client.to_string());
+            assert_eq!(found.map_or("refused".to_owned(), name), expect, "{header:?}");
+        }
+    }
+}

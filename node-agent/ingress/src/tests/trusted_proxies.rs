@@ -1,0 +1,56 @@
+//! Clients behind a proxy or a load balancer.
+
+use tokio::{io::AsyncWriteExt, net::TcpStream};
+
+use super::*;
+
+/// Trusts loopback, and lets only the client 192.0.2.1 into `a.io`.
+async fn guarded(use_proxy_protocol: bool) -> Site {
+    let site =
+        Site::behind(TrustedProxies { ranges: vec!["127.0.0.0/8".parse().unwrap()], use_proxy_protocol })
+            .await;
+    site.pod("web").await;
+    site.ingress(
+        "web",
+        "a.io/",
+        "web",
+        &[("allowlist-source-range", "192.0.2.1/32"), ("ssl-redirect", "false")],
+    )
+    .await;
+    site
+}
+
+#[tokio::test]
+async fn guards_and_pods_see_the_client_that_a_trusted_proxy_names() {
+    let site = guarded(false).await;
+    site.until("a.io/", 403).await;
+    let ask = async |chain: &str| {
+        site.ask(get("a.io/").header("x-forwarded-for", chain).header("x-forwarded-proto", "https"), "").await
+    };
+    let seen =
+        eventually("the pod", async || Some(ask("10.9.9.9, 192.0.2.1").await).filter(|got| got.code == 200))
+            .await
+            .pod;
+    assert_eq!([&seen["x-forwarded-for"], &seen["x-forwarded-proto"]], ["192.0.2.1", "https"]);
+    assert_eq!(ask("192.0.2.1, 10.9.9.9").await.code, 403);
+}
+
+#[tokio::test]
+async fn the_proxy_protocol_names_the_client_whose_own_headers_are_not_believed() {
+    let site = guarded(true).await;
+    let ask = async |header: &str| {
+        let mut stream = TcpStream::connect(site.at(PLAIN)).await.ok()?;
+        stream.write_all(header.as_bytes()).await.ok()?;
+        let got = Connection::over(stream)
+            .await?
+            .send(get("a.io/").header("x-forwarded-for", "192.0.2.1"), "")
+            .await?;
+        Some(got.code)
+    };
+    eventually("the pod", async || {
+        ask("PROXY TCP4 192.0.2.1 10.0.0.1 5000 80\r\n").await.filter(|code| *code == 200)
+    })
+    .await;
+    assert_eq!(ask("PROXY TCP4 192.0.2.2 10.0.0.1 5000 80\r\n").await, Some(403));
+    assert_eq!(ask("").await, None);
+}
