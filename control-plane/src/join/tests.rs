@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use client::{Client, grpc::Remote};
+use client::{Client, grpc::Remote, typed::Deletion};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
 use tempfile::TempDir;
@@ -115,9 +115,22 @@ async fn a_node_renews_its_certificates_and_does_not_come_back_once_it_has_left(
     assert!(certificates().iter().zip(&before).all(|(new, old)| new != old));
     client.get::<Node>("", "n1").await.unwrap();
 
-    node::delete_node(&options).await.unwrap();
+    // Without a Node there is no renewal, until the agent has registered again.
+    let admin = Client::new(Arc::new(cluster.server.objects()));
     let mut again = Node::default();
     again.metadata.name = Some("n1".to_owned());
+    again.metadata.annotations = admin.get::<Node>("", "n1").await.unwrap().metadata.annotations;
+    admin.delete::<Node>("", "n1", &Deletion::default()).await.unwrap();
+    let before = certificates();
+    assert_says(upkeep.renew(after(250)).await, "the cluster has no node n1");
+    assert_eq!(certificates(), before);
+    client.create(&again).await.unwrap();
+    upkeep.renew(after(250)).await.unwrap();
+
+    node::delete_node(&options).await.unwrap();
+    let before = certificates();
+    assert_says(upkeep.renew(after(250)).await, "the cluster has no node n1");
+    assert_eq!(certificates(), before);
     assert_says(client.create(&again).await, "has left the cluster");
     assert_says(cluster.join(2, "n1", &token).await, "another machine was the node n1");
     std::fs::remove_file(options.data_dir.join(super::JOINED)).unwrap();

@@ -1,4 +1,4 @@
-//! What nodes may have certified without asking people: a name that is free, and addresses that are their own.
+//! What nodes may have certified without asking people: a name that is free or that they still have, and addresses that are their own.
 //!
 //! Upstream's approver gives the holder of a bootstrap token any name, and leaves all serving certificates to people.
 
@@ -35,6 +35,10 @@ pub(super) async fn objection(
         Ok(foreign_address(name, &request.names, &servers, &nodes))
     } else if is_in(NODE_TOKENS) {
         reserve(client, &joining(name, request, is_in(SERVER_TOKENS))).await
+    } else if object.spec.username.as_ref() == Some(&request.common_name) {
+        // A node renews its own. An agent whose Node was deleted registers again, unless its departure is recorded.
+        let node = client.find::<Node>("", name).await?;
+        Ok(node.is_none().then(|| no_node(name)))
     } else {
         Ok(None)
     }
@@ -85,7 +89,7 @@ async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> 
 /// Says which of the addresses is another's. With a certificate for it, a node could pass for the API or for another node.
 fn foreign_address(name: &str, asked: &[Name], servers: &[Lease], nodes: &[Node]) -> Option<String> {
     let Some(own) = nodes.iter().find(|node| refs::name(*node) == name) else {
-        return Some(format!("the cluster has no node {name}"));
+        return Some(no_node(name));
     };
     let is_trusted = own.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(CONTROL_PLANE));
     asked.iter().find_map(|asked| {
@@ -105,6 +109,10 @@ fn foreign_address(name: &str, asked: &[Name], servers: &[Lease], nodes: &[Node]
         let other = nodes.iter().filter(|node| refs::name(*node) != name).find(has_it)?;
         Some(format!("{address} is the address of node {}", refs::name(other)))
     })
+}
+
+fn no_node(name: &str) -> String {
+    format!("the cluster has no node {name}")
 }
 
 fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
