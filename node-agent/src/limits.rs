@@ -191,3 +191,13 @@ pub const EVICTION_GRACE_S: i64 = 1;
 pub const SHUTDOWN_RETRY: Duration = Duration::from_secs(30);
 /// How often what pods have written is measured: that means looking at every file.
 pub const STORAGE_CHECK: Duration = Duration::from_secs(60);
+/// Largest file that variables are taken from (`fileKeyRef`). A container writes it; this is what a ConfigMap may hold.
+pub const ENV_FILE_BYTES_MAX: u64 = 1 << 20;
+/// How long the server believes that a token may read something. A right that is taken away lasts so much longer.
+pub const TOKEN_VERDICT_KEPT: Duration = Duration::from_secs(60);
+/// Verdicts that are kept: a few collectors with a few paths each.
+pub const TOKEN_VERDICTS_MAX: usize = 256;
+/// Reviews of tokens under way at a time, so that strangers cannot load the API server through a node.
+pub const TOKEN_REVIEWS_MAX: usize = 4;
+/// Time for the review of a token, with the wait for its turn.
+pub const TOKEN_REVIEW_TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,6 +10,9 @@ use k8s_openapi::{
 
 use crate::{limits, manifest};
 
+/// The action of a restart rule that begins the pod anew in its sandbox.
+pub const RESTART_ALL: &str = "RestartAllContainers";
+
 /// When a container that ended is started again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestartPolicy {
@@ -108,24 +111,40 @@ pub fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")
 }
 
-/// `spec.restartPolicy`.
-pub fn restart_policy(pod: &Pod) -> RestartPolicy {
-    match of(pod).restart_policy.as_deref() {
+/// The policy of a container: its own, or else the pod's.
+pub fn restart_policy(pod: &Pod, container: &Container) -> RestartPolicy {
+    match container.restart_policy.as_deref().or(of(pod).restart_policy.as_deref()) {
         Some("Never") => RestartPolicy::Never,
         Some("OnFailure") => RestartPolicy::OnFailure,
         _ => RestartPolicy::Always,
     }
 }
 
-/// The policy that holds for one container.
-pub fn restart_policy_of(pod: &Pod, role: Role) -> RestartPolicy {
-    match (role, restart_policy(pod)) {
-        (Role::Sidecar, _) => RestartPolicy::Always,
-        // An init container that succeeded is done even where the others restart always.
-        (Role::Init, RestartPolicy::Always) => RestartPolicy::OnFailure,
-        (Role::Ephemeral, _) => RestartPolicy::Never,
-        (Role::Init | Role::Regular, policy) => policy,
-    }
+/// The action of the first of a container's `restartPolicyRules` that matches an exit code.
+pub fn restart_action(container: &Container, exit_code: i32) -> Option<&str> {
+    let rule = container.restart_policy_rules.iter().flatten().find(|rule| {
+        rule.exit_codes.as_ref().is_some_and(|codes| {
+            let is_listed = codes.values.iter().flatten().any(|code| *code == exit_code);
+            codes.operator == if is_listed { "In" } else { "NotIn" }
+        })
+    });
+    rule.map(|rule| rule.action.as_str())
+}
+
+/// Whether a container that ended with this code runs again. Every action of a rule restarts at least the container itself.
+pub fn restarts_after(pod: &Pod, container: &Container, exit_code: i32) -> bool {
+    restart_action(container, exit_code).is_some()
+        || match restart_policy(pod, container) {
+            RestartPolicy::Always => true,
+            RestartPolicy::OnFailure => exit_code != 0,
+            RestartPolicy::Never => false,
+        }
+}
+
+/// Whether the end of some container may restart all of them.
+pub fn may_restart_all(pod: &Pod) -> bool {
+    let mut rules = containers(pod).flat_map(|(_, c)| c.restart_policy_rules.iter().flatten());
+    rules.any(|rule| rule.action == RESTART_ALL)
 }
 
 /// Seconds a container gets between its stop signal and SIGKILL.

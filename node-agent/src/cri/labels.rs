@@ -24,3 +24,5 @@ pub const RESOURCES: &str = "io.kontiki.container.resources";
 pub const VOLUME_IMAGES: &str = "io.kontiki.container.volumeImages";
 /// Annotation: the pod's grace period in seconds, for when the pod itself is no longer known.
 pub const GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
+/// Annotation: how often all containers of the pod were restarted together before this one was made.
+pub const ROUND: &str = "io.kontiki.container.round";

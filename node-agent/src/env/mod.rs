@@ -1,10 +1,11 @@
 //! The environment of a container: services, ConfigMaps, Secrets, fields of the pod, and what refers to what.
 //!
-//! Resolution is pure: everything it needs is in [`Sources`]. Order and precedence are upstream's: service
+//! Resolution is pure: everything it needs is in [`Sources`] or comes from a [`file::Read`]. Order and precedence are upstream's: service
 //! variables give way to `envFrom`, which gives way to `env`; later entries override earlier ones.
 
 pub mod expand;
 pub mod field;
+pub mod file;
 pub mod services;
 
 use std::collections::BTreeMap;
@@ -38,6 +39,7 @@ pub fn of(
     container: &Container,
     services: BTreeMap<String, String>,
     sources: &dyn Sources,
+    read: file::Read<'_>,
 ) -> Result<Vec<(String, String)>, String> {
     let mut known: BTreeMap<String, String> = BTreeMap::new();
     let mut ordered: Vec<String> = Vec::new();
@@ -49,6 +51,9 @@ pub fn of(
             (Some(text), _) if !text.is_empty() => {
                 let lookup = |name: &str| known.get(name).or_else(|| services.get(name)).cloned();
                 Some(expand::expand(text, lookup))
+            }
+            (_, Some(EnvVarSource { file_key_ref: Some(selector), .. })) => {
+                file::value(facts.pod, selector, read)?
             }
             (_, Some(source)) => from_source(facts, container, source, sources)?,
             _ => Some(String::new()),

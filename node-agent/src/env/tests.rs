@@ -25,7 +25,7 @@ fn resolve(container: Value) -> Result<Vec<(String, String)>, String> {
     container["name"] = json!("web");
     let pod: Pod = serde_json::from_value(json!({
         "metadata": {"name": "web-0", "namespace": "shop", "labels": {"app": "web"}},
-        "spec": {"nodeName": "n1", "containers": [container]},
+        "spec": {"nodeName": "n1", "volumes": [{"name": "shared", "emptyDir": {}}], "containers": [container]},
     }))
     .unwrap();
     let allocatable = Allocatable { cpu_millis: 4_000, memory_bytes: 8 << 30, disk_bytes: 1 << 40 };
@@ -35,8 +35,12 @@ fn resolve(container: Value) -> Result<Vec<(String, String)>, String> {
         host_ips: &["192.0.2.1".into()],
         allocatable: &allocatable,
     };
+    let read = |_: &_, path: &str| match path {
+        "app.env" => Ok("TOKEN='$(NAME)'\n".to_owned()),
+        _ => Err(std::io::ErrorKind::NotFound.into()),
+    };
     let services = BTreeMap::from([("DB_SERVICE_HOST".to_owned(), "10.96.0.7".to_owned())]);
-    of(&facts, &spec::regular(&pod)[0], services, &Fixed)
+    of(&facts, &spec::regular(&pod)[0], services, &Fixed, &read)
 }
 
 fn value(variables: &[(String, String)], name: &str) -> Option<String> {
@@ -97,4 +101,19 @@ fn what_is_missing_is_an_error_unless_optional() {
     assert_eq!(value(&missing(true).unwrap(), "X"), None);
     let whole = resolve(json!({"envFrom": [{"secretRef": {"name": "none"}}]}));
     assert_eq!(whole.unwrap_err(), "secret \"none\" not found");
+}
+
+#[test]
+fn variables_come_from_files_and_only_optional_ones_may_be_missing() {
+    let from = |path: &str, key: &str, optional: bool| {
+        let selector = json!({"volumeName": "shared", "path": path, "key": key, "optional": optional});
+        let env =
+            json!([{"name": "NAME", "value": "x"}, {"name": "V", "valueFrom": {"fileKeyRef": selector}}]);
+        resolve(json!({ "env": env })).map(|variables| value(&variables, "V"))
+    };
+    assert_eq!(from("app.env", "TOKEN", false), Ok(Some("$(NAME)".to_owned())));
+    for (path, key) in [("app.env", "OTHER"), ("other.env", "TOKEN")] {
+        assert_eq!(from(path, key, true), Ok(None));
+        assert!(from(path, key, false).unwrap_err().contains(path));
+    }
 }

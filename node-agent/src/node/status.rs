@@ -99,6 +99,13 @@ pub fn registration(options: &Options, inputs: &Inputs) -> Node {
     }
 }
 
+/// What this agent can do of the things that not every kubelet can, sorted. Upstream's scheduler places pods that need one by this list.
+const DECLARED_FEATURES: [&str; 3] = [
+    "InPlacePodLevelResourcesVerticalScaling",
+    "InPlacePodVerticalScalingInitContainers",
+    "RestartAllContainersOnContainerExits",
+];
+
 /// The status. Conditions keep their transition time while they do not change.
 pub fn of(options: &Options, inputs: &Inputs, last: &NodeStatus) -> NodeStatus {
     let mut capacity = capacity(options, &inputs.facts);
@@ -118,6 +125,7 @@ pub fn of(options: &Options, inputs: &Inputs, last: &NodeStatus) -> NodeStatus {
         daemon_endpoints: (inputs.port > 0).then(|| NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(inputs.port) }),
         }),
+        declared_features: Some(DECLARED_FEATURES.map(str::to_owned).into()),
         node_info: Some(node_info(options, inputs)),
         images: Some(images(&inputs.images)),
         volumes_in_use: inputs.volumes_in_use.clone().or_else(|| last.volumes_in_use.clone()),

@@ -70,6 +70,9 @@ pub struct Record {
     pub grant: Grant,
     /// Limits that were changed while a container ran, by its id, and those of the pod's own cgroup as [`POD_LEVEL`].
     pub applied: BTreeMap<String, ResourceRequirements>,
+    /// The pod's own cgroup does not have the limits that follow from the grant yet.
+    #[serde(default)]
+    pub pod_limits_due: bool,
 }
 
 impl Record {

@@ -17,6 +17,8 @@ pub const OWNED: [&str; 5] =
 pub const PASSING: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
 /// Type of a condition that the agent writes when it stops a pod for the node's sake. Others write it for reasons of theirs.
 pub const DISRUPTED: &str = "DisruptionTarget";
+/// Type of the condition of pods that have a rule with the action RestartAllContainers.
+pub const RESTARTING: &str = "AllContainersRestarting";
 
 struct Verdict {
     holds: bool,
@@ -43,7 +45,9 @@ pub fn of(context: Context<'_>, plan: &Plan, status: &PodStatus, last: &PodStatu
     let condition = |(r#type, verdict): (&str, Verdict)| condition(context, r#type, verdict, last);
     let passing = PASSING.into_iter().chain([DISRUPTED]).zip(passing(context, plan));
     let passing = passing.filter_map(|(r#type, verdict)| Some((r#type, verdict?)));
-    let mut all: Vec<PodCondition> = OWNED.into_iter().zip(verdicts).chain(passing).map(condition).collect();
+    let restarting = spec::may_restart_all(pod).then(|| (RESTARTING, restarting(plan, status)));
+    let mut all: Vec<PodCondition> =
+        OWNED.into_iter().zip(verdicts).chain(passing).chain(restarting).map(condition).collect();
     if let (Some(wish), Some(pending)) =
         (&context.memory.resize.pending, all.iter_mut().find(|c| c.type_ == PASSING[0]))
     {
@@ -64,6 +68,19 @@ fn passing(context: Context<'_>, plan: &Plan) -> [Option<Verdict>; 3] {
     });
     let disrupted = memory.stopped.as_ref().filter(|stop| stop.is_disruption);
     [pending, resizing, disrupted.map(|stop| holds("TerminationByKubelet", stop.message.clone()))]
+}
+
+fn restarting(plan: &Plan, status: &PodStatus) -> Verdict {
+    match status.phase.as_deref() {
+        Some("Succeeded") => Verdict::no("PodCompleted", String::new()),
+        Some("Failed") => Verdict::no("PodFailed", String::new()),
+        _ if plan.restarting_all => Verdict {
+            holds: true,
+            reason: "RestartAllContainersStarted",
+            message: "container exited with restart policy rule".to_owned(),
+        },
+        _ => Verdict::no("", String::new()),
+    }
 }
 
 /// Whether a pod serves, according to a status.

@@ -48,6 +48,8 @@ pub struct Container {
     pub name: String,
     /// How often the container was restarted before this incarnation.
     pub restarts: u32,
+    /// How often all containers of the pod were restarted together before this incarnation.
+    pub round: u32,
     /// Where it is in its life.
     pub state: State,
     /// When it was created.
@@ -80,6 +82,11 @@ impl Container {
     /// Whether it ended with success.
     pub fn succeeded(&self) -> bool {
         self.state == State::Exited && self.exit_code == 0
+    }
+
+    /// When it ended, if it has.
+    pub fn ended_at(&self) -> Option<Timestamp> {
+        (self.state == State::Exited).then(|| self.finished_at.unwrap_or(self.created_at))
     }
 }
 
@@ -167,6 +174,7 @@ fn container(listed: &v1::Container, status: v1::ContainerStatus) -> Container {
         sandbox_id: listed.pod_sandbox_id.clone(),
         name: named.unwrap_or(metadata.name),
         restarts: annotation(labels::RESTART_COUNT).parse().unwrap_or(metadata.attempt),
+        round: annotation(labels::ROUND).parse().unwrap_or(0),
         state: match v1::ContainerState::try_from(status.state) {
             Ok(v1::ContainerState::ContainerCreated) => State::Created,
             Ok(v1::ContainerState::ContainerRunning) => State::Running,

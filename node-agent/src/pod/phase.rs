@@ -51,13 +51,19 @@ pub fn of(
         _ if stopped && !init.iter().chain(regular).any(runs) => return Phase::Failed,
         _ => {}
     }
-    let counts = Counts::of(regular);
+    let counts = Counts::of(pod, regular);
     let phase = match initialization(pod, init) {
         Initialization::Failed => Phase::Failed,
         Initialization::Pending if counts.running + counts.stopped == 0 => Phase::Pending,
-        Initialization::Pending | Initialization::Done => from_counts(pod, &counts, stopping),
+        Initialization::Pending | Initialization::Done => from_counts(&counts, stopping),
     };
     if phase == Phase::Pending && last == Some("Running") { Phase::Running } else { phase }
+}
+
+/// The phase of a pod that would have ended, were its containers not started again against their policies.
+pub fn interrupted(last: Option<&str>) -> Phase {
+    let later = [Phase::Running, Phase::Succeeded, Phase::Failed];
+    later.into_iter().find(|phase| last == Some(phase.as_str())).unwrap_or(Phase::Pending)
 }
 
 fn runs(status: &ContainerStatus) -> bool {
@@ -82,7 +88,9 @@ fn initialization(pod: &Pod, init: &[ContainerStatus]) -> Initialization {
         }
         match state.terminated {
             Some(end) if end.exit_code == 0 => {}
-            Some(_) if spec::restart_policy(pod) == RestartPolicy::Never => return Initialization::Failed,
+            Some(end) if !spec::restarts_after(pod, container, end.exit_code) => {
+                return Initialization::Failed;
+            }
             Some(_) | None => outcome = Initialization::Pending,
         }
     }
@@ -95,42 +103,49 @@ struct Counts {
     running: usize,
     stopped: usize,
     succeeded: usize,
+    /// Those of the stopped that run again.
+    restarting: usize,
 }
 
 impl Counts {
-    fn of(statuses: &[ContainerStatus]) -> Self {
+    fn of(pod: &Pod, statuses: &[ContainerStatus]) -> Self {
         let mut counts = Self::default();
-        for status in statuses {
+        for (container, status) in spec::regular(pod).iter().zip(statuses) {
             let state = status.state.clone().unwrap_or_default();
-            let ended_before = status.last_state.as_ref().is_some_and(|s| s.terminated.is_some());
-            match (state.running, state.terminated) {
-                (Some(_), _) => counts.running += 1,
-                (None, Some(end)) => {
+            let ended_before = status.last_state.as_ref().and_then(|s| s.terminated.as_ref());
+            let restarts = |exit_code| spec::restarts_after(pod, container, exit_code);
+            match (state.running, state.terminated, ended_before) {
+                (Some(_), _, _) => counts.running += 1,
+                (None, Some(end), _) => {
+                    counts.restarting += usize::from(restarts(end.exit_code));
                     counts.stopped += 1;
                     counts.succeeded += usize::from(end.exit_code == 0);
                 }
-                (None, None) if ended_before => counts.stopped += 1,
-                (None, None) => counts.waiting += 1,
+                (None, None, Some(end)) => {
+                    let may = spec::restart_policy(pod, container) != RestartPolicy::Never;
+                    counts.restarting += usize::from(may || restarts(end.exit_code));
+                    counts.stopped += 1;
+                }
+                (None, None, None) => counts.waiting += 1,
             }
         }
         counts
     }
 }
 
-fn from_counts(pod: &Pod, counts: &Counts, stopping: bool) -> Phase {
-    let policy = spec::restart_policy(pod);
+fn from_counts(counts: &Counts, stopping: bool) -> Phase {
     if counts.waiting > 0 {
         Phase::Pending
     } else if counts.running > 0 {
         Phase::Running
     } else if counts.stopped == 0 {
         Phase::Pending
-    } else if counts.succeeded == counts.stopped && (policy != RestartPolicy::Always || stopping) {
-        Phase::Succeeded
-    } else if policy == RestartPolicy::Never || stopping {
-        Phase::Failed
-    } else {
+    } else if counts.restarting > 0 && !stopping {
         Phase::Running
+    } else if counts.succeeded == counts.stopped {
+        Phase::Succeeded
+    } else {
+        Phase::Failed
     }
 }
 

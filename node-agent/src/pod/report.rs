@@ -251,7 +251,10 @@ fn changed_conditions(written: &Value, desired: &Value) -> Vec<Value> {
         let list = status.get("conditions").and_then(Value::as_array);
         list.and_then(|l| l.iter().find(|c| c["type"] == r#type)).cloned().unwrap_or_default()
     };
-    let types = conditions::OWNED.iter().chain(&conditions::PASSING).chain([&conditions::DISRUPTED]);
+    let types = conditions::OWNED
+        .iter()
+        .chain(&conditions::PASSING)
+        .chain([&conditions::DISRUPTED, &conditions::RESTARTING]);
     let own = types.map(|t| (of(written, t), of(desired, t)));
     let (pairs, gone): (Vec<_>, Vec<_>) = own.partition(|(_, after)| !after.is_null());
     let is_ours = |before: &Value| conditions::PASSING.iter().any(|t| before["type"] == **t);

@@ -36,6 +36,8 @@ pub struct Memory {
     pub pending: Option<Pending>,
     /// The resources of the pod as a whole that are applied.
     pub pod_level: Option<ResourceRequirements>,
+    /// The pod was given something else since the limits of its own cgroup were set.
+    pub pod_limits_due: bool,
     /// Why the last change of limits failed.
     pub error: Option<String>,
     /// Limits are not changed before.
@@ -79,6 +81,21 @@ pub fn change(container: &ContainerSpec, applied: &ResourceRequirements) -> Chan
         (false, false) => Change::Limits,
         (false, true) => Change::Restart,
     }
+}
+
+/// Whether a container has to start again because a limit changes that it has from its pod. `applied` is what the pod has so far.
+pub fn restarts_with_pod(
+    pod: &Pod,
+    container: &ContainerSpec,
+    applied: Option<&ResourceRequirements>,
+) -> bool {
+    container.resize_policy.iter().flatten().any(|policy| {
+        let resource = policy.resource_name.as_str();
+        let of = |own: Option<&ResourceRequirements>| limit(own?, resource);
+        policy.restart_policy == "RestartContainer"
+            && spec::limit(container, resource).is_none()
+            && of(spec::of(pod).resources.as_ref()) != of(applied)
+    })
 }
 
 /// Containers whose limits are to be changed.

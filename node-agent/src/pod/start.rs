@@ -75,6 +75,8 @@ pub struct Start {
     pub pod_ips: Vec<String>,
     /// How often it was restarted before.
     pub restarts: u32,
+    /// How often all containers were restarted together before.
+    pub round: u32,
     /// Whose processes it sees besides its own.
     pub target: Option<Target>,
     /// The pod is to stop: do not begin anything new.
@@ -345,7 +347,9 @@ impl Start {
         let known = self.shared.services.list();
         let services =
             env::services::variables(spec::namespace(&self.pod), links, known.iter().map(AsRef::as_ref));
-        env::of(&facts, container, services, &*self.hold)
+        let pod_dir = self.shared.options.pod_dir(spec::uid(&self.pod));
+        let read = |volume: &_, path: &str| env::file::read(&volume::path(&pod_dir, volume), path);
+        env::of(&facts, container, services, &*self.hold, &read)
     }
 
     fn mounts(
@@ -397,6 +401,7 @@ impl Start {
         [
             (labels::HASH, spec::hash(container)),
             (labels::RESTART_COUNT, self.restarts.to_string()),
+            (labels::ROUND, self.round.to_string()),
             (labels::TERMINATION_PATH, termination_path(container)),
             (labels::TERMINATION_POLICY, policy),
             (labels::GRACE, spec::grace_s(&self.pod).to_string()),

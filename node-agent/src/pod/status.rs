@@ -3,6 +3,8 @@
 //! Rules and words are upstream's (kubelet `convertToAPIContainerStatuses`): a container that waits to be
 //! started again shows why it waits and keeps its last end in `lastState`.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
@@ -10,7 +12,7 @@ use k8s_openapi::{
         ContainerStateWaiting, ContainerStatus, HostIP, Pod, PodIP, PodStatus, VolumeMount,
         VolumeMountStatus,
     },
-    apimachinery::pkg::apis::meta::v1::Time,
+    apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::Time},
 };
 
 use super::{
@@ -56,11 +58,14 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
     // A pod that the node refused has no containers, not even some that wait.
     let is_refused =
         stop.is_some() && context.observed.containers.is_empty() && last.container_statuses.is_none();
-    let phase = phase::of(pod, &init, &regular, stop.is_some(), plan.stopping, last.phase.as_deref());
+    let phase = match phase::of(pod, &init, &regular, stop.is_some(), plan.stopping, last.phase.as_deref()) {
+        phase if phase.is_terminal() && plan.interrupted => phase::interrupted(last.phase.as_deref()),
+        phase => phase,
+    };
     let mut status = PodStatus {
         phase: Some(phase.as_str().to_owned()),
         qos_class: Some(resources::qos(pod).as_str().to_owned()),
-        allocated_resources: spec::of(pod).resources.as_ref().and_then(|own| own.requests.clone()),
+        allocated_resources: allocated(pod).filter(|_| !is_refused),
         resources: context.memory.resize.pod_level.clone(),
         observed_generation: pod.metadata.generation,
         start_time: last.start_time.clone().or_else(|| Some(whole_seconds(context.now))),
@@ -76,6 +81,14 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
     addresses(context, node, phase, last, &mut status);
     status.conditions = Some(conditions::of(context, plan, &status, last));
     status
+}
+
+/// What the pod as a whole was given of each resource that it or a container asks for.
+fn allocated(pod: &Pod) -> Option<BTreeMap<String, Quantity>> {
+    let all = spec::containers(pod).map(|(_, c)| &c.resources).chain([&spec::of(pod).resources]).flatten();
+    let names = all.filter_map(|own| own.requests.as_ref()).flat_map(BTreeMap::keys);
+    let amounts = names.map(|name| (name.clone(), Quantity(resources::pod_request(pod, name).to_string())));
+    Some(amounts.collect::<BTreeMap<_, _>>()).filter(|amounts| !amounts.is_empty())
 }
 
 /// Ephemeral containers are never ready: nobody waits for them.

@@ -15,6 +15,8 @@ use crate::cri;
 pub enum Finding {
     /// The container does what it should.
     Success,
+    /// It counts as a success, but may not be what was meant; the words are for an event.
+    Warning(String),
     /// It does not; the words are for an event.
     Failure(String),
     /// The probe itself could not be run.
@@ -83,7 +85,10 @@ async fn exec(subject: &Subject, command: Vec<String>, limit: Duration) -> Findi
 
 async fn http(get: &Get, limit: Duration) -> Finding {
     match get.send("kube-probe/1.36", limit).await {
-        Ok(answer) if (200..400).contains(&answer.code) => Finding::Success,
+        Ok(answer) if (200..300).contains(&answer.code) => Finding::Success,
+        Ok(answer) if (300..400).contains(&answer.code) => {
+            Finding::Warning(format!("Probe terminated redirects, Response body: {}", answer.body))
+        }
         Ok(answer) => Finding::Failure(format!("HTTP probe failed with statuscode: {}", answer.code)),
         Err(why) => Finding::Failure(why),
     }

@@ -243,7 +243,9 @@ impl Task {
             (self.report)(&self.subject.container.name, self.purpose, finding);
         }
         // A probe that could not be run counts as a failure, as upstream counts it.
-        let Some(verdict) = tally.count(*finding == Finding::Success) else { return };
+        let Some(verdict) = tally.count(matches!(finding, Finding::Success | Finding::Warning(_))) else {
+            return;
+        };
         if self.verdicts.lock().insert(self.key.clone(), verdict) != Some(verdict) {
             self.changed.notify_one();
             self.verdict_given.send_replace(());

@@ -48,6 +48,8 @@ pub enum Action {
         sandbox_id: String,
         /// How often it was restarted before.
         restarts: u32,
+        /// How often all containers were restarted together before.
+        round: u32,
         /// When its last incarnation ended, which is what the next wait counts from.
         after: Option<Timestamp>,
     },

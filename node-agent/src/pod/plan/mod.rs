@@ -7,24 +7,21 @@
 
 mod action;
 mod memory;
+mod restart;
 mod start;
 mod stop;
 
 use std::{collections::BTreeMap, time::Duration};
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod};
+use k8s_openapi::api::core::v1::Pod;
 
 pub use self::{
     action::{Action, Key},
     memory::{Memory, StartFailure, Stop, Waiting},
 };
-use super::observed::{Container, Observed, State};
-use crate::{
-    limits,
-    spec::{self, RestartPolicy, Role},
-    sys::clock::after,
-};
+use super::observed::{Observed, State};
+use crate::{limits, spec, sys::clock::after};
 
 /// What a pod's plan is made from.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +47,12 @@ pub struct Plan {
     pub waiting: BTreeMap<String, Waiting>,
     /// The pod is to stop, or has.
     pub stopping: bool,
+    /// How often all containers were restarted together, with the restart that is due.
+    pub round: u32,
+    /// All containers are to be restarted, and none has been yet.
+    pub restarting_all: bool,
+    /// Some container has ended that runs again whatever its policy says, so its end says nothing about the pod's.
+    pub interrupted: bool,
     /// Some container does not have the resources that it was given.
     pub resizing: bool,
     /// Those of them whose limits can be changed, by id.
@@ -81,17 +84,18 @@ impl Plan {
 
 /// Decides what should happen to a pod.
 pub fn plan(context: Context<'_>) -> Plan {
-    let mut plan = Plan { stop: deadline(context), ..Plan::default() };
+    let mut plan = Plan { stop: deadline(context), round: restart::round(context), ..Plan::default() };
     let memory = context.memory;
     let ending = memory.removed || memory.stopped.is_some() || plan.stop.is_some();
-    if ending || spec::is_deleting(context.pod) || spec::is_terminal(context.pod) || completed(context) {
+    let completed = restart::completed_at(context, plan.round).is_some();
+    if ending || spec::is_deleting(context.pod) || spec::is_terminal(context.pod) || completed {
         stop::stop(context, &mut plan);
     } else {
         start::start(context, &mut plan);
         if let Some(at) = deadline_at(context.pod) {
             plan.wake_at(at);
         }
-        if let Some(until) = replacement_unreported_until(context) {
+        if let Some(until) = replacement_unreported_until(context, plan.round) {
             plan.replacing = true;
             plan.wake_at(until);
         }
@@ -100,12 +104,12 @@ pub fn plan(context: Context<'_>) -> Plan {
     plan
 }
 
-fn replacement_unreported_until(context: Context<'_>) -> Option<Timestamp> {
+fn replacement_unreported_until(context: Context<'_>, round: u32) -> Option<Timestamp> {
     let Context { pod, observed, now, .. } = context;
     let replaced = spec::regular(pod).iter().filter_map(|wanted| {
         let last = observed.containers.iter().find(|c| c.name == wanted.name && c.state != State::Created)?;
         let changed = last.state == State::Exited && !last.hash.is_empty() && last.hash != spec::hash(wanted);
-        last.finished_at.filter(|_| changed && restarts(context, Role::Regular, Some(last)))
+        last.finished_at.filter(|_| changed && restart::is_due(context, round, wanted, last))
     });
     replaced.map(|ended| after(ended, limits::REPLACEMENT_UNREPORTED)).filter(|until| *until > now).min()
 }
@@ -121,40 +125,4 @@ fn deadline(context: Context<'_>) -> Option<Stop> {
     due.then(|| {
         Stop::new("DeadlineExceeded", "Pod was active on the node longer than the specified deadline")
     })
-}
-
-/// Whether every container has ended and none is to be started again.
-fn completed(context: Context<'_>) -> bool {
-    let Context { pod, observed, .. } = context;
-    if spec::restart_policy(pod) == RestartPolicy::Always || observed.containers.is_empty() {
-        return false;
-    }
-    let never = spec::restart_policy(pod) == RestartPolicy::Never;
-    let init_failed = spec::init(pod).iter().filter(|c| !spec::is_sidecar(c)).any(|c| {
-        observed.newest(&c.name).is_some_and(|seen| seen.state == State::Exited && seen.exit_code != 0)
-    });
-    if never && init_failed {
-        return true;
-    }
-    let done = |c: &ContainerSpec| {
-        observed.newest(&c.name).is_some_and(|seen| !restarts(context, Role::Regular, Some(seen)))
-    };
-    spec::regular(pod)
-        .iter()
-        .all(|c| done(c) && observed.newest(&c.name).is_some_and(|s| s.state == State::Exited))
-}
-
-/// Whether a container that is in this state is to be started (again).
-fn restarts(context: Context<'_>, role: Role, seen: Option<&Container>) -> bool {
-    let Some(seen) = seen else { return true };
-    match seen.state {
-        State::Running => false,
-        State::Created | State::Unknown => true,
-        State::Exited if context.memory.again.contains(&seen.id) => true,
-        State::Exited => match spec::restart_policy_of(context.pod, role) {
-            RestartPolicy::Always => true,
-            RestartPolicy::OnFailure => seen.exit_code != 0,
-            RestartPolicy::Never => false,
-        },
-    }
 }

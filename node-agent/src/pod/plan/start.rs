@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod};
 
-use super::{Action, Context, Key, Plan, StartFailure, restarts};
+use super::{Action, Context, Key, Plan, StartFailure, restart};
 use crate::{
     limits,
     pod::{
@@ -24,12 +24,13 @@ pub(super) fn start(context: Context<'_>, plan: &mut Plan) {
         None if !memory.volumes_ready => plan.act(memory, Action::MountVolumes),
         None => {}
     }
+    let is_clear = restart::clear_earlier_rounds(context, plan);
     match observed.usable_sandbox(spec::host_network(pod)) {
         None => replace_sandbox(context, plan),
         Some(sandbox) => {
             let id = sandbox.id.clone();
             ephemeral_containers(context, plan, &id);
-            if init_containers(context, plan, &id) {
+            if is_clear && init_containers(context, plan, &id) {
                 regular_containers(context, plan, &id);
             }
             resize(context, plan, id);
@@ -70,6 +71,13 @@ fn replace_sandbox(context: Context<'_>, plan: &mut Plan) {
 /// Changes limits, unless the last attempt has just failed.
 fn resize(context: Context<'_>, plan: &mut Plan, sandbox_id: String) {
     let Context { pod, observed, memory, now } = context;
+    // The pod's limits cannot shrink around a container that still has its old ones.
+    let is_stopped = |c: &Container| memory.again.contains(&c.id) && memory.kills.contains_key(&c.id);
+    let stops = |action: &Action| matches!(action, Action::Kill { again: true, .. });
+    plan.resizing |= memory.resize.pod_limits_due;
+    if plan.actions.iter().any(stops) || observed.running().any(is_stopped) {
+        return;
+    }
     if spec::of(pod).resources.is_some() && spec::of(pod).resources != memory.resize.pod_level {
         // The limits of the pod are those of each container that has none.
         let stays = |c: &&Container| {
@@ -78,7 +86,7 @@ fn resize(context: Context<'_>, plan: &mut Plan, sandbox_id: String) {
         };
         plan.resizes = observed.containers.iter().filter(stays).map(|c| c.id.clone()).collect();
         plan.resizing = true;
-    } else if plan.resizes.is_empty() {
+    } else if plan.resizes.is_empty() && !memory.resize.pod_limits_due {
         return;
     }
     match memory.resize.due {
@@ -103,11 +111,13 @@ fn ephemeral_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str)
 /// Brings the init containers on; true when the regular ones may run.
 fn init_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str) -> bool {
     let Context { pod, observed, memory, .. } = context;
-    let begun = spec::regular(pod).iter().any(|c| {
-        observed.newest_in(sandbox_id, &c.name).is_some() || memory.busy.contains(&Key::Start(c.name.clone()))
-    });
+    let round = plan.round;
+    let newest = |name: &str| observed.newest_in(sandbox_id, name).filter(|c| c.round >= round);
+    let begun = spec::regular(pod)
+        .iter()
+        .any(|c| newest(&c.name).is_some() || memory.busy.contains(&Key::Start(c.name.clone())));
     for container in spec::init(pod) {
-        let seen = observed.newest_in(sandbox_id, &container.name);
+        let seen = newest(&container.name);
         if spec::is_sidecar(container) {
             let up = sidecar(context, plan, sandbox_id, container, seen);
             if !up && !begun {
@@ -157,7 +167,7 @@ fn regular_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str) {
                 let message = format!("Stopping container {}", container.name);
                 kill(context, plan, stray, spec::grace_s(pod), message);
             }
-            seen if restarts(context, Role::Regular, seen) => {
+            seen if seen.is_none_or(|seen| restart::is_due(context, plan.round, container, seen)) => {
                 bring_up(context, plan, sandbox_id, Role::Regular, container);
             }
             _ => {}
@@ -170,11 +180,8 @@ fn keep(context: Context<'_>, plan: &mut Plan, container: &ContainerSpec, runnin
     let Context { pod, memory, .. } = context;
     let name = &container.name;
     let health = memory.health.get(&running.id).copied().unwrap_or_default();
-    let again = if spec::restart_policy(pod) == RestartPolicy::Never && !spec::is_sidecar(container) {
-        ""
-    } else {
-        ", will be restarted"
-    };
+    let again =
+        if spec::restart_policy(pod, container) == RestartPolicy::Never { "" } else { ", will be restarted" };
     let (why, probe) = if !running.hash.is_empty() && running.hash != spec::hash(container) {
         (format!("Container {name} definition changed{again}"), None)
     } else if health.liveness_failed {
@@ -191,7 +198,10 @@ fn keep(context: Context<'_>, plan: &mut Plan, container: &ContainerSpec, runnin
 /// Sees to it that a container has the resources that it was given.
 fn keep_size(context: Context<'_>, plan: &mut Plan, container: &ContainerSpec, running: &Container) {
     let Some(applied) = &running.resources else { return };
-    match resize::change(container, applied) {
+    let resize::Memory { pod_level, error, .. } = &context.memory.resize;
+    // After a failure the container has been restarted already, and the pod still has its old limits.
+    let with_pod = error.is_none() && resize::restarts_with_pod(context.pod, container, pod_level.as_ref());
+    match if with_pod { Change::Restart } else { resize::change(container, applied) } {
         Change::None => return,
         Change::Limits => plan.resizes.push(running.id.clone()),
         Change::Restart => {
@@ -212,7 +222,7 @@ pub(super) fn kill(
     end(context, plan, container, grace_s, message, false);
 }
 
-fn end(
+pub(super) fn end(
     context: Context<'_>,
     plan: &mut Plan,
     container: &Container,
@@ -244,7 +254,7 @@ fn bring_up(context: Context<'_>, plan: &mut Plan, sandbox_id: &str, role: Role,
     if let Some(failure) = memory.failures.get(name).filter(|f| f.retry_at > now) {
         return wait_for_retry(plan, container, failure, now);
     }
-    let ended = seen.filter(|c| c.state == State::Exited).map(|c| c.finished_at.unwrap_or(c.created_at));
+    let ended = seen.and_then(Container::ended_at);
     if let Some(until) = ended.and_then(|at| memory.restarts.until(name, at)).filter(|until| *until > now) {
         let delay = go_duration(memory.restarts.delay(name));
         let message =
@@ -252,12 +262,21 @@ fn bring_up(context: Context<'_>, plan: &mut Plan, sandbox_id: &str, role: Role,
         plan.waits(name, "CrashLoopBackOff", message);
         return plan.wake_at(until);
     }
-    if !memory.volumes_ready {
+    // The pod's cgroup must have room for the container first. A resize that fails keeps nothing from running.
+    let is_resizing = memory.resize.pod_limits_due || memory.busy.contains(&Key::Resize);
+    if !memory.volumes_ready || (is_resizing && memory.resize.error.is_none()) {
         return;
     }
     let restarts = next_restarts(pod, role, name, seen);
-    let start =
-        Action::Start { name: name.clone(), sandbox_id: sandbox_id.to_owned(), restarts, after: ended };
+    // Ephemeral containers take no part in rounds.
+    let round = if role == Role::Ephemeral { 0 } else { plan.round };
+    let start = Action::Start {
+        name: name.clone(),
+        sandbox_id: sandbox_id.to_owned(),
+        restarts,
+        round,
+        after: ended,
+    };
     plan.act(memory, start);
 }
 

@@ -3,6 +3,7 @@
 mod lifecycle;
 mod plan;
 mod resize;
+mod restart;
 mod statics;
 
 use std::{sync::Arc, time::Duration};

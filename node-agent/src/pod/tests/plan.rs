@@ -31,6 +31,7 @@ fn container(pod: &Pod, name: &str, state: State, exit_code: i32) -> Container {
         sandbox_id: "s".into(),
         name: name.into(),
         restarts: 0,
+        round: 0,
         state,
         created_at: NOW,
         started_at: Some(NOW),

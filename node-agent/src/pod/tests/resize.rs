@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
-use super::{Node, is_ready, row};
+use super::{Node, is_ready, restarts, row};
 
 fn sized(cpu: &str, memory: &str) -> Value {
     json!({"limits": {"cpu": cpu, "memory": memory}, "requests": {"cpu": cpu, "memory": memory}})
@@ -59,4 +59,30 @@ async fn a_pod_is_resized_as_a_whole_if_the_node_has_room() {
     node.start_agent();
     tokio::time::sleep(std::time::Duration::from_secs(300)).await;
     assert_eq!((has(&node.pod().await.unwrap()), node.count("update_container")), (sized("1", "2Mi"), 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_pod_grows_between_the_end_and_the_start_of_a_container_that_restarts_for_it() {
+    let policy = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
+    let web = json!({"name": "web", "image": "web:1", "resizePolicy": policy});
+    for is_of_pod in [false, true] {
+        let spec = |memory: &str| {
+            // Its end with success must not be taken for that of the pod.
+            let mut spec = json!({"restartPolicy": "OnFailure", "containers": [web]});
+            let owner = if is_of_pod { &mut spec } else { &mut spec["containers"][0] };
+            owner["resources"] = sized("1", memory);
+            spec
+        };
+        let node = Node::start().await;
+        node.create(spec("1Mi")).await;
+        node.wait_for_pod("ready", is_ready).await;
+        let before = node.runtime.calls().len();
+        node.client.merge::<Pod>("default", "p", &json!({"spec": spec("2Mi")})).await.unwrap();
+        let pod = node.wait_for_pod("runs again", |pod| is_ready(pod) && restarts(pod, "web") == 1).await;
+        assert_eq!(json!(pod.status)["allocatedResources"], json!({"cpu": "1", "memory": "2Mi"}));
+        let calls = node.runtime.calls().split_off(before);
+        let order = ["stop_container", "update_sandbox 100000 2097152", "create_container"];
+        let at = order.map(|call| calls.iter().position(|made| made.starts_with(call)));
+        assert!(at[0].is_some() && at.is_sorted(), "{calls:?}");
+    }
 }

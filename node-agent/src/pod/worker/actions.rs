@@ -35,7 +35,7 @@ impl Worker {
             }
             Action::CreateSandbox { attempt } => self.actions.spawn(effects::sandbox(shared, pod, attempt)),
             Action::StopSandbox { id } => self.actions.spawn(effects::stop_sandbox(shared, id)),
-            Action::Start { name, sandbox_id, restarts, after } => {
+            Action::Start { name, sandbox_id, restarts, round, after } => {
                 if let Some(ended) = after {
                     self.memory.restarts.next(&name, ended);
                 }
@@ -53,6 +53,7 @@ impl Worker {
                     sandbox_attempt: attempt,
                     pod_ips: self.pod_ips(observed),
                     restarts,
+                    round,
                     target,
                     cancel: self.cancel.clone(),
                 };
@@ -70,6 +71,7 @@ impl Worker {
             Action::Resize { sandbox_id, ids } => {
                 let containers =
                     observed.containers.iter().filter(|c| ids.contains(&c.id)).cloned().collect();
+                self.memory.resize.pod_limits_due = false;
                 let pod_level = self.memory.resize.pod_level.clone();
                 let resize = resize::Resize { shared, pod, pod_level, sandbox_id, containers };
                 self.actions.spawn(async move { Outcome::Resized(resize.run().await) })

@@ -24,10 +24,15 @@ impl Worker {
         let has_begun = known.is_some() || spec::status(&self.pod).start_time.is_some();
         self.record = known.unwrap_or_else(|| {
             let own = spec::of(&self.pod).resources.clone().map(|own| (POD_LEVEL.to_owned(), own));
-            Record { grant: Grant::wanted(&self.pod), applied: own.into_iter().collect() }
+            Record {
+                grant: Grant::wanted(&self.pod),
+                applied: own.into_iter().collect(),
+                pod_limits_due: false,
+            }
         });
         self.record.grant.complete(&self.pod);
         self.memory.resize.pod_level = self.record.applied.get(POD_LEVEL).cloned();
+        self.memory.resize.pod_limits_due = self.record.pod_limits_due;
         self.pod = self.as_given();
         if spec::is_terminal(&self.pod) {
             return;
@@ -78,9 +83,11 @@ impl Worker {
             match self.shared.allocations.take(&self.uid, &self.wanted) {
                 Ok(()) => {
                     self.record.grant = wanted;
+                    self.record.pod_limits_due = true;
                     self.save();
                     let pod_level = self.memory.resize.pod_level.take();
-                    self.memory.resize = resize::Memory { pod_level, ..resize::Memory::default() };
+                    self.memory.resize =
+                        resize::Memory { pod_level, pod_limits_due: true, ..resize::Memory::default() };
                     let text = resize::summary(&self.wanted, "started", None);
                     self.events().normal("ResizeStarted", text);
                 }
@@ -118,6 +125,7 @@ impl Worker {
         match outcome {
             Ok(applied) => {
                 self.record.applied.extend(applied);
+                self.record.pod_limits_due = self.memory.resize.pod_limits_due;
                 self.memory.resize.pod_level = self.record.applied.get(POD_LEVEL).cloned();
                 self.save();
                 self.memory.resize.error = None;
@@ -126,6 +134,7 @@ impl Worker {
                 self.events().normal("ResizeCompleted", resize::summary(&self.pod, "completed", None));
             }
             Err(why) => {
+                self.memory.resize.pod_limits_due = self.record.pod_limits_due;
                 self.memory.resize.due = Some(self.retry_at("resize"));
                 if self.memory.resize.error.as_ref() != Some(&why) {
                     let text = resize::summary(&self.pod, "error", Some(&why));

@@ -78,6 +78,9 @@ pub(super) fn unhealthy(
     let purpose = purpose.as_str();
     match finding {
         probe::check::Finding::Success => {}
+        probe::check::Finding::Warning(why) => {
+            events.container_warning(name, "ProbeWarning", format!("{purpose} probe warning: {why}"));
+        }
         probe::check::Finding::Failure(why) => {
             events.container_warning(name, "Unhealthy", format!("{purpose} probe failed: {why}"));
         }

@@ -4,6 +4,7 @@ use api::status::Cause;
 use serde_json::Value;
 
 use super::{
+    Pod,
     rules::{self, dns_label, items, quantity, text},
     volumes::no_steps_back,
 };
@@ -126,6 +127,23 @@ fn file_key(path: &str, of: &Value, causes: &mut Vec<Cause>) {
     match text(of, "/path") {
         "" => causes.push(Cause::required(format!("{path}.path"), "")),
         target => no_steps_back(&format!("{path}.path"), target, causes),
+    }
+}
+
+/// The files that variables are read from are in emptyDirs of the pod.
+pub(super) fn file_volumes(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
+    for (path, container) in pod.containers(path) {
+        for (at, variable) in items(container.get("env")).enumerate() {
+            let Some(name) = variable.pointer("/valueFrom/fileKeyRef/volumeName") else { continue };
+            let path = format!("{path}.env[{at}].valueFrom.fileKeyRef.volumeName");
+            match items(pod.spec.get("volumes")).find(|volume| volume.get("name") == Some(name)) {
+                None => causes.push(Cause::not_found(path, name)),
+                Some(volume) if volume.get("emptyDir").is_none() => {
+                    causes.push(Cause::invalid(path, name, "referenced volume must be of type emptyDir"));
+                }
+                Some(_) => {}
+            }
+        }
     }
 }
 

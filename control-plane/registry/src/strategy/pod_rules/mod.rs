@@ -125,6 +125,7 @@ fn check<'a>(
     host_aliases(&format!("{path}.hostAliases"), spec, causes);
     preemption(path, spec, causes);
     system(path, &pod, causes);
+    environment::file_volumes(path, &pod, causes);
     Some(spec)
 }
 

@@ -154,3 +154,20 @@ fn only_init_containers_that_go_on_are_probed() {
         ]
     );
 }
+
+#[test]
+fn variables_are_read_from_files_of_empty_dirs_only() {
+    let volumes =
+        json!({"volumes": [{"name": "own", "emptyDir": {}}, {"name": "host", "hostPath": {"path": "/etc"}}]});
+    let from = |volume: &str| {
+        let selector = json!({"volumeName": volume, "path": "env", "key": "K"});
+        faults(volumes.clone(), json!({"env": [{"name": "V", "valueFrom": {"fileKeyRef": selector}}]}))
+    };
+    let at = "spec.containers[0].env[0].valueFrom.fileKeyRef.volumeName";
+    assert_eq!(from("own"), [""; 0]);
+    assert_eq!(from("none"), [format!("{at}: Not found: \"none\"")]);
+    assert_eq!(
+        from("host"),
+        [format!("{at}: Invalid value: \"host\": referenced volume must be of type emptyDir")]
+    );
+}

@@ -1,0 +1,143 @@
+//! Variables from a file that an earlier container wrote into an emptyDir (`valueFrom.fileKeyRef`).
+//!
+//! The format is a part of the shell's: lines of `NAME='value'` and comments. A value may span lines, and nothing in it is expanded.
+
+use std::{
+    fs::File,
+    io::{self, Read as _},
+    os::fd::AsRawFd,
+    path::Path,
+};
+
+use k8s_openapi::api::core::v1::{FileKeySelector, Pod, Volume};
+use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, fstat, open, openat2};
+
+use crate::{limits, spec};
+
+/// Gives the text of the file at a path in a volume.
+pub type Read<'a> = &'a dyn Fn(&Volume, &str) -> io::Result<String>;
+
+const BLANKS: [char; 2] = [' ', '\t'];
+
+/// The value that a selector names; `None` if it is optional and missing. An empty value counts as missing, as upstream has it.
+pub(super) fn value(pod: &Pod, selector: &FileKeySelector, read: Read<'_>) -> Result<Option<String>, String> {
+    let FileKeySelector { key, path, volume_name, optional } = selector;
+    let is_optional = optional.unwrap_or(false);
+    // Static pods have passed no validation.
+    let volume =
+        spec::of(pod).volumes.iter().flatten().find(|v| v.name == *volume_name && v.empty_dir.is_some());
+    let volume =
+        volume.ok_or_else(|| format!("fileKeyRef names {volume_name:?}, which is no emptyDir of the pod"))?;
+    let text = match read(volume, path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound && is_optional => return Ok(None),
+        outcome => outcome.map_err(|error| format!("couldn't read env file {path:?}: {error}"))?,
+    };
+    match find(&text, key).map_err(|why| format!("couldn't parse env file {path:?}: {why}"))? {
+        "" if is_optional => Ok(None),
+        "" => Err(format!("environment variable key {key:?} not found in file {path:?}")),
+        value => Ok(Some(value.to_owned())),
+    }
+}
+
+/// The first value of a key; empty if there is none. Errors quote nothing of the file, because they become events.
+fn find<'a>(text: &'a str, key: &str) -> Result<&'a str, String> {
+    let split_line = |text: &'a str| text.split_once('\n').unwrap_or((text, ""));
+    let is_blank = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
+    let mut rest = text;
+    while !rest.is_empty() {
+        let here = rest.trim_start_matches(BLANKS);
+        let fault =
+            |why: &str| format!("line {}: {why}", text[..text.len() - here.len()].matches('\n').count() + 1);
+        let (line, next) = split_line(here);
+        rest = next;
+        if is_blank(line) {
+            continue;
+        }
+        let (name, _) = line.split_once('=').ok_or_else(|| fault("there is no '='"))?;
+        if name.is_empty() || name.ends_with(BLANKS) {
+            return Err(fault("a name must stand right before '='"));
+        }
+        let assigned = &here[name.len() + 1..];
+        // To a shell, `NAME= 'value'` assigns nothing.
+        let mut value = "";
+        if !assigned.starts_with(BLANKS) {
+            let quoted = assigned.strip_prefix('\'').and_then(|open| open.split_once('\''));
+            let (inside, after) = quoted.ok_or_else(|| fault("the value must be in single quotes"))?;
+            let (trailer, next) = split_line(after);
+            if !is_blank(trailer) {
+                return Err(fault("only a comment may follow the value"));
+            }
+            (value, rest) = (inside, next);
+        }
+        if name == key {
+            return Ok(value);
+        }
+    }
+    Ok("")
+}
+
+/// Reads a file of a volume that containers may change at the same moment. Links are resolved as if the volume were the root.
+pub fn read(volume: &Path, path: &str) -> io::Result<String> {
+    // With O_PATH nothing is really opened: a pipe does not block, and a device does nothing.
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    let root = open(volume, flags | OFlags::DIRECTORY, Mode::empty())?;
+    let inside = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
+    let found = openat2(&root, path, flags, Mode::empty(), inside)?;
+    if FileType::from_raw_mode(fstat(&found)?.st_mode) != FileType::RegularFile {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    // The owner of a file can hold a lease on it, which an open that may block would wait for.
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = File::from(open(format!("/proc/self/fd/{}", found.as_raw_fd()), flags, Mode::empty())?);
+    let mut bytes = Vec::new();
+    let mut bounded = file.take(limits::ENV_FILE_BYTES_MAX + 1);
+    bounded.read_to_end(&mut bytes)?;
+    if bounded.limit() == 0 {
+        return Err(io::Error::other(format!("it has more than {} bytes", limits::ENV_FILE_BYTES_MAX)));
+    }
+    Ok(String::from_utf8_lossy(&bytes).replace("\r\n", "\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::symlink};
+
+    use rustix::fs::{CWD, mknodat};
+
+    use super::*;
+
+    #[test]
+    fn values_are_quoted_and_the_first_counts() {
+        for (text, expected) in [
+            ("# K='no'\n\n  A='1'\nK='a=\"b\" #' # why\nK='later'", Ok("a=\"b\" #")),
+            ("A='x\nK=\n'\nK='one\ntwo'", Ok("one\ntwo")),
+            ("K= 'x'\nK='y'", Ok("")),
+            ("A='1'", Ok("")),
+            ("A='1\n'\nK=bare", Err("line 3: the value must be in single quotes")),
+            ("K='open", Err("line 1: the value must be in single quotes")),
+            ("K ='x'", Err("line 1: a name must stand right before '='")),
+            ("K='x' y", Err("line 1: only a comment may follow the value")),
+            ("words\nK='x'", Err("line 1: there is no '='")),
+        ] {
+            assert_eq!(find(text, "K"), expected.map_err(str::to_owned), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn only_small_regular_files_inside_the_volume_are_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let volume = dir.path().join("volume");
+        fs::create_dir(&volume).unwrap();
+        fs::write(dir.path().join("secret"), "outside").unwrap();
+        fs::write(volume.join("own"), "inside").unwrap();
+        symlink("own", volume.join("near")).unwrap();
+        symlink("../secret", volume.join("up")).unwrap();
+        symlink(dir.path().join("secret"), volume.join("absolute")).unwrap();
+        mknodat(CWD, volume.join("pipe"), FileType::Fifo, Mode::RUSR, 0).unwrap();
+        File::create(volume.join("large")).unwrap().set_len(limits::ENV_FILE_BYTES_MAX + 1).unwrap();
+        assert_eq!(read(&volume, "near").unwrap(), "inside");
+        for path in ["up", "absolute", "../secret", "pipe", "large"] {
+            assert!(read(&volume, path).is_err(), "{path}");
+        }
+    }
+}
