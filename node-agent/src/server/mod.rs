@@ -1,7 +1,7 @@
 //! The agent's HTTPS server, with kubelet's paths: what the API server asks for on behalf of users.
 //!
-//! Only holders of a client certificate of the cluster's authority may ask, and of these only the API server
-//! and administrators (`system:masters`); everybody else is answered 401.
+//! The API server and administrators (`system:masters`) may ask for everything, with a client certificate of the cluster's
+//! authority. Holders of tokens may read the last row as far as their roles say; everybody else is answered 401.
 //!
 //! | path | answers |
 //! |---|---|
@@ -9,6 +9,7 @@
 //! | `/exec/...`, `/attach/...`, `/portForward/...` | an upgraded connection, passed on to the runtime as it is |
 //! | `/pods`, `/stats/summary`, `/metrics`, `/metrics/resource`, `/configz`, `/healthz` | what is going on |
 
+mod bearer;
 mod find;
 pub mod logs;
 mod metrics;
@@ -114,7 +115,7 @@ async fn serve(stream: TcpStream, peer: SocketAddr, identity: &Identity, routes:
         }
     };
     let caller = tls::caller(&stream);
-    // Who may not ask is told so once, and does not keep its place.
+    // Without such a certificate a caller gets one answer, and does not keep its place.
     let stays = caller.as_ref().is_some_and(tls::Caller::is_allowed);
     let service = service_fn(move |request| {
         let (routes, caller) = (Arc::clone(&routes), caller.clone());

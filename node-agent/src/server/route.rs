@@ -15,6 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
+    bearer::Reviews,
     find::{self, Fault},
     logs::{self, LogOptions},
     metrics,
@@ -34,6 +35,7 @@ pub struct Routes {
     tasks: TaskTracker,
     shutdown: CancellationToken,
     sampler: Sampler,
+    reviews: Reviews,
 }
 
 /// Query parameters in order; repeated names stay repeated.
@@ -99,17 +101,19 @@ impl Routes {
         tasks: TaskTracker,
         shutdown: CancellationToken,
     ) -> Self {
-        Self { shared, pods, tasks, shutdown, sampler: Sampler::default() }
+        Self { shared, pods, tasks, shutdown, sampler: Sampler::default(), reviews: Reviews::default() }
     }
 
     /// Answers a request of a caller.
     pub async fn answer(&self, caller: Option<&Caller>, request: Request<Incoming>) -> Response<Body> {
-        if !caller.is_some_and(Caller::is_allowed) {
-            return text(StatusCode::UNAUTHORIZED, "Unauthorized");
-        }
         let path = request.uri().path().trim_end_matches('/').to_owned();
         let parts: Vec<String> = path.split('/').skip(1).map(decode).collect();
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
+        if !caller.is_some_and(Caller::is_allowed)
+            && let Err(fault) = self.reviews.admit(&self.shared, request.headers(), &parts).await
+        {
+            return text(fault.code, fault.message);
+        }
         let get = request.method() == Method::GET;
         let outcome = match parts.as_slice() {
             ["healthz"] if get => Ok(text(StatusCode::OK, "ok")),

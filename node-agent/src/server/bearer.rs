@@ -1,0 +1,149 @@
+//! Callers with a bearer token, such as Prometheus and metrics-server. The API server says who they are and what they may read.
+//!
+//! A token reaches only what tells about the node. Logs and streams of containers stay behind the API server, which asks for rights to the
+//! pod: a kubelet lets whoever may get `nodes/proxy` run commands in every container.
+
+use std::collections::HashMap;
+
+use client::typed::Client;
+use http::{HeaderMap, StatusCode, header};
+use jiff::Timestamp;
+use k8s_openapi::api::{
+    authentication::v1::{TokenReview, TokenReviewSpec, UserInfo},
+    authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec},
+};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tracing::debug;
+
+use super::find::Fault;
+use crate::{limits, shared::Shared, sys::clock::after};
+
+/// Subresources of the Node; the right to get one of them is enough.
+type Rights = &'static [&'static str];
+
+/// Asks about tokens, and remembers those that were allowed.
+pub struct Reviews {
+    /// Until when.
+    allowed: Mutex<HashMap<(String, Rights), Timestamp>>,
+    turns: Semaphore,
+}
+
+impl Default for Reviews {
+    fn default() -> Self {
+        Self { allowed: Mutex::default(), turns: Semaphore::new(limits::TOKEN_REVIEWS_MAX) }
+    }
+}
+
+impl Reviews {
+    /// Whether the sender of these headers may get a path.
+    pub async fn admit(&self, shared: &Shared, headers: &HeaderMap, path: &[&str]) -> Result<(), Fault> {
+        let (token, rights) = token(headers).zip(rights(path)).ok_or_else(unauthorized)?;
+        let (key, now) = ((token.to_owned(), rights), shared.clock.now());
+        if self.allowed.lock().get(&key).is_some_and(|until| *until > now) {
+            return Ok(());
+        }
+        let in_turn = async {
+            let _turn = self.turns.acquire().await;
+            review(&shared.client, &shared.options.node_name, token, rights).await
+        };
+        tokio::time::timeout(limits::TOKEN_REVIEW_TIMEOUT, in_turn).await.map_err(|_| unavailable())??;
+        let mut allowed = self.allowed.lock();
+        allowed.retain(|_, until| *until > now);
+        if allowed.len() < limits::TOKEN_VERDICTS_MAX {
+            allowed.insert(key, after(now, limits::TOKEN_VERDICT_KEPT));
+        }
+        Ok(())
+    }
+}
+
+fn token(headers: &HeaderMap) -> Option<&str> {
+    let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.trim().split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
+}
+
+/// What a kubelet asks for at a path; `None` where no token is enough.
+fn rights(path: &[&str]) -> Option<Rights> {
+    match *path.first()? {
+        "metrics" => Some(&["metrics"]),
+        "stats" => Some(&["stats"]),
+        "healthz" => Some(&["healthz", "proxy"]),
+        "configz" => Some(&["configz", "proxy"]),
+        "pods" => Some(&["pods", "proxy"]),
+        _ => None,
+    }
+}
+
+async fn review(client: &Client, node: &str, token: &str, rights: Rights) -> Result<(), Fault> {
+    let failed = |error: client::Error| {
+        debug!(error = client::error::chain(&error), "a token could not be reviewed");
+        unavailable()
+    };
+    let spec = serde_json::from_value::<TokenReviewSpec>(serde_json::json!({ "token": token }));
+    let question = TokenReview { spec: spec.map_err(|_| unauthorized())?, ..TokenReview::default() };
+    let status = client.create(&question).await.map_err(failed)?.status;
+    let user = status.filter(|status| status.authenticated == Some(true)).and_then(|status| status.user);
+    let user = user.ok_or_else(unauthorized)?;
+    for subresource in rights {
+        let answer = client.create(&may_get(&user, node, subresource)).await.map_err(failed)?;
+        if answer.status.is_some_and(|status| status.allowed) {
+            return Ok(());
+        }
+    }
+    let (name, rights) = (user.username.unwrap_or_default(), rights.join(" "));
+    let why = format!("Forbidden (user={name}, verb=get, resource=nodes, subresource(s)=[{rights}])");
+    Err(Fault::new(StatusCode::FORBIDDEN, why))
+}
+
+fn may_get(user: &UserInfo, node: &str, subresource: &str) -> SubjectAccessReview {
+    let attributes = ResourceAttributes {
+        verb: Some("get".to_owned()),
+        version: Some("v1".to_owned()),
+        resource: Some("nodes".to_owned()),
+        subresource: Some(subresource.to_owned()),
+        name: Some(node.to_owned()),
+        ..ResourceAttributes::default()
+    };
+    let UserInfo { username: user, uid, groups, extra } = user.clone();
+    let resource_attributes = Some(attributes);
+    let spec = SubjectAccessReviewSpec {
+        user,
+        uid,
+        groups,
+        extra,
+        resource_attributes,
+        non_resource_attributes: None,
+    };
+    SubjectAccessReview { spec, ..SubjectAccessReview::default() }
+}
+
+fn unauthorized() -> Fault {
+    Fault::new(StatusCode::UNAUTHORIZED, "Unauthorized")
+}
+
+fn unavailable() -> Fault {
+    Fault::new(StatusCode::SERVICE_UNAVAILABLE, "the token cannot be reviewed now")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_token_reaches_a_container() {
+        for first in ["exec", "attach", "portForward", "containerLogs", ""] {
+            assert_eq!(rights(&[first, "metrics", "pods", "healthz"]), None, "{first}");
+        }
+        assert_eq!(rights(&["metrics", "resource"]), Some(&["metrics"][..]));
+    }
+
+    #[test]
+    fn only_bearer_tokens_are_taken() {
+        for (value, expected) in
+            [("Bearer a.b", Some("a.b")), ("bearer x", Some("x")), ("Bearer ", None), ("Basic x", None)]
+        {
+            let headers = HeaderMap::from_iter([(header::AUTHORIZATION, value.parse().unwrap())]);
+            assert_eq!(token(&headers), expected, "{value}");
+        }
+    }
+}
