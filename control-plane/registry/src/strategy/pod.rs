@@ -220,6 +220,9 @@ fn validate_resize(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     if api::meta::annotation(old, "kubernetes.io/config.mirror").is_some() {
         return causes.push(Cause::forbidden("", "static pods cannot be resized"));
     }
+    if !same_containers(old, new, causes) {
+        return;
+    }
     if qos_class(old) != qos_class(new) {
         let why = "Pod QOS Class may not change as a result of resizing";
         causes.push(Cause::invalid("spec", &qos_class(new).into(), why));
@@ -231,6 +234,24 @@ fn validate_resize(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
             validate_amounts(&format!("spec.{list}[{at}]"), old, new, causes);
         }
     }
+}
+
+/// Whether a resize leaves the lists of containers as they are.
+fn same_containers(old: &Value, new: &Value, causes: &mut Vec<Cause>) -> bool {
+    let before = causes.len();
+    for list in ["containers", "initContainers"] {
+        let [old, new] = [old, new].map(|pod| items(pod["spec"].get(list)).collect::<Vec<_>>());
+        if old.len() != new.len() {
+            let why = format!("{list} may not be added or removed on resize");
+            causes.push(Cause::forbidden(format!("spec.{list}"), &why));
+            continue;
+        }
+        for at in (0..old.len()).filter(|at| old[*at]["name"] != new[*at]["name"]) {
+            let why = format!("{list} may not be renamed or reordered on resize");
+            causes.push(Cause::forbidden(format!("spec.{list}[{at}].name"), &why));
+        }
+    }
+    causes.len() == before
 }
 
 /// The same for the `resources` of one container, or of the pod as a whole.
@@ -360,6 +381,21 @@ mod tests {
         ] {
             let mut causes = Vec::new();
             validate_resize(&pod(json!({"cpu": "1", "memory": "1Gi"})), &pod(requests), &mut causes);
+            assert_eq!(causes.first().map(|cause| cause.field.as_str()), field);
+        }
+    }
+
+    #[test]
+    fn a_resize_keeps_the_containers_and_their_order() {
+        let pod = |names: &[&str]| json!({"spec": {"containers": names.iter().map(|name| json!({"name": name})).collect::<Vec<_>>()}});
+        let table: [(&[&str], _); 3] = [
+            (&["a", "b"], None),
+            (&["b", "a"], Some("spec.containers[0].name")),
+            (&["a"], Some("spec.containers")),
+        ];
+        for (names, field) in table {
+            let mut causes = Vec::new();
+            validate_resize(&pod(&["a", "b"]), &pod(names), &mut causes);
             assert_eq!(causes.first().map(|cause| cause.field.as_str()), field);
         }
     }

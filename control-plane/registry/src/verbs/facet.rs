@@ -130,11 +130,14 @@ fn with_ephemeral(row: &Resource, old: &Value, body: &Value) -> Result<Value, St
 fn resized(old: &Value, body: &Value) -> Value {
     let mut new = with_claims(old, body, &[&["spec", "resources"]]);
     for list in ["/spec/containers", "/spec/initContainers"] {
-        for container in items_mut(&mut new, list) {
-            let Some(wanted) = items(body.pointer(list)).find(|c| c.get("name") == container.get("name"))
-            else {
-                continue;
-            };
+        let names =
+            |pod: &Value| items(pod.pointer(list)).map(|c| c.get("name").cloned()).collect::<Vec<_>>();
+        if names(old) != names(body) {
+            // Validation refuses it.
+            copy(body, &mut new, &["spec", list.trim_start_matches("/spec/")]);
+            continue;
+        }
+        for (container, wanted) in items_mut(&mut new, list).zip(items(body.pointer(list))) {
             copy(wanted, container, &["resources"]);
             copy(wanted, container, &["resizePolicy"]);
         }
