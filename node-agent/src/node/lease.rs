@@ -23,9 +23,11 @@ pub const NAMESPACE: &str = "kube-node-lease";
 pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     let work = async {
         let mut wait = limits::STATUS_RETRY_MIN;
+        let mut is_owned = false;
         loop {
-            let pause = match renew(&shared).await {
-                Ok(()) => {
+            let pause = match renew(&shared, is_owned).await {
+                Ok(has_owner) => {
+                    is_owned = has_owner;
                     wait = limits::STATUS_RETRY_MIN;
                     shared.options.lease_interval
                 }
@@ -41,7 +43,8 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(work).await;
 }
 
-async fn renew(shared: &Shared) -> Result<(), client::Error> {
+/// Answers whether the Lease belongs to the Node, so that it goes when that does.
+async fn renew(shared: &Shared, is_owned: bool) -> Result<bool, client::Error> {
     let name = &shared.options.node_name;
     let now = MicroTime(shared.clock.now());
     let duration = i32::try_from(shared.options.lease_duration.as_secs()).unwrap_or(i32::MAX);
@@ -51,19 +54,17 @@ async fn renew(shared: &Shared) -> Result<(), client::Error> {
         renew_time: Some(now),
         ..LeaseSpec::default()
     };
-    match shared.client.merge::<Lease>(NAMESPACE, name, &json!({"spec": spec})).await {
-        Err(error) if error.is_not_found() => {}
-        other => return other.map(|_| ()),
+    let mut patch = json!({"spec": spec});
+    // The first renewals may come before the Node is registered.
+    let owner = if is_owned { None } else { owner(shared).await };
+    if let Some(owner) = &owner {
+        patch["metadata"] = json!({"ownerReferences": [owner]});
     }
-    let owner = shared.client.get::<Node>("", name).await.ok().and_then(|node| {
-        Some(OwnerReference {
-            api_version: "v1".into(),
-            kind: "Node".into(),
-            name: name.clone(),
-            uid: node.metadata.uid?,
-            ..OwnerReference::default()
-        })
-    });
+    let has_owner = |lease: Lease| lease.metadata.owner_references.is_some_and(|all| !all.is_empty());
+    match shared.client.merge::<Lease>(NAMESPACE, name, &patch).await {
+        Err(error) if error.is_not_found() => {}
+        other => return other.map(has_owner),
+    }
     let lease = Lease {
         metadata: ObjectMeta {
             name: Some(name.clone()),
@@ -73,5 +74,16 @@ async fn renew(shared: &Shared) -> Result<(), client::Error> {
         },
         spec: Some(spec),
     };
-    shared.client.create(&lease).await.map(|_| ())
+    shared.client.create(&lease).await.map(has_owner)
+}
+
+async fn owner(shared: &Shared) -> Option<OwnerReference> {
+    let name = &shared.options.node_name;
+    Some(OwnerReference {
+        api_version: "v1".into(),
+        kind: "Node".into(),
+        name: name.clone(),
+        uid: shared.client.get::<Node>("", name).await.ok()?.metadata.uid?,
+        ..OwnerReference::default()
+    })
 }
