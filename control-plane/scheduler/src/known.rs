@@ -32,10 +32,17 @@ impl TryFrom<KubePod> for KnownPod {
 
     fn try_from(whole: KubePod) -> Result<Self, Self::Error> {
         let pod = Pod::read(&whole).ok_or("a pod has a name and a spec")?;
-        let ObjectMeta { namespace, name, uid, resource_version, .. } = whole.metadata;
+        let ObjectMeta { namespace, name, uid, resource_version, generation, .. } = whole.metadata;
         let mut conditions = whole.status.and_then(|status| status.conditions).into_iter().flatten();
         Ok(Self {
-            metadata: ObjectMeta { namespace, name, uid, resource_version, ..ObjectMeta::default() },
+            metadata: ObjectMeta {
+                namespace,
+                name,
+                uid,
+                resource_version,
+                generation,
+                ..ObjectMeta::default()
+            },
             pod,
             unscheduled: conditions
                 .find(|one| one.type_ == "PodScheduled" && one.status == "False")

@@ -160,6 +160,7 @@ fn changes(known: &KnownPod, report: &Report) -> Option<Value> {
         let since =
             said.and_then(|said| said.last_transition_time.clone()).unwrap_or_else(client::clock::time);
         status["conditions"] = json!([{"type": "PodScheduled", "status": "False", "reason": reason, "message": why, "lastTransitionTime": since}]);
+        status["conditions"][0]["observedGeneration"] = json!(known.metadata.generation);
     }
     if known.pod.nominated != report.nominated {
         status["nominatedNodeName"] = json!(Some(&report.nominated).filter(|name| !name.is_empty()));
