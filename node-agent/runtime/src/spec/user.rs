@@ -59,6 +59,8 @@ impl Accounts {
         for group in &security.supplemental_groups {
             user.groups.push(number(*group)?);
         }
+        // Otherwise a set-group-id program would rid a process of its group, and of what that group is denied (CVE-2023-25173).
+        user.groups.push(user.gid);
         user.groups.sort_unstable();
         user.groups.dedup();
         Ok(user)
@@ -140,10 +142,13 @@ mod tests {
     #[test]
     fn image_users_are_looked_up_in_the_image() {
         let user = resolve(Default::default(), "app").unwrap();
-        assert_eq!(user, User { uid: 1000, gid: 1001, groups: vec![10], home: "/home/app".into() });
+        assert_eq!(user, User { uid: 1000, gid: 1001, groups: vec![10, 1001], home: "/home/app".into() });
         assert_eq!(resolve(Default::default(), "app:wheel").unwrap().gid, 10);
         assert_eq!(resolve(Default::default(), "").unwrap().uid, 0);
-        assert_eq!(resolve(Default::default(), "4711").unwrap(), User { uid: 4711, ..User::default() });
+        assert_eq!(
+            resolve(Default::default(), "4711").unwrap(),
+            User { uid: 4711, groups: vec![0], ..User::default() }
+        );
         assert!(resolve(Default::default(), "nobody-here").is_err());
     }
 
@@ -157,6 +162,6 @@ mod tests {
             ..Default::default()
         };
         let user = resolve(security, "root").unwrap();
-        assert_eq!((user.uid, user.gid, user.groups), (1000, 7, vec![42]));
+        assert_eq!((user.uid, user.gid, user.groups), (1000, 7, vec![7, 42]));
     }
 }
