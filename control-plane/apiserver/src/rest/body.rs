@@ -169,8 +169,14 @@ fn judged(decoded: schema::Decoded, validation: FieldValidation) -> Result<Decod
     }
 }
 
-/// Decodes a patch in YAML.
-pub fn yaml_patch(body: &[u8], validation: FieldValidation) -> Result<Decoded, Status> {
+/// Decodes what is applied, which is YAML. Most clients send JSON, which is read faster; but a brace may also begin YAML
+/// with comments, bare words or a comma at the end.
+pub fn apply_patch(body: &[u8], validation: FieldValidation) -> Result<Decoded, Status> {
+    if body.trim_ascii_start().starts_with(b"{")
+        && let Ok(decoded) = schema::parse_json(body)
+    {
+        return judged(decoded, validation);
+    }
     let refused = "error strict decoding YAML: error converting YAML to JSON: ";
     yaml(body, validation, refused, |why| Status::bad_request(format!("error decoding YAML: {why}")))
 }
@@ -254,6 +260,19 @@ mod tests {
         let expect = json!({"a": {"b": [1, true, "x"]}});
         assert_eq!(with("application/json; charset=utf-8", r#"{"a":{"b":[1,true,"x"]}}"#).unwrap(), expect);
         assert_eq!(with("application/yaml", "a:\n  b: [1, yes, x]\n").unwrap(), expect);
+    }
+
+    #[test]
+    fn what_is_applied_may_be_yaml_that_looks_like_json() {
+        let applied = |body: &str| apply_patch(body.as_bytes(), FieldValidation::Strict).map(|d| d.value);
+        for body in
+            [r#"{"a": [{"b": 1}]}"#, "{\n\t\t\"a\": [{\n\t\t\t\"b\": 1,\n\t\t}],\n\t}", "{a: [{b: 1}]} # why"]
+        {
+            assert_eq!(applied(body).unwrap(), json!({"a": [{"b": 1}]}), "{body}");
+        }
+        for body in ["{", r#"{"a": 1, "a": 2}"#, r#"{"a": 1, "a": 2,}"#, &r#"{"a":"#.repeat(100_000)] {
+            assert_eq!(applied(body).unwrap_err().code, 400);
+        }
     }
 
     #[test]

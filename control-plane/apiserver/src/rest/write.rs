@@ -108,11 +108,7 @@ fn read_patch(
             if context.query.get("fieldManager").unwrap_or_default().is_empty() {
                 return Err(invalid_options(Cause::required("fieldManager", "is required for apply patch")));
             }
-            let decoded = if bytes.trim_ascii_start().starts_with(b"{") {
-                json()
-            } else {
-                body::yaml_patch(bytes, options.field_validation)
-            }?;
+            let decoded = body::apply_patch(bytes, options.field_validation)?;
             (PatchBody::Apply { object: decoded.value, force: force.unwrap_or(false) }, decoded.warnings)
         }
         _ => {
