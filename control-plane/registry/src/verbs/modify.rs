@@ -102,6 +102,8 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
             && !is_finished
             && write.is_up_to_date(current, &old).await?
         {
+            // People try a new policy by writing what exists once more.
+            write.judge(Some(&old), mutated).await?;
             warnings.extend(self.said.take());
             let json = core.show(row, facet, current.json.clone()).await?;
             return Ok(Attempt::Unchanged(Written { json, warnings, created: false }));

@@ -63,6 +63,17 @@ async fn a_validating_policy_refuses_warns_and_explains() {
 }
 
 #[tokio::test]
+async fn an_update_that_changes_nothing_is_judged_too() {
+    let world = world().await;
+    world.create("configmaps", config_map("older", json!({}))).await.unwrap();
+    let spec = json!({"validations": [{"expression": "false"}]});
+    bind(&world, "validating", "never", spec, json!({"validationActions": ["Deny"]})).await;
+    let same = world.get("configmaps", "older").await.unwrap();
+    let refused = world.update("configmaps", same).await.unwrap_err();
+    assert!(refused.message.ends_with("failed expression: false"), "{}", refused.message);
+}
+
+#[tokio::test]
 async fn parameters_conditions_and_selectors_say_where_a_policy_holds() {
     let world = world().await;
     world
