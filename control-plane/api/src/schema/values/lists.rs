@@ -8,8 +8,8 @@ use serde_json::{Map, Value};
 use super::{ListKind, Node, Path};
 use crate::status::Cause;
 
-/// The items of a list as they were before an update, by what makes each the same one: keys in maps, the value in sets. Other
-/// lists are judged as a whole.
+/// The items of a list as they were before an update, by the keys that make each the same one. Lists without keys, sets too,
+/// are judged as a whole, as upstream judges them.
 pub(super) struct Before<'a> {
     kind: &'a ListKind,
     items: &'a [Value],
@@ -26,12 +26,9 @@ impl<'a> Before<'a> {
 
     /// What the item at this place was before.
     pub(super) fn of(&self, at: usize, item: &Value) -> Option<&'a Value> {
-        let is_same = |other: &&Value| match self.kind {
-            ListKind::Atomic => false,
-            ListKind::Set => *other == item,
-            ListKind::Map { keys } => keys.iter().all(|key| other.get(key) == item.get(key)),
-        };
-        if self.items.is_empty() || *self.kind == ListKind::Atomic {
+        let ListKind::Map { keys } = self.kind else { return None };
+        let is_same = |other: &&Value| keys.iter().all(|key| other.get(key) == item.get(key));
+        if self.items.is_empty() {
             return None;
         }
         self.items.get(at).filter(is_same).or_else(|| {

@@ -108,6 +108,16 @@ fn what_an_update_leaves_alone_is_not_judged_again() {
 }
 
 #[test]
+fn a_set_that_changes_is_judged_as_a_whole() {
+    let schema = json!({"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "string", "maxLength": 1}});
+    assert_eq!(faults(&schema, json!(["long"]), Some(json!(["long"]))), [""; 0]);
+    assert_eq!(
+        faults(&schema, json!(["long", "x"]), Some(json!(["long"]))),
+        ["spec[0]: Too long: may not be more than 1 byte"]
+    );
+}
+
+#[test]
 fn numbers_and_nulls_fit_where_json_lets_them() {
     assert_eq!(faults(&json!({"type": "integer"}), json!(1.0), None), [""; 0]);
     assert_eq!(faults(&json!({"type": "number"}), json!(1), None), [""; 0]);
