@@ -65,9 +65,12 @@ fn write(operation: &Operation, resource: &ResourceDoc<'_>, schemas: &mut Schema
         "tags": [operation.tag],
         "description": operation.description,
         "operationId": operation.id,
-        "parameters": operation.parameters.iter().map(|p| parameter(p)).collect::<Vec<_>>(),
         "responses": responses(operation, resource, schemas),
     });
+    // Go's types do not write an empty list, so a document with one would change when it is read and written again.
+    if !operation.parameters.is_empty() {
+        out["parameters"] = operation.parameters.iter().map(|p| parameter(p)).collect();
+    }
     extend(&mut out, operation);
     if let Some(body) = request_body(operation, resource, schemas) {
         out["requestBody"] = body;

@@ -81,6 +81,11 @@ fn version_3_has_what_explain_looks_for() {
 }
 
 #[test]
+fn version_3_has_no_empty_lists() {
+    assert!(!v3::group_document(&[deployments()]).to_string().contains(":[]"));
+}
+
+#[test]
 fn a_subresource_of_another_kind_says_so() {
     let document = v3::group_document(&[deployments()]);
     let scale = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}/scale"]["get"];
