@@ -1,14 +1,28 @@
-//! Bodies that have their time: who reads or sends too slowly does not hold a place for ever.
+//! Requests and bodies that have their time: who reads or sends too slowly does not hold a place for ever.
 
 use std::{
     pin::Pin,
     task::{Context, Poll},
+    time::Duration,
 };
 
+use api::Status;
 use http_body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, Sleep};
 
-use crate::reply::BoxError;
+use crate::{limits, reply::BoxError};
+
+/// How long a request may take that has this parameter `timeout`. A client can shorten the server's limit, not lengthen it.
+pub fn allotted(timeout: Option<&str>) -> Result<Duration, Status> {
+    let Some(text) = timeout.filter(|text| !text.is_empty()) else { return Ok(limits::REQUEST_TIMEOUT) };
+    let nanoseconds = api::duration::parse(text).ok_or_else(|| {
+        Status::bad_request(format!(
+            "invalid timeout specified in the request URL - time: invalid duration {text:?}"
+        ))
+    })?;
+    let asked = u64::try_from(nanoseconds).ok().filter(|n| *n > 0).map(Duration::from_nanos);
+    Ok(asked.unwrap_or(Duration::MAX).min(limits::REQUEST_TIMEOUT))
+}
 
 /// A body that fails at its deadline, and holds a place until it is dropped.
 pub struct Timed<P, B> {
@@ -52,13 +66,22 @@ impl<P: Unpin, B: Body<Error: Into<BoxError>> + Unpin> Body for Timed<P, B> {
 
 #[cfg(test)]
 mod tests {
-    use std::{sync::Arc, time::Duration};
+    use std::sync::Arc;
 
     use bytes::Bytes;
     use futures::{StreamExt as _, stream};
     use http_body_util::{BodyExt as _, StreamBody};
 
     use super::*;
+
+    #[test]
+    fn a_client_can_only_shorten_its_time() {
+        assert_eq!(allotted(Some("1.5s")).unwrap(), Duration::from_millis(1500));
+        for timeout in [None, Some(""), Some("0s"), Some("-1s"), Some("24h")] {
+            assert_eq!(allotted(timeout).unwrap(), limits::REQUEST_TIMEOUT, "{timeout:?}");
+        }
+        assert_eq!(allotted(Some("5")).unwrap_err().code, 400);
+    }
 
     #[tokio::test]
     async fn who_is_too_slow_loses_the_body_and_its_place() {

@@ -25,7 +25,6 @@ use crate::{
     flow_control::{Classification, FlowControl},
     grpc,
     inflight::Inflight,
-    limits,
     membership::Membership,
     metrics::Metrics,
     options::Options,
@@ -242,12 +241,13 @@ impl Gateway {
         if context.who.is_anonymous() && !is_open {
             return Err(unauthorized());
         }
+        let long = what.is_long_running();
+        let allotted = crate::deadline::allotted(context.query.get("timeout").filter(|_| !long))?;
         let seats = self.flow_control.enter(&self.registry, class, &context.who, what).await?;
         if is_open {
             return Ok(present(context, Box::pin(discovery::serve(context)).await?));
         }
         entry.authorized(self.authorizer.authorize(&context.who, what).await)?;
-        let long = what.is_long_running();
         let elsewhere = aggregation::elsewhere(&self.registry, &what.path);
         // A watch has its seat until it begins. Nobody knows when another server lets it begin.
         let seats = seats.filter(|_| !(long && elsewhere.is_some()));
@@ -265,7 +265,7 @@ impl Gateway {
         if long {
             return work.await;
         }
-        let deadline = tokio::time::Instant::now() + limits::REQUEST_TIMEOUT;
+        let deadline = tokio::time::Instant::now() + allotted;
         match tokio::time::timeout_at(deadline, work).await {
             Ok(answer) => answer.map(|answer| reply::until(deadline, seats, answer)),
             Err(_) => Err(Status::timeout("request did not complete within the allotted timeout")),
