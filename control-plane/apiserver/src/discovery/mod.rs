@@ -42,6 +42,7 @@ pub async fn serve(context: &Context) -> Result<Response, Status> {
         ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(context).await),
         ["version"] => Ok(reply::json(200, &version())),
         ["metrics"] => Ok(metrics(context)),
+        ["metrics", "slis"] => Ok(health::indicators(context).await),
         ["api"] => aggregated::or(context, groups::core_versions, true),
         ["apis"] => {
             aggregation::catch_up(&context.gateway).await;
@@ -84,6 +85,7 @@ fn paths(context: &Context) -> Vec<String> {
         ["/api", "/api/v1", "/apis", "/healthz", "/livez", "/metrics", "/openapi/v2"]
             .into_iter()
             .chain([
+                "/metrics/slis",
                 "/openapi/v3",
                 "/openid/v1/jwks",
                 "/readyz",

@@ -90,13 +90,24 @@ async fn what_cannot_be_understood_is_refused_with_upstreams_codes() {
 }
 
 #[tokio::test]
+async fn health_checks_are_metrics_too() {
+    let cluster = Cluster::start().await;
+    let answer = cluster.admin().await.get("/metrics/slis").await;
+    let text = String::from_utf8_lossy(&answer.body);
+    assert!(text.contains("kubernetes_healthcheck{name=\"store\",type=\"readyz\"} 1\n"), "{text}");
+    assert!(!text.contains("name=\"store\",type=\"livez\""), "{text}");
+}
+
+#[tokio::test]
 async fn who_has_no_credentials_gets_health_only() {
     let cluster = Cluster::start().await;
     let mut nobody = cluster.without_certificate().await;
-    for open in ["/healthz", "/livez", "/readyz", "/version", "/readyz?verbose"] {
+    for open in ["/healthz", "/livez", "/readyz", "/version", "/readyz?verbose", "/readyz/etcd"] {
         assert_eq!(nobody.get(open).await.code, 200, "{open}");
     }
-    for closed in ["/api", "/apis", "/metrics", "/openapi/v2", "/api/v1/pods", "/", "/healthzx"] {
+    for closed in
+        ["/api", "/apis", "/metrics", "/metrics/slis", "/openapi/v2", "/api/v1/pods", "/", "/healthzx"]
+    {
         let answer = nobody.get(closed).await;
         assert_eq!((answer.code.as_u16(), answer.message().as_str()), (401, "Unauthorized"), "{closed}");
     }
