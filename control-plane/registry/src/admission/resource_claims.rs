@@ -91,7 +91,10 @@ fn status_rights(request: &Request<'_>, old: &Value, new: &Value) -> Vec<Cause> 
         if !(is_there && may("associated-node:") || may("arbitrary-node:")) {
             let verb = if is_there { "associated-node:update" } else { "arbitrary-node:update" };
             let why = format!(
-                "changing status.devices requires resource=\"resourceclaims/driver\", verb=\"{verb}\" permission for {driver}"
+                "changing status.devices requires resource=\"resourceclaims/driver\", verb=\"{verb}\" permission: \
+                 resourceclaims.{GROUP} {driver:?} is forbidden: User {:?} cannot {verb} resource \"resourceclaims/driver\" \
+                 in API group {GROUP:?} in the namespace {:?}",
+                request.caller.user, request.namespace
             );
             causes.push(Cause::forbidden("status.devices", &why));
         }
