@@ -13,6 +13,7 @@
 //! | `loadbalancer` | addresses of Services of type LoadBalancer, of the nodes or from pools; statuses of Ingresses and Gateways |
 //! | `namespace` | the content of namespaces that end |
 //! | `certificates` | approval and signatures of requests for certificates of the cluster |
+//! | `bootstraptoken` | signatures of `cluster-info`, and tokens that have expired |
 //! | `serviceaccount` | the default account and root certificate of each namespace |
 //! | `nodelifecycle` | conditions, taints and pods of nodes that fall silent |
 //! | `nodedeparture` | the Nodes of machines that leave |
@@ -42,6 +43,7 @@
 
 mod attachdetach;
 mod bare;
+mod bootstraptoken;
 mod certificates;
 mod claim;
 mod clusterrole;

@@ -76,6 +76,7 @@ fn start(env: &Environment) {
     crate::namespace::start(env);
     crate::serviceaccount::start(env);
     crate::certificates::start(env);
+    crate::bootstraptoken::start(env);
     crate::nodelifecycle::start(env);
     crate::nodedeparture::start(env);
     crate::nodeipam::start(env);
