@@ -414,8 +414,14 @@ impl Agent {
             dns.run(ending).await;
             ("cluster DNS", Ok(()))
         });
+        let health = proxy::Health::default();
+        let serving = health.clone().serve(options.name.clone(), informers.clone(), stop.clone());
+        parts.spawn(async move {
+            serving.await;
+            ("the health of the service proxy", Ok(()))
+        });
         for proxy in options.proxies() {
-            let (of, ending) = (informers.clone(), stop.clone());
+            let (proxy, of, ending) = (proxy.reporting_to(health.clone()), informers.clone(), stop.clone());
             parts.spawn(async move {
                 proxy.run(of, ending).await;
                 ("the service proxy", Ok(()))
@@ -429,7 +435,7 @@ impl Agent {
         let of = ingress::Options {
             address: options.wildcard(),
             ports: options.ingress_ports,
-            reserved: vec![options.port],
+            reserved: vec![options.port, proxy::HEALTH_PORT],
             trusted_proxies: ingress::TrustedProxies {
                 ranges: options.ingress_trusted_proxies.clone(),
                 use_proxy_protocol: options.ingress_proxy_protocol,
@@ -446,7 +452,7 @@ impl Agent {
         });
         let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
         parts.spawn(async move {
-            network::load_balancer::run(name, of, ending).await;
+            network::load_balancer::run(name, of, health, ending).await;
             ("load balancers", Ok(()))
         });
         let (enforcer, of, ending) = (Enforcer::new(options.policy()), informers.clone(), stop.clone());

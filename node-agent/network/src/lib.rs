@@ -16,6 +16,8 @@ pub mod pod;
 #[cfg(feature = "proxy")]
 pub mod policy;
 #[cfg(feature = "proxy")]
+mod probes;
+#[cfg(feature = "proxy")]
 pub mod proxy;
 #[cfg(test)]
 #[cfg(feature = "proxy")]

@@ -19,3 +19,18 @@ pub const LOAD_RETRY_MAX: Duration = Duration::from_secs(30);
 pub const CONNTRACK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest datagram that netlink sends in a list; the kernel stops at this size.
 pub const NETLINK_DATAGRAM_BYTES_MAX: usize = 32 * 1024;
+/// Health checks that one port answers at once; further ones wait in the kernel's backlog.
+#[cfg(feature = "proxy")]
+pub const HEALTH_CHECKS_MAX: usize = 64;
+/// Time that one health check may take.
+#[cfg(feature = "proxy")]
+pub const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes that are read of its request.
+#[cfg(feature = "proxy")]
+pub const HEALTH_CHECK_BYTES_MAX: u64 = 8 * 1024;
+/// Wait before a port that is taken, or has failed, is tried again.
+#[cfg(feature = "proxy")]
+pub const LISTEN_RETRY: Duration = Duration::from_secs(1);
+/// How long the rules of services may be behind before the node counts as unhealthy; kube-proxy's default.
+#[cfg(feature = "proxy")]
+pub const RULES_BEHIND_MAX: Duration = Duration::from_secs(60);

@@ -14,11 +14,3 @@ pub const ADDRESS_LIFETIME: Duration = Duration::from_secs(3);
 pub const ANNOUNCEMENTS: u32 = 8;
 /// Rounds between later announcements. They mend what neighbours learned while two nodes had the address.
 pub const ANNOUNCEMENT_ROUNDS: u32 = 20;
-/// Health checks that one port answers at once; further ones wait in the kernel's backlog.
-pub const HEALTH_CHECKS_MAX: usize = 64;
-/// Time that one health check may take.
-pub const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes that are read of its request.
-pub const HEALTH_CHECK_BYTES_MAX: u64 = 8 * 1024;
-/// Wait before a port that is taken, or has failed, is tried again.
-pub const LISTEN_RETRY: Duration = Duration::from_secs(1);

@@ -27,13 +27,15 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::plan::Plan;
+use crate::proxy::Health;
 
 /// Works for the node of this name until shutdown, and then gives its addresses up.
 #[boxed]
-pub async fn run(node_name: String, informers: Informers, shutdown: CancellationToken) {
+pub async fn run(node_name: String, informers: Informers, proxies: Health, shutdown: CancellationToken) {
     let (plans, current) = watch::channel(Plan::default());
-    let planned =
-        async { tokio::join!(follow(&node_name, &informers, plans), health::serve(current.clone())) };
+    let planned = async {
+        tokio::join!(follow(&node_name, &informers, plans), health::serve(current.clone(), proxies))
+    };
     tokio::join!(shutdown.run_until_cancelled(planned), speaker::run(current.clone(), &shutdown));
 }
 

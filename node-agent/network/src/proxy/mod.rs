@@ -31,7 +31,7 @@
 //! A proxy serves one address family; a node with both runs two. After a transaction, UDP flows that lead to an endpoint
 //! that is gone are deleted from connection tracking (see [`flows`]).
 //!
-//! Health check node ports are answered by [`crate::load_balancer`].
+//! [`Health`] tells whether the rules keep up. Health check node ports are answered by [`crate::load_balancer`].
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -47,9 +47,11 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 pub mod flows;
+mod health;
 pub mod nft;
 pub mod plan;
 
+pub use health::{HEALTH_PORT, Health};
 pub use plan::Desired;
 
 use crate::{Family, conntrack};
@@ -95,17 +97,23 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 pub struct Proxy {
     options: Options,
     loader: Arc<dyn Loader>,
+    health: Health,
 }
 
 impl Proxy {
     /// A proxy that writes through the `nft` program.
     pub fn new(options: Options) -> Self {
-        Self { options, loader: Arc::new(nft::Program) }
+        Self::with_loader(options, Arc::new(nft::Program))
     }
 
     /// A proxy that writes elsewhere, for tests.
     pub fn with_loader(options: Options, loader: Arc<dyn Loader>) -> Self {
-        Self { options, loader }
+        Self { options, loader, health: Health::default() }
+    }
+
+    /// The same, telling there how it is doing.
+    pub fn reporting_to(self, health: Health) -> Self {
+        Self { health, ..self }
     }
 
     /// Follows services and endpoints until shutdown. The rules stay, so that traffic flows while the agent is
@@ -141,8 +149,10 @@ impl Proxy {
         let mut cleaned: Option<flows::Udp> = None;
         let mut retry = RETRY_MIN;
         loop {
+            self.health.loading(self.options.family());
             let failed = !self.apply(&planner, &mut applied).await;
             if let Some(applied) = &applied {
+                self.health.loaded(self.options.family());
                 self.delete_stale_flows(&applied.udp, &mut cleaned).await;
             }
             retry = if failed { (retry * 2).min(RETRY_MAX) } else { RETRY_MIN };
