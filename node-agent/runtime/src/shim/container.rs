@@ -320,6 +320,9 @@ impl Shim {
         let oom_killed = exit_code != 0 && self.cgroups.was_oom_killed(&container.wish.cgroup);
         // With a process namespace of its own nothing is left; in a shared one something may be.
         self.cgroups.kill(&container.wish.cgroup);
+        if let Err(error) = self.cgroups.lift_quota(&container.wish.cgroup) {
+            tracing::warn!(%error, "a container that ended keeps its CPU quota");
+        }
         if container.outputs.get() > 0 {
             // Whoever still holds a pipe is no longer this container.
             let _ = tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, container.drained.notified()).await;

@@ -236,6 +236,11 @@ impl Layout {
         }
     }
 
+    /// Takes the CPU quota from the group of a container that has ended. Version 1 refuses a pod a quota below that of any of its groups.
+    pub fn lift_quota(&self, group: &str) -> Result<()> {
+        self.update(group, &Resources { cpu_quota: -1, ..Resources::default() })
+    }
+
     /// Changes the limits of a group; what is zero or empty in `resources` stays as it is.
     pub fn update(&self, group: &str, resources: &Resources) -> Result<()> {
         let settings =
