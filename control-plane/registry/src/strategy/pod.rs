@@ -401,6 +401,15 @@ mod tests {
     }
 
     #[test]
+    fn a_negative_grace_period_becomes_one_second() {
+        for (asked, kept) in [(-5, 1), (0, 0)] {
+            let mut pod = json!({"spec": {"terminationGracePeriodSeconds": asked}});
+            Pod.defaults(&mut pod);
+            assert_eq!(pod["spec"]["terminationGracePeriodSeconds"], kept);
+        }
+    }
+
+    #[test]
     fn a_pod_that_nobody_runs_needs_no_grace() {
         let pod = |node: &str, phase: &str| json!({"spec": {"nodeName": node}, "status": {"phase": phase}});
         assert_eq!(Pod.grace(&pod("", "Pending"), Some(60)), Grace::None);

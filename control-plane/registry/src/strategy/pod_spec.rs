@@ -33,6 +33,11 @@ pub(crate) fn defaults(spec: &mut Value) {
 /// Fields of pods that templates do not have by default.
 pub(crate) fn pod_only_defaults(spec: &mut Value) {
     set_default(spec, &["enableServiceLinks"], true);
+    if let Some(grace) = spec.get_mut("terminationGracePeriodSeconds")
+        && grace.as_i64().is_some_and(|seconds| seconds < 0)
+    {
+        *grace = 1.into();
+    }
     let host_network = spec.get("hostNetwork") == Some(&Value::Bool(true));
     for list in ["/initContainers", "/containers"] {
         items_mut(spec, list).for_each(|container| container::pod_defaults(container, host_network));
