@@ -14,7 +14,7 @@ use kontiki::{
     join::node,
     program,
 };
-use nix::sched::{CloneFlags, setns};
+use nix::sched::{CloneFlags, setns, unshare};
 
 use crate::join::{AGENT_DIR, Join};
 
@@ -77,6 +77,7 @@ impl Agent {
         }
         if let Some(namespace) = &options.network_namespace {
             enter(namespace)?;
+            take_host_name(&options.name)?;
         }
         if clean_up {
             return Ok(program::block_on(agent::clean_up(options))??);
@@ -123,4 +124,14 @@ pub fn enter(namespace: &Path) -> anyhow::Result<()> {
         File::open(namespace).with_context(|| format!("opening the namespace {}", namespace.display()))?;
     setns(file, CloneFlags::CLONE_NEWNET)
         .with_context(|| format!("entering the namespace {}", namespace.display()))
+}
+
+/// A node that shares its machine has a host name of its own, which its pods on the host's network show.
+fn take_host_name(name: &str) -> anyhow::Result<()> {
+    if name.is_empty() {
+        return Ok(());
+    }
+    unshare(CloneFlags::CLONE_NEWUTS)
+        .and_then(|()| nix::unistd::sethostname(name))
+        .with_context(|| format!("taking the host name {name}"))
 }
