@@ -56,8 +56,24 @@ javascript_client() {
 		mv "$dir/node.part" "$dir/node"
 }
 
+# Go and client-go as Debian 13 packages them, from the mirror that this machine uses. They are unpacked, not installed.
+go_client() {
+	local work=$dir/go.part mirror
+	mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' 'Label: Debian' | head -n 1)
+	local apt=(apt-get -q -y -o "Dir::State=$work" -o "Dir::State::status=$work/status" -o "Dir::Cache=$work"
+		-o "Dir::Etc::SourceList=$work/sources.list" -o Dir::Etc::SourceParts=- -o APT::Sandbox::User="$(id -un)")
+	rm -rf "$work"
+	mkdir -p "$work/lists/partial" "$work/archives/partial" && touch "$work/status" &&
+		echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror trixie main" >"$work/sources.list" &&
+		"${apt[@]}" update &&
+		"${apt[@]}" install --download-only --no-install-recommends golang-go golang-k8s-client-go-dev &&
+		find "$work/archives" -name 'golang-*.deb' -print0 | xargs -0 -I{} dpkg-deb -x {} "$work/root" &&
+		mv "$work/root/usr" "$dir/go" && rm -rf "$work"
+}
+
 type -P etcd >/dev/null || bring etcd "$dir/usr/bin/etcd" etcd
 bring "helm and kubectl" "$dir/usr/bin/helm" helm
 bring "the Python client of Kubernetes" "$dir/python" python_client
 bring "the JavaScript client of Kubernetes" "$dir/node" javascript_client
+bring "Go and client-go" "$dir/go" go_client
 rm -f "$dir/log"

@@ -21,6 +21,7 @@ fn other_clients_are_at_home() -> anyhow::Result<()> {
         &[
             ("the Python client", python),
             ("the JavaScript client", javascript),
+            ("client-go", go),
             ("a chart is installed, changed and removed by Helm", helm),
         ],
     )
@@ -50,6 +51,21 @@ fn javascript(cluster: &Cluster) -> anyhow::Result<()> {
     }
     let packages = peer("node/node_modules").context("it was there")?;
     run(cluster, Command::new("node").arg(tours().join("tour.mjs")).env("NODE_PATH", packages))?;
+    Ok(())
+}
+
+fn go(cluster: &Cluster) -> anyhow::Result<()> {
+    if missing(&[Need::Peer("go")]) {
+        return Ok(());
+    }
+    let packages = peer("go").context("it was there")?;
+    let mut go = Command::new(packages.join("lib/go/bin/go"));
+    // Without optimisation client-go compiles in half the time. The cache spares later runs all of it.
+    go.args(["run", "-gcflags=all=-N -l -dwarf=false"]).arg(tours().join("tour.go"));
+    go.env("GOPATH", packages.join("share/gocode"))
+        .env("GOCACHE", packages.join("cache"))
+        .env_remove("GOROOT");
+    run(cluster, go.envs([("GO111MODULE", "off"), ("CGO_ENABLED", "0"), ("GOFLAGS", "")]))?;
     Ok(())
 }
 
