@@ -25,16 +25,37 @@ pub fn json(object: &Value, patch: &Value) -> Result<Value, Status> {
     copies_are_bounded(object, &operations)?;
     nesting_is_bounded(&operations)?;
     let mut result = object.clone();
-    json_patch::patch(&mut result, &operations).map_err(|why| {
-        Status::failure(
-            Reason::Invalid,
-            format!("the server rejected our request due to an error in our request: {why}"),
-        )
-    })?;
+    for (index, operation) in operations.0.into_iter().enumerate() {
+        apply_one(&mut result, operation).map_err(|mut why| {
+            why.operation = index;
+            Status::failure(
+                Reason::Invalid,
+                format!("the server rejected our request due to an error in our request: {why}"),
+            )
+        })?;
+    }
     if !is_shallow(&result, NESTING_MAX) {
         return Err(too_deep());
     }
     Ok(result)
+}
+
+/// Unlike the RFC, Kubernetes takes a field that an object lacks for null: it can be replaced, and tested for. Sidecars of storage drivers and
+/// many webhooks rely on that.
+fn apply_one(
+    object: &mut Value,
+    operation: json_patch::PatchOperation,
+) -> Result<(), json_patch::PatchError> {
+    use json_patch::{AddOperation, PatchOperation as Op};
+    let path = operation.path();
+    let parent = path.parent().and_then(|parent| object.pointer(parent.as_str()));
+    let is_absent = parent.is_some_and(Value::is_object) && object.pointer(path.as_str()).is_none();
+    let operation = match operation {
+        Op::Replace(op) if is_absent => Op::Add(AddOperation { path: op.path, value: op.value }),
+        Op::Test(op) if is_absent && op.value.is_null() => return Ok(()),
+        other => other,
+    };
+    json_patch::patch(object, &[operation])
 }
 
 /// How deep an object may be nested: somewhat less than what is read again.
@@ -109,6 +130,16 @@ mod tests {
         let patch = json!([{"op": "test", "path": "/a", "value": 1}, {"op": "replace", "path": "/a", "value": 2},
             {"op": "add", "path": "/b/-", "value": "y"}]);
         assert_eq!(json(&json!({"a": 1, "b": ["x"]}), &patch).unwrap(), json!({"a": 2, "b": ["x", "y"]}));
+    }
+
+    #[test]
+    fn a_field_that_is_absent_counts_as_null() {
+        let patch = json!([{"op": "test", "path": "/a/b", "value": null}, {"op": "replace", "path": "/a/c", "value": 2}]);
+        assert_eq!(json(&json!({"a": {}}), &patch).unwrap(), json!({"a": {"c": 2}}));
+        for (op, path) in [("replace", "/none/c"), ("replace", "/list/0"), ("remove", "/c"), ("test", "/c")] {
+            let patch = json!([{"op": op, "path": path, "value": 2}]);
+            assert_eq!(json(&json!({"list": []}), &patch).unwrap_err().code, 422, "{op} {path}");
+        }
     }
 
     #[test]
