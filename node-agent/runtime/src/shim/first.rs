@@ -29,6 +29,7 @@ use serde_json::{Value, json};
 
 use super::io::pipe;
 use super::labels::Transition;
+use super::overmounts::Overmounts;
 use super::process::{Process, close_all_but};
 use super::propagation::Propagation;
 use super::users::Entrance;
@@ -47,6 +48,7 @@ pub struct First {
     filter: Option<Filter>,
     has_terminal: bool,
     propagation: Propagation,
+    overmounts: Rc<Overmounts>,
     users: Option<Rc<Entrance>>,
     joining: Option<Rc<Joining>>,
 }
@@ -71,7 +73,7 @@ pub struct Plan {
 impl Plan {
     /// For a container with this specification. `proc_of` makes `/proc` of the process namespace at a path, and answers where it is.
     pub fn of(
-        document: Value,
+        mut document: Value,
         users: Option<&Users>,
         proc_of: impl FnOnce(&Path) -> Result<PathBuf>,
     ) -> Result<Self> {
@@ -80,6 +82,7 @@ impl Plan {
         let transition = process.transition()?.map(Rc::new);
         let filter = filter_of(&document)?;
         let has_terminal = document["process"]["terminal"].as_bool().unwrap_or(false);
+        let overmounts = Rc::new(Overmounts::take_from(&mut document)?);
         let propagation = Propagation::of(&document);
         let users = users.map(|users| Entrance::open(users, true)).transpose()?.map(Rc::new);
         let joined = joined_namespace(&document);
@@ -93,7 +96,16 @@ impl Plan {
             }
         };
         Ok(Self {
-            first: First { process, transition, filter, has_terminal, propagation, users, joining },
+            first: First {
+                process,
+                transition,
+                filter,
+                has_terminal,
+                propagation,
+                overmounts,
+                users,
+                joining,
+            },
             document: for_library(document, procfs.as_deref()),
             successor,
         })
@@ -151,7 +163,7 @@ fn for_library(mut document: Value, procfs: Option<&Path>) -> Value {
 impl Executor for First {
     fn exec(&self, _: &Spec) -> std::result::Result<(), ExecutorError> {
         let labelled = self.transition.as_deref().map_or(Ok(()), Transition::request);
-        let begun = labelled.and_then(|()| self.propagation.apply()).and_then(|()| match &self.joining {
+        let begun = labelled.and_then(|()| match &self.joining {
             None => self.run(),
             Some(joining) => self.start_inside(joining),
         });
@@ -166,8 +178,10 @@ impl Executor for First {
         std::process::exit(code);
     }
 
+    /// The library calls this inside the new root, before it says that the container is created. So nobody sees the mounts unfinished.
     fn validate(&self, _: &Spec) -> std::result::Result<(), ExecutorValidationError> {
-        Ok(())
+        let mounted = self.propagation.apply().and_then(|()| self.overmounts.apply());
+        mounted.map_err(|error| ExecutorValidationError::ArgValidationError(error.chain()))
     }
 }
 

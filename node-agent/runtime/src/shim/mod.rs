@@ -19,6 +19,7 @@ mod first;
 mod io;
 mod labels;
 mod log;
+mod overmounts;
 mod pause;
 mod process;
 mod procfs;

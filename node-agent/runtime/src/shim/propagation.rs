@@ -28,11 +28,8 @@ impl Propagation {
     /// What a specification asks for.
     pub fn of(document: &Value) -> Self {
         let mounts = document["mounts"].as_array().into_iter().flatten();
-        let wishes = mounts.filter_map(|mount| {
-            let options = mount["options"].as_array()?;
-            let (_, how) = OPTIONS.iter().find(|(name, _)| options.iter().any(|option| option == name))?;
-            Some((PathBuf::from(mount["destination"].as_str()?), *how))
-        });
+        let wishes =
+            mounts.filter_map(|mount| Some((PathBuf::from(mount["destination"].as_str()?), wished(mount)?)));
         Self(wishes.collect())
     }
 
@@ -40,6 +37,12 @@ impl Propagation {
     pub fn apply(&self) -> Result<()> {
         self.0.iter().try_for_each(|(path, how)| apply(path, *how))
     }
+}
+
+/// How one mount of a specification is to spread, if it says so.
+pub fn wished(mount: &Value) -> Option<MountPropagationFlags> {
+    let options = mount["options"].as_array()?;
+    OPTIONS.iter().find(|(name, _)| options.iter().any(|option| option == name)).map(|(_, how)| *how)
 }
 
 fn apply(path: &Path, how: MountPropagationFlags) -> Result<()> {

@@ -112,9 +112,6 @@ impl Request<'_> {
             "readonlyPaths": readonly,
             "devices": mounts::devices(self.config, security.privileged)?,
         });
-        if let Some(propagation) = mounts::root_propagation(self.config) {
-            linux["rootfsPropagation"] = json!(propagation);
-        }
         let bounding = process["capabilities"]["bounding"].as_array().into_iter().flatten();
         let bounding: Vec<String> = bounding.filter_map(|name| name.as_str().map(String::from)).collect();
         if let Some(profile) = seccomp::document(&security, &bounding)? {

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use proto::cri::{ContainerConfig, Mount, MountPropagation};
+use proto::cri::{ContainerConfig, Device, Mount, MountPropagation};
 use serde_json::{Value, json};
 
 use super::{Request, mounted_by_config};
@@ -50,12 +50,15 @@ pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Value>> {
         .chain(files)
         .filter(|mount| !own.contains(mount["destination"].as_str().unwrap_or_default()))
         .collect();
-    let mut wished: Vec<&Mount> = config.mounts.iter().collect();
-    // A mount over a parent of another one must come first.
-    wished.sort_by_key(|mount| mount.container_path.matches('/').count());
-    for wish in wished {
+    for wish in &config.mounts {
         all.push(host_mount(wish)?);
     }
+    for wish in config.devices.iter().filter(|wish| !is_in_dev(wish)) {
+        device_node(&wish.host_path, place_of(wish))?;
+        all.push(bind(place_of(wish), &source(&wish.host_path)?, &["bind", "rprivate", "rw"]));
+    }
+    // A mount over a parent of another one must come first.
+    all.sort_by_key(|mount| mount["destination"].as_str().unwrap_or_default().matches('/').count());
     Ok(all)
 }
 
@@ -105,24 +108,27 @@ fn propagation(wish: &Mount) -> &'static str {
     }
 }
 
-/// Propagation of the root: copies of mounts can only be tied to the host as closely as what they are made from.
-pub fn root_propagation(config: &ContainerConfig) -> Option<&'static str> {
-    config.mounts.iter().any(|mount| propagation(mount) == "rshared").then_some("shared")
-}
-
 /// Device nodes to make: those asked for, and all of the host's for a privileged container.
 pub fn devices(config: &ContainerConfig, privileged: bool) -> Result<Vec<Value>> {
     let mut all = Vec::new();
     if privileged {
         host_devices(Path::new("/dev"), 0, &mut all);
     }
-    for wish in &config.devices {
-        let path = if wish.container_path.is_empty() { &wish.host_path } else { &wish.container_path };
-        let node = device_node(&wish.host_path, path)?;
+    for wish in config.devices.iter().filter(|wish| is_in_dev(wish)) {
+        let node = device_node(&wish.host_path, place_of(wish))?;
         all.retain(|other: &Value| other["path"] != node["path"]);
         all.push(node);
     }
     Ok(all)
+}
+
+fn place_of(wish: &Device) -> &str {
+    if wish.container_path.is_empty() { &wish.host_path } else { &wish.container_path }
+}
+
+/// The container library makes nodes only there. Elsewhere, as block volumes often are, the host's node is mounted.
+fn is_in_dev(wish: &Device) -> bool {
+    Path::new(place_of(wish)).starts_with("/dev")
 }
 
 /// The node at `path` in a container for a device of the host. That may be named by a link, as in `/dev/disk/by-id`.

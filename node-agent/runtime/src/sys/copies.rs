@@ -54,6 +54,20 @@ impl Copy {
         Ok(self)
     }
 
+    /// The same for everything that is mounted further down, too.
+    pub fn all_read_only(self) -> Result<Self> {
+        let attributes = Attributes { set: READ_ONLY, ..Attributes::default() };
+        change(self.0.as_fd(), &attributes, libc::AT_RECURSIVE)
+            .map_err(Error::system("making mounts read-only"))?;
+        Ok(self)
+    }
+
+    /// Mounts spread between it and what it was copied from in this way; see [`propagate`].
+    pub fn spreading(self, how: MountPropagationFlags) -> Result<Self> {
+        propagate(self.0.as_fd(), how).map_err(Error::system("setting the propagation of a mount"))?;
+        Ok(self)
+    }
+
     /// Files belong to the user who has the same number in this user namespace as the owner has on disk. Not every file system can do this.
     pub fn owned_in(self, users: BorrowedFd<'_>) -> io::Result<Self> {
         let users = u64::try_from(users.as_raw_fd()).unwrap_or(u64::MAX);

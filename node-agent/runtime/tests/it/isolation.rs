@@ -118,6 +118,67 @@ fn links_of_an_image_lead_nowhere_on_the_host() {
 }
 
 #[test]
+fn a_device_may_be_anywhere_in_a_container() {
+    on_a_node("anywhere", async |node| {
+        let sandbox = node.pod("anywhere");
+        let pod = node.run_pod(&sandbox).await;
+        let mut config = shell("main", "sleep 1000");
+        // The kernel's log: a device that every machine has, and that containers may not use otherwise.
+        let (host_path, container_path) = ("/dev/kmsg".into(), "/mnt/disk".into());
+        config.devices = vec![Device { host_path, container_path, permissions: "w".into() }];
+        let id = node.run_container(&pod, &sandbox, config).await;
+        let script = "test -c /mnt/disk && true > /mnt/disk";
+        assert_eq!(node.exec(&id, &["sh", "-c", script]).await, (String::new(), 0));
+        node.remove_pod(&pod).await;
+    });
+}
+
+#[test]
+fn a_storage_driver_gets_the_hosts_devices_and_leaves_no_mounts_there() {
+    on_a_node("driver", async |node| {
+        let [devices, pods, etc] = ["devices", "pods", "etc"].map(|name| node.path(name));
+        for directory in [&devices, &pods, &etc] {
+            std::fs::create_dir(directory).unwrap();
+            rustix::mount::mount_bind(directory, directory).unwrap();
+            rustix::mount::mount_change(directory, rustix::mount::MountPropagationFlags::SHARED).unwrap();
+        }
+        for (file, text) in [(devices.join("ptmx"), "of the host"), (node.path("words"), "last words")] {
+            std::fs::write(file, text).unwrap();
+        }
+        let sandbox = node.pod("driver");
+        let pod = node.run_pod(&sandbox).await;
+        let mut config = with(
+            shell("main", "sleep 1000"),
+            LinuxContainerSecurityContext { privileged: true, ..LinuxContainerSecurityContext::default() },
+        );
+        config.mounts = [
+            ("/dev/termination-log", node.path("words"), MountPropagation::PropagationPrivate),
+            ("/dev", devices.clone(), MountPropagation::PropagationPrivate),
+            ("/etc", etc.clone(), MountPropagation::PropagationPrivate),
+            ("/pods", pods.clone(), MountPropagation::PropagationBidirectional),
+        ]
+        .map(|(path, host, propagation)| Mount {
+            container_path: path.into(),
+            host_path: host.display().to_string(),
+            propagation: propagation.into(),
+            ..Mount::default()
+        })
+        .into();
+        let id = node.run_container(&pod, &sandbox, config).await;
+        let read = node.exec(&id, &["cat", "/dev/ptmx", "/dev/termination-log"]).await;
+        assert_eq!(read, ("of the hostlast words".to_owned(), 0));
+        let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
+        for directory in [&devices, &etc] {
+            assert!(!table.contains(&format!("{}/", directory.display())), "{table}");
+        }
+        node.remove_pod(&pod).await;
+        for directory in [&devices, &pods, &etc] {
+            rustix::mount::unmount(directory, rustix::mount::UnmountFlags::DETACH).unwrap();
+        }
+    });
+}
+
+#[test]
 fn mounts_spread_as_far_as_they_are_told_to() {
     on_a_node("spread", async |node| {
         let shared = node.path("shared");

@@ -1,0 +1,93 @@
+//! Mounts that the container library cannot make. They are copied in the shim, and put in place when the container's root is the only one there is.
+//!
+//! | mount | why the library cannot |
+//! |---|---|
+//! | one that spreads to the host (`rshared`) | It would have to keep all mounts tied to the host's. Whatever it mounts below any volume would then show on the host too. |
+//! | the host's `/dev` at `/dev` | It makes links and devices there, and removes `ptmx`, whoever owns the directory. |
+//!
+//! Storage drivers ask for both.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use rustix::mount::MountPropagationFlags;
+use serde_json::{Value, json};
+
+use super::propagation::wished;
+use crate::error::{Error, Result};
+use crate::sys::copies::Copy;
+
+/// The bind mounts of a container in their order, each with a copy of its source if it is ours to make.
+#[derive(Debug)]
+pub struct Overmounts(Vec<(PathBuf, Option<Copy>)>);
+
+impl Overmounts {
+    /// Takes them out of a specification. It keeps plain mounts in their places, so that the library makes the mount points.
+    pub fn take_from(document: &mut Value) -> Result<Self> {
+        let mut all = Vec::new();
+        for mount in document["mounts"].as_array_mut().into_iter().flatten() {
+            let (Some(destination), Some(source)) = (mount["destination"].as_str(), mount["source"].as_str())
+            else {
+                continue;
+            };
+            let (destination, source) = (PathBuf::from(destination), PathBuf::from(source));
+            if mount["type"] != "bind" {
+                continue;
+            }
+            let how = wished(mount).unwrap_or(MountPropagationFlags::PRIVATE);
+            let placeholder = if destination == Path::new("/dev") {
+                json!({"destination": "/dev", "type": "tmpfs", "source": "tmpfs", "options": ["nosuid", "mode=755"]})
+            } else if how == MountPropagationFlags::SHARED {
+                json!({"destination": destination, "type": "bind", "source": source, "options": ["bind", "rprivate"]})
+            } else {
+                all.push((destination, None));
+                continue;
+            };
+            let has = |name| mount["options"].as_array().into_iter().flatten().any(|option| option == name);
+            let copy = Copy::of_all(&source)?.spreading(how)?;
+            let copy = match (has("rro"), has("ro")) {
+                (true, _) => copy.all_read_only()?,
+                (false, true) => copy.read_only()?,
+                (false, false) => copy,
+            };
+            all.push((destination, Some(copy)));
+            *mount = placeholder;
+        }
+        Ok(Self(all))
+    }
+
+    /// Mounts them, in a process whose root is the container's. Mounts of the library that they would hide are made again on top.
+    pub fn apply(&self) -> Result<()> {
+        let mut covered: Vec<PathBuf> = Vec::new();
+        let mut steps = Vec::new();
+        for (destination, ours) in self.0.iter().skip_while(|(_, ours)| ours.is_none()) {
+            // In most images /var/run is a link to /run.
+            let place = fs::canonicalize(destination).map_err(Error::file("finding", destination))?;
+            let again = if ours.is_some() {
+                covered.push(place.clone());
+                None
+            } else if covered.iter().any(|parent| place.starts_with(parent)) {
+                Some(Copy::of_all(&place)?)
+            } else {
+                continue;
+            };
+            steps.push((place.is_dir(), place, ours, again));
+        }
+        for (is_directory, place, ours, again) in &steps {
+            make_mount_point(place, *is_directory).map_err(Error::file("making the mount point", place))?;
+            ours.iter().chain(again).try_for_each(|copy| copy.put(place))?;
+        }
+        Ok(())
+    }
+}
+
+fn make_mount_point(place: &Path, is_directory: bool) -> std::io::Result<()> {
+    if place.exists() {
+        Ok(())
+    } else if is_directory {
+        fs::create_dir_all(place)
+    } else {
+        place.parent().map_or(Ok(()), fs::create_dir_all)?;
+        fs::File::options().append(true).create(true).open(place).map(drop)
+    }
+}
