@@ -49,6 +49,14 @@ pub trait Kernel: Send + Sync + 'static {
     fn mount_hugetlbfs(&self, path: &Path, page_bytes: u64) -> io::Result<()>;
     /// Mounts a directory of an NFS server, named as `server:/path`.
     fn mount_nfs(&self, share: &str, options: &[String], path: &Path) -> io::Result<()>;
+    /// Mounts the file system of a block device, and makes one first if the device is blank.
+    fn mount_disk(
+        &self,
+        device: &Path,
+        fs_type: Option<&str>,
+        options: &[String],
+        path: &Path,
+    ) -> io::Result<()>;
     /// Shows what is open also at a path, without what is mounted below it: to unmount that here would unmount it there.
     fn bind(&self, open: BorrowedFd<'_>, path: &Path) -> io::Result<()>;
     /// Unmounts, lazily if it is busy.
@@ -83,6 +91,16 @@ impl Kernel for Linux {
 
     fn mount_nfs(&self, share: &str, options: &[String], path: &Path) -> io::Result<()> {
         super::nfs::mount(share, options, path)
+    }
+
+    fn mount_disk(
+        &self,
+        device: &Path,
+        fs_type: Option<&str>,
+        options: &[String],
+        path: &Path,
+    ) -> io::Result<()> {
+        super::disk::mount(device, fs_type, options, path)
     }
 
     fn bind(&self, open: BorrowedFd<'_>, path: &Path) -> io::Result<()> {
@@ -172,6 +190,11 @@ impl Kernel for Fake {
     }
 
     fn mount_nfs(&self, _share: &str, _options: &[String], path: &Path) -> io::Result<()> {
+        self.mounts.lock().insert(path.to_owned());
+        Ok(())
+    }
+
+    fn mount_disk(&self, _: &Path, _: Option<&str>, _options: &[String], path: &Path) -> io::Result<()> {
         self.mounts.lock().insert(path.to_owned());
         Ok(())
     }

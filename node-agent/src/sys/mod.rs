@@ -3,6 +3,7 @@
 
 pub mod authority;
 pub mod clock;
+mod disk;
 pub mod facts;
 pub mod kernel;
 mod nfs;

@@ -47,9 +47,7 @@ fn by_tools(share: &str, options: &[String], at: &Path) -> io::Result<()> {
     if !options.is_empty() {
         command.args(["-o", &options.join(",")]);
     }
-    let done = command.arg(share).arg(at).output()?;
-    let why = || String::from_utf8_lossy(&done.stderr).trim().to_owned();
-    if done.status.success() { Ok(()) } else { Err(io::Error::other(why())) }
+    super::disk::succeed(command.arg(share).arg(at))
 }
 
 /// Server and path. The server may be an IPv6 address in brackets.

@@ -7,7 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
-    os::unix::fs::{MetadataExt, symlink},
+    os::unix::fs::{FileTypeExt, MetadataExt, symlink},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -41,6 +41,15 @@ pub enum Source {
         path: PathBuf,
         /// What it may hold, if it is one of ours, which are made when they are first used.
         size_bytes: Option<u64>,
+    },
+    /// A directory of the host, or a block device whose file system is to be mounted. Only the host knows which of the two.
+    Local {
+        /// Where.
+        path: PathBuf,
+        /// The file system of the device.
+        fs_type: Option<String>,
+        /// Options of the device's mount.
+        options: Vec<String>,
     },
     /// A block device of the host, which containers get as it is.
     Device(PathBuf),
@@ -201,7 +210,11 @@ fn source(volume: &PersistentVolume, ours: &Path) -> Result<Source, String> {
         }
         let is_ours = path.parent() == Some(ours) && path.file_name() == Some(refs::name(volume).as_ref());
         let size = || u64::try_from(volumes::capacity(volume).units()).unwrap_or(0);
-        return Ok(Source::Directory { path, size_bytes: is_ours.then(size) });
+        return Ok(if is_ours {
+            Source::Directory { path, size_bytes: Some(size()) }
+        } else {
+            Source::Local { path, fs_type: local.fs_type.filter(|name| !name.is_empty()), options }
+        });
     }
     match (spec.host_path, spec.nfs) {
         _ if is_block => Err("this kind of volume cannot be a block device".into()),
@@ -242,10 +255,23 @@ pub fn set_up(
             if !found.is_dir() {
                 return Err(format!("path {:?} is not a directory", path.display()));
             }
-            if let Some(ownership) = ownership.filter(|wanted| must_change(&found, *wanted)) {
-                kernel.own_by_group(path, ownership.group, false).map_err(failed)?;
-            }
+            give(kernel, path, ownership).map_err(failed)?;
             path
+        }
+        Source::Local { path, fs_type, options } => {
+            if !fs::metadata(path).is_ok_and(|found| found.file_type().is_block_device()) {
+                return set_up(
+                    kernel,
+                    at,
+                    &Source::Directory { path: path.clone(), size_bytes: None },
+                    ownership,
+                );
+            }
+            make_dir(at, 0o755).map_err(io)?;
+            let mounted = kernel.mount_disk(path, fs_type.as_deref(), options, at);
+            mounted.map_err(|e| format!("mount {}: {e}", path.display()))?;
+            // A volume that is mounted counts as set up, so it must not stay mounted with the wrong owners.
+            return give(kernel, at, ownership).inspect_err(|_| drop(kernel.unmount(at))).map_err(io);
         }
         Source::Device(path) => {
             host::check(&path.to_string_lossy(), "BlockDevice")?;
@@ -263,6 +289,16 @@ pub fn set_up(
         fs::remove_file(at).map_err(io)?;
     }
     symlink(target, at).map_err(io)
+}
+
+/// Gives the files of a volume to the pod's group, if it has one.
+fn give(kernel: &dyn Kernel, top: &Path, ownership: Option<Ownership>) -> io::Result<()> {
+    match ownership {
+        Some(wanted) if must_change(&fs::metadata(top)?, wanted) => {
+            kernel.own_by_group(top, wanted.group, false)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Whether the files of a volume may belong to others than they should.
@@ -291,8 +327,11 @@ mod tests {
         let directory = |path: &str, size_bytes| Ok(Source::Directory { path: path.into(), size_bytes });
         let ours_of_1_kib = json!({"capacity": {"storage": "1Ki"}, "local": {"path": "/data/volumes/v"}});
         assert_eq!(of(ours_of_1_kib), directory("/data/volumes/v", Some(1024)));
-        assert_eq!(of(json!({"local": {"path": "/data/volumes/w"}})), directory("/data/volumes/w", None));
-        assert_eq!(of(json!({"local": {"path": "/mnt/disk"}})), directory("/mnt/disk", None));
+        let local =
+            |path: &str, fs_type| Ok(Source::Local { path: path.into(), fs_type, options: Vec::new() });
+        assert_eq!(of(json!({"local": {"path": "/data/volumes/w"}})), local("/data/volumes/w", None));
+        let disk = json!({"local": {"path": "/dev/sdb", "fsType": "xfs"}});
+        assert_eq!(of(disk), local("/dev/sdb", Some("xfs".into())));
         let device = json!({"volumeMode": "Block", "local": {"path": "/dev/sdb"}});
         assert_eq!(of(device), Ok(Source::Device("/dev/sdb".into())));
         let host = Source::Host { path: "/srv".into(), r#type: String::new() };

@@ -1,0 +1,92 @@
+//! File systems on block devices, by the tools of the distribution: `blkid`, `mkfs` and `mount`.
+
+use std::{
+    io,
+    path::Path,
+    process::{Command, Output},
+};
+
+use parking_lot::Mutex;
+
+/// What a blank device gets when its volume names no file system.
+const DEFAULT_FILE_SYSTEM: &str = "ext4";
+/// The exit code of `blkid` when it has found no signature.
+const NOTHING_FOUND: i32 = 2;
+
+/// Two pods with one volume must not both find its device blank.
+static FORMATTING: Mutex<()> = Mutex::new(());
+
+/// Mounts a device. One that has no signature at all, of a file system, a partition table or anything else, is formatted first.
+pub(super) fn mount(device: &Path, fs_type: Option<&str>, options: &[String], at: &Path) -> io::Result<()> {
+    {
+        let _alone = FORMATTING.lock();
+        if is_blank(device)? {
+            format(device, fs_type.unwrap_or(DEFAULT_FILE_SYSTEM))?;
+        }
+    }
+    let mut mount = Command::new("mount");
+    mount.args(["-t", fs_type.unwrap_or("auto")]);
+    if !options.is_empty() {
+        mount.args(["-o", &options.join(",")]);
+    }
+    succeed(mount.arg("--").arg(device).arg(at))
+}
+
+fn is_blank(device: &Path) -> io::Result<bool> {
+    // `blkid` also finds nothing on what it cannot read.
+    io::Read::read_exact(&mut std::fs::File::open(device)?, &mut [0; 4096])?;
+    let found = run(Command::new("blkid").arg("--probe").arg(device))?;
+    Ok(found.status.code() == Some(NOTHING_FOUND) && found.stderr.is_empty())
+}
+
+fn format(device: &Path, fs_type: &str) -> io::Result<()> {
+    if !fs_type.chars().all(|letter| letter.is_ascii_alphanumeric()) {
+        return Err(io::Error::other(format!("{fs_type:?} is no type of file system")));
+    }
+    let mut mkfs = Command::new(format!("mkfs.{fs_type}"));
+    if fs_type.starts_with("ext") {
+        // It asks no questions, and keeps no blocks for root.
+        mkfs.args(["-F", "-m0"]);
+    }
+    succeed(mkfs.arg(device))
+}
+
+fn run(command: &mut Command) -> io::Result<Output> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    command.output().map_err(|error| io::Error::new(error.kind(), format!("running {program}: {error}")))
+}
+
+/// Runs a program; what it complains about is the error.
+pub(super) fn succeed(command: &mut Command) -> io::Result<()> {
+    let done = run(command)?;
+    let why = || String::from_utf8_lossy(&done.stderr).trim().to_owned();
+    if done.status.success() { Ok(()) } else { Err(io::Error::other(why())) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_is_blank_is_formatted() {
+        let directory = tempfile::tempdir().unwrap();
+        let [disk, at] = ["disk", "at"].map(|name| directory.path().join(name));
+        std::fs::File::create(&disk).unwrap().set_len(16 << 20).unwrap();
+        std::fs::create_dir(&at).unwrap();
+        let has_tools = run(Command::new("mkfs.ext4").arg("-V")).is_ok();
+        if !rustix::process::geteuid().is_root() || !Path::new("/dev/loop-control").exists() || !has_tools {
+            eprintln!("skipped: the machine lacks root, loop devices or mkfs.ext4");
+            return;
+        }
+        let unmount = || rustix::mount::unmount(&at, rustix::mount::UnmountFlags::empty()).unwrap();
+        let options = ["loop".to_owned()];
+        mount(&disk, None, &options, &at).unwrap();
+        std::fs::write(at.join("row"), "data").unwrap();
+        unmount();
+        mount(&disk, Some("xfs"), &options, &at).unwrap_err();
+        mount(&disk, None, &options, &at).unwrap();
+        let row = std::fs::read_to_string(at.join("row"));
+        unmount();
+        assert_eq!(row.unwrap(), "data");
+    }
+}
