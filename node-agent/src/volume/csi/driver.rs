@@ -15,6 +15,15 @@ pub struct Error {
     pub message: String,
     /// The driver has given up. Otherwise it may still do what it was asked.
     pub is_final: bool,
+    /// The same request can never succeed.
+    pub is_infeasible: bool,
+}
+
+/// What kept us from asking the driver.
+impl From<String> for Error {
+    fn from(message: String) -> Self {
+        Self { message, is_final: true, is_infeasible: false }
+    }
 }
 
 impl From<Status> for Error {
@@ -26,7 +35,13 @@ impl From<Status> for Error {
             Code::ResourceExhausted,
             Code::Aborted,
         ];
-        Self { is_final: !goes_on.contains(&status.code()), message: cri::Error::from(status).message }
+        let is_infeasible =
+            matches!(status.code(), Code::InvalidArgument | Code::OutOfRange | Code::NotFound);
+        Self {
+            is_final: !goes_on.contains(&status.code()),
+            is_infeasible,
+            message: cri::Error::from(status).message,
+        }
     }
 }
 

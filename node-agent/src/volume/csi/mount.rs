@@ -83,9 +83,10 @@ pub async fn expand(
     pod: &Arc<Pod>,
     found: &PersistentVolume,
     driver: &Driver,
-) -> Result<(), String> {
-    let volume = Volume::of_persistent(found, false).ok_or("it is no volume of a driver")?;
-    let capabilities = driver.capabilities().await.map_err(|e| e.to_string())?;
+) -> Result<(), super::driver::Error> {
+    let volume =
+        Volume::of_persistent(found, false).ok_or_else(|| "it is no volume of a driver".to_owned())?;
+    let capabilities = driver.capabilities().await?;
     let steps = Steps { shared, pod, volume: &volume };
     let layout = shared.csi.layout();
     let required_bytes = volumes::capacity(found).units();
@@ -101,7 +102,7 @@ pub async fn expand(
         volume_capability: Some(volume.capability(capabilities, None)),
         secrets: steps.secrets(volume.expand_secret.as_ref(), "NodeExpandSecretRef").await?,
     };
-    driver.expand(request).await.map(|_| ()).map_err(|e| e.to_string())
+    driver.expand(request).await.map(|_| ())
 }
 
 struct Steps<'a> {

@@ -1,6 +1,6 @@
 //! Storage drivers that come and go, as the [plugin watcher](crate::plugin_watcher) finds them.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use tracing::{debug, info, warn};
 
@@ -43,6 +43,36 @@ pub async fn register(
     shared.csi.registered.send_modify(|all| drop(all.insert(name.to_owned(), registered)));
     info!(driver = name, "a storage driver has registered");
     Ok(())
+}
+
+/// Asks drivers again how many volumes the node can take, if their CSIDriver names a period for that. Does not end.
+pub async fn refresh_limits(shared: &Shared) {
+    shared.csi.objects.wait_synced().await;
+    let mut registered = shared.csi.registered.subscribe();
+    loop {
+        let all = registered.borrow_and_update().clone();
+        let period = |name: &str| {
+            let seconds = shared.csi.objects.find("", name)?.spec.node_allocatable_update_period_seconds?;
+            u64::try_from(seconds).ok().filter(|seconds| *seconds > 0).map(Duration::from_secs)
+        };
+        let shortest = all.keys().filter_map(|name| period(name)).min();
+        if tokio::time::timeout(shortest.unwrap_or(limits::VOLUME_UPKEEP), registered.changed()).await.is_ok()
+        {
+            continue;
+        }
+        for (name, Registered { driver, .. }) in all.iter().filter(|(name, _)| period(name).is_some()) {
+            if let Err(error) = refresh_limit(shared, name, driver).await {
+                warn!(driver = name, error, "the limit of volumes of a storage driver may be out of date");
+            }
+        }
+    }
+}
+
+async fn refresh_limit(shared: &Shared, name: &str, driver: &Driver) -> Result<(), String> {
+    let said = driver.info().await.map_err(|e| e.to_string())?;
+    let _turn = shared.csi.writing.lock().await;
+    let is_still_there = shared.csi.registered.borrow().contains_key(name);
+    if is_still_there { node::install(shared, name, &said).await } else { Ok(()) }
 }
 
 /// Forgets the driver that registered by a socket, if any did.

@@ -6,16 +6,20 @@ use std::{collections::BTreeMap, sync::Arc};
 use api::objects::PatchType;
 use client::{Informer, error::chain, events::EventType, refs, volumes};
 use futures::{StreamExt, stream};
-use k8s_openapi::api::core::v1::{self as core, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::{
+    api::core::v1::{self as core, PersistentVolume, PersistentVolumeClaim, Pod},
+    apimachinery::pkg::apis::meta::v1::Time,
+};
 use proto::csi as v1;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::{
-    driver::Driver,
+    driver::{self, Driver},
     mount,
     record::{self, Record},
+    registration,
     volume::{Lifecycle, Mode, Volume},
 };
 use crate::{events::Events, limits, shared::Shared, spec};
@@ -57,7 +61,7 @@ pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: Cancellatio
             *shared.csi.usages.write() = Arc::new(usages);
         }
     };
-    shutdown.run_until_cancelled(work).await;
+    shutdown.run_until_cancelled(futures::future::join(work, registration::refresh_limits(&shared))).await;
 }
 
 /// A volume that a pod has.
@@ -168,36 +172,25 @@ impl Used {
         }
         let Some(found) = self.persistent(shared).await else { return };
         let name = refs::name(&found);
-        match mount::expand(shared, &self.pod, &found, driver).await {
+        let outcome = mount::expand(shared, &self.pod, &found, driver).await;
+        if let Some(status) = status_after(&claim, &found, &outcome, shared.clock.now()) {
+            let patch = json!({"metadata": {"uid": claim.metadata.uid}, "status": status});
+            let (claims, claim) = (&shared.client, refs::name(&claim));
+            let written =
+                claims.patch::<PersistentVolumeClaim>(namespace, claim, "status", PatchType::Merge, &patch);
+            if let Err(error) = written.await {
+                // The driver is asked again at the next look, which does no harm.
+                return info!(
+                    volume = name,
+                    error = chain(&error),
+                    "a claim does not know yet how it has grown"
+                );
+            }
+        }
+        match outcome {
             Ok(()) => {
-                let capacity = found.spec.as_ref().and_then(|spec| spec.capacity.as_ref()?.get("storage"));
-                let conditions = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
-                let left: Vec<_> =
-                    conditions.filter(|each| !CONDITIONS.contains(&each.type_.as_str())).collect();
-                let status = json!({
-                    "capacity": {"storage": capacity}, "conditions": left,
-                    "allocatedResourceStatuses": {"storage": null},
-                });
-                let patch = json!({"metadata": {"uid": claim.metadata.uid}, "status": status});
-                let written = shared.client.patch::<PersistentVolumeClaim>(
-                    namespace,
-                    refs::name(&claim),
-                    "status",
-                    PatchType::Merge,
-                    &patch,
-                );
-                if let Err(error) = written.await {
-                    // It grows again at the next look, which does nothing.
-                    return info!(
-                        volume = name,
-                        error = chain(&error),
-                        "a claim does not know yet that it has grown"
-                    );
-                }
-                let text = format!(
-                    "MountVolume.NodeExpandVolume succeeded for volume {name:?} {}",
-                    shared.options.node_name
-                );
+                let node = &shared.options.node_name;
+                let text = format!("MountVolume.NodeExpandVolume succeeded for volume {name:?} {node}");
                 self.report(shared, EventType::Normal, "FileSystemResizeSuccessful", text);
             }
             Err(why) => {
@@ -205,6 +198,35 @@ impl Used {
                 self.report(shared, EventType::Warning, "VolumeResizeFailed", text);
             }
         }
+    }
+}
+
+/// The merge patch for the status of a claim whose driver was asked to expand it; none while the driver may still be at it. A size that is marked
+/// infeasible is not tried again, and the user may ask for a smaller one.
+fn status_after(
+    claim: &PersistentVolumeClaim,
+    volume: &PersistentVolume,
+    outcome: &Result<(), driver::Error>,
+    now: jiff::Timestamp,
+) -> Option<Value> {
+    let without = |types: &[&str]| -> Vec<Value> {
+        let conditions = claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        conditions.filter(|each| !types.contains(&each.type_.as_str())).map(|each| json!(each)).collect()
+    };
+    match outcome {
+        Ok(()) => Some(json!({
+            "capacity": {"storage": volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()?.get("storage"))},
+            "conditions": without(&CONDITIONS),
+            "allocatedResourceStatuses": {"storage": null},
+        })),
+        Err(error) if error.is_final => {
+            let mut conditions = without(&["NodeResizeError"]);
+            let message = format!("failed to expand pvc with {error}");
+            conditions.push(json!({"type": "NodeResizeError", "status": "True", "message": message, "lastTransitionTime": Time(now)}));
+            let state = if error.is_infeasible { "NodeResizeInfeasible" } else { "NodeResizeInProgress" };
+            Some(json!({"conditions": conditions, "allocatedResourceStatuses": {"storage": state}}))
+        }
+        Err(_) => None,
     }
 }
 
@@ -225,6 +247,20 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
+
+    #[test]
+    fn a_claim_shows_why_it_does_not_grow() {
+        let (claim, volume) = (PersistentVolumeClaim::default(), PersistentVolume::default());
+        let after = |code| {
+            let refusal = Err(tonic::Status::new(code, "no").into());
+            let status = status_after(&claim, &volume, &refusal, jiff::Timestamp::UNIX_EPOCH)?;
+            assert_eq!(status["conditions"][0]["type"], "NodeResizeError");
+            Some(status["allocatedResourceStatuses"]["storage"].clone())
+        };
+        assert_eq!(after(tonic::Code::OutOfRange), Some(json!("NodeResizeInfeasible")));
+        assert_eq!(after(tonic::Code::Internal), Some(json!("NodeResizeInProgress")));
+        assert_eq!(after(tonic::Code::Unavailable), None);
+    }
 
     #[test]
     fn claims_grow_when_the_rest_is_the_nodes() {

@@ -238,6 +238,19 @@ async fn pods_share_a_volume_and_the_last_one_gives_it_back() {
 }
 
 #[tokio::test]
+async fn a_driver_is_asked_for_its_limit_again_if_it_wants_that() {
+    let Some(node) = Node::start(json!({"nodeAllocatableUpdatePeriodSeconds": 1})).await else { return };
+    let mut known = node.client.get::<CSINode>("", "n1").await.unwrap();
+    let said = known.spec.drivers[0].allocatable.take();
+    node.client.update(&known).await.unwrap();
+    node.wait("the limit is back", async |node| {
+        let known = node.client.get::<CSINode>("", "n1").await.unwrap();
+        (known.spec.drivers[0].allocatable == said).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_volume_is_used_when_it_is_attached_and_the_node_says_so_first() {
     let Some(node) = Node::start(json!({"attachRequired": true})).await else { return };
     node.create_volume("disk", json!({})).await;
