@@ -68,6 +68,9 @@ fn put(dir: &Path, path: &str, file: &File) -> io::Result<()> {
         fs::create_dir_all(parent)?;
     }
     fs::write(&full, &file.data)?;
+    if file.owner.is_some() {
+        std::os::unix::fs::chown(&full, file.owner, None)?;
+    }
     fs::set_permissions(&full, fs::Permissions::from_mode(file.mode))
 }
 
@@ -155,7 +158,7 @@ mod tests {
     fn payload(files: &[(&str, &str)]) -> Payload {
         files
             .iter()
-            .map(|(p, d)| ((*p).to_owned(), File { data: d.as_bytes().to_vec(), mode: 0o640 }))
+            .map(|(p, d)| ((*p).to_owned(), File { data: d.as_bytes().to_vec(), mode: 0o640, owner: None }))
             .collect()
     }
 

@@ -232,7 +232,8 @@ fn set_up_one(
             if kernel.is_mount_point(at).map_err(io)? {
                 return Ok(());
             }
-            let mode = if group.is_some() { 0o2777 } else { 0o777 };
+            // Sticky, as a tmpfs is by default and so under a kubelet.
+            let mode = if group.is_some() { 0o3777 } else { 0o1777 };
             kernel.mount_tmpfs(at, Tmpfs { size_bytes: *size_bytes, mode, group }).map_err(io)
         }
         Work::HugePages { page_bytes } => {

@@ -6,10 +6,13 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Container, DownwardAPIVolumeFile, KeyToPath, ProjectedVolumeSource, Secret, Volume,
+    ConfigMap, Container, DownwardAPIVolumeFile, KeyToPath, Pod, ProjectedVolumeSource, Secret, Volume,
 };
 
-use crate::env::{Facts, Sources, field};
+use crate::{
+    env::{Facts, Sources, field},
+    spec,
+};
 
 /// Mode of files when nobody says.
 const MODE_DEFAULT: i32 = 0o644;
@@ -21,6 +24,8 @@ pub struct File {
     pub data: Vec<u8>,
     /// Its permissions.
     pub mode: u32,
+    /// The user that it belongs to, if not root.
+    pub owner: Option<u32>,
 }
 
 /// Files by relative path.
@@ -89,7 +94,10 @@ fn projected(inputs: &Inputs<'_>, source: &ProjectedVolumeSource) -> Result<Payl
         }
         if let Some(token) = &part.service_account_token {
             let text = inputs.tokens.get(&ask(token)).ok_or("the service account token is not there yet")?;
-            put(&mut payload, &token.path, text.clone().into_bytes(), token_mode(inputs, mode))?;
+            let (mode, owner) = token_access(inputs.facts.pod, mode);
+            let mut file = Payload::new();
+            put(&mut file, &token.path, text.clone().into_bytes(), mode)?;
+            payload.extend(file.into_iter().map(|(path, file)| (path, File { owner, ..file })));
         }
         if part.cluster_trust_bundle.is_some() || part.pod_certificate.is_some() {
             return Err(
@@ -100,12 +108,16 @@ fn projected(inputs: &Inputs<'_>, source: &ProjectedVolumeSource) -> Result<Payl
     Ok(payload)
 }
 
-/// A token is for its reader only, unless the pod shares its files with a group (as upstream decides).
-fn token_mode(inputs: &Inputs<'_>, default: Option<i32>) -> Option<i32> {
-    let spec = crate::spec::of(inputs.facts.pod);
-    let context = spec.security_context.as_ref();
-    let grouped = context.is_some_and(|c| c.fs_group.is_some());
-    if grouped { Some(0o600) } else { default }
+/// Mode and owner of a token. It is closed to others where its readers are known: the pod's group, or the one user of all containers.
+fn token_access(pod: &Pod, default: Option<i32>) -> (Option<i32>, Option<u32>) {
+    let context = spec::of(pod).security_context.as_ref();
+    let of_pod = context.and_then(|context| context.run_as_user);
+    let containers = spec::init(pod).iter().chain(spec::regular(pod));
+    let mut users =
+        containers.map(|c| c.security_context.as_ref().and_then(|own| own.run_as_user).or(of_pod));
+    let user = users.next().flatten().filter(|first| users.all(|other| other == Some(*first)));
+    let is_known = user.is_some() || context.is_some_and(|context| context.fs_group.is_some());
+    (if is_known { Some(0o600) } else { default }, user.and_then(|user| u32::try_from(user).ok()))
 }
 
 fn config_map(
@@ -199,7 +211,7 @@ fn put(payload: &mut Payload, path: &str, data: Vec<u8>, mode: Option<i32>) -> R
         return Err(format!("invalid path: {path:?} must be relative and may not contain '..'"));
     };
     let mode = u32::try_from(mode.unwrap_or(MODE_DEFAULT)).unwrap_or(0) & 0o777;
-    payload.insert(inside, File { data, mode });
+    payload.insert(inside, File { data, mode, owner: None });
     Ok(())
 }
 
@@ -219,6 +231,22 @@ pub fn inside(path: &str) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_token_is_closed_to_others_where_its_readers_are_known() {
+        use serde_json::json;
+        for (of_pod, of_second, expected) in [
+            (json!({}), json!({}), (Some(0o644), None)),
+            (json!({"runAsUser": 7}), json!({}), (Some(0o600), Some(7))),
+            (json!({"runAsUser": 7}), json!({"runAsUser": 8}), (Some(0o644), None)),
+            (json!({}), json!({"runAsUser": 8}), (Some(0o644), None)),
+            (json!({"fsGroup": 9}), json!({}), (Some(0o600), None)),
+        ] {
+            let containers = json!([{"name": "a"}, {"name": "b", "securityContext": of_second}]);
+            let pod = json!({"spec": {"securityContext": of_pod, "containers": containers}});
+            assert_eq!(token_access(&serde_json::from_value(pod).unwrap(), Some(0o644)), expected);
+        }
+    }
 
     #[test]
     fn paths_stay_inside() {
