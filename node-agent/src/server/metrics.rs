@@ -210,12 +210,12 @@ fn gauge(text: &mut String, name: &str, help: &str) {
     head(text, name, help, "gauge");
 }
 
-fn head(text: &mut String, name: &str, help: &str, kind: &str) {
+pub(super) fn head(text: &mut String, name: &str, help: &str, kind: &str) {
     // Writing to a String cannot fail.
     let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
 }
 
-fn line(text: &mut String, name: &str, labels: &[(&str, &str)], number: f64) {
+pub(super) fn line(text: &mut String, name: &str, labels: &[(&str, &str)], number: f64) {
     let pairs: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value:?}")).collect();
     let labels = if pairs.is_empty() { String::new() } else { format!("{{{}}}", pairs.join(",")) };
     let _ = writeln!(text, "{name}{labels} {number}");

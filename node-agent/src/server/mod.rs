@@ -7,9 +7,10 @@
 //! |---|---|
 //! | `/containerLogs/{ns}/{pod}/{container}` | a log, followed if so asked |
 //! | `/exec/...`, `/attach/...`, `/portForward/...` | an upgraded connection, passed on to the runtime as it is |
-//! | `/pods`, `/stats/summary`, `/metrics`, `/metrics/resource`, `/configz`, `/healthz` | what is going on |
+//! | `/pods`, `/stats/summary`, `/metrics`, `/metrics/resource`, `/metrics/cadvisor`, `/configz`, `/healthz` | what is going on |
 
 mod bearer;
+mod cadvisor;
 mod find;
 pub mod logs;
 mod metrics;

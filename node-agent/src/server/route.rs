@@ -16,6 +16,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     bearer::Reviews,
+    cadvisor,
     find::{self, Fault},
     logs::{self, LogOptions},
     metrics,
@@ -120,6 +121,9 @@ impl Routes {
             ["pods"] if get => Ok(self.list_pods()),
             ["configz"] if get => Ok(self.configz()),
             ["metrics"] if get => Ok(text(StatusCode::OK, metrics::of_agent(&self.shared, &self.pods).await)),
+            ["metrics", "cadvisor"] if get => {
+                Ok(text(StatusCode::OK, cadvisor::of_containers(&self.shared).await))
+            }
             ["metrics", "resource"] if get => {
                 Ok(text(StatusCode::OK, metrics::of_resources(&self.shared).await))
             }
