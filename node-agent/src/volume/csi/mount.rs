@@ -62,9 +62,27 @@ pub async fn give(
         attachment::Context::new()
     };
     let _turn = shared.csi.turn(volume).await;
+    if !record.is_asked {
+        refuse_second_pod(shared, pod, volume)?;
+    }
     record.is_asked = true;
     steps.write_down(&record)?;
     steps.run(&driver, object.as_deref(), context).await
+}
+
+/// The scheduler sees to this too, but a pod that names its node has not met it.
+fn refuse_second_pod(shared: &Shared, pod: &Pod, volume: &Volume) -> Result<(), String> {
+    if !volume.access_modes.iter().any(|mode| mode == "ReadWriteOncePod") {
+        return Ok(());
+    }
+    let records = record::all(shared.csi.layout(), &shared.csi.pods).map_err(|e| e.to_string())?;
+    let mut others = records.iter().filter(|(uid, record)| uid != spec::uid(pod) && record.is_asked);
+    if others.any(|(_, record)| record.driver == volume.driver && record.handle == volume.handle) {
+        return Err(
+            "volume uses the ReadWriteOncePod access mode and is already in use by another pod".into()
+        );
+    }
+    Ok(())
 }
 
 /// Gives a volume to a pod that has it. Whoever calls has the volume's turn.

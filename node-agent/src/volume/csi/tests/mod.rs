@@ -238,6 +238,27 @@ async fn pods_share_a_volume_and_the_last_one_gives_it_back() {
 }
 
 #[tokio::test]
+async fn a_volume_for_one_pod_goes_to_the_next_when_the_first_is_gone() {
+    let Some(node) = Node::start(json!({"attachRequired": false})).await else { return };
+    node.create_volume("disk", json!({"accessModes": ["ReadWriteOncePod"]})).await;
+    node.create_user("one", "disk").await;
+    node.wait_running("one").await;
+    node.create_user("two", "disk").await;
+    node.wait("the second is refused", async |node| {
+        let events = node.client.list::<Event>("", "").await.unwrap();
+        events
+            .into_iter()
+            .filter_map(|event| event.message)
+            .find(|text| text.contains("in use by another pod"))
+    })
+    .await;
+    node.delete_pod("one").await;
+    node.wait_running("two").await;
+    node.delete_pod("two").await;
+    node.wait_gone("two").await;
+}
+
+#[tokio::test]
 async fn a_driver_is_asked_for_its_limit_again_if_it_wants_that() {
     let Some(node) = Node::start(json!({"nodeAllocatableUpdatePeriodSeconds": 1})).await else { return };
     let mut known = node.client.get::<CSINode>("", "n1").await.unwrap();
