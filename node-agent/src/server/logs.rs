@@ -82,10 +82,14 @@ pub async fn copy(
     out: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
     let mut file = File::open(&log.path).await?;
-    if let Some(lines) = options.tail_lines {
-        let start = tail_start(&mut file, lines).await?;
-        file.seek(SeekFrom::Start(start)).await?;
-    }
+    let end = file.metadata().await?.len();
+    let start = match options.tail_lines {
+        Some(lines) => tail_start(&mut file, end, lines).await?,
+        None => 0,
+    };
+    file.seek(SeekFrom::Start(start)).await?;
+    // Who does not follow gets the log as it was when they asked, however fast it grows.
+    let mut file = file.take(if options.follow { u64::MAX } else { end - start });
     let mut writer = Writer::new(options);
     let mut pending = Vec::new();
     let mut last_look = false;
@@ -106,8 +110,8 @@ pub async fn copy(
         if !options.follow || last_look {
             return Ok(());
         }
-        if let Some(next) = rotated(&file, &log.path).await {
-            file = next;
+        if let Some(next) = rotated(file.get_ref(), &log.path).await {
+            *file.get_mut() = next;
             continue;
         }
         polls += 1;
@@ -122,7 +126,7 @@ pub async fn copy(
     }
 }
 
-async fn read_block(file: &mut File, pending: &mut Vec<u8>) -> io::Result<usize> {
+async fn read_block(file: &mut tokio::io::Take<File>, pending: &mut Vec<u8>) -> io::Result<usize> {
     let mut block = vec![0u8; BLOCK_BYTES];
     let read = file.read(&mut block).await?;
     pending.extend_from_slice(&block[..read]);
@@ -146,9 +150,8 @@ async fn is_running(runtime: &dyn Runtime, id: &str) -> bool {
     }
 }
 
-/// Where the last `lines` lines of a file begin.
-async fn tail_start(file: &mut File, lines: u64) -> io::Result<u64> {
-    let end = file.metadata().await?.len();
+/// Where the last `lines` lines before `end` begin.
+async fn tail_start(file: &mut File, end: u64, lines: u64) -> io::Result<u64> {
     if lines == 0 {
         return Ok(end);
     }
@@ -260,6 +263,29 @@ mod tests {
             text.push_str(std::str::from_utf8(&chunk.unwrap()).unwrap());
         }
         text
+    }
+
+    #[tokio::test]
+    async fn what_is_written_after_the_request_is_only_for_those_who_follow() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("0.log");
+        let long = LOG.repeat(4 * super::BLOCK_BYTES / LOG.len());
+        std::fs::write(&path, &long).unwrap();
+        let options = LogOptions::parse(&Query::of(None), Timestamp::UNIX_EPOCH).unwrap();
+        let (log, fake) =
+            (Log { path: path.clone(), container_id: "gone".into() }, Fake::new(Clock::System, &[]));
+        let (sender, mut receiver) = mpsc::channel(1);
+        let copying = async move { copy(&log, &options, &fake, &sender).await.unwrap() };
+        let reading = async {
+            let mut last = receiver.recv().await;
+            let mut file = std::fs::File::options().append(true).open(&path).unwrap();
+            std::io::Write::write_all(&mut file, b"2026-11-20T10:00:03.1Z stdout F late\n").unwrap();
+            while let Some(chunk) = receiver.recv().await {
+                last = Some(chunk);
+            }
+            last.unwrap().unwrap()
+        };
+        assert!(tokio::join!(copying, reading).1.ends_with(b"three\n"));
     }
 
     #[tokio::test]
