@@ -36,7 +36,8 @@ impl Worker {
                 self.probes.health(&container.id, &spec)
             };
             // Until the postStart hook is done the container has not started.
-            health.started &= !self.memory.busy.contains(&Key::Start(container.name.clone()));
+            let has_hook = spec.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some());
+            health.started &= !(has_hook && self.memory.busy.contains(&Key::Start(container.name.clone())));
             self.memory.health.insert(container.id.clone(), health);
         }
     }
