@@ -103,6 +103,8 @@ pub const ATTACH_WAIT: Duration = Duration::from_secs(123);
 pub const ATTACH_CHECK_MIN: Duration = Duration::from_millis(100);
 /// Longest pause between two looks at whether a volume is attached.
 pub const ATTACH_CHECK_MAX: Duration = Duration::from_secs(5);
+/// How soon it is noticed that a CSIDriver has got a period for its limit of volumes: the shortest period that the API allows.
+pub const DRIVER_PERIOD_CHECK: Duration = Duration::from_secs(10);
 /// How often volumes of drivers are looked after: they grow, and how full they are is asked.
 pub const VOLUME_UPKEEP: Duration = Duration::from_secs(60);
 /// Volumes that are looked after at the same time. A driver that hangs keeps the others waiting only when it has so many.
