@@ -56,7 +56,9 @@ pub async fn refresh_limits(shared: &Shared) {
             u64::try_from(seconds).ok().filter(|seconds| *seconds > 0).map(Duration::from_secs)
         };
         let shortest = all.keys().filter_map(|name| period(name)).min();
-        if tokio::time::timeout(shortest.unwrap_or(limits::DRIVER_PERIOD_CHECK), registered.changed()).await.is_ok()
+        if tokio::time::timeout(shortest.unwrap_or(limits::DRIVER_PERIOD_CHECK), registered.changed())
+            .await
+            .is_ok()
         {
             continue;
         }
