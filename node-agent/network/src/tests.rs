@@ -359,3 +359,31 @@ fn sctp_reaches_pods_by_services_node_ports_and_host_ports() {
         assert_eq!(packet[22..24], 5353_u16.to_be_bytes(), "the port behind the 20 bytes of IP");
     }
 }
+
+#[test]
+fn a_pod_is_reached_at_once_at_an_address_that_another_had() {
+    let Some(node) = namespace("kontiki-reuse-node") else { return };
+    let state = tempfile::tempdir().unwrap();
+    let mut options = pod::Options::new("test", state.path().into());
+    options.cni.conf_dir = None;
+    options.mtu = Some(1500);
+    // It has room for one pod.
+    options.pod_cidrs = vec!["10.244.1.0/30".parse().unwrap()];
+    let bridge = options.bridge.clone();
+    let network = PodNetwork::new(options).unwrap();
+    inside(&node, || block_on(network.prepare())).unwrap();
+    // It stands for the other pods: a bridge without ports forgets its neighbours.
+    ip(&node, &format!("link add other master {bridge} up type veth peer name its-pod"));
+    ip(&node, "link set its-pod up");
+    for id in ["first", "second"] {
+        let pod = namespace(&format!("kontiki-reuse-{id}")).unwrap();
+        let path = Path::new("/run/netns").join(&pod.0);
+        let address = inside(&node, || block_on(network.attach(id, &path))).unwrap().addresses[0];
+        let socket = inside(&pod, || UdpSocket::bind((address, 7))).unwrap();
+        socket.set_read_timeout(Some(DEADLINE / 6)).unwrap();
+        // Sent only once: the kernel would find a new hardware address by itself after some seconds.
+        inside(&node, || UdpSocket::bind("0.0.0.0:0").unwrap().send_to(b"x", (address, 7)).unwrap());
+        assert!(socket.recv(&mut [0]).is_ok(), "{id}");
+        inside(&node, || block_on(network.detach(id, &path))).unwrap();
+    }
+}

@@ -185,8 +185,18 @@ async fn configure_pod(handle: &Handle, pod: &str, addresses: &[IpAddr], gateway
     // Everything must go through the node, which translates services and enforces policies. So a pod follows no
     // redirects and no other router, and has no link-local address at which its neighbours would reach it directly.
     set_ipv6(pod, &[("accept_redirects", "0"), ("accept_ra", "0"), ("addr_gen_mode", "1")])?;
-    let change = LinkUnspec::new_with_index(index).name(POD_INTERFACE).build();
-    handle.link().set(change).execute().await.map_err(Error::netlink("naming the pod's interface"))?;
+    let mut change = LinkUnspec::new_with_index(index).name(POD_INTERFACE);
+    // The node remembers the MAC address of the last pod that had this address, and would send there for some seconds. So each address
+    // always has the same one. That of IPv4 counts, which comes round again soon.
+    if let Some(address) = addresses.iter().min_by_key(|address| address.is_ipv6()) {
+        change = change.address(mac_address(&address.to_string()).to_vec());
+    }
+    handle
+        .link()
+        .set(change.build())
+        .execute()
+        .await
+        .map_err(Error::netlink("naming the pod's interface"))?;
     let up = LinkUnspec::new_with_index(index).up().build();
     handle.link().set(up).execute().await.map_err(Error::netlink("starting the pod's interface"))?;
     for address in addresses {
