@@ -5,6 +5,7 @@
 //! table and the patches that it drives live here too, because they are pure functions of data.
 
 pub mod apply;
+pub mod bootstrap_token;
 pub mod certificates;
 pub mod duration;
 pub mod meta;

@@ -5,7 +5,8 @@
 
 use std::{fmt, str::FromStr};
 
-use apiserver::authn::bootstrap_token::{self, ID_CHARS, SECRET_CHARS};
+use api::bootstrap_token::{ID_CHARS, SECRET_CHARS};
+use apiserver::authn::bootstrap_token;
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use sha2::{Digest, Sha256};
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use apiserver::authn::bootstrap_token::{ID_CHARS, NAMESPACE, SECRET_PREFIX, SECRET_TYPE};
+use api::bootstrap_token::{ID_CHARS, NAMESPACE, SECRET_PREFIX, SECRET_TYPE};
 use async_recursion::async_recursion as boxed;
 use controllers::joining::{NODE_TOKENS, SERVER_TOKENS};
 use http::Method;

@@ -3,7 +3,12 @@
 //! A token is `ID.SECRET`, and is valid while the Secret `bootstrap-token-ID` in `kube-system` says so. The rules are
 //! those of k8s.io/kubernetes plugin/pkg/auth/authenticator/token/bootstrap.
 
-use api::{GroupVersionResource, meta, objects::Target};
+use api::{
+    GroupVersionResource,
+    bootstrap_token::{ID_CHARS, NAMESPACE, SECRET_CHARS, SECRET_PREFIX, SECRET_TYPE},
+    meta,
+    objects::Target,
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
 use registry::Registry;
@@ -11,16 +16,6 @@ use serde_json::Value;
 
 use super::{Identity, digest, token::Refusal};
 
-/// Where the Secrets are.
-pub const NAMESPACE: &str = "kube-system";
-/// Their type.
-pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
-/// Before the id in their names.
-pub const SECRET_PREFIX: &str = "bootstrap-token-";
-/// Characters of the public part of a token.
-pub const ID_CHARS: usize = 6;
-/// Characters of its secret part.
-pub const SECRET_CHARS: usize = 16;
 /// Group of all tokens. The names of further groups begin with it and a colon.
 const GROUP: &str = "system:bootstrappers";
 

@@ -4,6 +4,7 @@
 
 mod plan;
 
+use api::bootstrap_token::{NAMESPACE, SECRET_TYPE};
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue, clock,
@@ -18,8 +19,6 @@ use serde_json::json;
 use self::plan::Plan;
 use crate::environment::{Environment, after, enqueue};
 
-const TOKENS_NAMESPACE: &str = "kube-system";
-const TOKEN_TYPE: &str = "bootstrap.kubernetes.io/token";
 const PUBLIC_NAMESPACE: &str = "kube-public";
 const CLUSTER_INFO: &str = "cluster-info";
 
@@ -37,7 +36,7 @@ pub(crate) fn start(env: &Environment) {
     };
     let controller = Controller {
         client: env.client.clone(),
-        tokens: env.informers.select(within(TOKENS_NAMESPACE, format!("type={TOKEN_TYPE}"))),
+        tokens: env.informers.select(within(NAMESPACE, format!("type={SECRET_TYPE}"))),
         published: env.informers.select(within(PUBLIC_NAMESPACE, format!("metadata.name={CLUSTER_INFO}"))),
     };
     let queue = Queue::default();
@@ -58,7 +57,7 @@ impl Reconcile for Controller {
         }
         for token in plan.expired {
             let deletion = Deletion::of_uid(refs::uid(token));
-            match self.client.delete::<Secret>(TOKENS_NAMESPACE, refs::name(token), &deletion).await {
+            match self.client.delete::<Secret>(NAMESPACE, refs::name(token), &deletion).await {
                 Err(error) if !error.is_not_found() => return Err(error),
                 Ok(()) | Err(_) => {}
             }

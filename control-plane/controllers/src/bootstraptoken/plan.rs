@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use api::bootstrap_token::{ID_CHARS, SECRET_PREFIX};
 use aws_lc_rs::hmac;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use client::refs;
@@ -9,9 +10,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
 
-/// Before the id of a token in the name of its Secret.
-const SECRET_PREFIX: &str = "bootstrap-token-";
-/// Before it in the key of its signature.
+/// Before the id of a token in the key of its signature.
 const SIGNATURE_PREFIX: &str = "jws-kubeconfig-";
 
 /// What is to be done.
@@ -59,7 +58,7 @@ fn field<'a>(token: &'a Secret, key: &str) -> Option<&'a str> {
 /// The id and the secret of a token that is for signing.
 fn signing_key(token: &Secret) -> Option<(&str, &str)> {
     let id = refs::name(token).strip_prefix(SECRET_PREFIX)?;
-    let is_id = id.len() == 6 && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    let is_id = id.len() == ID_CHARS && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
     let signs =
         is_id && field(token, "token-id")? == id && field(token, "usage-bootstrap-signing")? == "true";
     signs.then_some(id).zip(field(token, "token-secret"))
