@@ -179,8 +179,13 @@ pub fn reaches(volume: &PersistentVolume, labels: &Labels) -> bool {
 pub fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     match &volume.persistent_volume_claim {
         Some(source) => Some(source.claim_name.clone()),
-        None => volume.ephemeral.as_ref().map(|_| format!("{}-{}", refs::name(pod), volume.name)),
+        None => volume.ephemeral.as_ref().map(|_| ephemeral_claim(refs::name(pod), &volume.name)),
     }
+}
+
+/// The name of the claim that is made for an ephemeral volume of a pod.
+pub fn ephemeral_claim(pod: &str, volume: &str) -> String {
+    format!("{pod}-{volume}")
 }
 
 /// Refuses a claim that has the name of a pod's ephemeral volume but was not made for it.

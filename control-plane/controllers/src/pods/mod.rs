@@ -3,7 +3,7 @@
 mod cached;
 
 use api::objects::PatchType;
-use client::{Client, Error, ObjectKey, clock::whole_seconds, refs};
+use client::{Client, Error, ObjectKey, clock::whole_seconds, refs, volumes::ephemeral_claim};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
 use serde_json::json;
@@ -75,10 +75,10 @@ pub(crate) fn claims(pod: &Pod) -> Vec<String> {
     claims.map(|name| ObjectKey::new(refs::namespace(pod), &name).to_string()).collect()
 }
 
-/// The claim behind a pod's volume. That of an ephemeral volume is named after pod and volume.
+/// The claim behind a pod's volume.
 pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     let named = volume.persistent_volume_claim.as_ref().map(|source| source.claim_name.clone());
-    named.or_else(|| volume.ephemeral.as_ref().map(|_| format!("{}-{}", refs::name(pod), volume.name)))
+    named.or_else(|| volume.ephemeral.as_ref().map(|_| ephemeral_claim(refs::name(pod), &volume.name)))
 }
 
 /// The pod with the condition that says that it goes for reasons that are not its own.
