@@ -435,7 +435,7 @@ impl Agent {
         let of = ingress::Options {
             address: options.wildcard(),
             ports: options.ingress_ports,
-            reserved: vec![options.port, proxy::HEALTH_PORT],
+            reserved: vec![options.port],
             trusted_proxies: ingress::TrustedProxies {
                 ranges: options.ingress_trusted_proxies.clone(),
                 use_proxy_protocol: options.ingress_proxy_protocol,

@@ -24,10 +24,11 @@ pub const RETRY_BACKOFF: Duration = Duration::from_millis(25);
 pub const REGEX_BYTES_MAX: usize = 1024 * 1024;
 
 /// Ports of TCP by which the nodes themselves are reached. Who gave them away would be locked out.
-pub const RESERVED_PORTS: [(i32, &str); 5] = [
+pub const RESERVED_PORTS: [(i32, &str); 6] = [
     (22, "remote shells"),
     (2379, "the store"),
     (2380, "the store"),
     (6443, "the API"),
     (10250, "the node agent"),
+    (10256, "the health of the service proxy"),
 ];

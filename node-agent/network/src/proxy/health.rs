@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Where load balancers ask.
-pub const HEALTH_PORT: u16 = 10256;
+const HEALTH_PORT: u16 = 10256;
 /// Where programs of the node ask.
 const STATUS_PORT: u16 = 10249;
 /// The cluster autoscaler's taint on a node that it drains.

@@ -51,7 +51,7 @@ mod health;
 pub mod nft;
 pub mod plan;
 
-pub use health::{HEALTH_PORT, Health};
+pub use health::Health;
 pub use plan::Desired;
 
 use crate::{Family, conntrack};
