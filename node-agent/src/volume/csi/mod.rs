@@ -134,11 +134,16 @@ impl Drivers {
         self.turns.lock(key(volume)).await
     }
 
-    /// The volumes of this node that must stay attached, as its Node names them, in order. Nothing if that cannot be told.
-    pub async fn in_use(&self) -> Option<Vec<String>> {
+    /// What is written down of the volumes of all pods, with the UID of each one's pod.
+    async fn records(&self) -> std::io::Result<Vec<(String, Record)>> {
         let (layout, pods) = (self.layout.clone(), self.pods.clone());
         let read = tokio::task::spawn_blocking(move || record::all(&layout, &pods)).await;
-        let records = read.map_err(std::io::Error::other).flatten();
+        read.map_err(std::io::Error::other).flatten()
+    }
+
+    /// The volumes of this node that must stay attached, as its Node names them, in order. Nothing if that cannot be told.
+    pub async fn in_use(&self) -> Option<Vec<String>> {
+        let records = self.records().await;
         let records =
             records.inspect_err(|error| warn!(%error, "cannot tell which volumes are in use")).ok()?;
         let attached = records.iter().filter(|(_, record)| !record.attachment.is_empty());

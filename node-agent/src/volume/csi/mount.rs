@@ -63,7 +63,7 @@ pub async fn give(
     };
     let _turn = shared.csi.turn(volume).await;
     if !record.is_asked {
-        refuse_second_pod(shared, pod, volume)?;
+        refuse_second_pod(shared, pod, volume).await?;
     }
     record.is_asked = true;
     steps.write_down(&record)?;
@@ -71,11 +71,11 @@ pub async fn give(
 }
 
 /// The scheduler sees to this too, but a pod that names its node has not met it.
-fn refuse_second_pod(shared: &Shared, pod: &Pod, volume: &Volume) -> Result<(), String> {
+async fn refuse_second_pod(shared: &Shared, pod: &Pod, volume: &Volume) -> Result<(), String> {
     if !volume.access_modes.iter().any(|mode| mode == "ReadWriteOncePod") {
         return Ok(());
     }
-    let records = record::all(shared.csi.layout(), &shared.csi.pods).map_err(|e| e.to_string())?;
+    let records = shared.csi.records().await.map_err(|e| e.to_string())?;
     let mut others = records.iter().filter(|(uid, record)| uid != spec::uid(pod) && record.is_asked);
     if others.any(|(_, record)| record.driver == volume.driver && record.handle == volume.handle) {
         return Err(
