@@ -40,8 +40,8 @@ pub fn json(object: &Value, patch: &Value) -> Result<Value, Status> {
     Ok(result)
 }
 
-/// Unlike the RFC, Kubernetes takes a field that an object lacks for null: it can be replaced, and tested for. Sidecars of storage drivers and
-/// many webhooks rely on that.
+/// Unlike the RFC, Kubernetes takes a field that an object lacks for null: it can be replaced, and tested for. The sidecar that takes
+/// snapshots of CSI volumes relies on that.
 fn apply_one(
     object: &mut Value,
     operation: json_patch::PatchOperation,
