@@ -138,3 +138,8 @@ pub fn exec_output(response: &v1::ExecSyncResponse) -> String {
     text.push_str(&String::from_utf8_lossy(&response.stderr));
     text
 }
+
+/// The image of a container as its pod names it, or its ID where the runtime has not kept the name.
+pub fn image_name(image: v1::ImageSpec) -> String {
+    if image.user_specified_image.is_empty() { image.image } else { image.user_specified_image }
+}

@@ -197,10 +197,7 @@ fn container(listed: &v1::Container, status: v1::ContainerStatus) -> Container {
         log_fallback: annotation(labels::TERMINATION_POLICY) == "FallbackToLogsOnError",
         reason: status.reason,
         message: status.message,
-        image: status
-            .image
-            .map(|i| if i.user_specified_image.is_empty() { i.image } else { i.user_specified_image })
-            .unwrap_or_default(),
+        image: status.image.map(cri::image_name).unwrap_or_default(),
         image_id: if status.image_ref.is_empty() { status.image_id } else { status.image_ref },
         id: status.id,
     }

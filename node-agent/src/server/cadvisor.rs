@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use super::metrics::{head, line};
 use crate::{
-    cri::{Selector, labels, v1},
+    cri::{self, Selector, labels, v1},
     shared::Shared,
 };
 
@@ -30,7 +30,8 @@ const FIGURES: [Figure; 4] = [
 pub async fn of_containers(shared: &Shared) -> String {
     let (stats, listed) =
         tokio::join!(shared.runtime.container_stats(), shared.runtime.list_containers(Selector::new()));
-    let images = listed.unwrap_or_default().into_iter().filter_map(|c| Some((c.id, c.image?.image)));
+    let images =
+        listed.unwrap_or_default().into_iter().filter_map(|c| Some((c.id, cri::image_name(c.image?))));
     write(&stats.unwrap_or_default(), &images.collect())
 }
 
