@@ -1,0 +1,274 @@
+//! A node: CRI runtime, node agent, service proxy, network policies, cluster DNS and routes to the other nodes, in one process.
+
+mod images;
+mod options;
+mod resolver;
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use async_recursion::async_recursion as boxed;
+use client::{Informers, grpc::Remote};
+use network::{firewall, policy::Enforcer, proxy};
+use node_agent::cri;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+pub use self::options::Options;
+use crate::{
+    join::upkeep::{self, Upkeep},
+    local::plan,
+    peers,
+};
+
+/// Why a node could not start or had to stop.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// Options that cannot be meant.
+    #[error("{0}")]
+    Options(String),
+    /// A certificate for hosts without one cannot be made.
+    #[error("ingress: {0}")]
+    Ingress(String),
+    /// A certificate or key could not be read.
+    #[error("cannot use {path}", path = path.display())]
+    File {
+        /// Which.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: std::io::Error,
+    },
+    /// The servers' addresses or our certificates cannot be used.
+    #[error("cannot connect to the servers")]
+    Connect(#[from] client::grpc::ConnectError),
+    /// What the node keeps of having joined, or it has left.
+    #[error(transparent)]
+    Join(#[from] crate::join::Error),
+    /// The container runtime.
+    #[error("the container runtime failed")]
+    Runtime(#[from] runtime::Error),
+    /// The runtime's socket.
+    #[error("cannot reach the container runtime: {0}")]
+    Cri(String),
+    /// The node agent.
+    #[error("the node agent failed")]
+    NodeAgent(#[from] node_agent::Error),
+    /// Cluster DNS.
+    #[error("cluster DNS failed")]
+    Dns(#[from] dns::Error),
+    /// The node's addresses.
+    #[error("the node's addresses cannot be set")]
+    Address(#[from] network::address::Error),
+    /// The pod network.
+    #[error("the pod network failed: {0}")]
+    Network(String),
+    /// A part ended although nobody asked it to.
+    #[error("{0} ended unexpectedly")]
+    Ended(&'static str),
+}
+
+/// A running node.
+pub struct Agent {
+    parts: JoinSet<(&'static str, Result<(), Error>)>,
+    stop: CancellationToken,
+    handle: node_agent::agent::Handle,
+    _lock: Option<std::fs::File>,
+}
+
+impl Agent {
+    /// Starts the node. Pods that run already, of an earlier agent, are taken over as they are (invariant N1).
+    #[boxed]
+    pub async fn start(options: Options) -> Result<Self, Error> {
+        crate::install_crypto();
+        let options = options.settled()?;
+        let lock = upkeep::lock(&options)?;
+        let objects: Arc<Remote> = Arc::new(Remote::connect(&options.servers, &options.tls()?)?);
+        let stop = CancellationToken::new();
+        let mut parts = JoinSet::new();
+
+        let (socket, pod_network) = match &options.container_runtime_endpoint {
+            Some(socket) => (socket.clone(), None),
+            None => {
+                let (of, ending) = (options.runtime()?, stop.clone());
+                let socket = of.socket.clone();
+                let server = runtime::Server::start(of).await?;
+                let network = server.pod_network();
+                let (store, dirs, watching) = (server.images(), options.image_dirs.clone(), stop.clone());
+                parts.spawn(async move {
+                    images::follow(store, dirs, watching).await;
+                    ("image import", Ok(()))
+                });
+                parts.spawn(async move {
+                    ("the container runtime", server.serve(ending).await.map_err(Error::from))
+                });
+                (socket, Some(network))
+            }
+        };
+
+        let informers = Informers::new(objects.clone(), stop.clone());
+        let (upkeep, of, ending) = (Upkeep::new(&options, objects.clone())?, informers.clone(), stop.clone());
+        parts
+            .spawn(async move { ("certificate renewal", upkeep.run(of, ending).await.map_err(Error::from)) });
+        let dns_address = plan::dns_address(options.service_cidr);
+        network::address::add(dns_address).await?;
+        let dns = dns::Server::bind(resolver::dns_options(&options, dns_address), &informers).await?;
+        let (dns_metrics, ending) = (dns.metrics(), stop.clone());
+        parts.spawn(async move {
+            dns.run(ending).await;
+            ("cluster DNS", Ok(()))
+        });
+        let health = proxy::Health::default();
+        let serving = health.clone().serve(options.name.clone(), informers.clone(), stop.clone());
+        parts.spawn(async move {
+            serving.await;
+            ("the health of the service proxy", Ok(()))
+        });
+        for proxy in options.proxies() {
+            let (proxy, of, ending) = (proxy.reporting_to(health.clone()), informers.clone(), stop.clone());
+            parts.spawn(async move {
+                proxy.run(of, ending).await;
+                ("the service proxy", Ok(()))
+            });
+        }
+        let (needs, ending) = (options.firewall(), stop.clone());
+        parts.spawn(async move {
+            ending.run_until_cancelled(warn_of_firewalls(needs)).await;
+            ("the check of firewalls", Ok(()))
+        });
+        let of = ingress::Options {
+            address: options.wildcard(),
+            ports: options.ingress_ports,
+            reserved: vec![options.port],
+            trusted_proxies: ingress::TrustedProxies {
+                ranges: options.ingress_trusted_proxies.clone(),
+                use_proxy_protocol: options.ingress_proxy_protocol,
+            },
+            node_name: options.name.clone(),
+        };
+        let server = ingress::Server::new(of, objects.clone(), informers.clone(), stop.clone())
+            .map_err(Error::Ingress)?;
+        let ingress_metrics = server.metrics();
+        let ending = stop.clone();
+        parts.spawn(async move {
+            server.run(ending).await;
+            ("ingress", Ok(()))
+        });
+        let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
+        parts.spawn(async move {
+            network::load_balancer::run(name, of, health, ending).await;
+            ("load balancers", Ok(()))
+        });
+        let (enforcer, of, ending) = (Enforcer::new(options.policy()), informers.clone(), stop.clone());
+        let policies = enforcer.handle();
+        parts.spawn(async move {
+            enforcer.run(of, ending).await;
+            ("network policies", Ok(()))
+        });
+        if let Some(network) = pod_network {
+            let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
+            parts.spawn(async move {
+                ending.run_until_cancelled(peers::follow(&name, &network, &of)).await;
+                ("routes", Ok(()))
+            });
+        }
+
+        let runtime = cri::Remote::new(&socket).map_err(|why| Error::Cri(why.to_string()))?;
+        let agent = node_agent::Agent::new(options.node_agent(socket), objects, Arc::new(runtime))?;
+        let agent = agent.isolated_by(Arc::new(move |pod, addresses| {
+            let policies = policies.clone();
+            Box::pin(async move { policies.isolate(&pod, &addresses).await })
+        }));
+        let agent = agent.with_metrics(Arc::new(move |text| dns_metrics.write(text)));
+        let agent = agent.with_metrics(Arc::new(move |text| text.push_str(&ingress_metrics.to_string())));
+        let (handle, ending) = (agent.handle(), stop.clone());
+        parts.spawn(async move { ("the node agent", agent.run(ending).await.map_err(Error::from)) });
+        info!(node = options.name, address = %options.address, "node started");
+        Ok(Self { parts, stop, handle, _lock: lock })
+    }
+
+    /// Waits until the node has reported that it is ready.
+    #[boxed]
+    pub async fn ready(&mut self) {
+        self.handle.ready().await;
+    }
+
+    /// Works until `shutdown`, then stops; pods go on. Or returns why the node had to stop.
+    #[boxed]
+    pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), Error> {
+        let first = tokio::select! {
+            () = shutdown.cancelled() => None,
+            ended = self.parts.join_next() => ended,
+        };
+        self.stop.cancel();
+        let mut result = match first {
+            None => Ok(()),
+            Some(Ok((part, Ok(())))) => Err(Error::Ended(part)),
+            Some(Ok((_, failed))) => failed,
+            Some(Err(_)) => Err(Error::Ended("a part that panicked")),
+        };
+        while let Some(ended) = self.parts.join_next().await {
+            result = result.and(ended.map_or(Err(Error::Ended("a part that panicked")), |(_, ended)| ended));
+        }
+        result
+    }
+}
+
+/// How often the machine's firewalls are looked at: Docker may start after us.
+const FIREWALL_CHECK: Duration = Duration::from_secs(300);
+
+/// Says in the log when a firewall begins to be in the way, and how to open it.
+async fn warn_of_firewalls(needs: firewall::Needs) {
+    let mut known = Vec::new();
+    loop {
+        let needs = needs.clone();
+        let found =
+            tokio::task::spawn_blocking(move || firewall::obstacles(&needs)).await.unwrap_or_default();
+        for firewall::Obstacle { firewall, command } in found.iter().filter(|one| !known.contains(*one)) {
+            warn!("the firewall of {firewall} drops the traffic of pods; to open it, run: {command}");
+        }
+        known = found;
+        tokio::time::sleep(FIREWALL_CHECK).await;
+    }
+}
+
+/// Removes everything a stopped agent left in the kernel: containers, mounts, cgroups, interfaces, rules.
+#[boxed]
+pub async fn clean_up(options: Options) -> Result<(), Error> {
+    let options = options.settled()?;
+    if options.container_runtime_endpoint.is_none() {
+        let mut of = options.runtime()?;
+        of.image_dirs.clear();
+        let server = runtime::Server::start(of.clone()).await?;
+        let network = server.pod_network();
+        let stop = CancellationToken::new();
+        let serving = tokio::spawn(server.serve(stop.clone()));
+        let removed = remove_sandboxes(&of.socket).await;
+        stop.cancel();
+        serving.await.map_err(|_| Error::Ended("the container runtime"))??;
+        removed?;
+        network.remove().await.map_err(|why| Error::Network(why.to_string()))?;
+        runtime::remove::leftovers(&options.data_dir, &of.cgroup_parent)?;
+    }
+    for proxy in options.proxies() {
+        proxy.remove().await.map_err(|why| Error::Network(why.to_string()))?;
+    }
+    Enforcer::new(options.policy()).remove().await.map_err(|why| Error::Network(why.to_string()))?;
+    network::address::remove(plan::dns_address(options.service_cidr)).await?;
+    Ok(())
+}
+
+async fn remove_sandboxes(socket: &Path) -> Result<(), Error> {
+    use cri::Runtime as _;
+    let failed = |why: cri::Error| Error::Cri(why.to_string());
+    let runtime = cri::Remote::new(socket).map_err(failed)?;
+    for sandbox in runtime.list_sandboxes(cri::Selector::new()).await.map_err(failed)? {
+        runtime.stop_sandbox(&sandbox.id).await.map_err(failed)?;
+        runtime.remove_sandbox(&sandbox.id).await.map_err(failed)?;
+    }
+    Ok(())
+}

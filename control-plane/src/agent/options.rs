@@ -1,0 +1,303 @@
+//! What a node is told, and the options of its parts that follow from it.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use client::grpc::ClientTls;
+use network::{
+    Cidrs, Family, firewall,
+    pod::Encapsulation,
+    policy,
+    proxy::{self, Proxy},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Error, resolver::resolv_conf};
+use crate::local::plan;
+
+/// Options of an [`Agent`](super::Agent).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct Options {
+    /// Name of the node. No default.
+    pub name: String,
+    /// Address by which servers and other nodes reach this one.
+    pub address: IpAddr,
+    /// Its address of the other family, in a cluster that has both.
+    pub secondary_address: Option<IpAddr>,
+    /// Port of the agent's HTTPS server.
+    pub port: u16,
+    /// Where the node keeps its state. No default.
+    pub data_dir: PathBuf,
+    /// Tells this agent from others on the machine; the node's name when empty. Names of the bridge, the cgroup and the
+    /// nftables tables carry it.
+    pub instance: String,
+    /// Addresses of the API servers, `https://host:port`. No default.
+    pub servers: Vec<String>,
+    /// Certificate of the cluster's authority.
+    pub ca: PathBuf,
+    /// This node's certificate as a client.
+    pub client_certificate: PathBuf,
+    /// Its key.
+    pub client_key: PathBuf,
+    /// This node's certificate as a server.
+    pub server_certificate: PathBuf,
+    /// Its key.
+    pub server_key: PathBuf,
+    /// Network namespace the process must be in. Entered by whoever starts the process, before any thread runs:
+    /// a namespace belongs to a thread.
+    pub network_namespace: Option<PathBuf>,
+    /// Ports on which Ingresses are served, plain and by TLS, while there are any.
+    pub ingress_ports: [u16; 2],
+    /// Ranges of the proxies and load balancers that Ingresses and Gateways believe about the addresses of clients.
+    pub ingress_trusted_proxies: Vec<ipnet::IpNet>,
+    /// Whether those begin each connection with the PROXY protocol.
+    pub ingress_proxy_protocol: bool,
+    /// Directories whose image archives are imported at start.
+    pub image_dirs: Vec<PathBuf>,
+    /// Socket of another CRI runtime; our own when not set.
+    pub container_runtime_endpoint: Option<PathBuf>,
+    /// Program and first arguments that become a pod's shim; this program's `shim` when empty.
+    pub shim_command: Vec<String>,
+    /// Addresses of pods: one range, or one of each family.
+    pub cluster_cidr: Cidrs,
+    /// Addresses of Services, in the same families.
+    pub service_cidr: Cidrs,
+    /// When packets to the pods of other nodes go through VXLAN; when a router is between the nodes.
+    pub encapsulation: Encapsulation,
+    /// DNS suffix of the cluster.
+    pub domain: String,
+    /// With one, the node waits for the cloud to initialize it, and leaves its addresses to the cloud.
+    pub cloud_provider: Option<crate::CloudProvider>,
+    /// What the cloud calls this machine, where its controller cannot find that out.
+    #[serde(rename = "providerID")]
+    pub provider_id: Option<String>,
+    /// Pods the node takes.
+    pub pods_max: u32,
+    /// Pods that say nothing about system calls get the profile `RuntimeDefault` instead of none.
+    pub seccomp_default: bool,
+    /// Kernel settings that pods may have besides the safe ones, such as `kernel.msg*`.
+    pub allowed_unsafe_sysctls: Vec<String>,
+    /// Folder of manifests of static pods; `agent/manifests` in the data directory when not set.
+    pub static_pod_path: Option<PathBuf>,
+    /// What has to be left of memory, disk and process ids, such as `memory.available: 100Mi`; with less, pods are evicted.
+    pub eviction_hard: BTreeMap<String, String>,
+    /// The same, where pods are evicted only after a grace period.
+    pub eviction_soft: BTreeMap<String, String>,
+    /// The grace period of each, such as `memory.available: 1m30s`.
+    pub eviction_soft_grace_period: BTreeMap<String, String>,
+    /// Most seconds that a pod has to end when it is evicted for one of them.
+    pub eviction_max_pod_grace_period: u32,
+    /// With `static`, containers of Guaranteed pods that ask for whole CPUs have them to themselves.
+    pub cpu_manager_policy: node_agent::cpu::Policy,
+    /// CPUs for the system, such as `0-1`.
+    #[serde(rename = "reservedSystemCPUs")]
+    pub reserved_system_cpus: String,
+    /// Whether containers may use swap.
+    pub memory_swap: node_agent::MemorySwap,
+    /// File of kind `CredentialProviderConfig`: programs that get credentials for registries.
+    pub image_credential_provider_config: Option<PathBuf>,
+    /// Folder of those programs.
+    pub image_credential_provider_bin_dir: Option<PathBuf>,
+    /// Seconds that all pods have to end when the machine shuts down; 0 leaves them to the machine.
+    pub shutdown_grace_period_seconds: u64,
+    /// The last part of them, for pods that the system needs.
+    pub shutdown_grace_period_critical_pods_seconds: u64,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        let defaults = crate::control_plane::Options::default();
+        Self {
+            name: String::new(),
+            address: IpAddr::V4(Ipv4Addr::LOCALHOST),
+            secondary_address: None,
+            port: 10250,
+            data_dir: PathBuf::new(),
+            instance: String::new(),
+            servers: Vec::new(),
+            ca: PathBuf::new(),
+            client_certificate: PathBuf::new(),
+            client_key: PathBuf::new(),
+            server_certificate: PathBuf::new(),
+            server_key: PathBuf::new(),
+            network_namespace: None,
+            ingress_ports: [80, 443],
+            ingress_trusted_proxies: Vec::new(),
+            ingress_proxy_protocol: false,
+            image_dirs: Vec::new(),
+            container_runtime_endpoint: None,
+            shim_command: Vec::new(),
+            cluster_cidr: defaults.cluster_cidr,
+            service_cidr: defaults.service_cidr,
+            encapsulation: Encapsulation::default(),
+            domain: defaults.domain,
+            cloud_provider: None,
+            provider_id: None,
+            pods_max: 110,
+            seccomp_default: false,
+            allowed_unsafe_sysctls: Vec::new(),
+            static_pod_path: None,
+            eviction_hard: node_agent::Options::default().eviction_hard,
+            eviction_soft: BTreeMap::new(),
+            eviction_soft_grace_period: BTreeMap::new(),
+            eviction_max_pod_grace_period: 0,
+            cpu_manager_policy: node_agent::cpu::Policy::None,
+            reserved_system_cpus: String::new(),
+            memory_swap: node_agent::MemorySwap::default(),
+            image_credential_provider_config: None,
+            image_credential_provider_bin_dir: None,
+            shutdown_grace_period_seconds: 0,
+            shutdown_grace_period_critical_pods_seconds: 0,
+        }
+    }
+}
+
+impl Options {
+    fn instance(&self) -> &str {
+        if self.instance.is_empty() { &self.name } else { &self.instance }
+    }
+
+    /// Takes the certificates from `ca.crt`, `client.crt`, `client.key`, `server.crt` and `server.key` in this directory.
+    pub fn use_pki_dir(&mut self, dir: &Path) {
+        self.ca = dir.join("ca.crt");
+        self.client_certificate = dir.join("client.crt");
+        self.client_key = dir.join("client.key");
+        self.server_certificate = dir.join("server.crt");
+        self.server_key = dir.join("server.key");
+    }
+
+    /// Refuses what cannot be meant.
+    pub fn validate(&self) -> Result<(), Error> {
+        let refuse = |why: &str| Err(Error::Options(why.to_owned()));
+        if self.name.is_empty() {
+            return refuse("the node needs a name");
+        }
+        if !self.data_dir.is_absolute() {
+            return refuse("the data directory must be an absolute path");
+        }
+        if self.servers.is_empty() {
+            return refuse("the node must know at least one server");
+        }
+        if self.secondary_address.is_some_and(|other| Family::of(other) == Family::of(self.address)) {
+            return refuse("the two addresses of a node must be of different families");
+        }
+        if self.ingress_proxy_protocol && self.ingress_trusted_proxies.is_empty() {
+            return refuse("ingressProxyProtocol needs ingressTrustedProxies, which says who speaks it");
+        }
+        crate::ranges::check(self.cluster_cidr, self.service_cidr).map_err(Error::Options)
+    }
+
+    fn addresses(&self) -> Vec<IpAddr> {
+        [self.address].into_iter().chain(self.secondary_address).collect()
+    }
+
+    /// Where to listen for all addresses of the node. A socket of IPv6 takes IPv4 too.
+    pub(super) fn wildcard(&self) -> IpAddr {
+        match self.addresses().iter().any(IpAddr::is_ipv6) {
+            true => Ipv6Addr::UNSPECIFIED.into(),
+            false => Ipv4Addr::UNSPECIFIED.into(),
+        }
+    }
+
+    /// The same with the data directory by its real name: mounts in it are known by that.
+    pub(super) fn settled(mut self) -> Result<Self, Error> {
+        self.validate()?;
+        let real = std::fs::create_dir_all(&self.data_dir).and_then(|()| self.data_dir.canonicalize());
+        self.data_dir = real.map_err(|source| Error::File { path: self.data_dir.clone(), source })?;
+        Ok(self)
+    }
+
+    pub(crate) fn tls(&self) -> Result<ClientTls, Error> {
+        let read =
+            |path: &Path| std::fs::read(path).map_err(|source| Error::File { path: path.to_owned(), source });
+        Ok(ClientTls {
+            ca: read(&self.ca)?,
+            cert: read(&self.client_certificate)?,
+            key: read(&self.client_key)?,
+        })
+    }
+
+    pub(super) fn runtime(&self) -> Result<runtime::Options, Error> {
+        let shim = if self.shim_command.is_empty() {
+            let program = std::env::current_exe()
+                .map_err(|source| Error::File { path: "/proc/self/exe".into(), source })?;
+            vec![program.display().to_string(), "shim".to_owned()]
+        } else {
+            self.shim_command.clone()
+        };
+        let mut options = runtime::Options::in_dir(&self.data_dir, self.instance(), shim);
+        options.image_dirs.extend(self.image_dirs.iter().cloned());
+        options.network.no_masquerade = self.cluster_cidr.iter().chain(self.service_cidr.iter()).collect();
+        options.network.node_addresses = self.addresses();
+        options.network.encapsulation = self.encapsulation;
+        Ok(options)
+    }
+
+    /// One for each family.
+    pub(super) fn proxies(&self) -> Vec<Proxy> {
+        let options = |(service_cidr, cluster_cidr)| proxy::Options {
+            table: format!("kontiki-services-{}", self.instance()),
+            node_name: self.name.clone(),
+            service_cidr,
+            cluster_cidr,
+        };
+        self.service_cidr.iter().zip(self.cluster_cidr.iter()).map(options).map(Proxy::new).collect()
+    }
+
+    pub(super) fn firewall(&self) -> firewall::Needs {
+        let ports = vec![format!("{}/tcp", self.port), format!("{}/udp", network::pod::VXLAN_PORT)];
+        firewall::Needs { ranges: self.cluster_cidr.iter().collect(), ports }
+    }
+
+    pub(super) fn policy(&self) -> policy::Options {
+        policy::Options {
+            table: format!("kontiki-policies-{}", self.instance()),
+            node_name: self.name.clone(),
+        }
+    }
+
+    pub(super) fn node_agent(&self, socket: PathBuf) -> node_agent::Options {
+        node_agent::Options {
+            node_name: self.name.clone(),
+            node_ip: self.address,
+            secondary_node_ip: self.secondary_address,
+            root_dir: self.data_dir.join("agent"),
+            runtime_endpoint: socket,
+            cluster_dns: vec![plan::dns_address(self.service_cidr)],
+            cluster_domain: self.domain.clone(),
+            resolv_conf: resolv_conf(),
+            external_cloud_provider: self.cloud_provider.is_some(),
+            provider_id: self.provider_id.clone(),
+            pods_max: self.pods_max,
+            server_addr: SocketAddr::new(self.wildcard(), self.port),
+            server_tls: Some(node_agent::ServerTls {
+                certificate: self.server_certificate.clone(),
+                key: self.server_key.clone(),
+                client_ca: self.ca.clone(),
+            }),
+            seccomp_default: self.seccomp_default,
+            allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
+            static_pod_path: self.static_pod_path.clone(),
+            eviction_hard: self.eviction_hard.clone(),
+            eviction_soft: self.eviction_soft.clone(),
+            eviction_soft_grace_period: self.eviction_soft_grace_period.clone(),
+            eviction_max_pod_grace_period: self.eviction_max_pod_grace_period,
+            cpu_manager_policy: self.cpu_manager_policy,
+            reserved_system_cpus: self.reserved_system_cpus.clone(),
+            memory_swap: self.memory_swap,
+            image_credential_provider_config: self.image_credential_provider_config.clone(),
+            image_credential_provider_bin_dir: self.image_credential_provider_bin_dir.clone(),
+            shutdown_grace_period: Duration::from_secs(self.shutdown_grace_period_seconds),
+            shutdown_grace_period_critical_pods: Duration::from_secs(
+                self.shutdown_grace_period_critical_pods_seconds,
+            ),
+            cgroup_root: format!("/kontiki-{}/pods", self.instance()),
+            ..node_agent::Options::default()
+        }
+    }
+}
