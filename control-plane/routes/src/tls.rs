@@ -32,13 +32,15 @@ impl Identity {
     }
 }
 
-/// Clients need a certificate that one of some authorities has signed.
+/// Clients are asked for a certificate that one of some authorities has signed.
 #[derive(Clone, Debug)]
 pub struct ClientValidation {
     /// Changes with the content.
     pub version: Arc<str>,
     /// Checks it.
     pub verifier: Arc<dyn ClientCertVerifier>,
+    /// Whether clients with another certificate, or with none, are let in too.
+    pub is_optional: bool,
 }
 
 /// How pods are spoken to by TLS.

@@ -195,8 +195,8 @@ impl<'a> Parent<'a> {
             .and_then(|roots| WebPkiClientVerifier::builder_with_provider(roots, provider).build().ok());
         let verifier = verifier
             .ok_or_else(|| Condition::no("Accepted", "NoValidCACertificate", "no authority can be read"))?;
-        let lets_all_in = validation["mode"] == "AllowInsecureFallback";
-        Ok((!lets_all_in).then(|| ClientValidation { version: found.version.into(), verifier }))
+        let is_optional = validation["mode"] == "AllowInsecureFallback";
+        Ok(Some(ClientValidation { version: found.version.into(), verifier, is_optional }))
     }
 }
 

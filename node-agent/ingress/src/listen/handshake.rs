@@ -14,6 +14,7 @@ use rustls_pki_types::{PrivateKeyDer, ServerName};
 use tokio::{io::AsyncReadExt, net::TcpStream};
 use tokio_rustls::server::{StartHandshake, TlsStream};
 
+use super::insecure_fallback::InsecureFallback;
 use crate::limits;
 
 /// What a client has said first.
@@ -87,9 +88,11 @@ impl Terminator {
         if let Some(validation) = &listener.client_validation {
             let builder = ServerConfig::builder_with_provider(Arc::clone(config.crypto_provider()));
             let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
-            config = builder
-                .with_client_cert_verifier(Arc::clone(&validation.verifier))
-                .with_cert_resolver(config.cert_resolver);
+            let mut verifier = Arc::clone(&validation.verifier);
+            if validation.is_optional {
+                verifier = Arc::new(InsecureFallback(verifier));
+            }
+            config = builder.with_client_cert_verifier(verifier).with_cert_resolver(config.cert_resolver);
             // A resumed session would not be checked against the authorities of today.
             config.session_storage = Arc::new(NoServerSessionStorage {});
         }

@@ -1,6 +1,7 @@
 //! One port: takes connections or datagrams, finds their listener, and hands them over.
 
 mod handshake;
+mod insecure_fallback;
 mod proxy_protocol;
 mod tcp;
 mod udp;

@@ -32,14 +32,19 @@ pub struct Session {
 }
 
 impl Session {
-    /// After a handshake with a listener.
+    /// After a handshake with a listener. Certificates that it did not check are forgotten: they may be anybody's.
     pub fn new(server_name: String, certificates: Vec<CertificateDer<'static>>, listener: &Listener) -> Self {
-        let passed = listener.client_validation.as_ref().map(|validation| Arc::clone(&validation.version));
+        let checked = listener.client_validation.as_ref().filter(|validation| !validation.is_optional);
+        let passed = checked.map(|validation| Arc::clone(&validation.version));
+        let certificates = if passed.is_some() { certificates } else { Vec::new() };
         Self { server_name, certificates, passed: Mutex::new(passed) }
     }
 
     /// The authorities may have changed since the handshake. A client that they still accept keeps its connection.
     fn passes(&self, validation: &ClientValidation) -> bool {
+        if validation.is_optional {
+            return true;
+        }
         let mut passed = self.passed.lock();
         if passed.as_ref() != Some(&validation.version) {
             let Some((own, intermediates)) = self.certificates.split_first() else { return false };

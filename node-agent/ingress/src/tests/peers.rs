@@ -1,6 +1,13 @@
 //! What the node talks to in tests: pods, clients, and an authority for their certificates.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, request::Builder};
@@ -17,8 +24,8 @@ use hyper_util::{
 use parking_lot::Mutex;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, SanType};
 use rustls::{
-    ClientConfig, RootCertStore, ServerConfig, crypto::aws_lc_rs::default_provider,
-    server::WebPkiClientVerifier,
+    ClientConfig, RootCertStore, ServerConfig, SignatureScheme, client::ResolvesClientCert,
+    crypto::aws_lc_rs::default_provider, server::WebPkiClientVerifier, sign::CertifiedKey,
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
 use serde_json::{Value, json};
@@ -30,9 +37,24 @@ use crate::upstream::Stream;
 pub struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 /// In PEM.
+#[derive(Clone, Debug)]
 pub struct Issued {
     pub certificate: String,
     pub key: String,
+    /// Whether a server has asked the client that has it for a certificate.
+    pub was_asked_for: Arc<AtomicBool>,
+}
+
+impl ResolvesClientCert for Issued {
+    fn resolve(&self, _authorities: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.was_asked_for.store(true, Ordering::Relaxed);
+        let (chain, key) = self.parsed();
+        Some(Arc::new(CertifiedKey::from_der(chain, key, &default_provider()).unwrap()))
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
 }
 
 impl Issued {
@@ -76,7 +98,8 @@ impl Authority {
         };
         let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
         params.subject_alt_names = names.iter().map(name).collect();
-        Issued { certificate: params.signed_by(&key, &self.0).unwrap().pem(), key: key.serialize_pem() }
+        let certificate = params.signed_by(&key, &self.0).unwrap().pem();
+        Issued { certificate, key: key.serialize_pem(), was_asked_for: Arc::default() }
     }
 
     fn roots(&self) -> Arc<RootCertStore> {
@@ -96,8 +119,8 @@ impl Authority {
             .with_safe_default_protocol_versions()
             .unwrap();
         let builder = builder.with_root_certificates(self.roots());
-        let mut config = match own.map(Issued::parsed) {
-            Some((chain, key)) => builder.with_client_auth_cert(chain, key).unwrap(),
+        let mut config = match own {
+            Some(own) => builder.with_client_cert_resolver(Arc::new(own.clone())),
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols = vec![b"h2".to_vec()];

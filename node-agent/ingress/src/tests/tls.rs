@@ -121,6 +121,36 @@ async fn clients_need_a_certificate_of_the_authorities_of_today() {
 }
 
 #[tokio::test]
+async fn with_insecure_fallback_clients_are_asked_for_a_certificate_and_let_in_without_one() {
+    let (site, [servers, staff, guests]) =
+        (Site::start().await, ["servers", "staff", "guests"].map(Authority::new));
+    let (ann, bob) = (staff.issue(&["ann"]), guests.issue(&["bob"]));
+    site.pod("web").await;
+    site.certificate("cert", &servers.issue(&["a.io"])).await;
+    site.authority("clients", &staff.pem()).await;
+    let validate = async |mode: &str| {
+        let mut validation = authorities("clients");
+        validation["mode"] = mode.into();
+        let tls = json!({"frontend": {"default": {"validation": validation}}});
+        site.gateway(json!([https("web", None, &["cert"])]), tls).await;
+    };
+    validate("AllowInsecureFallback").await;
+    site.route::<HTTPRoute>("web", json!([{"backendRefs": to("web")}])).await;
+    let mut connections = Vec::new();
+    for own in [Some(&ann), Some(&bob), None] {
+        connections.push(connected(&site, &servers, "a.io", own).await);
+        assert!(own.is_none_or(|own| own.was_asked_for.load(Ordering::Relaxed)));
+    }
+
+    // Not even Ann has proved anything yet.
+    validate("AllowValidOnly").await;
+    for connection in &mut connections {
+        eventually("its end", async || connection.code("a.io/").await.filter(|code| *code == 421)).await;
+    }
+    connected(&site, &servers, "a.io", Some(&ann)).await;
+}
+
+#[tokio::test]
 async fn pods_prove_who_they_are_and_so_does_the_gateway() {
     let (site, [pods, gateways]) = (Site::start().await, ["pods", "gateways"].map(Authority::new));
     let pod = Pod::start(Some(pods.issue(&["web.io", "spiffe://ns/web"]).acceptor(Some(&gateways)))).await;

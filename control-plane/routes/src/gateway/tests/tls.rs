@@ -94,10 +94,11 @@ fn clients_are_validated_by_port_and_never_let_in_for_lack_of_an_authority() {
         let (plan, statuses) = plan(&objects(json!({"listeners": listeners, "tls": {"frontend": frontend}})));
         assert_eq!(statuses.of_listeners("gw"), [&expect, "", ""]);
         let state = |port: u16| {
-            plan.ports[&port].listeners.get("").map(|one| (one.mode, one.client_validation.is_some()))
+            let listener = plan.ports[&port].listeners.get("").unwrap();
+            (listener.mode, listener.client_validation.as_ref().map(|validation| validation.is_optional))
         };
-        let usual = if expect.is_empty() { (Mode::Http, true) } else { (Mode::Closed, false) };
-        assert_eq!([state(443), state(8443)], [Some(usual), Some((Mode::Http, false))]);
+        let usual = if expect.is_empty() { (Mode::Http, Some(false)) } else { (Mode::Closed, None) };
+        assert_eq!([state(443), state(8443)], [usual, (Mode::Http, Some(true))]);
         assert!(
             unusual(&statuses.summary("gw").conditions)
                 .ends_with("InsecureFrontendValidationMode:ConfigurationChanged")
