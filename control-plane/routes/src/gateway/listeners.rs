@@ -44,6 +44,15 @@ impl Open<'_> {
         let ports = if self.listener.protocol == "UDP" { &mut plan.udp_ports } else { &mut plan.ports };
         ports.get_mut(&number)?.listeners.get_mut(&host_of(self.listener))
     }
+
+    /// The port that the Service of its Gateway has for it, with `TCP` or `UDP`.
+    ///
+    /// At an address of its own a refused listener keeps its port, or its clients would reach the Gateway that has this port
+    /// at the nodes. For a Gateway at the nodes it is the other way round: there the Service would lead to who has the port.
+    pub fn service_port(&self, is_at_nodes: bool) -> Option<(&'static str, i32)> {
+        let name = if protocol(self.listener)?.transport == Transport::Udp { "UDP" } else { "TCP" };
+        (!is_at_nodes || self.status.holds("Accepted")).then_some((name, self.listener.port))
+    }
 }
 
 /// What a protocol means here.

@@ -114,11 +114,10 @@ impl Plan {
             let parents = self.add_route(route, &mut open, objects, backends, &mut policies);
             statuses.routes.insert(Owner { kind: route.kind, key: key(route.metadata) }, parents);
         }
-        for Open { parent, gateway, listener, status } in open {
-            let protocol = if listener.protocol == "UDP" { "UDP" } else { "TCP" };
-            let port = status.holds("Accepted").then_some((protocol, listener.port));
-            statuses.placements.entry(gateway).or_default().ports.extend(port);
-            statuses.summaries.entry(parent).or_default().listeners.push(status);
+        for one in open {
+            let placement = statuses.placements.entry(one.gateway.clone()).or_default();
+            placement.ports.extend(one.service_port(placement.is_at_nodes));
+            statuses.summaries.entry(one.parent).or_default().listeners.push(one.status);
         }
         for (gateway, placement) in &statuses.placements {
             self.move_to_node_ports(gateway, placement);

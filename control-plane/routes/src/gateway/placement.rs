@@ -28,7 +28,7 @@ pub struct Placement {
     pub is_at_nodes: bool,
     /// Its Service, if it has one.
     pub service: Option<Arc<Service>>,
-    /// The ports of its accepted listeners and of those of its ListenerSets, each with `TCP` or `UDP`.
+    /// The ports that its Service needs for its listeners and for those of its ListenerSets, each with `TCP` or `UDP`.
     pub ports: BTreeSet<(&'static str, i32)>,
 }
 

@@ -73,3 +73,24 @@ fn a_gateway_of_its_own_is_served_at_its_node_ports_with_its_sets_and_routes() {
     assert!(plan.udp_ports.is_empty(), "it has no node port yet");
     assert_eq!(statuses.of_route("both"), ["", ""]);
 }
+
+#[test]
+fn a_refused_listener_keeps_its_port_at_an_address_of_its_own_and_has_none_at_the_nodes() {
+    let validation = json!({"caCertificateRefs": [{"group": "", "kind": "ConfigMap", "name": "gone"}]});
+    let listeners = [
+        listener("closed", "HTTPS", 80, ""),
+        listener("ssh", "TCP", 22, ""),
+        listener("odd", "QUIC", 81, ""),
+    ];
+    let spec = json!({"listeners": listeners, "tls": {"frontend": {"default": {"validation": validation}}}});
+    for (ingress, ports, mode) in [
+        (json!([{"ip": "192.0.2.1"}]), vec![("TCP", 22), ("TCP", 80)], Some(crate::port::Mode::Closed)),
+        (json!([]), vec![], None),
+    ] {
+        let mut objects = objects(json!({"listeners": [listener("web", "HTTP", 8080, "")]}));
+        add_younger(&mut objects, spec.clone(), ingress);
+        let (plan, statuses) = plan(&objects);
+        assert_eq!(Vec::from_iter(younger(&statuses).ports.iter().copied()), ports);
+        assert_eq!(plan.ports.get(&30_080).and_then(|port| port.listeners.get("")).map(|one| one.mode), mode);
+    }
+}
