@@ -2,13 +2,19 @@
 
 use client::{Informer, Informers, informer::Selection, typed::resource_of};
 use k8s_openapi::api::{
-    core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod},
+    apps::v1::{ReplicaSet, StatefulSet},
+    core::v1::{
+        Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
+    },
     policy::v1::PodDisruptionBudget,
     resource::v1::{DeviceClass, ResourceClaim, ResourceSlice},
     storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass},
 };
 
-use crate::known::KnownPod;
+use crate::{
+    known::KnownPod,
+    workloads::{Kind, Workload},
+};
 
 /// One informer for each kind.
 pub(crate) struct Caches {
@@ -24,6 +30,7 @@ pub(crate) struct Caches {
     pub(crate) device_classes: Informer<DeviceClass>,
     pub(crate) device_claims: Informer<ResourceClaim>,
     pub(crate) slices: Informer<ResourceSlice>,
+    pub(crate) workloads: [(Kind, Informer<Workload>); 4],
     /// Read when pods are to make room.
     pub(crate) budgets: Informer<PodDisruptionBudget>,
 }
@@ -43,6 +50,13 @@ impl Caches {
             device_classes: informers.get(),
             device_claims: informers.get(),
             slices: informers.get(),
+            workloads: [
+                (Kind::Service, resource_of::<Service>()),
+                (Kind::ReplicationController, resource_of::<ReplicationController>()),
+                (Kind::ReplicaSet, resource_of::<ReplicaSet>()),
+                (Kind::StatefulSet, resource_of::<StatefulSet>()),
+            ]
+            .map(|(kind, resource)| (kind, informers.custom(&resource, Selection::default()))),
             budgets: informers.get(),
         }
     }

@@ -10,11 +10,13 @@ use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Node as KubeNode, Taint};
 
 use crate::{
+    census::Census,
     devices::Devices,
-    plugins::default_spread::ZONE,
+    images::Images,
     pod::{HostPort, Pod, Requirements},
     resources::Resources,
     storage::Storage,
+    workloads::Workloads,
 };
 
 /// A node, or a pod's claim on one.
@@ -24,8 +26,6 @@ pub struct Node {
     pub name: String,
     /// `metadata.labels`.
     pub labels: BTreeMap<String, String>,
-    /// Its zone, from the label.
-    pub zone: Option<String>,
     /// `spec.taints`.
     pub taints: Vec<Taint>,
     /// `spec.unschedulable`.
@@ -42,8 +42,6 @@ pub struct Node {
     pub host_ports: Vec<HostPort>,
     /// Its pods by UID.
     pub pods: HashMap<String, Arc<Pod>>,
-    /// How many of its pods have each controller.
-    pub siblings: HashMap<String, usize>,
     /// How many of its pods have required anti-affinity, which binds newcomers too.
     pub anti_affine: usize,
     /// How many of its pods care for other pods at all.
@@ -67,9 +65,6 @@ impl Node {
         self.requested.add(&pod.requests);
         self.scored.add(&pod.scored);
         self.host_ports.extend(pod.host_ports.iter().cloned());
-        if !pod.controller.is_empty() {
-            *self.siblings.entry(pod.controller.clone()).or_default() += 1;
-        }
         self.anti_affine += usize::from(is_anti_affine(pod));
         self.affine += usize::from(is_affine(pod));
         self.pods.insert(placed.uid.clone(), placed);
@@ -84,12 +79,6 @@ impl Node {
         for port in &pod.host_ports {
             if let Some(at) = self.host_ports.iter().position(|other| other == port) {
                 self.host_ports.swap_remove(at);
-            }
-        }
-        if let Some(count) = self.siblings.get_mut(&pod.controller) {
-            *count -= 1;
-            if *count == 0 {
-                self.siblings.remove(&pod.controller);
             }
         }
         self.anti_affine -= usize::from(is_anti_affine(pod));
@@ -119,7 +108,6 @@ struct Summary {
     /// Raised by every change.
     generation: u64,
     known: bool,
-    has_zone: bool,
     has_affine: bool,
 }
 
@@ -131,7 +119,6 @@ pub struct Cluster {
     summaries: Vec<Summary>,
     /// Of how many summaries each of these is true.
     known: usize,
-    zoned: usize,
     affine: usize,
     slots: HashMap<String, Slot>,
     free: Vec<Slot>,
@@ -145,6 +132,12 @@ pub struct Cluster {
     pub storage: Storage,
     /// Devices and the claims on them.
     pub devices: Devices,
+    /// The images on the nodes.
+    pub images: Images,
+    /// The selectors of Services and controllers.
+    pub workloads: Workloads,
+    /// The placed pods, counted.
+    pub census: Census,
     /// Pods that wait for others to leave a node, by UID.
     nominated: BTreeMap<String, (Slot, Arc<Pod>)>,
     /// Pods that are about to be deleted to make room, by UID; the API does not say so yet.
@@ -165,11 +158,6 @@ impl Cluster {
     /// The generation of each slot.
     pub fn generations(&self) -> impl Iterator<Item = u64> {
         self.summaries.iter().map(|summary| summary.generation)
-    }
-
-    /// Whether any node is in a zone.
-    pub fn has_zones(&self) -> bool {
-        self.zoned > 0
     }
 
     /// Whether any placed pod cares for other pods.
@@ -209,16 +197,15 @@ impl Cluster {
     fn touch(&mut self, slot: Slot) {
         self.generation += 1;
         let node = &self.nodes[slot];
-        let (known, has_zone, has_affine) = (node.known, node.known && node.zone.is_some(), node.affine > 0);
+        let (known, has_affine) = (node.known, node.affine > 0);
         self.summaries.resize(self.nodes.len(), Summary::default());
-        let now = Summary { generation: self.generation, known, has_zone, has_affine };
+        let now = Summary { generation: self.generation, known, has_affine };
         let before = std::mem::replace(&mut self.summaries[slot], now);
         self.known = self.known + usize::from(known) - usize::from(before.known);
-        self.zoned = self.zoned + usize::from(has_zone) - usize::from(before.has_zone);
         self.affine = self.affine + usize::from(has_affine) - usize::from(before.has_affine);
     }
 
-    /// A node appeared or changed. Answers whether anything that matters to scheduling did.
+    /// A node appeared or changed. Answers whether that may change which pods fit.
     pub fn put_node(&mut self, node: &KubeNode) -> bool {
         let Some(name) = node.metadata.name.as_deref() else { return false };
         let spec = node.spec.clone().unwrap_or_default();
@@ -227,6 +214,7 @@ impl Cluster {
         let pods_max =
             allocatable.and_then(|list| list.get("pods")).and_then(|q| q.0.parse::<Quantity>().ok());
         let slot = self.slot(name);
+        self.images.put(slot, status.and_then(|s| s.images.as_deref()).unwrap_or_default());
         let entry = &mut self.nodes[slot];
         let labels = node.metadata.labels.clone().unwrap_or_default();
         let taints = spec.taints.unwrap_or_default();
@@ -243,7 +231,7 @@ impl Cluster {
             return false;
         }
         entry.known = true;
-        entry.zone = labels.get(ZONE).cloned();
+        self.census.locate(slot, &labels);
         entry.labels = labels;
         entry.taints = taints;
         entry.allocatable = allocatable;
@@ -257,6 +245,8 @@ impl Cluster {
     pub fn remove_node(&mut self, name: &str) {
         let Some(slot) = self.slots.get(name).copied() else { return };
         self.nodes[slot].known = false;
+        self.images.put(slot, &[]);
+        self.census.locate(slot, &BTreeMap::new());
         self.nominated.retain(|_, (at, _)| *at != slot);
         self.touch(slot);
         self.release(slot);
@@ -291,6 +281,7 @@ impl Cluster {
         }
         let slot = self.slot(node);
         self.nodes[slot].place(Arc::new(pod.clone()));
+        self.census.add(&pod.requirements, slot);
         *self.priorities.entry(pod.priority).or_default() += 1;
         if is_doomed {
             self.doomed.insert(pod.uid.clone());
@@ -303,9 +294,9 @@ impl Cluster {
     pub fn displace(&mut self, uid: &str) -> bool {
         self.doomed.remove(uid);
         let Some(slot) = self.placed.remove(uid) else { return false };
-        let priority = self.nodes[slot].pods.get(uid).map(|pod| pod.priority);
-        if let Some(count) = priority.and_then(|priority| self.priorities.get_mut(&priority)) {
-            *count -= 1;
+        if let Some(pod) = self.nodes[slot].pods.get(uid) {
+            self.census.remove(&pod.requirements, slot);
+            self.priorities.entry(pod.priority).and_modify(|count| *count -= 1);
         }
         self.priorities.retain(|_, count| *count > 0);
         self.nodes[slot].displace(uid);

@@ -16,7 +16,7 @@ use crate::{
     devices::request::Obstacle,
     extender::Verdict,
     plugins::{
-        self, Local, Normalize, Prepared, Reason,
+        self, Local, Normalize, Prepared, Reason, Scorer,
         dynamic_resources::{self, DynamicResources},
         volume_binding,
     },
@@ -126,6 +126,8 @@ pub struct Scheduler {
     profile: Profile,
     /// Each with whether it may refuse nodes, and the weight of its score.
     locals: Vec<(Box<dyn Local>, bool, i64)>,
+    /// Each with the weight of its score.
+    scorers: Vec<(Scorer, i64)>,
     classes: HashMap<u64, Class>,
     clock: u64,
 }
@@ -144,7 +146,10 @@ impl Scheduler {
             (plugin, profile.filters(name), profile.weight(name))
         };
         let locals = plugins::locals(&profile).into_iter().map(configured).collect();
-        Self { profile, locals, classes: HashMap::new(), clock: 0 }
+        let weighed =
+            plugins::scorers(&profile).into_iter().map(|(name, scorer)| (scorer, profile.weight(name)));
+        let scorers = weighed.filter(|(_, weight)| *weight > 0).collect();
+        Self { profile, locals, scorers, classes: HashMap::new(), clock: 0 }
     }
 
     /// Its profile.
@@ -297,6 +302,9 @@ impl Scheduler {
             {
                 add(&mut totals, &scores, weight);
             }
+        }
+        for (scorer, weight) in &self.scorers {
+            add(&mut totals, &scorer(&pod.requirements, &slots, cluster).unwrap_or_default(), *weight);
         }
         Normalize::More.apply(&mut device_scores);
         add(&mut totals, &device_scores, self.profile.weight(dynamic_resources::NAME));

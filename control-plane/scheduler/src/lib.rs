@@ -11,7 +11,7 @@
 //! The extension points and default plugins are kube-scheduler's, with the same feasible set for every pod:
 //! NodeUnschedulable, TaintToleration, NodeAffinity, NodePorts, NodeResourcesFit (least allocated), balanced
 //! allocation, VolumeRestrictions, NodeVolumeLimits, VolumeBinding, VolumeZone, PodTopologySpread, InterPodAffinity,
-//! DynamicResources. A pod that fits nowhere
+//! DynamicResources, ImageLocality. A pod that fits nowhere
 //! gets the condition `PodScheduled=False` and an event that says how many nodes refused it for which reason. If pods of lower
 //! priority must go for it, they are evicted ([`preemption`]), and their place is kept for it (`status.nominatedNodeName`).
 //!
@@ -24,10 +24,11 @@
 //! Promises: a pod is bound at most once (the API refuses a second binding); what was assumed and then refused
 //! is given back; a restart loses nothing, because the API is the only memory.
 //!
-//! Not done yet: image locality, extended resources that a DeviceClass provides, preemption for gangs.
+//! Not done yet: extended resources that a DeviceClass provides, preemption for gangs.
 
 mod bind;
 mod caches;
+pub mod census;
 mod claims;
 pub mod cluster;
 pub mod configuration;
@@ -36,6 +37,7 @@ pub mod devices;
 mod evict;
 pub mod extender;
 mod gang;
+pub mod images;
 mod known;
 pub mod limits;
 pub mod plugins;
@@ -51,6 +53,7 @@ mod service;
 pub mod storage;
 mod trial;
 mod work;
+pub mod workloads;
 
 pub use service::{Options, Scheduling};
 

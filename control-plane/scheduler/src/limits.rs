@@ -4,6 +4,8 @@ use std::time::Duration;
 
 /// How long cycles may follow each other before changes of the API are taken in and leadership is renewed.
 pub const ROUND_MAX: Duration = Duration::from_millis(100);
+/// Names of images that are kept of one node; those of smaller images come later and are left out. A kubelet reports 250 unless it is told otherwise.
+pub const NODE_IMAGE_NAMES_MAX: usize = 1_024;
 /// Devices of one claim; the API refuses more.
 pub const CLAIM_DEVICES_MAX: usize = 32;
 /// Requests and devices of one pod together. The search recurses once for each, on a stack of 2 MiB.

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{
     Affinity, Pod as KubePod, PodResourceClaim, PodSpec, Toleration, TopologySpreadConstraint, Volume,
 };
 
-use crate::{profile, resources::Resources};
+use crate::{profile, resources::Resources, workloads::Kind};
 
 /// Reason of the condition of pods that had to make room.
 pub const PREEMPTED: &str = "PreemptionByScheduler";
@@ -91,8 +91,12 @@ pub struct Requirements {
     pub spread: Vec<TopologySpreadConstraint>,
     /// Claims that it mounts. They do not change, and are judged for each pod anew.
     pub claims: Vec<Claim>,
-    /// UID of its controller, or empty: siblings are spread by default.
-    pub controller: String,
+    /// Kind and name of its controller, if the pods of such are spread by default. It is no part of the class.
+    pub controller: Option<(Kind, String)>,
+    /// The images of its containers and volumes, while it has no node. They are no part of the class.
+    pub images: Vec<String>,
+    /// How many containers and init containers it has.
+    pub containers: u32,
     /// It is being deleted: others need not keep away from where it was.
     pub terminating: bool,
     /// Equal for pods that are judged alike.
@@ -228,8 +232,9 @@ fn requirements(pod: &KubePod, spec: &PodSpec, namespace: &str) -> Requirements 
         .iter()
         .flatten()
         .find(|owner| owner.controller == Some(true))
-        .map(|owner| owner.uid.clone())
-        .unwrap_or_default();
+        .and_then(|owner| Some((Kind::of_controller(owner)?, owner.name.clone())));
+    let containers = spec.containers.len() + spec.init_containers.as_ref().map_or(0, Vec::len);
+    let has_node = spec.node_name.as_ref().is_some_and(|name| !name.is_empty());
     let mut requirements = Requirements {
         namespace: namespace.to_owned(),
         labels: pod.metadata.labels.clone().unwrap_or_default(),
@@ -242,11 +247,24 @@ fn requirements(pod: &KubePod, spec: &PodSpec, namespace: &str) -> Requirements 
         spread: spec.topology_spread_constraints.clone().unwrap_or_default(),
         claims: claims(pod, spec),
         controller,
+        images: if has_node { Vec::new() } else { images(spec) },
+        containers: u32::try_from(containers).unwrap_or(u32::MAX),
         terminating: pod.metadata.deletion_timestamp.is_some(),
         class: 0,
     };
     requirements.class = class(&requirements);
     requirements
+}
+
+/// With the tag that a node adds to a name without one.
+fn images(spec: &PodSpec) -> Vec<String> {
+    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let volumes =
+        spec.volumes.iter().flatten().filter_map(|volume| volume.image.as_ref()?.reference.as_ref());
+    let with_tag = |name: &String| {
+        if name.rfind(':') > name.rfind('/') { name.clone() } else { format!("{name}:latest") }
+    };
+    containers.filter_map(|container| container.image.as_ref()).chain(volumes).map(with_tag).collect()
 }
 
 fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
@@ -277,7 +295,6 @@ fn class(requirements: &Requirements) -> u64 {
     requirements.scored.hash(&mut hasher);
     requirements.host_ports.hash(&mut hasher);
     requirements.node_selector.hash(&mut hasher);
-    requirements.controller.hash(&mut hasher);
     requirements.terminating.hash(&mut hasher);
     requirements.labels.hash(&mut hasher);
     if requirements.affinity != Affinity::default()

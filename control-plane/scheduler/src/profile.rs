@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::plugins::{
     balanced_allocation::BalancedAllocation,
+    default_spread::Defaults,
     node_affinity::NodeAffinity,
     resources_fit::{ResourcesFit, Strategy},
 };
@@ -14,7 +15,7 @@ pub const DEFAULT: &str = "default-scheduler";
 pub const BIN_PACKING: &str = "kontiki-bin-packing";
 
 /// The plugins that score, with kube-scheduler's default weights.
-pub const WEIGHTS: [(&str, i64); 7] = [
+pub const WEIGHTS: [(&str, i64); 8] = [
     ("TaintToleration", 3),
     ("NodeAffinity", 2),
     ("NodeResourcesFit", 1),
@@ -22,6 +23,7 @@ pub const WEIGHTS: [(&str, i64); 7] = [
     ("PodTopologySpread", 2),
     ("InterPodAffinity", 2),
     ("DynamicResources", 2),
+    ("ImageLocality", 1),
 ];
 
 /// The filters that a profile can do without.
@@ -57,8 +59,8 @@ pub struct Profile {
     pub node_affinity: NodeAffinity,
     /// What the required affinity of placed pods counts for in the preference of nodes.
     pub hard_pod_affinity_weight: i64,
-    /// Whether pods of one controller keep apart unless they state constraints of their own.
-    pub spreads_by_default: bool,
+    /// How pods of one workload keep apart unless they state constraints of their own.
+    pub default_spread: Defaults,
 }
 
 impl Default for Profile {
@@ -72,7 +74,7 @@ impl Default for Profile {
             balance: BalancedAllocation::default(),
             node_affinity: NodeAffinity::default(),
             hard_pod_affinity_weight: 1,
-            spreads_by_default: true,
+            default_spread: Defaults::System,
         }
     }
 }
@@ -80,9 +82,14 @@ impl Default for Profile {
 impl Profile {
     /// Prefers the fullest node that fits, so that others become empty and can go. What a pod asks for itself still holds.
     pub fn bin_packing() -> Self {
-        let mut profile = Self { name: BIN_PACKING.to_owned(), spreads_by_default: false, ..Self::default() };
+        let mut profile = Self {
+            name: BIN_PACKING.to_owned(),
+            default_spread: Defaults::List(Vec::new()),
+            ..Self::default()
+        };
         profile.fit.strategy = Strategy::MostAllocated;
         profile.weights.remove("NodeResourcesBalancedAllocation");
+        profile.weights.remove("ImageLocality");
         profile
     }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use client::{Context, ObjectKey, Plugin, informer::Changes};
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{StreamExt, future::select_all, stream::FuturesUnordered};
 use tokio::time::Instant;
 use tracing::info;
 
@@ -84,6 +84,7 @@ impl Plugin for Scheduling {
         let mut capacities = work.caches.capacities.changes();
         let (mut slices, mut device_classes) =
             (work.caches.slices.changes(), work.caches.device_classes.changes());
+        let mut workloads = work.caches.workloads.each_ref().map(|(_, informer)| informer.changes());
         let (mut device_claims, mut pod_groups) = (work.caches.device_claims.changes(), None);
         tokio::select! {
             () = context.shutdown.cancelled() => return,
@@ -142,6 +143,8 @@ impl Plugin for Scheduling {
                 changed = slices.next_batch() => work.slices_changed(&changed),
                 changed = device_claims.next_batch() => work.device_claims_changed(&changed),
                 changed = next_if_followed(&mut pod_groups) => work.pod_groups_changed(changed),
+                // Before pods, so that the first pods of a new controller find it.
+                (which, changed) = next_of_any(&mut workloads) => work.workloads_changed(which, &changed),
                 changed = pods.next_batch() => changed.iter().for_each(|key| work.pod_changed(key)),
                 changed = namespaces.next_batch() => changed.iter().for_each(|key| work.namespace_changed(key)),
                 () = until(wake) => {}
@@ -166,6 +169,12 @@ async fn next_if_followed(changes: &mut Option<Changes>) -> BTreeSet<ObjectKey> 
         Some(changes) => changes.next_batch().await,
         None => std::future::pending().await,
     }
+}
+
+/// Which of them has changes, and those.
+async fn next_of_any(all: &mut [Changes]) -> (usize, BTreeSet<ObjectKey>) {
+    let (changed, which, _) = select_all(all.iter_mut().map(|one| Box::pin(one.next_batch()))).await;
+    (which, changed)
 }
 
 async fn until(wake: Option<Instant>) {

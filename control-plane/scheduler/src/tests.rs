@@ -4,9 +4,11 @@ mod allocator;
 mod devices;
 mod extenders;
 mod gangs;
+mod images;
 mod preemption;
 mod profiles;
 mod service;
+mod spread;
 mod volumes;
 
 use serde_json::{Value, json};
@@ -200,36 +202,9 @@ fn a_host_port_belongs_to_one_pod_of_a_node() {
 }
 
 #[test]
-fn siblings_spread_and_emptier_nodes_are_preferred() {
-    let owned = |name: &str| {
-        pod(
-            name,
-            json!({"metadata": {"ownerReferences": [
-        {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": "r", "controller": true}]}}),
-        )
-    };
-    let mut cluster = cluster(vec![node("a", json!({})), node("b", json!({})), node("c", json!({}))]);
-    let mut scheduler = Scheduler::default();
-    let mut chosen: Vec<String> = ["1", "2", "3"]
-        .iter()
-        .map(|name| choose(&mut scheduler, &mut cluster, &owned(name)).unwrap())
-        .collect();
-    chosen.sort();
-    assert_eq!(chosen, ["a", "b", "c"]);
+fn emptier_nodes_are_preferred() {
     let full = pod("x", json!({}));
     check(vec![node("a", json!({})), node("b", json!({}))], &[(full, "a")], &pod("p", json!({})), Ok("b"));
-}
-
-#[test]
-fn siblings_spread_over_zones_too() {
-    let owned = |name: &str| {
-        let owner = json!([{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": "r", "controller": true}]);
-        pod(name, json!({"metadata": {"ownerReferences": owner}}))
-    };
-    let zone = |zone: &str| json!({"metadata": {"labels": {"topology.kubernetes.io/zone": zone}}});
-    let nodes = || vec![node("a1", zone("a")), node("a2", zone("a")), node("b1", zone("b"))];
-    check(nodes(), &[(owned("1"), "a1")], &owned("2"), Ok("b1"));
-    check(nodes(), &[(owned("1"), "b1"), (owned("2"), "a1")], &owned("3"), Ok("a2"));
 }
 
 #[test]

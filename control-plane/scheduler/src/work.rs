@@ -173,7 +173,7 @@ impl Work {
     pub(crate) fn bound(&mut self, outcomes: Vec<(Placed, Result<(), Status>)>) {
         if outcomes.iter().any(|(_, outcome)| outcome.is_ok()) {
             // Who wants to be near others may have waited for one of these.
-            self.help(|pod| pod.requirements.looks_at_other_nodes());
+            self.help_those_who_count_others();
         }
         for (placed, outcome) in outcomes {
             let Placed { pod, node, .. } = placed;
@@ -217,6 +217,16 @@ impl Work {
     fn help(&mut self, is_helped: impl Fn(&Pod) -> bool) {
         let waiting = &self.waiting;
         self.queue.help_some(Instant::now(), |uid| waiting.get(uid).is_some_and(&is_helped));
+    }
+
+    /// The pods on some node have changed, which may help those that are judged by the pods of other nodes.
+    fn help_those_who_count_others(&mut self) {
+        let profiles = &self.options.profiles;
+        let must_spread = |pod: &Pod| {
+            profiles.iter().any(|one| one.default_spread.can_refuse() && one.name == pod.scheduler)
+        };
+        let is_helped = |pod: &Pod| pod.requirements.looks_at_other_nodes() || must_spread(pod);
+        self.queue.help_some(Instant::now(), |uid| self.waiting.get(uid).is_some_and(is_helped));
     }
 
     /// A pod holds nothing any more.

@@ -1,12 +1,12 @@
 //! `profiles[].pluginConfig`: the settings of plugins.
 
-use k8s_openapi::api::core::v1::NodeAffinity;
+use k8s_openapi::api::core::v1::{NodeAffinity, TopologySpreadConstraint};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tracing::warn;
 
 use crate::{
-    plugins::{SCORE_MAX, resources_fit::Strategy},
+    plugins::{SCORE_MAX, default_spread::Defaults, resources_fit::Strategy},
     profile::Profile,
 };
 
@@ -94,13 +94,7 @@ pub(super) fn apply(plugin: &str, args: Value, profile: &mut Profile) -> Result<
             }
             profile.hard_pod_affinity_weight = written.hard_pod_affinity_weight.map_or(1, i64::from);
         }
-        "PodTopologySpread" => {
-            let written: Spread = typed(args)?;
-            if !written.default_constraints.is_empty() {
-                return Err("defaultConstraints are not supported: state them in the pods".to_owned());
-            }
-            profile.spreads_by_default = written.defaulting_type.as_deref() != Some("List");
-        }
+        "PodTopologySpread" => profile.default_spread = spread(typed(args)?)?,
         // What is left are timeouts, and how many nodes preemption looks at.
         _ => warn!(plugin, profile = profile.name, "the settings of this scheduler plugin have no effect"),
     }
@@ -143,4 +137,48 @@ fn fit(written: Fit, profile: &mut Profile) -> Result<(), String> {
     profile.fit.ignored = written.ignored_resources;
     profile.fit.ignored_groups = written.ignored_resource_groups;
     Ok(())
+}
+
+fn spread(written: Spread) -> Result<Defaults, String> {
+    match written.defaulting_type.as_deref() {
+        None | Some("System") if written.default_constraints.is_empty() => return Ok(Defaults::System),
+        None | Some("System") => return Err("defaultConstraints need the defaultingType List".to_owned()),
+        Some("List") => {}
+        Some(other) => return Err(format!("unknown defaultingType {other:?}")),
+    }
+    let mut list = Vec::new();
+    for (at, one) in written.default_constraints.iter().enumerate() {
+        list.push(constraint(one, &list).map_err(|why| format!("defaultConstraints[{at}]: {why}"))?);
+    }
+    Ok(Defaults::List(list))
+}
+
+fn constraint(
+    written: &Value,
+    earlier: &[TopologySpreadConstraint],
+) -> Result<TopologySpreadConstraint, String> {
+    let one = TopologySpreadConstraint::deserialize(written).map_err(|why| why.to_string())?;
+    // The API's struct drops what it does not know.
+    let kept = json!(one);
+    let mut fields = written.as_object().into_iter().flatten();
+    if let Some((name, _)) = fields.find(|(name, value)| !value.is_null() && kept.get(name).is_none()) {
+        return Err(format!("unknown field `{name}`"));
+    }
+    let is_same = |other: &TopologySpreadConstraint| {
+        other.topology_key == one.topology_key && other.when_unsatisfiable == one.when_unsatisfiable
+    };
+    let faults = [
+        (one.max_skew <= 0, "maxSkew must be greater than 0"),
+        (one.topology_key.is_empty(), "topologyKey is required"),
+        (
+            !matches!(one.when_unsatisfiable.as_str(), "DoNotSchedule" | "ScheduleAnyway"),
+            "whenUnsatisfiable must be DoNotSchedule or ScheduleAnyway",
+        ),
+        (one.label_selector.is_some(), "a labelSelector is forbidden: each pod gets that of its workload"),
+        (earlier.iter().any(is_same), "another has the same topologyKey and whenUnsatisfiable"),
+    ];
+    match faults.into_iter().find(|(holds, _)| *holds) {
+        Some((_, why)) => Err(why.to_owned()),
+        None => Ok(one),
+    }
 }

@@ -10,10 +10,9 @@ use crate::profile::{self, FILTERS, Profile, WEIGHTS};
 
 const PREEMPTION: &str = "DefaultPreemption";
 /// Plugins that may be named without effect. Without most of them a pod would get a node on which it cannot start, so they always run.
-const FIXED: [&str; 8] = [
+const FIXED: [&str; 7] = [
     "Coscheduling",
     "DefaultBinder",
-    "ImageLocality",
     "NodeDeclaredFeatures",
     "NodeName",
     "PrioritySort",

@@ -16,6 +16,7 @@ use crate::{
 pub mod balanced_allocation;
 pub mod default_spread;
 pub mod dynamic_resources;
+pub mod image_locality;
 pub mod inter_pod_affinity;
 pub mod node_affinity;
 pub mod node_ports;
@@ -147,18 +148,26 @@ impl Prepared for ScoreOnly {
 
 /// The local plugins, in the order in which kube-scheduler runs them.
 pub fn locals(profile: &Profile) -> Vec<Box<dyn Local>> {
-    let mut locals: Vec<Box<dyn Local>> = vec![
+    vec![
         Box::new(node_unschedulable::NodeUnschedulable),
         Box::new(taint_toleration::TaintToleration),
         Box::new(profile.node_affinity.clone()),
         Box::new(node_ports::NodePorts),
         Box::new(profile.fit.clone()),
         Box::new(profile.balance.clone()),
-    ];
-    if profile.spreads_by_default {
-        locals.push(Box::new(default_spread::NodeSpread));
+    ]
+}
+
+/// Scores the feasible nodes on the common scale, or has no opinion.
+pub type Scorer = fn(&Requirements, &[Slot], &Cluster) -> Option<Vec<i64>>;
+
+/// The plugins that refuse no node and need no preparation, with their names.
+pub fn scorers(profile: &Profile) -> Vec<(&'static str, Scorer)> {
+    let mut scorers = vec![(image_locality::NAME, image_locality::score as Scorer)];
+    if profile.default_spread == default_spread::Defaults::System {
+        scorers.push((default_spread::NAME, default_spread::score));
     }
-    locals
+    scorers
 }
 
 /// The global plugins that have something to say about this pod, in the order in which kube-scheduler runs them.
@@ -170,13 +179,12 @@ pub fn prepare(pod: &Requirements, cluster: &Cluster, profile: &Profile) -> Vec<
         prepared.push(Box::new(volume_binding::VolumeBinding::prepare(pod, &cluster.storage)));
         prepared.extend(volume_zone::prepare(pod, &cluster.storage));
     }
-    if !pod.spread.is_empty() {
-        prepared.push(Box::new(topology_spread::Spread::prepare(pod, cluster)));
-    }
-    if let Some(spread) =
-        default_spread::ZoneSpread::prepare(pod, cluster).filter(|_| profile.spreads_by_default)
-    {
-        prepared.push(Box::new(spread));
+    let spread = match pod.spread.as_slice() {
+        [] => Cow::Owned(profile.default_spread.constraints(pod, cluster)),
+        own => Cow::Borrowed(own),
+    };
+    if !spread.is_empty() {
+        prepared.push(Box::new(topology_spread::Spread::prepare(pod, &spread, cluster)));
     }
     if inter_pod_affinity::matters(pod, cluster) {
         let weight = profile.hard_pod_affinity_weight;

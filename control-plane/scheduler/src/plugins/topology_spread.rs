@@ -1,4 +1,4 @@
-//! PodTopologySpread: the constraints that a pod states itself.
+//! PodTopologySpread: the constraints that a pod states itself, or that its profile lists for it.
 
 use std::{
     cell::OnceCell,
@@ -35,7 +35,7 @@ struct Constraint {
     counts_itself: i64,
 }
 
-/// The pod's own constraints, with matching pods counted per domain.
+/// The pod's constraints, with matching pods counted per domain.
 pub struct Spread {
     /// Those that must hold.
     hard: Vec<Constraint>,
@@ -45,9 +45,9 @@ pub struct Spread {
 
 impl Spread {
     /// Counts matching pods.
-    pub fn prepare(pod: &Requirements, cluster: &Cluster) -> Self {
+    pub fn prepare(pod: &Requirements, constraints: &[TopologySpreadConstraint], cluster: &Cluster) -> Self {
         let of = |action: &str| {
-            let written: Vec<_> = pod.spread.iter().filter(|c| c.when_unsatisfiable == action).collect();
+            let written: Vec<_> = constraints.iter().filter(|c| c.when_unsatisfiable == action).collect();
             written.iter().map(|one| count(one, &written, pod, cluster)).collect()
         };
         Self { hard: of("DoNotSchedule"), soft: of("ScheduleAnyway") }

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
-use super::{choose, cluster, node, pod, service::Api};
+use super::{choose, cluster, node, pod, service::Api, spread};
 use crate::{Options, configuration, cycle::Scheduler, profile::Profile};
 
 fn read(rest: &str) -> Result<Options, String> {
@@ -12,7 +12,7 @@ fn read(rest: &str) -> Result<Options, String> {
     configuration::read(&text, &|_| Err("not reached".to_owned())).map_err(|why| why.to_string())
 }
 
-fn profile(written: Value) -> Profile {
+pub(super) fn profile(written: Value) -> Profile {
     read(&format!("profiles: [{written}]")).unwrap().profiles.remove(0)
 }
 
@@ -24,10 +24,10 @@ fn placements(profile: Profile) -> Vec<String> {
     for (at, node) in ["half", "half", "tainted", "tainted", "tainted"].into_iter().enumerate() {
         cluster.place(&pod(&format!("old{at}"), json!({})), node);
     }
-    let owner = json!({"metadata": {"ownerReferences": [{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": "r", "controller": true}]}});
+    spread::add_replica_set(&mut cluster);
     let mut scheduler = Scheduler::new(profile);
     ["1", "2", "3"]
-        .map(|name| choose(&mut scheduler, &mut cluster, &pod(name, owner.clone())).unwrap_or_else(|why| why))
+        .map(|name| choose(&mut scheduler, &mut cluster, &spread::replica(name)).unwrap_or_else(|why| why))
         .into()
 }
 
@@ -77,6 +77,30 @@ fn a_configuration_that_would_be_misunderstood_is_refused() {
     ] {
         let why = read(rest).unwrap_err();
         assert!(why.contains(part), "{rest}: {why}");
+    }
+}
+
+#[test]
+fn default_constraints_that_make_no_sense_are_refused() {
+    let good = json!({"maxSkew": 1, "topologyKey": "rack", "whenUnsatisfiable": "DoNotSchedule"});
+    let list = |change: Value| {
+        let mut second = good.clone();
+        super::merge(&mut second, &change);
+        json!({"defaultingType": "List", "defaultConstraints": [good, second]})
+    };
+    for (args, part) in [
+        (json!({"defaultConstraints": [good]}), "need the defaultingType List"),
+        (json!({"defaultingType": "None"}), "unknown defaultingType"),
+        (list(json!({})), "defaultConstraints[1]: another has the same"),
+        (list(json!({"maxSkew": 0})), "maxSkew must"),
+        (list(json!({"topologyKey": ""})), "topologyKey is required"),
+        (list(json!({"whenUnsatisfiable": "Wait"})), "whenUnsatisfiable must"),
+        (list(json!({"labelSelector": {}})), "labelSelector is forbidden"),
+        (list(json!({"minDomain": 2})), "unknown field `minDomain`"),
+    ] {
+        let written = json!({"pluginConfig": [{"name": "PodTopologySpread", "args": args}]});
+        let why = read(&format!("profiles: [{written}]")).unwrap_err();
+        assert!(why.contains(part), "{args}: {why}");
     }
 }
 

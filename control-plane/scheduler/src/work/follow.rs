@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use client::ObjectKey;
+use client::{ObjectKey, informer::Cached};
 use tokio::time::Instant;
 
 use super::Work;
@@ -37,7 +37,17 @@ impl Work {
         self.device_classes_changed(&device_classes);
         self.slices_changed(&slices);
         self.device_claims_changed(&device_claims);
+        for which in 0..self.caches.workloads.len() {
+            let keys = self.caches.workloads[which].1.list().iter().map(|one| of(one.meta())).collect();
+            self.workloads_changed(which, &keys);
+        }
         pods.iter().for_each(|key| self.pod_changed(key));
+    }
+
+    /// `which` is a position among the caches of workloads.
+    pub(crate) fn workloads_changed(&mut self, which: usize, keys: &BTreeSet<ObjectKey>) {
+        let (kind, informer) = &self.caches.workloads[which];
+        keys.iter().for_each(|key| self.cluster.workloads.put(*kind, key, informer.get(key)));
     }
 
     pub(crate) fn node_changed(&mut self, key: &ObjectKey) {
@@ -188,7 +198,7 @@ impl Work {
             .is_none_or(|before| before.labels != now.labels || before.terminating != now.terminating)
         {
             // Who wants to be near it, or spreads, may count it now, or does not any more.
-            self.help(|pod| pod.requirements.looks_at_other_nodes());
+            self.help_those_who_count_others();
         }
     }
 
