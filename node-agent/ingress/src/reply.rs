@@ -36,6 +36,13 @@ impl ReplyBody {
         let deadline = deadline.map(|at| Box::pin(tokio::time::sleep_until(at)));
         Self { content: Either::Right(answer), deadline, permit: None }
     }
+
+    /// Leaves out a text of ours. A pod's answer stays.
+    pub fn drop_text(&mut self) {
+        if let Either::Left(text) = &mut self.content {
+            *text = Full::default();
+        }
+    }
 }
 
 /// An answer that only says its status.

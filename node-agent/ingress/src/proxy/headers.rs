@@ -38,6 +38,11 @@ pub fn upgrade_of(headers: &HeaderMap) -> Option<HeaderValue> {
     (asks && !name.contains("h2") && !name.contains("http")).then(|| protocol.clone())
 }
 
+/// Whether a request is a call of gRPC.
+pub fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
 fn connection_options(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     let lines = headers.get_all(header::CONNECTION).iter().filter_map(|value| value.to_str().ok());
     lines.flat_map(|value| value.split(',')).map(str::trim)

@@ -76,6 +76,16 @@ impl Proxy {
 
     /// Answers a request as its port wants. Never fails: every failure is an answer.
     pub async fn answer(&self, port: &Port, client: &Arc<Client>, request: Request<Incoming>) -> Reply {
+        let is_grpc = headers::is_grpc(request.headers());
+        let mut reply = self.route(port, client, request).await;
+        // Some clients of gRPC read any body as messages, and then report a broken one instead of the status.
+        if is_grpc {
+            reply.body_mut().drop_text();
+        }
+        reply
+    }
+
+    async fn route(&self, port: &Port, client: &Arc<Client>, request: Request<Incoming>) -> Reply {
         let began = Instant::now();
         let (mut head, body) = request.into_parts();
         let Some(host) = target::normalize(&mut head) else {
