@@ -8,7 +8,7 @@ use k8s_openapi::api::{
 };
 use routes::gateway::{
     CONTROLLER,
-    kinds::{BackendTLSPolicy, Gateway, GatewayClass, ListenerSet, TLSRoute, WithStatus},
+    kinds::{BackendTLSPolicy, Gateway, GatewayClass, HTTPRoute, ListenerSet, TLSRoute, WithStatus},
 };
 
 use super::*;
@@ -94,6 +94,59 @@ async fn statuses_follow_what_is_named_and_then_rest() {
 
     // Paused time moves on only when nothing is being written any more.
     tokio::time::sleep(Duration::from_secs(1)).await;
+}
+
+/// The `observedGeneration` of all conditions in a status, however deep.
+fn observed(status: &Value) -> Vec<Value> {
+    match status {
+        Value::Object(fields) if fields.contains_key("reason") => vec![status["observedGeneration"].clone()],
+        Value::Object(fields) => fields.values().flat_map(observed).collect(),
+        Value::Array(items) => items.iter().flat_map(observed).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Changes the spec of `ns/x`, and waits until it has so many conditions, all about its new generation.
+async fn change<K: client::Object + WithStatus>(cluster: &Cluster, spec: Value, conditions: usize) {
+    let before = cluster.client.get::<K>("ns", "x").await.unwrap().metadata().generation.unwrap();
+    cluster.client.merge::<K>("ns", "x", &json!({"spec": spec})).await.unwrap();
+    let is_seen = async |c: &Cluster| {
+        let object = c.client.get::<K>("ns", "x").await.unwrap();
+        (observed(object.status()) == vec![json!(before + 1); conditions]).then_some(())
+    };
+    cluster.wait(&format!("generation {} of the {}", before + 1, K::KIND), is_seen).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_condition_follows_the_generation_of_its_object() {
+    let cluster = Cluster::start().await;
+    let object = |spec: Value| json!({"metadata": {"namespace": "ns", "name": "x"}, "spec": spec});
+    let listener = |port: u16| json!({"name": format!("p{port}"), "protocol": "HTTP", "port": port});
+    let validation = |host: &str| json!({"hostname": host, "wellKnownCACertificates": "System"});
+    let class = json!({"metadata": {"name": "x"}, "spec": {"controllerName": CONTROLLER}});
+    cluster.create::<GatewayClass>(class).await;
+    let gateway = json!({"gatewayClassName": "x", "listeners": [listener(80)], "allowedListeners": {"namespaces": {"from": "Same"}}});
+    cluster.create::<Gateway>(object(gateway)).await;
+    let set = json!({"parentRef": {"name": "x"}, "listeners": [listener(90)]});
+    cluster.create::<ListenerSet>(object(set)).await;
+    cluster.create::<Service>(object(json!({"ports": [{"port": 80}]}))).await;
+    let route =
+        json!({"parentRefs": [{"name": "x"}], "rules": [{"backendRefs": [{"name": "x", "port": 80}]}]});
+    cluster.create::<HTTPRoute>(object(route)).await;
+    let policy = json!({"targetRefs": [{"group": "", "kind": "Service", "name": "x"}], "validation": validation("a.io")});
+    cluster.create::<BackendTLSPolicy>(object(policy)).await;
+    says::<BackendTLSPolicy>(&cluster, "ns", "/ancestors/0/conditions/0/observedGeneration", json!(1)).await;
+
+    // Only the generation differs in what is said about these three.
+    change::<HTTPRoute>(&cluster, json!({"hostnames": ["a.io"]}), 2).await;
+    change::<BackendTLSPolicy>(&cluster, json!({"validation": validation("b.io")}), 2).await;
+    change::<Gateway>(&cluster, json!({"allowedListeners": {"namespaces": {"from": "All"}}}), 3 + 4).await;
+    // A listener has four conditions, which come and go with it.
+    change::<ListenerSet>(&cluster, json!({"listeners": [listener(90), listener(91)]}), 2 + 2 * 4).await;
+    change::<Gateway>(&cluster, json!({"listeners": [listener(80), listener(81)]}), 3 + 2 * 4).await;
+    change::<Gateway>(&cluster, json!({"listeners": [listener(81)]}), 3 + 4).await;
+    says::<Gateway>(&cluster, "ns", "/listeners/0/name", json!("p81")).await;
+    says::<Gateway>(&cluster, "ns", "/listeners/0/attachedRoutes", json!(1)).await;
 }
 
 #[tokio::test(start_paused = true)]
