@@ -47,6 +47,37 @@ async fn mirrors_get_copies_and_are_not_waited_for() {
 }
 
 #[tokio::test]
+async fn a_mirror_gets_the_share_of_requests_that_its_filter_names() {
+    const REQUESTS: usize = 1000;
+    let site = Site::start().await;
+    // Each range reaches eight standard deviations to both sides: chance leaves it less than once in 10^13 runs.
+    let shares = [
+        ("fifth", json!({"percent": 20}), 98..=302),
+        ("half", json!({"fraction": {"numerator": 50}}), 373..=627),
+        ("most", json!({"fraction": {"numerator": 4, "denominator": 5}}), 698..=902),
+        ("all", json!({}), REQUESTS..=REQUESTS),
+    ];
+    let (mut filters, mut mirrors) = (Vec::new(), Vec::new());
+    for (name, mut mirror, expect) in shares {
+        mirror["backendRef"] = to(name)[0].take();
+        filters.push(json!({"type": "RequestMirror", "requestMirror": mirror}));
+        mirrors.push((name, site.pod(name).await, expect));
+    }
+    site.pod("web").await;
+    serve(&site, vec![at("/copied", "filters", filters.into())]).await;
+    let mut connection = Connection::plain(site.at(PLAIN)).await.unwrap();
+    for _ in 0..REQUESTS {
+        assert_eq!(connection.code("a.io/copied").await, Some(200));
+    }
+    // The mirror of all comes first: when it has its last copy, the others have nearly all of theirs.
+    for (name, pod, expect) in mirrors.iter().rev() {
+        let enough = async || Some(pod.seen.lock().len()).filter(|count| count >= expect.start());
+        let count = eventually(name, enough).await;
+        assert!(expect.contains(&count), "{name}: {count}");
+    }
+}
+
+#[tokio::test]
 async fn requests_time_out_and_are_sent_again_as_their_rule_says() {
     let site = Site::start().await;
     let pod = site.pod("web").await;

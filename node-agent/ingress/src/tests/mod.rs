@@ -3,7 +3,9 @@
 mod attacks;
 mod http_routes;
 mod ingress;
+mod listeners;
 mod peers;
+mod protocols;
 mod streams;
 mod tls;
 mod trusted_proxies;
