@@ -5,6 +5,8 @@
 //!   node 2 ──┘                            pod N is on node N
 //! ```
 
+mod affinity;
+
 use std::{
     io::{Read, Write},
     net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket},

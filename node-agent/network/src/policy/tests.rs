@@ -333,6 +333,10 @@ impl Loader for Recorder {
         self.0.lock().push(transaction);
         Ok(())
     }
+
+    async fn list(&self, _: &crate::proxy::Options) -> Option<String> {
+        None
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,13 +7,14 @@
 //! ```
 //!
 //! The shape is what makes it fast: a service is one element of a flat map and an endpoint is another, so a change is a
-//! few elements in one transaction, never a rewrite. A chain exists per *number* of endpoints, not per service.
+//! few elements in one transaction, never a rewrite. A chain exists per *number* of endpoints, not per service. Only
+//! services with session affinity have chains and sets of their own (see [`affinity`]); others never pass them.
 //!
 //! | map | key | value |
 //! |---|---|---|
-//! | `services` | address . protocol . port | goto `pick-<n>` or, with client affinity, `hash-<n>` |
+//! | `services` | address . protocol . port | goto `pick-<n>` or, with session affinity, `affinity-<key>` |
 //! | `endpoints` | address . protocol . port . index | pod address . pod port |
-//! | `node-ports` | protocol . port | goto `node-pick-<n>` or `node-hash-<n>` |
+//! | `node-ports` | protocol . port | goto `node-pick-<n>` or `node-affinity-<key>` |
 //! | `node-endpoints` | protocol . port . index | pod address . pod port |
 //! | `hairpin` (set) | pod address . pod address | a pod that reaches itself through its service is masqueraded |
 //! | `keep-source` (set) | protocol . port | node ports of services that want to see who asks (`externalTrafficPolicy: Local`) |
@@ -46,6 +47,7 @@ use k8s_openapi::api::{
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
+pub mod affinity;
 pub mod flows;
 mod health;
 pub mod nft;
@@ -80,6 +82,9 @@ impl Options {
 pub trait Loader: Send + Sync + 'static {
     /// Runs one atomic transaction in nft's language.
     async fn load(&self, transaction: String) -> Result<(), nft::Error>;
+
+    /// The proxy's table as nft lists it, without elements; `None` if it is not there or cannot be read.
+    async fn list(&self, options: &Options) -> Option<String>;
 }
 
 /// Lets packets from `localhost` be led to pods. Our raw chain drops what would come in for 127.0.0.0/8 instead.
@@ -168,15 +173,13 @@ impl Proxy {
 
     async fn apply(&self, planner: &plan::Planner, applied: &mut Option<Desired>) -> bool {
         let desired = planner.desired();
-        let transaction = match applied.as_ref() {
-            Some(before) => nft::difference(&self.options, before, &desired),
-            None => nft::whole(&self.options, &desired),
-        };
-        if transaction.is_empty() {
-            *applied = Some(desired);
-            return true;
-        }
-        match self.loader.load(transaction).await {
+        let loaded =
+            match applied.as_ref().and_then(|before| nft::difference(&self.options, before, &desired)) {
+                Some(transaction) if transaction.is_empty() => Ok(()),
+                Some(transaction) => self.loader.load(transaction).await,
+                None => self.load_whole(&desired).await,
+            };
+        match loaded {
             Ok(()) => {
                 *applied = Some(desired);
                 true
@@ -187,6 +190,21 @@ impl Proxy {
                 false
             }
         }
+    }
+
+    /// Writes the table anew. Clients keep their endpoints through that, so a restart of the agent moves nobody.
+    async fn load_whole(&self, desired: &Desired) -> Result<(), nft::Error> {
+        if !desired.affinity.is_empty()
+            && let Some(listing) = self.loader.list(&self.options).await
+        {
+            match self.loader.load(nft::whole_keeping_clients(&self.options, desired, &listing)).await {
+                Ok(()) => return Ok(()),
+                Err(why) => {
+                    warn!(error = %why, "clients with session affinity will choose their endpoints again")
+                }
+            }
+        }
+        self.loader.load(nft::whole(&self.options, desired)).await
     }
 
     /// `cleaned` is what the flows were last compared with. After a failure it stays, so the next change tries again.

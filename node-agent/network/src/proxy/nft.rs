@@ -8,7 +8,8 @@ use tokio::{io::AsyncWriteExt, process::Command, time::timeout};
 
 use super::{
     Loader, Options,
-    plan::{Back, Desired, Front, NodeFront, Pick, SLOTS},
+    affinity::{self, Affinity, Entry},
+    plan::{Back, Desired, Front, NodeFront, Pick},
 };
 use crate::Family;
 
@@ -59,6 +60,13 @@ impl Loader for Program {
         };
         timeout(LOAD_TIMEOUT, run).await.map_err(|_| Error::Hung(LOAD_TIMEOUT))?
     }
+
+    async fn list(&self, options: &Options) -> Option<String> {
+        let arguments = ["--terse", "list", "table", options.family().nft(), &options.table];
+        let run = Command::new("nft").args(arguments).stdin(Stdio::null()).kill_on_drop(true).output();
+        let output = timeout(LOAD_TIMEOUT, run).await.ok()?.ok()?;
+        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    }
 }
 
 /// A transaction that leaves nothing of ours behind.
@@ -69,10 +77,34 @@ pub fn removal(options: &Options) -> String {
 
 /// A transaction that replaces whatever is there.
 pub fn whole(options: &Options, desired: &Desired) -> String {
-    let mut text = removal(options);
+    removal(options) + &creation(options, desired)
+}
+
+/// The same for a table that nft has listed, but the sets of clients that are still wanted stay as they are.
+pub fn whole_keeping_clients(options: &Options, desired: &Desired, listing: &str) -> String {
+    let (table, kept) =
+        (format!("{} {}", options.family().nft(), options.table), affinity::sets(&desired.affinity));
+    let named = |kind: &'static str| {
+        listing.lines().filter_map(move |line| line.trim().strip_prefix(kind)?.strip_suffix(" {"))
+    };
+    // Rules name maps and sets, and maps name chains. Only what nothing names can be deleted.
+    let mut text = format!("flush table {table}\n");
+    for map in named("map ") {
+        let _ = writeln!(text, "flush map {table} {map}\ndelete map {table} {map}");
+    }
+    for set in named("set ").filter(|set| !kept.contains(*set)) {
+        let _ = writeln!(text, "delete set {table} {set}");
+    }
+    for chain in named("chain ") {
+        let _ = writeln!(text, "delete chain {table} {chain}");
+    }
+    text + &creation(options, desired)
+}
+
+fn creation(options: &Options, desired: &Desired) -> String {
+    let mut text = String::new();
     skeleton(&mut text, options, chains(desired));
-    text.push_str(&elements(options, &Desired::default(), desired));
-    text
+    text + &elements(options, &Desired::default(), desired)
 }
 
 /// Fewest chains that are made: most services have fewer endpoints than this.
@@ -81,14 +113,23 @@ const CHAINS_MIN: usize = 64;
 /// Up to how many endpoints there are chains for, when the table was made for this.
 fn chains(desired: &Desired) -> usize {
     let picks = desired.services.values().chain(desired.node_ports.values());
-    let picks = picks.filter(|pick| !pick.by_client);
-    picks.map(|pick| pick.count).max().unwrap_or(0).next_power_of_two().max(CHAINS_MIN)
+    // Where two services name one address, the chain of the one that lost it is still there.
+    let counts = picks.map(|pick| pick.count).chain(desired.affinity.values().map(|chain| chain.backs.len()));
+    counts.max().unwrap_or(0).next_power_of_two().max(CHAINS_MIN)
 }
 
 /// Marks what may be masqueraded: what others translate, as for ports of the host, keeps its source. The bit is that of kube-proxy.
 const MARK: &str = "meta mark set meta mark | 0x4000";
 /// The packet of a tunnel inherits the mark of what it carries, and would be masqueraded too.
 const UNMARK: &str = "meta mark set meta mark ^ 0x4000";
+
+/// What a packet is looked up by in `node-ports`.
+const NODE_KEY: &str = "meta l4proto . th dport";
+
+/// What a packet is looked up by in `services`.
+fn key(family: Family) -> String {
+    format!("{} daddr . {NODE_KEY}", family.nft())
+}
 
 fn skeleton(text: &mut String, options: &Options, chains: usize) {
     let Options { table, service_cidr, cluster_cidr, .. } = options;
@@ -103,8 +144,7 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
         ),
         Family::V6 => ("icmpv6", "ip6 daddr != ::1 fib daddr type local", "", ""),
     };
-    let key = format!("{ip} daddr . meta l4proto . th dport");
-    let node_key = "meta l4proto . th dport";
+    let (key, node_key) = (key(options.family()), NODE_KEY);
     // In a set of ranges, nft 1.0.6 swaps the bytes of `meta l4proto` in a way that new kernels refuse.
     let source_key = match options.family() {
         Family::V4 => "ip daddr . ip protocol . th dport . ip saddr",
@@ -125,15 +165,9 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
 \tset sources {{ type {address} . inet_proto . inet_service . {address}; flags interval; }}
 "
     );
-    let by_client = SLOTS.map(|count| Pick { count, by_client: true });
-    for pick in (1..=chains).map(|count| Pick { count, by_client: false }).chain(by_client) {
-        let count = pick.count;
-        // Without a seed the kernel would choose another one for each rule.
-        let choice = match pick.by_client {
-            true => format!("jhash {ip} saddr mod {count} seed 0x6b6f6e74"),
-            false => format!("numgen random mod {count}"),
-        };
-        let (inside, outside) = (chain("", pick), chain("node-", pick));
+    for count in 1..=chains {
+        let choice = format!("numgen random mod {count}");
+        let (inside, outside) = (chain("", count), chain("node-", count));
         let _ = write!(
             text,
             "\tchain {inside} {{\n\t\t{key} != @keep-source-of {MARK}\n\t\tdnat {ip} to {key} . {choice} map @endpoints\n\t}}\n\
@@ -192,9 +226,10 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
 /// A transaction that turns what `before` describes into what `after` describes; empty when they are equal.
 ///
 /// Chains cannot be added later: nft 1.0.6 refuses a rule that names a map of computed keys unless both come in
-/// one transaction. So there are chains for a power of two of endpoints, and outgrowing it writes all anew.
-pub fn difference(options: &Options, before: &Desired, after: &Desired) -> String {
-    if chains(after) > chains(before) { whole(options, after) } else { elements(options, before, after) }
+/// one transaction. So there are chains for a power of two of endpoints, and `None` says that they are outgrown and
+/// all must be written anew.
+pub fn difference(options: &Options, before: &Desired, after: &Desired) -> Option<String> {
+    (chains(after) <= chains(before)).then(|| elements(options, before, after))
 }
 
 fn elements(options: &Options, before: &Desired, after: &Desired) -> String {
@@ -244,6 +279,8 @@ fn elements(options: &Options, before: &Desired, after: &Desired) -> String {
         after.dead_node_ports.difference(&before.dead_node_ports),
         dead,
     );
+    let rules = |entry: Entry, affinity: &Affinity| affinity_rules(options, entry, affinity);
+    affinity::difference(writer.text, options, &before.affinity, &after.affinity, rules);
     writer.elements("add", "services", changed(&after.services, &before.services), service);
     writer.elements("add", "node-ports", changed(&after.node_ports, &before.node_ports), node_port);
     text
@@ -257,12 +294,23 @@ fn changed<'a, K: Ord, V: PartialEq>(
     of.iter().filter(move |(key, value)| against.get(*key) != Some(*value))
 }
 
-fn chain(prefix: &str, pick: Pick) -> String {
-    format!("{prefix}{}-{}", if pick.by_client { "hash" } else { "pick" }, pick.count)
+/// The chain of a port with session affinity. It marks as the chains that pick do, and ends in one of them.
+fn affinity_rules(options: &Options, entry: Entry, affinity: &Affinity) -> Vec<String> {
+    let (mark, prefix) = match entry {
+        Entry::Address(_) => (format!("{} != @keep-source-of {MARK}", key(options.family())), ""),
+        Entry::NodePort(_) => (format!("{NODE_KEY} != @keep-source {MARK}"), "node-"),
+    };
+    let any = format!("goto {}", chain(prefix, affinity.backs.len()));
+    [mark].into_iter().chain(affinity.rules(options)).chain([any]).collect()
 }
 
-fn service(((address, protocol, port), pick): (&Front, &Pick)) -> String {
-    format!("{address} . {} . {port} : goto {}", protocol.name(), chain("", *pick))
+fn chain(prefix: &str, count: usize) -> String {
+    format!("{prefix}pick-{count}")
+}
+
+fn service((to, pick): (&Front, &Pick)) -> String {
+    let chain = if pick.has_affinity { Entry::Address(*to).chain() } else { chain("", pick.count) };
+    format!("{} : goto {chain}", front(to))
 }
 
 fn front((address, protocol, port): &Front) -> String {
@@ -273,8 +321,9 @@ fn source((to, range): &(Front, IpNet)) -> String {
     format!("{} . {range}", front(to))
 }
 
-fn node_port(((protocol, port), pick): (&NodeFront, &Pick)) -> String {
-    format!("{} . {port} : goto {}", protocol.name(), chain("node-", *pick))
+fn node_port((to, pick): (&NodeFront, &Pick)) -> String {
+    let chain = if pick.has_affinity { Entry::NodePort(*to).chain() } else { chain("node-", pick.count) };
+    format!("{} . {} : goto {chain}", to.0.name(), to.1)
 }
 
 fn endpoint((((address, protocol, port), at), (pod, target)): (&(Front, usize), &Back)) -> String {

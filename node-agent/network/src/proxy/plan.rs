@@ -8,11 +8,15 @@ use std::{
 use client::ObjectKey;
 use ipnet::IpNet;
 use k8s_openapi::api::{
-    core::v1::{Service, ServicePort},
+    core::v1::{Service, ServicePort, ServiceSpec},
     discovery::v1::EndpointSlice,
 };
 
-use super::{Options, flows::Udp};
+use super::{
+    Options,
+    affinity::{Affinity, Entry},
+    flows::Udp,
+};
 use crate::Family;
 
 /// Transport protocol.
@@ -59,8 +63,8 @@ pub type Back = (IpAddr, u16);
 pub struct Pick {
     /// Among how many.
     pub count: usize,
-    /// By the client's address instead of at random.
-    pub by_client: bool,
+    /// Whether a chain of its own first looks for the endpoint that the client had before.
+    pub has_affinity: bool,
 }
 
 /// What the kernel should hold.
@@ -86,6 +90,8 @@ pub struct Desired {
     pub guarded: BTreeSet<Front>,
     /// Set `sources`.
     pub sources: BTreeSet<(Front, IpNet)>,
+    /// The chains of services with session affinity.
+    pub affinity: BTreeMap<Entry, Affinity>,
     /// Where connection tracking may lead UDP.
     pub udp: Udp,
 }
@@ -109,7 +115,8 @@ struct Fronts {
     /// Who may use the balancers' addresses; everybody when there is no list.
     sources: Option<Vec<IpNet>>,
     ports: Vec<Port>,
-    by_client: bool,
+    /// For how long a client keeps its endpoint, in a service with session affinity.
+    affinity_seconds: Option<u32>,
     local_outside: bool,
     local_inside: bool,
 }
@@ -286,18 +293,21 @@ impl Planner {
             for port in &fronts.ports {
                 let inside = self.backs(key, port, fronts.local_inside);
                 let outside = self.backs(key, port, fronts.local_outside);
-                let pick = |backs: &[Back]| Pick { count: backs.len(), by_client: fronts.by_client };
-                desired.hairpin.extend(inside.iter().chain(&outside).map(|(address, _)| *address));
-                let (inside, outside) = match fronts.by_client {
-                    true => (slots(&inside), slots(&outside)),
-                    false => (inside, outside),
+                let has_affinity = fronts.affinity_seconds.is_some();
+                let pick = |backs: &[Back]| Pick { count: backs.len(), has_affinity };
+                let affinity = |entry: Entry, backs: &[Back]| {
+                    let timeout_seconds = fronts.affinity_seconds?;
+                    let service = (*fronts.cluster.first()?, port.protocol, port.port);
+                    Some((entry, Affinity { service, timeout_seconds, backs: backs.to_vec() }))
                 };
+                desired.hairpin.extend(inside.iter().chain(&outside).map(|(address, _)| *address));
                 let front = |address: &IpAddr| (*address, port.protocol, port.port);
                 let for_others = || fronts.external.iter().chain(&fronts.balanced).map(front);
                 let all = fronts.cluster.iter().map(front).map(|front| (front, &inside));
                 for (front, backs) in all.chain(for_others().map(|front| (front, &outside))) {
                     if !backs.is_empty() {
                         desired.services.insert(front, pick(backs));
+                        desired.affinity.extend(affinity(Entry::Address(front), backs));
                         let numbered = backs.iter().enumerate();
                         desired.endpoints.extend(numbered.map(|(at, back)| ((front, at), *back)));
                     }
@@ -321,6 +331,7 @@ impl Planner {
                     desired.dead_node_ports.insert(front);
                 } else {
                     desired.node_ports.insert(front, pick(&outside));
+                    desired.affinity.extend(affinity(Entry::NodePort(front), &outside));
                     desired
                         .node_endpoints
                         .extend(outside.iter().enumerate().map(|(at, back)| ((front, at), *back)));
@@ -331,35 +342,14 @@ impl Planner {
     }
 }
 
-/// Among how many places clients are divided that are to stay with their endpoint: one where there is a single endpoint, some for each of a few, and more where there are many.
-pub(super) const SLOTS: [usize; 3] = [1, 64, 1024];
-/// Most endpoints that are few.
-const FEW: usize = 16;
+/// The timeout of session affinity where a service names none: three hours, as the API's default.
+const AFFINITY_SECONDS_DEFAULT: u32 = 10_800;
 
-/// Endpoints for so many places, each that which has the highest weight there: when one comes or goes, only its own clients move.
-fn slots(backs: &[Back]) -> Vec<Back> {
-    let [one, few, many] = SLOTS;
-    let places = match backs.len() {
-        0 | 1 => one,
-        2..=FEW => few,
-        _ => many,
-    };
-    (0..places).filter_map(|slot| backs.iter().copied().max_by_key(|back| weight(slot, *back))).collect()
-}
-
-/// FNV-1a, and the last step of splitmix64, as neighbours differ in few bits. It must be the same for ever, or a new agent would move everybody.
-fn weight(slot: usize, (address, port): Back) -> u64 {
-    let mut hash = 0xcbf2_9ce4_8422_2325_u64;
-    let octets = match address {
-        IpAddr::V4(address) => address.octets().to_vec(),
-        IpAddr::V6(address) => address.octets().to_vec(),
-    };
-    for byte in (slot as u64).to_le_bytes().into_iter().chain(octets).chain(port.to_le_bytes()) {
-        hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    }
-    hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    hash ^ (hash >> 31)
+fn affinity_seconds(spec: &ServiceSpec) -> Option<u32> {
+    let config = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref());
+    let seconds = config.and_then(|config| u32::try_from(config.timeout_seconds?).ok());
+    (spec.session_affinity.as_deref() == Some("ClientIP"))
+        .then(|| seconds.filter(|seconds| *seconds > 0).unwrap_or(AFFINITY_SECONDS_DEFAULT))
 }
 
 fn address_of(text: &str, family: Family) -> Option<IpAddr> {
@@ -404,7 +394,7 @@ fn fronts(service: &Service, family: Family) -> Option<Fronts> {
         sources: (is_guarded && ranges.iter().all(|range| range.prefix_len() > 0))
             .then(|| IpNet::aggregate(&ranges)),
         ports: spec.ports.iter().flatten().filter_map(port).collect(),
-        by_client: spec.session_affinity.as_deref() == Some("ClientIP"),
+        affinity_seconds: affinity_seconds(spec),
         local_outside: is(&spec.external_traffic_policy),
         local_inside: is(&spec.internal_traffic_policy),
     })

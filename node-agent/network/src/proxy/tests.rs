@@ -109,8 +109,8 @@ async fn addresses_for_others_have_rules_of_their_own() {
 
     let Some(kernel) = namespace("kontiki-nft-lb") else { return };
     kernel.load(nft::whole(&options(), &Desired::default())).await.unwrap();
-    kernel.load(nft::difference(&options(), &Desired::default(), &desired)).await.unwrap();
-    kernel.load(nft::difference(&options(), &desired, &Desired::default())).await.unwrap();
+    kernel.load(nft::difference(&options(), &Desired::default(), &desired).unwrap()).await.unwrap();
+    kernel.load(nft::difference(&options(), &desired, &Desired::default()).unwrap()).await.unwrap();
     kernel.load(nft::removal(&options())).await.unwrap();
 }
 
@@ -129,7 +129,7 @@ fn a_change_writes_only_what_changed() {
     web(&mut planner, json!({}));
     put_slice(&mut planner, "web", 80, json!([{"addresses": ["10.244.1.2"]}]));
     let before = planner.desired();
-    assert_eq!(nft::difference(&options(), &before, &before), "");
+    assert_eq!(nft::difference(&options(), &before, &before).unwrap(), "");
     put_slice(&mut planner, "web", 80, json!([{"addresses": ["10.244.1.2"]}, {"addresses": ["10.244.1.3"]}]));
     let expect = "\
 delete element ip kontiki-test services { 10.96.0.5 . tcp . 80 : goto pick-1 }
@@ -137,25 +137,42 @@ add element ip kontiki-test endpoints { 10.96.0.5 . tcp . 80 . 1 : 10.244.1.3 . 
 add element ip kontiki-test hairpin { 10.244.1.3 . 10.244.1.3 }
 add element ip kontiki-test services { 10.96.0.5 . tcp . 80 : goto pick-2 }
 ";
-    assert_eq!(nft::difference(&options(), &before, &planner.desired()), expect);
+    assert_eq!(nft::difference(&options(), &before, &planner.desired()).unwrap(), expect);
 }
 
 #[test]
-fn clients_stay_with_their_endpoint_when_others_come() {
+fn a_change_of_a_service_with_affinity_touches_only_the_clients_of_endpoints_that_go() {
     let mut planner = Planner::new(options());
     web(&mut planner, json!({"sessionAffinity": "ClientIP"}));
-    let mut backs = |count: u8| -> Vec<_> {
-        let endpoints = (1..=count).map(|n| json!({"addresses": [format!("10.244.1.{n}")]})).collect();
-        put_slice(&mut planner, "web", 80, endpoints);
-        planner.desired().endpoints.into_values().map(|(address, _)| address.to_string()).collect()
+    put_slice(&mut planner, "web", 80, json!([{"addresses": ["10.244.1.2"]}, {"addresses": ["10.244.1.3"]}]));
+    let mut before = planner.desired();
+    let mut change = |planner: &Planner| {
+        let before = std::mem::replace(&mut before, planner.desired());
+        nft::difference(&options(), &before, &planner.desired()).unwrap()
     };
-    let (three, four) = (backs(3), backs(4));
-    let moved: Vec<_> = three.iter().zip(&four).filter(|(before, after)| before != after).collect();
-    assert!(moved.iter().all(|(_, after)| **after == "10.244.1.4"), "{moved:?}");
-    for endpoint in 1..=4 {
-        let share = four.iter().filter(|back| **back == format!("10.244.1.{endpoint}")).count();
-        assert!((6..=28).contains(&share), "endpoint {endpoint} has {share} of {}", four.len());
-    }
+    let sets = |text: &str| -> Vec<String> {
+        let lines = text.lines().filter(|line| line.split(' ').nth(1) == Some("set"));
+        lines.map(|line| line.split(" {").next().unwrap().replace(" set ip kontiki-test", "")).collect()
+    };
+    put_slice(&mut planner, "web", 80, json!([{"addresses": ["10.244.1.3"]}, {"addresses": ["10.244.1.4"]}]));
+    let text = change(&planner);
+    let expect =
+        ["add clients-10.96.0.5-tcp-80-10.244.1.4-80", "delete clients-10.96.0.5-tcp-80-10.244.1.2-80"];
+    assert_eq!(sets(&text), expect);
+    assert!(text.contains("timeout 10800s"), "{text}");
+
+    let config = json!({"clientIP": {"timeoutSeconds": 7}});
+    web(&mut planner, json!({"sessionAffinity": "ClientIP", "sessionAffinityConfig": config}));
+    let text = change(&planner);
+    assert!(sets(&text).is_empty() && text.contains("timeout 7s"), "{text}");
+
+    put_service(&mut planner, "other", json!({"clusterIP": "10.96.0.6", "ports": [{"port": 80}]}));
+    put_slice(&mut planner, "other", 80, json!([{"addresses": ["10.244.1.9"]}]));
+    let text = change(&planner);
+    assert!(
+        text.contains("goto pick-1") && text.lines().all(|line| line.starts_with("add element")),
+        "{text}"
+    );
 }
 
 #[test]
@@ -227,6 +244,12 @@ impl Loader for InNamespace {
             Err(nft::Error::Refused(String::from_utf8_lossy(&output.stderr).into()))
         }
     }
+
+    async fn list(&self, options: &Options) -> Option<String> {
+        let list = ["netns", "exec", &self.0, "nft", "--terse", "list", "table", options.family().nft()];
+        let output = std::process::Command::new("ip").args(list).arg(&options.table).output().unwrap();
+        output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
+    }
 }
 
 impl Drop for InNamespace {
@@ -266,7 +289,11 @@ async fn the_kernel_takes_every_transaction() {
     ] {
         put_slice(&mut planner, "web", 80, endpoints);
         let after = planner.desired();
-        kernel.load(nft::difference(&options(), &before, &after)).await.unwrap();
+        let listing = kernel.list(&options()).await.unwrap();
+        let anew = || nft::whole_keeping_clients(&options(), &after, &listing);
+        kernel.load(nft::difference(&options(), &before, &after).unwrap_or_else(anew)).await.unwrap();
+        let listing = kernel.list(&options()).await.unwrap();
+        assert_eq!(listing.matches("set clients-").count(), after.endpoints.len(), "nothing is left behind");
         before = after;
     }
     kernel.load(nft::whole(&options(), &before)).await.unwrap();

@@ -1,0 +1,152 @@
+//! Session affinity, with clients that have an address each.
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr, UdpSocket},
+    sync::Arc,
+    time::Duration,
+};
+
+use client::{Client, fake};
+use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
+use serde_json::{Value, json};
+
+use super::{FAMILIES, InNamespace, Node, block_on, cluster, create_service, inside, ip, wait_for};
+use crate::Family;
+
+/// So many that they never all choose the same by chance.
+const CLIENTS: u8 = 32;
+
+/// Clients on the router, a service on the first node, and a pod of it on each node.
+struct Scene<'a> {
+    family: Family,
+    router: &'a InNamespace,
+    nodes: &'a [Node; 3],
+    api: &'a Client,
+    servers: [UdpSocket; 3],
+    clients: Vec<IpAddr>,
+    service: SocketAddr,
+    node_port: SocketAddr,
+    /// Sockets are kept, since one with the port of an earlier one would continue its flow.
+    used: Vec<UdpSocket>,
+}
+
+impl<'a> Scene<'a> {
+    fn new(family: Family, router: &'a InNamespace, nodes: &'a [Node; 3], api: &'a Client) -> Self {
+        let (prefix, flags, service) = match family {
+            Family::V4 => ("192.168.2.1", "", "10.96.0.5"),
+            Family::V6 => ("fd00:2::1", " nodad", "fd02::5"),
+        };
+        let clients: Vec<IpAddr> = (0..CLIENTS).map(|n| format!("{prefix}{n:02}").parse().unwrap()).collect();
+        for client in &clients {
+            ip(router, &format!("address add {client} dev lan2{flags}"));
+        }
+        let node = nodes[0].peer.addresses[usize::from(family == Family::V6)];
+        ip(router, &format!("route add {service} via {node}"));
+        let servers = nodes.each_ref().map(|node| node.socket(family, 5353));
+        servers.iter().for_each(|server| server.set_nonblocking(true).unwrap());
+        let (service, node_port) =
+            (SocketAddr::new(service.parse().unwrap(), 53), SocketAddr::new(node, 30053));
+        Self { family, router, nodes, api, servers, clients, service, node_port, used: Vec::new() }
+    }
+
+    /// Makes these pods the endpoints, and waits until the node knows.
+    fn serve(&self, pods: &[usize]) {
+        let addresses = pods.iter().map(|pod| self.nodes[*pod].pod_address(self.family));
+        let endpoints: Vec<Value> = addresses.map(|address| json!({"addresses": [address]})).collect();
+        let name = self.family.name().to_lowercase();
+        block_on(self.api.merge::<EndpointSlice>("default", &name, &json!({"endpoints": endpoints})))
+            .unwrap();
+        wait_for("the endpoints", || self.table().matches("set clients-").count() == pods.len());
+    }
+
+    /// Changes the timeout, and waits until the node knows.
+    fn remember_for(&self, seconds: u32) {
+        set_affinity(self.api, seconds);
+        wait_for("the timeout", || self.table().contains(&format!("saddr timeout {}", shown(seconds))));
+    }
+
+    fn table(&self) -> String {
+        let list =
+            || std::process::Command::new("nft").args(["list", "table", self.family.nft(), "test"]).output();
+        String::from_utf8(inside(&self.nodes[0].namespace, list).unwrap().stdout).unwrap()
+    }
+
+    /// The pod that a new flow of each client reaches.
+    fn pods(&mut self, to: SocketAddr) -> Vec<usize> {
+        let bind = || self.clients.iter().map(|client| UdpSocket::bind((*client, 0)).unwrap()).collect();
+        let sockets: Vec<UdpSocket> = inside(self.router, bind);
+        let reached = |socket: &UdpSocket| {
+            let (name, mut buffer, mut pod) = (socket.local_addr().unwrap().to_string(), [0; 64], None);
+            wait_for("a pod to hear the client", || {
+                let _ = socket.send_to(name.as_bytes(), to);
+                std::thread::sleep(Duration::from_millis(1));
+                pod = self.servers.iter().position(|server| {
+                    let mut heard =
+                        std::iter::from_fn(|| server.recv(&mut buffer).ok().map(|n| buffer[..n].to_vec()));
+                    heard.any(|packet| packet == name.as_bytes())
+                });
+                pod.is_some()
+            });
+            pod.unwrap()
+        };
+        let pods = sockets.iter().map(reached).collect();
+        self.used.extend(sockets);
+        pods
+    }
+}
+
+/// As nft lists the timeouts that are used here.
+fn shown(seconds: u32) -> String {
+    if seconds < 60 { format!("{seconds}s") } else { format!("{}h", seconds / 3600) }
+}
+
+fn set_affinity(api: &Client, seconds: u32) {
+    let config = json!({"clientIP": {"timeoutSeconds": seconds}});
+    let patch = json!({"spec": {"sessionAffinity": "ClientIP", "sessionAffinityConfig": config}});
+    block_on(api.merge::<Service>("default", "s", &patch)).unwrap();
+}
+
+fn distinct(pods: &[usize]) -> Vec<usize> {
+    pods.iter().copied().collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+#[test]
+fn a_client_keeps_its_pod_while_others_come_and_go_until_the_timeout() {
+    let Some((router, nodes)) = cluster("kontiki-affinity") else { return };
+    let objects = Arc::new(fake::Objects::new());
+    let (api, mut proxy) = (Client::new(objects.clone()), nodes[0].proxy(&objects));
+    create_service(&api, "UDP");
+    for family in FAMILIES {
+        set_affinity(&api, 3600);
+        let mut scene = Scene::new(family, &router, &nodes, &api);
+        scene.serve(&[0, 1]);
+        scene.remember_for(3600);
+        let first = scene.pods(scene.service);
+        assert_eq!(distinct(&first), [0, 1]);
+        assert_eq!(scene.pods(scene.node_port), first, "by whichever way it comes");
+
+        scene.serve(&[0, 1, 2]);
+        assert_eq!(scene.pods(scene.service), first, "a new pod takes nobody away");
+
+        // The next proxy shows by the other timeout that it has written the table.
+        drop(proxy);
+        proxy = nodes[0].proxy(&objects);
+        scene.remember_for(7200);
+        assert_eq!(scene.pods(scene.service), first, "a restart moves nobody");
+
+        scene.serve(&[1, 2]);
+        let second = scene.pods(scene.service);
+        assert!(
+            first.iter().zip(&second).all(|(was, is)| *is != 0 && (*was == 0 || was == is)),
+            "{second:?}"
+        );
+        scene.serve(&[0, 1, 2]);
+        assert_eq!(scene.pods(scene.service), second, "a pod that returns has no clients");
+
+        scene.remember_for(1);
+        scene.pods(scene.service);
+        wait_for("the clients to be forgotten", || !scene.table().contains("expires"));
+        assert_ne!(scene.pods(scene.service), second);
+    }
+}
