@@ -121,6 +121,12 @@ impl Registry {
         self.core.catalog.load_full()
     }
 
+    /// Waits, for some seconds at most, until every definition whose resource is in the catalog says that it is established.
+    #[boxed]
+    pub async fn definitions_settled(&self) {
+        custom::settled(&self.core).await;
+    }
+
     /// The row of a resource. One that was just defined may take a moment.
     #[boxed]
     pub async fn resource(&self, name: &GroupVersionResource) -> Option<Arc<Resource>> {

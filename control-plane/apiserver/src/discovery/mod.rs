@@ -37,7 +37,7 @@ pub async fn serve(context: &Context) -> Result<Response, Status> {
         return Err(Status::failure(Reason::MethodNotAllowed, message));
     }
     let segments: Vec<&str> = path.split('/').skip(1).collect();
-    match segments.as_slice() {
+    let answer = match segments.as_slice() {
         [] | [""] => Ok(reply::json(200, &json!({"paths": paths(context)}))),
         ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(context).await),
         ["version"] => Ok(reply::json(200, &version())),
@@ -60,7 +60,12 @@ pub async fn serve(context: &Context) -> Result<Response, Status> {
         }
         ["openid", "v1", "jwks"] => issuer(context, |issuer| reply::json(200, &issuer.jwks())),
         _ => Err(Status::no_such_resource()),
+    };
+    if segments.first() == Some(&"apis") {
+        // A custom resource is served a moment before its definition says so. Whoever finds it here must find it established.
+        context.gateway.registry.definitions_settled().await;
     }
+    answer
 }
 
 /// What is encrypted with which key, on GET; POST encrypts anew what is not as the configuration says. Only who may use this path

@@ -125,3 +125,29 @@ async fn a_webhook_must_show_a_certificate_that_is_trusted() {
     let expected = "tls: failed to verify certificate: x509: certificate signed by unknown authority";
     assert!(why.ends_with(expected), "{why}");
 }
+
+#[tokio::test]
+async fn discovery_names_a_custom_resource_only_once_it_is_established() {
+    const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    // A webhook that never answers holds back the conditions for a second.
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut slow = configuration("a", silent.local_addr().unwrap(), None);
+    slow["webhooks"][0]["failurePolicy"] = json!("Ignore");
+    slow["webhooks"][0]["rules"] = json!([{"operations": ["UPDATE"], "apiGroups": ["*"], "apiVersions": ["v1"],
+        "resources": ["customresourcedefinitions/status"]}]);
+    assert_eq!(admin.post(CONFIGURATIONS, &slow).await.code, 201);
+    admin.get(CONFIGURATIONS).await;
+    let definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": "boats.example.com"},
+        "spec": {"group": "example.com", "scope": "Cluster", "names": {"plural": "boats", "kind": "Boat"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}}]}});
+    assert_eq!(admin.post(DEFINITIONS, &definition).await.code, 201);
+    let admin = tokio::sync::Mutex::new(admin);
+    wait_for("discovery", || async { admin.lock().await.get("/apis/example.com/v1").await.code == 200 })
+        .await;
+    let found = admin.lock().await.get(&format!("{DEFINITIONS}/boats.example.com")).await.json();
+    let mut conditions = found["status"]["conditions"].as_array().into_iter().flatten();
+    assert!(conditions.any(|has| has["type"] == "Established" && has["status"] == "True"), "{found}");
+}
