@@ -11,6 +11,7 @@
 //! | `endpoints` | EndpointSlices and Endpoints of Services |
 //! | `endpointslicemirroring` | EndpointSlices of Endpoints that people write themselves |
 //! | `loadbalancer` | addresses of Services of type LoadBalancer, of the nodes or from pools; statuses of Ingresses and Gateways |
+//! | `servicecidr` | the condition `Ready` of ServiceCIDRs, and the finalizer of those in use |
 //! | `namespace` | the content of namespaces that end |
 //! | `certificates` | approval and signatures of requests for certificates of the cluster |
 //! | `bootstraptoken` | signatures of `cluster-info`, and tokens that have expired |
@@ -57,6 +58,7 @@ mod endpointslicemirroring;
 mod environment;
 mod ephemeralvolume;
 mod expect;
+mod finalizer;
 mod fit;
 mod garbagecollector;
 mod history;
@@ -82,6 +84,7 @@ mod resourceclaim;
 mod resourcequota;
 mod run;
 mod serviceaccount;
+mod servicecidr;
 mod statefulset;
 mod template;
 #[cfg(test)]

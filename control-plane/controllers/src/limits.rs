@@ -56,3 +56,5 @@ pub const ADDRESS_CATCH_UP: Duration = Duration::from_millis(20);
 pub const QUOTA_ROUND: Duration = Duration::from_secs(300);
 /// How long a quota waits for the news of a change that it already counts, before it asks the server.
 pub const QUOTA_CATCH_UP: Duration = Duration::from_millis(50);
+/// Time until a ServiceCIDR is looked at again that is kept by an IPAddress of which no Service is known.
+pub const SERVICE_CIDR_RECHECK: Duration = Duration::from_secs(30);

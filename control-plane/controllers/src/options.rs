@@ -45,6 +45,9 @@ pub struct Options {
     pub autoscaler_tolerance: f64,
     /// Whether Services of type `LoadBalancer` without a class are left to a cloud-controller-manager. Default false.
     pub external_cloud_provider: bool,
+    /// Seconds that a deleted ServiceCIDR stays at least, so that every server has stopped taking addresses from it.
+    /// Default 10, as upstream.
+    pub service_cidr_grace_seconds: u64,
     /// Keys each controller works on at the same time. Default 5, as upstream.
     pub workers: usize,
     /// Certificates of the cluster's authority as PEM, published in every namespace; empty publishes none.
@@ -77,6 +80,7 @@ impl Default for Options {
             autoscaler_readiness_delay_seconds: 30,
             autoscaler_tolerance: 0.1,
             external_cloud_provider: false,
+            service_cidr_grace_seconds: 10,
             workers: 5,
             root_ca: String::new(),
             signing_key: Secret::default(),

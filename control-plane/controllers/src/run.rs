@@ -73,6 +73,7 @@ fn start(env: &Environment) {
     crate::endpoints::start(env);
     crate::endpointslicemirroring::start(env);
     crate::loadbalancer::start(env);
+    crate::servicecidr::start(env);
     crate::namespace::start(env);
     crate::serviceaccount::start(env);
     crate::certificates::start(env);

@@ -8,6 +8,7 @@ mod namespaces;
 mod nodes;
 mod ownership;
 mod resource_claims;
+mod service_cidrs;
 mod services;
 mod stateful_sets;
 mod volumes;

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// What admission, authorization and authentication look at with every request.
-const WARM: [(&str, &str, &str); 20] = [
+const WARM: [(&str, &str, &str); 21] = [
     ("", "v1", "namespaces"),
     ("", "v1", "serviceaccounts"),
     ("", "v1", "secrets"),
@@ -36,6 +36,7 @@ const WARM: [(&str, &str, &str); 20] = [
     ("", "v1", "limitranges"),
     ("", "v1", "resourcequotas"),
     ("networking.k8s.io", "v1", "ipaddresses"),
+    ("networking.k8s.io", "v1", "servicecidrs"),
     ("coordination.k8s.io", "v1", "leases"),
     ("admissionregistration.k8s.io", "v1", "mutatingwebhookconfigurations"),
     ("admissionregistration.k8s.io", "v1", "validatingwebhookconfigurations"),

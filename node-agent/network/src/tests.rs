@@ -6,6 +6,7 @@
 //! ```
 
 mod affinity;
+mod service_cidrs;
 
 use std::{
     io::{Read, Write},
@@ -125,6 +126,12 @@ impl Node {
         let socket = inside(&self.pod, || UdpSocket::bind((self.pod_address(family), port))).unwrap();
         socket.set_read_timeout(Some(PATIENCE)).unwrap();
         socket
+    }
+
+    /// What a service proxy has written, as nft lists it; empty before that.
+    fn table(&self, family: Family) -> String {
+        let list = || Command::new("nft").args(["list", "table", family.nft(), "test"]).output().unwrap();
+        String::from_utf8(inside(&self.namespace, list).stdout).unwrap()
     }
 
     /// Runs the service proxies until the guard is dropped.

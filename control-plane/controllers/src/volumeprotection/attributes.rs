@@ -13,8 +13,10 @@ use k8s_openapi::api::{
     storage::v1::VolumeAttributesClass,
 };
 
-use super::{Due, add, due, remove};
-use crate::environment::{Environment, enqueue, enqueue_changes};
+use crate::{
+    environment::{Environment, enqueue, enqueue_changes},
+    finalizer::{Due, add, due, remove},
+};
 
 const FINALIZER: &str = "kubernetes.io/vac-protection";
 

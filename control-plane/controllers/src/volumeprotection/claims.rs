@@ -9,9 +9,9 @@ use client::{
 };
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
-use super::{Due, add, due, remove};
 use crate::{
     environment::{Environment, enqueue, enqueue_changes},
+    finalizer::{Due, add, due, remove},
     pods::{self, Pod, claim_of},
 };
 

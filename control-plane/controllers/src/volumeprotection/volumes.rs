@@ -7,8 +7,10 @@ use client::{
 };
 use k8s_openapi::api::core::v1::PersistentVolume;
 
-use super::{Due, add, due, remove};
-use crate::environment::{Environment, enqueue_changes};
+use crate::{
+    environment::{Environment, enqueue_changes},
+    finalizer::{Due, add, due, remove},
+};
 
 const FINALIZER: &str = "kubernetes.io/pv-protection";
 

@@ -10,7 +10,10 @@ use api::Status;
 use serde_json::Value;
 
 use super::{Operation, Request};
-use crate::strategy::rules::{items, same, text};
+use crate::strategy::{
+    rules::{items, same, text},
+    service_cidr,
+};
 
 /// Refuses a Service or a pod that takes what is not its own.
 pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), Status> {
@@ -32,9 +35,11 @@ async fn service(request: &Request<'_>, service: &Value) -> Result<Option<String
     if wanted.is_empty() || kept("/spec/externalIPs") && kept("/spec/ports") {
         return Ok(None);
     }
-    if let Some((ip, _)) =
-        wanted.iter().find(|(ip, _)| request.options.service_cidrs.iter().any(|c| c.contains(ip)))
-    {
+    let mut ranges = request.options.service_cidrs.clone();
+    for cidr in request.cluster.list("networking.k8s.io", "servicecidrs", "") {
+        ranges.extend(service_cidr::ranges(&cidr.tree()?));
+    }
+    if let Some((ip, _)) = wanted.iter().find(|(ip, _)| ranges.iter().any(|range| range.contains(ip))) {
         return Ok(Some(format!("externalIPs: {ip} is in the range of the cluster's own Services")));
     }
     let servers = servers(request).await?;

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::Options;
+use crate::{Options, strategy::service_cidr};
 
 const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
 
@@ -24,7 +24,7 @@ pub(super) fn all(options: &Options) -> Vec<Value> {
     ));
     let cidrs: Vec<String> = options.service_cidrs.iter().map(|cidr| cidr.trunc().to_string()).collect();
     objects.push(json!({"apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR",
-        "metadata": {"name": "kubernetes"}, "spec": {"cidrs": cidrs}}));
+        "metadata": {"name": service_cidr::DEFAULT}, "spec": {"cidrs": cidrs}}));
     objects
 }
 

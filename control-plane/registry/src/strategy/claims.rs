@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use api::Status;
+use ipnet::IpNet;
 use serde_json::Value;
 
 use crate::{Options, Snapshot};
@@ -33,6 +34,8 @@ impl Claim {
 pub struct Held {
     pub(crate) addresses: Snapshot,
     pub(crate) ports: Snapshot,
+    /// The ranges that addresses may be taken from, the preferred one first.
+    pub(crate) ranges: Vec<IpNet>,
 }
 
 impl Held {

@@ -37,6 +37,7 @@ mod rbac;
 mod resource_quota;
 pub(crate) mod rules;
 mod service;
+pub(crate) mod service_cidr;
 mod signing_request;
 mod storage;
 mod storage_driver;
@@ -299,6 +300,7 @@ pub fn of(group: &str, plural: &str) -> &'static dyn Strategy {
         ("networking.k8s.io", "ingresses") => &networking::Ingress,
         ("networking.k8s.io", "networkpolicies") => &networking::NetworkPolicy,
         ("networking.k8s.io", "ipaddresses") => &misc::IpAddress,
+        ("networking.k8s.io", "servicecidrs") => &service_cidr::ServiceCidr,
         ("certificates.k8s.io", "certificatesigningrequests") => &signing_request::SigningRequest,
         ("storage.k8s.io", "storageclasses") => &storage::StorageClass,
         ("storage.k8s.io", "volumeattributesclasses") => &storage::VolumeAttributesClass,

@@ -10,7 +10,10 @@ use super::Core;
 use crate::{
     Resource, clock,
     storage::{Side, codec},
-    strategy::claims::{Claim, Claims, Held},
+    strategy::{
+        claims::{Claim, Claims, Held},
+        service_cidr,
+    },
 };
 
 impl Core {
@@ -39,7 +42,11 @@ impl Core {
                 return Err(claims.taken(object, &claim));
             }
         }
-        claims.choose(&self.options, &held, old, object)?;
+        if claims.choose(&self.options, &held, old, object).is_err() {
+            // The cache may not have seen yet that a range was added.
+            self.storage.catch_up().await?;
+            claims.choose(&self.options, &self.held().await?, old, object)?;
+        }
         self.exchange(&own, &claims.of(object), object)
     }
 
@@ -55,11 +62,17 @@ impl Core {
         let addresses = self
             .cache_of("networking.k8s.io", "v1", "ipaddresses")
             .ok_or_else(|| Status::internal("IP addresses are not served"))?;
+        let cidrs = self
+            .cache_of("networking.k8s.io", "v1", "servicecidrs")
+            .ok_or_else(|| Status::internal("ServiceCIDRs are not served"))?;
         let ports = self.ports();
+        cidrs.wait_filled(crate::limits::CACHE_FILL_MAX).await?;
         addresses.wait_filled(crate::limits::CACHE_FILL_MAX).await?;
         ports.wait_filled(crate::limits::CACHE_FILL_MAX).await?;
         let reached = self.storage.reached();
-        Ok(Held { addresses: addresses.snapshot(reached), ports: ports.snapshot(reached) })
+        let cidrs = cidrs.snapshot(reached).iter().map(|cidr| cidr.tree()).collect::<Result<Vec<_>, _>>()?;
+        let ranges = service_cidr::allocatable(&self.options.service_cidrs, &cidrs);
+        Ok(Held { addresses: addresses.snapshot(reached), ports: ports.snapshot(reached), ranges })
     }
 
     /// Makes what is held agree with what Services say. What a Service holds is written with the Service, so

@@ -36,6 +36,46 @@ async fn a_service_is_given_an_address_and_gives_it_back() {
 }
 
 #[tokio::test]
+async fn a_range_that_is_added_gives_addresses_until_it_is_deleted() {
+    let options = Options { service_cidrs: vec!["10.9.0.0/30".parse().unwrap()], ..Options::default() };
+    let world = with_options(options).await;
+    world.populate().await;
+    let create = async |name: &str, mut spec: Value| {
+        spec["ports"] = ports();
+        let created =
+            world.create("services", service(name, spec)).await.map_err(|refused| refused.message)?;
+        Ok::<_, String>(created["spec"]["clusterIP"].as_str().unwrap().to_owned())
+    };
+    let named = |address: &str| json!({"clusterIP": address});
+    for name in ["a", "b"] {
+        assert!(create(name, json!({})).await.unwrap().starts_with("10.9.0."));
+    }
+    assert!(create("c", json!({})).await.unwrap_err().contains("range is full"));
+    assert!(create("c", named("10.8.0.3")).await.unwrap_err().contains("does not match the current range"));
+
+    // A range may be too small for any address.
+    for (name, range) in [("empty", "10.7.0.0/32"), ("more", "10.8.0.0/24")] {
+        let metadata = json!({"name": name, "finalizers": ["example.com/held"]});
+        world
+            .create("servicecidrs", json!({"metadata": metadata, "spec": {"cidrs": [range]}}))
+            .await
+            .unwrap();
+    }
+    assert!(create("c", json!({})).await.unwrap().starts_with("10.8.0."));
+    create("d", named("10.8.0.3")).await.unwrap();
+    assert_eq!(world.get("ipaddresses", "10.8.0.3").await.unwrap()["spec"]["parentRef"]["name"], "d");
+    let thief = create("e", json!({"externalIPs": ["10.8.0.3"]})).await.unwrap_err();
+    assert!(thief.contains("range of the cluster's own Services"), "{thief}");
+
+    world.delete("servicecidrs", "more", Value::Null).await.unwrap();
+    world.list("servicecidrs", Default::default()).await.unwrap();
+    assert!(create("e", json!({})).await.unwrap_err().contains("range is full"));
+    assert!(create("e", named("10.8.0.4")).await.unwrap_err().contains("does not match the current range"));
+    let change = PatchBody::Merge(json!({"spec": {"selector": {"app": "x"}}}));
+    assert_eq!(world.patch(&at("services", "d"), change).await.unwrap()["spec"]["clusterIP"], "10.8.0.3");
+}
+
+#[tokio::test]
 async fn two_servers_never_hand_out_one_address_twice() {
     // 13 usable addresses, and two servers whose caches know nothing of each other's latest write.
     let options = Options { service_cidrs: vec!["10.9.0.0/28".parse().unwrap()], ..Options::default() };

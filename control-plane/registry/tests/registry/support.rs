@@ -53,7 +53,7 @@ pub fn gvr(plural: &str) -> GroupVersionResource {
         "deployments" | "replicasets" | "statefulsets" | "daemonsets" => ("apps", "v1"),
         "jobs" | "cronjobs" => ("batch", "v1"),
         "leases" => ("coordination.k8s.io", "v1"),
-        "ipaddresses" => ("networking.k8s.io", "v1"),
+        "ipaddresses" | "servicecidrs" => ("networking.k8s.io", "v1"),
         "runtimeclasses" => ("node.k8s.io", "v1"),
         "storageclasses" => ("storage.k8s.io", "v1"),
         "poddisruptionbudgets" => ("policy", "v1"),
@@ -69,8 +69,15 @@ fn is_admission(plural: &str) -> bool {
 }
 
 pub fn at(plural: &str, name: &str) -> Target {
-    const CLUSTER: [&str; 6] =
-        ["namespaces", "nodes", "ipaddresses", "runtimeclasses", "storageclasses", "persistentvolumes"];
+    const CLUSTER: [&str; 7] = [
+        "namespaces",
+        "nodes",
+        "ipaddresses",
+        "servicecidrs",
+        "runtimeclasses",
+        "storageclasses",
+        "persistentvolumes",
+    ];
     let is_global = CLUSTER.contains(&plural) || is_admission(plural);
     let namespace = if is_global { "" } else { "d" };
     Target::new(gvr(plural), namespace, name)

@@ -18,7 +18,7 @@ pub struct Udp {
 
 impl Udp {
     /// Whether a flow leads where it no longer should, now that these rules have replaced `before`.
-    pub fn is_stale(&self, before: &Self, service_cidr: IpNet, flow: &Flow) -> bool {
+    pub fn is_stale(&self, before: &Self, service_cidrs: &[IpNet], flow: &Flow) -> bool {
         let is_translated = flow.endpoint != flow.destination;
         match self.serving(flow) {
             // A flow that began before the service had endpoints passes the rules untranslated.
@@ -27,7 +27,8 @@ impl Udp {
             // The service is gone. Only its range says so if that happened while the agent was away.
             None => {
                 is_translated
-                    && (before.serving(flow).is_some() || service_cidr.contains(&flow.destination.ip()))
+                    && (before.serving(flow).is_some()
+                        || service_cidrs.iter().any(|range| range.contains(&flow.destination.ip())))
             }
         }
     }
@@ -51,6 +52,7 @@ mod tests {
             node_ports: [(30053, serving.clone())].into(),
         };
         let before = Udp { node_ports: [(30054, serving)].into(), ..Udp::default() };
+        let ranges = ["10.96.0.0/16", "10.97.0.0/24"].map(|range| range.parse().unwrap());
         for (destination, endpoint, expect) in [
             ("10.96.0.5:53", "10.244.0.2:53", false),
             ("10.96.0.5:53", "10.244.0.3:53", true),
@@ -58,6 +60,7 @@ mod tests {
             ("10.96.0.5:53", "10.96.0.5:53", true),
             ("10.96.0.6:53", "10.244.0.2:53", true),
             ("10.96.0.7:53", "10.244.0.2:53", true),
+            ("10.97.0.7:53", "10.244.0.2:53", true),
             // Cluster DNS answers on an address of this range, and is no service.
             ("10.96.0.10:53", "10.96.0.10:53", false),
             ("192.0.2.1:30053", "10.244.0.2:53", false),
@@ -74,7 +77,7 @@ mod tests {
                 to_node,
                 endpoint: endpoint.parse().unwrap(),
             };
-            assert_eq!(now.is_stale(&before, "10.96.0.0/16".parse().unwrap(), &flow), expect, "{flow:?}");
+            assert_eq!(now.is_stale(&before, &ranges, &flow), expect, "{flow:?}");
         }
     }
 }

@@ -22,7 +22,7 @@
 //! | `guarded` (set) | address . protocol . port | only clients in the ranges of `sources` come in (`loadBalancerSourceRanges`) |
 //! | `dead-node-ports` (set) | protocol . port | refused: a service without endpoints |
 //!
-//! Cluster addresses without endpoints are refused too, by a rule over the whole service range: what still carries such
+//! Cluster addresses without endpoints are refused too, by a rule for each ServiceCIDR: what still carries such
 //! an address when it is forwarded was translated by nobody.
 //!
 //! Invariants: the kernel holds what was desired at the last successful transaction, or nothing of ours; after a
@@ -43,6 +43,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::{
     core::v1::{Node, Service},
     discovery::v1::EndpointSlice,
+    networking::v1::ServiceCIDR,
 };
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
@@ -65,7 +66,7 @@ pub struct Options {
     pub table: String,
     /// This node's name: decides which endpoints are local.
     pub node_name: String,
-    /// Range of the cluster addresses.
+    /// The first range of the cluster addresses. Further ones are learned from ServiceCIDRs.
     pub service_cidr: IpNet,
     /// Range of all pods, in the same family; other sources are masqueraded when they reach a pod through a service.
     pub cluster_cidr: IpNet,
@@ -136,7 +137,8 @@ impl Proxy {
         let node = informers.select::<Node>(Selection::of_fields(&format!("metadata.name={name}")));
         let zone = || node.find("", name)?.metadata.labels.as_ref()?.get(ZONE).cloned();
         let (mut service_changes, mut slice_changes) = (services.changes(), slices.changes());
-        let mut node_changes = node.changes();
+        let cidrs = informers.get::<ServiceCIDR>();
+        let (mut node_changes, mut cidr_changes) = (node.changes(), cidrs.changes());
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = async { services.wait_synced().await; slices.wait_synced().await } => {}
@@ -144,6 +146,7 @@ impl Proxy {
         info!(table = %self.options.table, family = self.options.family().name(), "service proxy follows services and endpoints");
         let mut planner = plan::Planner::new(self.options.clone());
         planner.put_zone(zone());
+        planner.put_service_cidrs(&cidrs.list());
         for slice in slices.list() {
             planner.put_slice(&ObjectKey::of(&slice.metadata), Some(&slice));
         }
@@ -158,13 +161,14 @@ impl Proxy {
             let failed = !self.apply(&planner, &mut applied).await;
             if let Some(applied) = &applied {
                 self.health.loaded(self.options.family());
-                self.delete_stale_flows(&applied.udp, &mut cleaned).await;
+                self.delete_stale_flows(applied, &mut cleaned).await;
             }
             retry = if failed { (retry * 2).min(RETRY_MAX) } else { RETRY_MIN };
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(retry), if failed => {}
                 _ = node_changes.next_batch() => planner.put_zone(zone()),
+                _ = cidr_changes.next_batch() => planner.put_service_cidrs(&cidrs.list()),
                 keys = service_changes.next_batch() => take(&keys, |key| planner.put_service(key, services.get(key).as_deref())),
                 keys = slice_changes.next_batch() => take(&keys, |key| planner.put_slice(key, slices.get(key).as_deref())),
             }
@@ -208,13 +212,14 @@ impl Proxy {
     }
 
     /// `cleaned` is what the flows were last compared with. After a failure it stays, so the next change tries again.
-    async fn delete_stale_flows(&self, udp: &flows::Udp, cleaned: &mut Option<flows::Udp>) {
+    async fn delete_stale_flows(&self, applied: &Desired, cleaned: &mut Option<flows::Udp>) {
+        let udp = &applied.udp;
         if cleaned.as_ref() == Some(udp) {
             return;
         }
-        let (now, before, range) =
-            (udp.clone(), cleaned.clone().unwrap_or_default(), self.options.service_cidr);
-        match conntrack::delete_udp(self.options.family(), move |flow| now.is_stale(&before, range, flow))
+        let (now, before) = (udp.clone(), cleaned.clone().unwrap_or_default());
+        let ranges = [&[self.options.service_cidr], applied.added_cidrs.as_slice()].concat();
+        match conntrack::delete_udp(self.options.family(), move |flow| now.is_stale(&before, &ranges, flow))
             .await
         {
             Ok(deleted) => {

@@ -131,8 +131,15 @@ fn key(family: Family) -> String {
     format!("{} daddr . {NODE_KEY}", family.nft())
 }
 
+/// Refuses what is still meant for an address of services after translation: nobody serves it.
+fn refusal(family: Family, range: IpNet) -> String {
+    let icmp = if family == Family::V4 { "icmp" } else { "icmpv6" };
+    format!("{} daddr {range} fib daddr type != local reject with {icmp} type port-unreachable", family.nft())
+}
+
 fn skeleton(text: &mut String, options: &Options, chains: usize) {
     let Options { table, service_cidr, cluster_cidr, .. } = options;
+    let refusal = refusal(options.family(), *service_cidr);
     let (ip, address) = (options.family().nft(), options.family().nft_address());
     // With IPv4, node ports answer on localhost. With IPv6 the kernel has no way to let such packets leave the node.
     let (icmp, node, localhost_source, localhost_destination) = match options.family() {
@@ -196,7 +203,7 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
 \t\tct status dnat {ip} saddr . {ip} daddr @hairpin masquerade
 \t}}
 \tchain refuse {{
-\t\t{ip} daddr {service_cidr} fib daddr type != local reject with {icmp} type port-unreachable
+\t\t{refusal}
 \t}}
 \tchain forward {{
 \t\ttype filter hook forward priority filter; policy accept;
@@ -283,6 +290,13 @@ fn elements(options: &Options, before: &Desired, after: &Desired) -> String {
     affinity::difference(writer.text, options, &before.affinity, &after.affinity, rules);
     writer.elements("add", "services", changed(&after.services, &before.services), service);
     writer.elements("add", "node-ports", changed(&after.node_ports, &before.node_ports), node_port);
+    if before.added_cidrs != after.added_cidrs {
+        let chain = format!("{} {} refuse", options.family().nft(), options.table);
+        let _ = writeln!(text, "flush chain {chain}");
+        for range in [&options.service_cidr].into_iter().chain(&after.added_cidrs) {
+            let _ = writeln!(text, "add rule {chain} {}", refusal(options.family(), *range));
+        }
+    }
     text
 }
 

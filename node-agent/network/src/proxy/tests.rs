@@ -176,6 +176,16 @@ fn a_change_of_a_service_with_affinity_touches_only_the_clients_of_endpoints_tha
 }
 
 #[test]
+fn only_ranges_of_our_family_that_add_something_get_rules() {
+    let mut planner = Planner::new(options());
+    let cidrs = [json!(["10.96.0.0/16"]), json!(["fd00::/112", "10.97.0.0/24"]), json!(["10.97.0.0/28"])];
+    planner.put_service_cidrs(&cidrs.map(|cidrs| {
+        Arc::new(serde_json::from_value(json!({"metadata": {}, "spec": {"cidrs": cidrs}})).unwrap())
+    }));
+    assert_eq!(planner.desired().added_cidrs, ["10.97.0.0/24".parse::<IpNet>().unwrap()]);
+}
+
+#[test]
 fn hints_keep_traffic_close_when_every_endpoint_has_them() {
     let check = |zone: Option<&str>, hints: [Value; 3], expect: &[u8]| {
         let mut planner = Planner::new(options());

@@ -67,9 +67,7 @@ impl<'a> Scene<'a> {
     }
 
     fn table(&self) -> String {
-        let list =
-            || std::process::Command::new("nft").args(["list", "table", self.family.nft(), "test"]).output();
-        String::from_utf8(inside(&self.nodes[0].namespace, list).unwrap().stdout).unwrap()
+        self.nodes[0].table(self.family)
     }
 
     /// The pod that a new flow of each client reaches.

@@ -45,7 +45,7 @@ impl Claims for ServiceClaims {
         let own = old.map(|old| self.of(old)).unwrap_or_default();
         families(options, object)?;
         if text(object, "/spec/clusterIP") != NONE {
-            addresses(options, held, &own, object)?;
+            addresses(held, &own, object)?;
         }
         if is_external(object)
             && object.pointer("/spec/allocateLoadBalancerNodePorts") != Some(&Value::Bool(false))
@@ -138,30 +138,23 @@ fn are_available(policy: &str, wanted: &[String], available: &[&str]) -> Result<
     }
 }
 
-fn addresses(
-    options: &Options,
-    held: &Held,
-    own: &BTreeSet<Claim>,
-    object: &mut Value,
-) -> Result<(), Status> {
+fn addresses(held: &Held, own: &BTreeSet<Claim>, object: &mut Value) -> Result<(), Status> {
     let wanted: Vec<String> =
         items(object.pointer("/spec/ipFamilies")).filter_map(Value::as_str).map(str::to_owned).collect();
     let mut chosen: Vec<String> =
         items(object.pointer("/spec/clusterIPs")).filter_map(Value::as_str).map(str::to_owned).collect();
     for given in &chosen {
         let Ok(ip) = given.parse::<IpAddr>() else { continue };
-        if !options.service_cidrs.iter().any(|cidr| is_usable(cidr, ip)) {
-            let range = options.service_cidrs.first().map(ToString::to_string).unwrap_or_default();
-            let why = format!(
-                "failed to allocate IP {ip}: the provided IP ({ip}) is not in the valid range. The range of valid IPs is {range}"
-            );
+        // A Service keeps what it has, also in a range that is being deleted.
+        if !own.contains(&Claim::Address(ip)) && !held.ranges.iter().any(|cidr| is_usable(cidr, ip)) {
+            let why =
+                format!("failed to allocate IP {ip}: the provided network does not match the current range");
             return Err(invalid(object, Cause::invalid("spec.clusterIPs", &json!(chosen), &why)));
         }
     }
     for family_wanted in wanted.iter().skip(chosen.len()) {
-        let cidr = options.service_cidrs.iter().find(|cidr| family(cidr) == family_wanted);
-        let ip = cidr.and_then(|cidr| free_address(cidr, held, own));
-        let Some(ip) = ip else {
+        let mut ranges = held.ranges.iter().filter(|cidr| family(cidr) == family_wanted);
+        let Some(ip) = ranges.find_map(|cidr| free_address(cidr, held, own)) else {
             return Err(Status::internal("failed to allocate a serviceIP: range is full"));
         };
         chosen.push(ip.to_string());

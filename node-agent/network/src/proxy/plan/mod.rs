@@ -1,17 +1,18 @@
 //! What the kernel should hold for a set of services and endpoints. Pure.
 
+mod service;
+
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     net::IpAddr,
+    sync::Arc,
 };
 
 use client::ObjectKey;
 use ipnet::IpNet;
-use k8s_openapi::api::{
-    core::v1::{Service, ServicePort, ServiceSpec},
-    discovery::v1::EndpointSlice,
-};
+use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice, networking::v1::ServiceCIDR};
 
+use self::service::{Fronts, Port, address_of, fronts};
 use super::{
     Options,
     affinity::{Affinity, Entry},
@@ -90,35 +91,12 @@ pub struct Desired {
     pub guarded: BTreeSet<Front>,
     /// Set `sources`.
     pub sources: BTreeSet<(Front, IpNet)>,
+    /// The ranges of ServiceCIDRs besides the one that the proxy was started with.
+    pub added_cidrs: Vec<IpNet>,
     /// The chains of services with session affinity.
     pub affinity: BTreeMap<Entry, Affinity>,
     /// Where connection tracking may lead UDP.
     pub udp: Udp,
-}
-
-/// A service port with everything that can be known without its endpoints.
-#[derive(Clone, Debug)]
-struct Port {
-    name: String,
-    protocol: Protocol,
-    port: u16,
-    node_port: Option<u16>,
-}
-
-#[derive(Clone, Debug)]
-struct Fronts {
-    /// For pods.
-    cluster: Vec<IpAddr>,
-    /// For others: external addresses and those of load balancers.
-    external: Vec<IpAddr>,
-    balanced: Vec<IpAddr>,
-    /// Who may use the balancers' addresses; everybody when there is no list.
-    sources: Option<Vec<IpNet>>,
-    ports: Vec<Port>,
-    /// For how long a client keeps its endpoint, in a service with session affinity.
-    affinity_seconds: Option<u32>,
-    local_outside: bool,
-    local_inside: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -145,6 +123,7 @@ struct Slice {
 pub struct Planner {
     options: Options,
     zone: Option<String>,
+    added_cidrs: Vec<IpNet>,
     services: BTreeMap<ObjectKey, Fronts>,
     slices: BTreeMap<ObjectKey, Slice>,
     by_service: BTreeMap<ObjectKey, BTreeSet<ObjectKey>>,
@@ -156,6 +135,7 @@ impl Planner {
         Self {
             options,
             zone: None,
+            added_cidrs: Vec::new(),
             services: BTreeMap::new(),
             slices: BTreeMap::new(),
             by_service: BTreeMap::new(),
@@ -165,6 +145,17 @@ impl Planner {
     /// The zone of this node changed.
     pub fn put_zone(&mut self, zone: Option<String>) {
         self.zone = zone;
+    }
+
+    /// These are all ServiceCIDRs now. One that is being deleted counts, since services may still have its addresses.
+    pub fn put_service_cidrs(&mut self, all: &[Arc<ServiceCIDR>]) {
+        let texts = all.iter().filter_map(|cidr| cidr.spec.as_ref()?.cidrs.as_ref()).flatten();
+        let mut ranges: Vec<IpNet> = texts.filter_map(|text| text.parse().ok()).collect();
+        let Options { service_cidr, .. } = self.options;
+        ranges.retain(|range| {
+            Family::of(range.addr()) == self.options.family() && !service_cidr.contains(range)
+        });
+        self.added_cidrs = IpNet::aggregate(&ranges);
     }
 
     /// A service appeared, changed or went away.
@@ -288,7 +279,7 @@ impl Planner {
 
     /// Everything the kernel should hold.
     pub fn desired(&self) -> Desired {
-        let mut desired = Desired::default();
+        let mut desired = Desired { added_cidrs: self.added_cidrs.clone(), ..Desired::default() };
         for (key, fronts) in &self.services {
             for port in &fronts.ports {
                 let inside = self.backs(key, port, fronts.local_inside);
@@ -340,71 +331,4 @@ impl Planner {
         }
         desired
     }
-}
-
-/// The timeout of session affinity where a service names none: three hours, as the API's default.
-const AFFINITY_SECONDS_DEFAULT: u32 = 10_800;
-
-fn affinity_seconds(spec: &ServiceSpec) -> Option<u32> {
-    let config = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref());
-    let seconds = config.and_then(|config| u32::try_from(config.timeout_seconds?).ok());
-    (spec.session_affinity.as_deref() == Some("ClientIP"))
-        .then(|| seconds.filter(|seconds| *seconds > 0).unwrap_or(AFFINITY_SECONDS_DEFAULT))
-}
-
-fn address_of(text: &str, family: Family) -> Option<IpAddr> {
-    text.parse().ok().filter(|address| Family::of(*address) == family)
-}
-
-/// What clients connect to in a family; `None` for services that need no proxy (headless, external names) or have
-/// another one.
-fn fronts(service: &Service, family: Family) -> Option<Fronts> {
-    let spec = service.spec.as_ref()?;
-    let labels = service.metadata.labels.as_ref();
-    let has_other_proxy =
-        labels.is_some_and(|all| all.contains_key("service.kubernetes.io/service-proxy-name"));
-    if has_other_proxy || spec.type_.as_deref() == Some("ExternalName") {
-        return None;
-    }
-    let cluster: Vec<IpAddr> = match &spec.cluster_ips {
-        Some(ips) => ips.iter().filter_map(|ip| address_of(ip, family)).collect(),
-        None => spec.cluster_ip.iter().filter_map(|ip| address_of(ip, family)).collect(),
-    };
-    if cluster.is_empty() {
-        return None;
-    }
-    let ranges = spec.load_balancer_source_ranges.iter().flatten();
-    let ranges: Vec<IpNet> = ranges.filter_map(|range| range.trim().parse().ok()).collect();
-    let is_guarded = !ranges.is_empty();
-    let ranges: Vec<IpNet> = ranges.into_iter().filter(|range| Family::of(range.addr()) == family).collect();
-    let external = spec.external_ips.iter().flatten().filter_map(|ip| address_of(ip, family));
-    let status = service.status.as_ref().and_then(|s| s.load_balancer.as_ref());
-    let balanced = status
-        .into_iter()
-        .flat_map(|lb| lb.ingress.iter().flatten())
-        // Such a balancer may end TLS or add a header, so pods have to go through it too.
-        .filter(|i| i.ip_mode.as_deref() != Some("Proxy"))
-        .filter_map(|i| address_of(i.ip.as_ref()?, family));
-    let is = |policy: &Option<String>| policy.as_deref() == Some("Local");
-    Some(Fronts {
-        cluster,
-        external: external.collect(),
-        balanced: balanced.collect(),
-        // What overlaps is one range in the kernel's set.
-        sources: (is_guarded && ranges.iter().all(|range| range.prefix_len() > 0))
-            .then(|| IpNet::aggregate(&ranges)),
-        ports: spec.ports.iter().flatten().filter_map(port).collect(),
-        affinity_seconds: affinity_seconds(spec),
-        local_outside: is(&spec.external_traffic_policy),
-        local_inside: is(&spec.internal_traffic_policy),
-    })
-}
-
-fn port(port: &ServicePort) -> Option<Port> {
-    Some(Port {
-        name: port.name.clone().unwrap_or_default(),
-        protocol: Protocol::read(port.protocol.as_deref())?,
-        port: u16::try_from(port.port).ok()?,
-        node_port: port.node_port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0),
-    })
 }

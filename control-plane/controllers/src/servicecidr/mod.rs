@@ -1,0 +1,118 @@
+//! A range of Service addresses is ready until it is deleted, and then stays until no Service depends on it.
+//!
+//! Owns the condition `Ready` of ServiceCIDRs and the finalizer `networking.k8s.io/service-cidr-finalizer`. IPAddresses
+//! are not cached: the Services say the same and are cached anyway. They are read once, before a range is let go.
+
+mod plan;
+
+use std::{net::IpAddr, time::Duration};
+
+use async_trait::async_trait;
+use client::{
+    Client, Error, Informer, ObjectKey, Queue, clock,
+    driver::{After, Reconcile},
+    refs,
+};
+use k8s_openapi::api::{
+    core::v1::Service,
+    networking::v1::{IPAddress, ServiceCIDR},
+};
+
+use crate::{
+    environment::{Environment, after, enqueue, enqueue_changes},
+    finalizer::{Due, add, due, remove},
+    limits,
+};
+
+const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
+/// Selects the IPAddresses of Services.
+const OF_SERVICES: &str = "ipaddress.kubernetes.io/managed-by=ipallocator.k8s.io";
+
+struct Controller {
+    client: Client,
+    cidrs: Informer<ServiceCIDR>,
+    services: Informer<Service>,
+    queue: Queue<ObjectKey>,
+    grace: Duration,
+}
+
+pub(crate) fn start(env: &Environment) {
+    let queue = Queue::default();
+    let controller = Controller {
+        client: env.client.clone(),
+        cidrs: env.informers.get(),
+        services: env.informers.get(),
+        queue: queue.clone(),
+        grace: Duration::from_secs(env.options.service_cidr_grace_seconds),
+    };
+    enqueue_changes(&controller.cidrs, &queue);
+    let cidrs = controller.cidrs.clone();
+    enqueue(&controller.services, &queue, move |change| {
+        let [old, new] = [&change.old, &change.new].map(|service| service.as_deref().map(addresses));
+        if old == new { Vec::new() } else { terminating(&cidrs) }
+    });
+    env.drive("service-cidr", controller, queue);
+}
+
+fn terminating(cidrs: &Informer<ServiceCIDR>) -> Vec<ObjectKey> {
+    let all = cidrs.list();
+    all.iter()
+        .filter(|cidr| refs::is_terminating(&***cidr))
+        .map(|cidr| ObjectKey::of(&cidr.metadata))
+        .collect()
+}
+
+fn addresses(service: &Service) -> Vec<IpAddr> {
+    let texts = service.spec.iter().flat_map(|spec| spec.cluster_ips.iter().flatten());
+    texts.filter_map(|text| text.parse().ok()).collect()
+}
+
+#[async_trait]
+impl Reconcile for Controller {
+    type Key = ObjectKey;
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        let Some(cidr) = self.cidrs.get(key) else { return Ok(After::Change) };
+        match due(&*cidr, FINALIZER) {
+            Due::Add => add(&self.client, &*cidr, FINALIZER).await?,
+            Due::Remove => return self.release(&cidr).await,
+            Due::Nothing if refs::is_terminating(&*cidr) => {}
+            Due::Nothing => {
+                // It may cover the addresses of one that waits.
+                terminating(&self.cidrs).into_iter().for_each(|key| self.queue.add(key));
+                self.report(&cidr).await?;
+            }
+        }
+        Ok(After::Change)
+    }
+}
+
+impl Controller {
+    /// Lets a deleted range go, unless an address would be in no range then.
+    async fn release(&self, cidr: &ServiceCIDR) -> Result<After, Error> {
+        let (all, services) = (self.cidrs.list(), self.services.list());
+        if plan::is_needed(cidr, &all, services.iter().flat_map(|service| addresses(service))) {
+            self.report(cidr).await?;
+            return Ok(After::Change);
+        }
+        let deleted = cidr.metadata.deletion_timestamp.as_ref().map(|time| time.0);
+        let earliest = deleted.and_then(|at| at.checked_add(self.grace).ok());
+        if let Some(earliest) = earliest.filter(|earliest| *earliest > clock::now()) {
+            return Ok(after(earliest));
+        }
+        let held = self.client.list::<IPAddress>("", OF_SERVICES).await?;
+        if plan::is_needed(cidr, &all, held.iter().filter_map(|address| refs::name(address).parse().ok())) {
+            self.report(cidr).await?;
+            return Ok(After::Delay(limits::SERVICE_CIDR_RECHECK));
+        }
+        remove(&self.client, cidr, FINALIZER).await?;
+        Ok(After::Change)
+    }
+
+    async fn report(&self, cidr: &ServiceCIDR) -> Result<(), Error> {
+        if let Some(changed) = plan::with_condition(cidr, clock::time()) {
+            self.client.update_status(&changed).await?;
+        }
+        Ok(())
+    }
+}

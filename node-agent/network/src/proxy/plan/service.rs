@@ -1,0 +1,101 @@
+//! What the plan needs to know of a Service, in one address family.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
+
+use super::Protocol;
+use crate::Family;
+
+/// A service port with everything that can be known without its endpoints.
+#[derive(Clone, Debug)]
+pub(super) struct Port {
+    pub(super) name: String,
+    pub(super) protocol: Protocol,
+    pub(super) port: u16,
+    pub(super) node_port: Option<u16>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Fronts {
+    /// For pods.
+    pub(super) cluster: Vec<IpAddr>,
+    /// For others: external addresses and those of load balancers.
+    pub(super) external: Vec<IpAddr>,
+    pub(super) balanced: Vec<IpAddr>,
+    /// Who may use the balancers' addresses; everybody when there is no list.
+    pub(super) sources: Option<Vec<IpNet>>,
+    pub(super) ports: Vec<Port>,
+    /// For how long a client keeps its endpoint, in a service with session affinity.
+    pub(super) affinity_seconds: Option<u32>,
+    pub(super) local_outside: bool,
+    pub(super) local_inside: bool,
+}
+
+/// The timeout of session affinity where a service names none: three hours, as the API's default.
+const AFFINITY_SECONDS_DEFAULT: u32 = 10_800;
+
+pub(super) fn address_of(text: &str, family: Family) -> Option<IpAddr> {
+    text.parse().ok().filter(|address| Family::of(*address) == family)
+}
+
+/// What clients connect to in a family; `None` for services that need no proxy (headless, external names) or have
+/// another one.
+pub(super) fn fronts(service: &Service, family: Family) -> Option<Fronts> {
+    let spec = service.spec.as_ref()?;
+    let labels = service.metadata.labels.as_ref();
+    let has_other_proxy =
+        labels.is_some_and(|all| all.contains_key("service.kubernetes.io/service-proxy-name"));
+    if has_other_proxy || spec.type_.as_deref() == Some("ExternalName") {
+        return None;
+    }
+    let cluster: Vec<IpAddr> = match &spec.cluster_ips {
+        Some(ips) => ips.iter().filter_map(|ip| address_of(ip, family)).collect(),
+        None => spec.cluster_ip.iter().filter_map(|ip| address_of(ip, family)).collect(),
+    };
+    if cluster.is_empty() {
+        return None;
+    }
+    let ranges = spec.load_balancer_source_ranges.iter().flatten();
+    let ranges: Vec<IpNet> = ranges.filter_map(|range| range.trim().parse().ok()).collect();
+    let is_guarded = !ranges.is_empty();
+    let ranges: Vec<IpNet> = ranges.into_iter().filter(|range| Family::of(range.addr()) == family).collect();
+    let external = spec.external_ips.iter().flatten().filter_map(|ip| address_of(ip, family));
+    let status = service.status.as_ref().and_then(|s| s.load_balancer.as_ref());
+    let balanced = status
+        .into_iter()
+        .flat_map(|lb| lb.ingress.iter().flatten())
+        // Such a balancer may end TLS or add a header, so pods have to go through it too.
+        .filter(|i| i.ip_mode.as_deref() != Some("Proxy"))
+        .filter_map(|i| address_of(i.ip.as_ref()?, family));
+    let is = |policy: &Option<String>| policy.as_deref() == Some("Local");
+    Some(Fronts {
+        cluster,
+        external: external.collect(),
+        balanced: balanced.collect(),
+        // What overlaps is one range in the kernel's set.
+        sources: (is_guarded && ranges.iter().all(|range| range.prefix_len() > 0))
+            .then(|| IpNet::aggregate(&ranges)),
+        ports: spec.ports.iter().flatten().filter_map(port).collect(),
+        affinity_seconds: affinity_seconds(spec),
+        local_outside: is(&spec.external_traffic_policy),
+        local_inside: is(&spec.internal_traffic_policy),
+    })
+}
+
+fn port(port: &ServicePort) -> Option<Port> {
+    Some(Port {
+        name: port.name.clone().unwrap_or_default(),
+        protocol: Protocol::read(port.protocol.as_deref())?,
+        port: u16::try_from(port.port).ok()?,
+        node_port: port.node_port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0),
+    })
+}
+
+fn affinity_seconds(spec: &ServiceSpec) -> Option<u32> {
+    let config = spec.session_affinity_config.as_ref().and_then(|config| config.client_ip.as_ref());
+    let seconds = config.and_then(|config| u32::try_from(config.timeout_seconds?).ok());
+    (spec.session_affinity.as_deref() == Some("ClientIP"))
+        .then(|| seconds.filter(|seconds| *seconds > 0).unwrap_or(AFFINITY_SECONDS_DEFAULT))
+}

@@ -1,0 +1,42 @@
+//! Addresses of a ServiceCIDR that is added while the proxy runs.
+
+use std::{io::ErrorKind, net::SocketAddr, sync::Arc};
+
+use client::{Client, fake, typed::Deletion};
+use k8s_openapi::api::{core::v1::Service, networking::v1::ServiceCIDR};
+use serde_json::json;
+
+use super::{block_on, cluster, converse, create_service, set_endpoint, wait_for};
+use crate::Family;
+
+#[test]
+fn addresses_of_an_added_range_are_served_or_refused_as_long_as_it_is_there() {
+    let Some((_router, [one, two, _three])) = cluster("kontiki-cidrs") else { return };
+    let objects = Arc::new(fake::Objects::new());
+    let (client, _proxy) = (Client::new(objects.clone()), one.proxy(&objects));
+    create_service(&client, "UDP");
+    let moved = json!({"spec": {"clusterIPs": ["10.97.0.5", "fd03::5"]}});
+    block_on(client.merge::<Service>("default", "s", &moved)).unwrap();
+    let range = json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["10.97.0.0/24", "fd03::/112"]}});
+    for (family, served, unused) in
+        [(Family::V4, "10.97.0.5:53", "10.97.0.6:53"), (Family::V6, "[fd03::5]:53", "[fd03::6]:53")]
+    {
+        let is_refused = || {
+            let socket = one.socket(family, 0);
+            socket.connect(unused.parse::<SocketAddr>().unwrap()).unwrap();
+            socket.send(b"x").unwrap();
+            socket.recv(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+        };
+        block_on(client.create::<ServiceCIDR>(&serde_json::from_value(range.clone()).unwrap())).unwrap();
+        wait_for("an address that nobody has to be refused", is_refused);
+        set_endpoint(&client, two.pod_address(family));
+        converse(&one.socket(family, 0), served.parse().unwrap(), &two.socket(family, 5353), 10);
+
+        block_on(client.delete::<ServiceCIDR>("", "more", &Deletion::default())).unwrap();
+        // The kernel sends only so many refusals a second, so their absence would prove nothing.
+        wait_for("the range to be forgotten", || {
+            let table = one.table(family);
+            !table.contains("10.97.0.0/24") && !table.contains("fd03::/112")
+        });
+    }
+}
