@@ -24,7 +24,10 @@ pub const EVENT_QUEUE_MAX: usize = 1024;
 /// How long a new shim may take until its control socket answers.
 pub const SHIM_START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a further process of a container may take until its program runs. It is less than a control request may take, so that the reason arrives.
+/// Bytes of the reason why the program of a container did not start: what the kernel passes through a pipe in one piece.
+pub const START_ANSWER_BYTES_MAX: usize = 4 << 10;
+
+/// How long a process of a container may take until its program runs. It is less than a control request may take, so that the reason arrives.
 pub const EXEC_START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long one control request to a shim may take. Creating a container on a loaded machine takes seconds.

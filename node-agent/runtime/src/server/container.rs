@@ -250,12 +250,12 @@ impl Runtime {
         let container = self.container(id)?;
         let sandbox = self.sandbox(&container.sandbox)?;
         self.cgroups.update(&container.record.cgroup, &spec::resources::optional(&container.limits()))?;
-        sandbox.shim.command(&Request::Start { id: container.id.clone() }).await?;
+        let started = sandbox.shim.command(&Request::Start { id: container.id.clone() }).await;
         // The caller may ask for the status before the shim's own message is here.
         if let Ok(state) = files::read_json::<State>(&container.directory.join("state.json")) {
             self.learn(&container, state);
         }
-        Ok(())
+        started
     }
 
     /// Asks a container to end, and ends it when the time (in seconds) is over. That it is not there is success.

@@ -95,6 +95,7 @@ impl Runtime {
             finished_ns: 0,
             exit_code: UNKNOWN_EXIT_CODE,
             oom_killed: false,
+            start_error: None,
         });
         container.state.send_replace(Some(state));
         *container.resources.lock() = record::load_resources(&container.directory);

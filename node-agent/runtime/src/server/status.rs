@@ -110,7 +110,7 @@ impl Container {
                 .map(|image| ImageSpec { user_specified_image: image.image.clone(), ..image }),
             image_ref: self.record.image_ref.clone(),
             reason: exited.map(reason).unwrap_or_default().into(),
-            message: String::new(),
+            message: exited.and_then(|state| state.start_error.clone()).unwrap_or_default(),
             labels: self.config.labels.clone(),
             annotations: self.config.annotations.clone(),
             mounts: self.config.mounts.clone(),
@@ -157,6 +157,7 @@ impl Container {
 /// The words kubelets know.
 fn reason(state: &State) -> &'static str {
     match (state.exit_code, state.oom_killed) {
+        _ if state.start_error.is_some() => "StartError",
         (0, _) => "Completed",
         (_, true) => "OOMKilled",
         (_, false) => "Error",

@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::fs;
-use std::io::Read;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -13,8 +12,9 @@ use libcontainer::container::Container as Library;
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::error::LibcontainerError;
 use libcontainer::syscall::syscall::SyscallType;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, oneshot};
 
+use super::answer::Answer;
 use super::first::{First, Plan};
 use super::io::Stream;
 use super::log::{Log, Source};
@@ -40,8 +40,10 @@ pub struct Container {
     pub wish: Create,
     /// Which system calls its processes may make.
     pub filter: Option<Filter>,
-    /// Where the number of its program's process comes from, if that is not the one that the library made.
-    successor: RefCell<Option<fs::File>>,
+    /// The process that the library made was told to go on, and becomes the program itself.
+    is_becoming_program: Cell<bool>,
+    /// Its program's process is not the one that the library made.
+    has_successor: bool,
     /// Its program runs, or will not.
     begun: Notify,
     state: RefCell<State>,
@@ -215,7 +217,8 @@ impl Shim {
         let log = wish.log.clone().map(Log::open).transpose()?;
         let stdio = Stdio::prepare(wish.tty, wish.stdin, wish.bundle.join("console.sock"))?;
         let plan = self.plan(&wish)?;
-        let (filter, Plan { first, document, successor }) = (plan.filter(), plan);
+        let (filter, Plan { first, document, answer, has_successor }) = (plan.filter(), plan);
+        let answer = Stream::new(answer)?;
         let bundle = wish.bundle.join("library");
         files::create_private_dir(&bundle)?;
         files::write_json(&bundle.join("config.json"), &document)?;
@@ -245,6 +248,7 @@ impl Shim {
             finished_ns: 0,
             exit_code: 0,
             oom_killed: false,
+            start_error: None,
         };
         let container = Rc::new(Container {
             state: RefCell::new(state),
@@ -257,13 +261,14 @@ impl Shim {
             ended: Notify::new(),
             begun: Notify::new(),
             filter,
-            successor: RefCell::new(successor),
+            is_becoming_program: Cell::new(false),
+            has_successor,
             wish,
         });
         for (source, stream) in ends.outputs {
             tokio::task::spawn_local(container.clone().pump(source, stream));
         }
-        tokio::task::spawn_local(self.clone().follow(container.clone(), self.exit_of(pid)));
+        tokio::task::spawn_local(self.clone().follow(container.clone(), answer, self.exit_of(pid)));
         container.change(self, |_| {});
         self.containers.borrow_mut().insert(container.wish.id.clone(), container);
         Ok(())
@@ -291,31 +296,46 @@ impl Shim {
         })
     }
 
-    /// The end of the process that the program got, once the library's process has ended; `None` if the program never ran, or is that process.
-    fn successor(&self, container: &Container) -> Option<tokio::sync::oneshot::Receiver<i32>> {
-        let mut text = String::new();
-        // Whoever could write has ended, so this does not wait.
-        container.successor.take()?.read_to_string(&mut text).ok()?;
-        let pid = text.strip_prefix("pid ")?.parse().ok().filter(|pid| self.is_child(*pid))?;
-        if let Some(process) = self.hold(pid) {
-            container.process.replace(Rc::new(process));
-        }
+    /// The program runs as this process.
+    fn begin(&self, container: &Container, pid: i32) {
         container.change(self, |state| {
             state.pid = pid;
             state.phase = Phase::Running;
             state.started_ns = now_ns();
         });
-        Some(self.exit_of(pid))
+        container.begun.notify_one();
+    }
+
+    /// Waits for the end of the program. Answers the exit code, and why the program never ran if that is so.
+    async fn run(
+        &self,
+        container: &Container,
+        answer: Stream,
+        exit: oneshot::Receiver<i32>,
+    ) -> (i32, Option<String>) {
+        let answer = Answer::receive(answer).await;
+        if answer == Answer::Nothing && container.is_becoming_program.get() {
+            self.begin(container, container.state().pid);
+        }
+        let exit_code = exit.await.unwrap_or(LOST);
+        match answer {
+            // It has become our child with the end of the library's process.
+            Answer::Successor(pid) if self.is_child(pid) => {
+                if let Some(process) = self.hold(pid) {
+                    container.process.replace(Rc::new(process));
+                }
+                let exit = self.exit_of(pid);
+                self.begin(container, pid);
+                (exit.await.unwrap_or(LOST), None)
+            }
+            Answer::Successor(_) | Answer::Nothing => (exit_code, None),
+            Answer::Failed(why) => (exit_code, Some(format!("unable to start container process: {why}"))),
+        }
     }
 
     /// Waits for the end of the first process, then for its last output, then says so.
-    async fn follow(self: Rc<Self>, container: Rc<Container>, exit: tokio::sync::oneshot::Receiver<i32>) {
-        let mut exit_code = exit.await.unwrap_or(LOST);
-        let successor = self.successor(&container);
-        container.begun.notify_one();
-        if let Some(exit) = successor {
-            exit_code = exit.await.unwrap_or(LOST);
-        }
+    async fn follow(self: Rc<Self>, container: Rc<Container>, answer: Stream, exit: oneshot::Receiver<i32>) {
+        let (exit_code, start_error) = self.run(&container, answer, exit).await;
         let finished_ns = now_ns();
         let oom_killed = exit_code != 0 && self.cgroups.was_oom_killed(&container.wish.cgroup);
         // With a process namespace of its own nothing is left; in a shared one something may be.
@@ -336,11 +356,13 @@ impl Shim {
             state.finished_ns = finished_ns;
             state.exit_code = exit_code;
             state.oom_killed = oom_killed;
+            state.start_error = start_error;
         });
+        container.begun.notify_one();
         container.ended.notify_waiters();
     }
 
-    /// Runs the program of a container.
+    /// Runs the program of a container. If there is none to run, the container has ended when the error is answered.
     pub(super) async fn start(&self, id: &str) -> Result<()> {
         let container = self.container(id)?;
         if container.state().phase != Phase::Created {
@@ -348,19 +370,13 @@ impl Shim {
         }
         let mut library_container = Library::load(self.config.library_root.join(id)).map_err(library)?;
         let _starting = self.begin_start();
-        let has_successor = container.successor.borrow().is_some();
         library_container.start().map_err(library)?;
+        container.is_becoming_program.set(!container.has_successor);
         // It has told the container to begin. Everybody who gets at the file could connect to it.
         files::remove_all(&self.config.library_root.join(id).join("notify.sock"))?;
-        if has_successor {
-            let begun = tokio::time::timeout(EXEC_START_TIMEOUT, container.begun.notified()).await;
-            return begun.map_err(|_| Error::Timeout(format!("container {id} does not begin")));
-        }
-        container.change(self, |state| {
-            state.phase = Phase::Running;
-            state.started_ns = now_ns();
-        });
-        Ok(())
+        let begun = tokio::time::timeout(EXEC_START_TIMEOUT, container.begun.notified()).await;
+        begun.map_err(|_| Error::Timeout(format!("container {id} does not begin")))?;
+        container.state().start_error.map_or(Ok(()), |why| Err(Error::Shim(why)))
     }
 
     /// Sends a signal to the first process.

@@ -27,6 +27,7 @@ use nix::sys::signal::{SigHandler, Signal, signal};
 use rustix::thread::LinkNameSpaceType;
 use serde_json::{Value, json};
 
+use super::answer::Answer;
 use super::io::pipe;
 use super::labels::Transition;
 use super::overmounts::Overmounts;
@@ -50,14 +51,10 @@ pub struct First {
     propagation: Propagation,
     overmounts: Rc<Overmounts>,
     users: Option<Rc<Entrance>>,
-    joining: Option<Rc<Joining>>,
-}
-
-/// The process namespace of others.
-struct Joining {
-    namespace: OwnedFd,
-    /// Where the number of the program's process is told.
-    answer: OwnedFd,
+    /// The process namespace of others, if the program is to run there.
+    joining: Option<Rc<OwnedFd>>,
+    /// Where the shim is told what became of the program.
+    answer: Rc<OwnedFd>,
 }
 
 /// A container that is about to be made.
@@ -66,8 +63,10 @@ pub struct Plan {
     pub first: First,
     /// For the library to read.
     pub document: Value,
-    /// Where the number of the program's process will come from, if it is not the one that the library makes.
-    pub successor: Option<File>,
+    /// Where the [`Answer`] will come from.
+    pub answer: OwnedFd,
+    /// The program's process will not be the one that the library makes.
+    pub has_successor: bool,
 }
 
 impl Plan {
@@ -86,15 +85,15 @@ impl Plan {
         let propagation = Propagation::of(&document);
         let users = users.map(|users| Entrance::open(users, true)).transpose()?.map(Rc::new);
         let joined = joined_namespace(&document);
-        let (joining, successor, procfs) = match &joined {
-            None => (None, None, None),
+        let (joining, procfs) = match &joined {
+            None => (None, None),
             Some(path) => {
                 let procfs = proc_of(path)?;
                 let namespace = File::open(path).map_err(Error::file("opening", path))?.into();
-                let (read, answer) = pipe()?;
-                (Some(Rc::new(Joining { namespace, answer })), Some(File::from(read)), Some(procfs))
+                (Some(Rc::new(namespace)), Some(procfs))
             }
         };
+        let (read, write) = pipe()?;
         Ok(Self {
             first: First {
                 process,
@@ -105,9 +104,11 @@ impl Plan {
                 overmounts,
                 users,
                 joining,
+                answer: Rc::new(write),
             },
             document: for_library(document, procfs.as_deref()),
-            successor,
+            answer: read,
+            has_successor: joined.is_some(),
         })
     }
 
@@ -165,12 +166,13 @@ impl Executor for First {
         let labelled = self.transition.as_deref().map_or(Ok(()), Transition::request);
         let begun = labelled.and_then(|()| match &self.joining {
             None => self.run(),
-            Some(joining) => self.start_inside(joining),
+            Some(namespace) => self.start_inside(namespace),
         });
-        // If there is no such program the container has run and failed, with the reason in its log: what waits for it must learn that it ended.
         let code = match begun {
             Ok(()) => 0,
             Err(error) => {
+                // The container's own filter may forbid to write. Then the exit code is all that the shim learns.
+                let _ = Answer::Failed(error.chain()).send(&self.answer);
                 eprintln!("{}", error.chain());
                 NOT_STARTED
             }
@@ -188,31 +190,28 @@ impl Executor for First {
 impl First {
     /// Becomes the program; returns only if that fails.
     fn run(&self) -> Result<()> {
-        // The library leaves them to be closed when the program runs.
-        let users = self.users.as_deref();
-        close_all_but(users.map(Entrance::file).as_slice())?;
-        self.process.take_on(self.filter.as_ref(), users)?;
+        self.give_up_files_and_rights()?;
         Err(self.process.not_started(&self.process.command()?.exec()))
     }
 
-    fn start_inside(&self, joining: &Joining) -> Result<()> {
+    fn start_inside(&self, namespace: &OwnedFd) -> Result<()> {
         // Only children are in it.
-        rustix::thread::move_into_link_name_space(
-            joining.namespace.as_fd(),
-            Some(LinkNameSpaceType::ProcessID),
-        )
-        .map_err(Error::system("entering the process namespace"))?;
+        rustix::thread::move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::ProcessID))
+            .map_err(Error::system("entering the process namespace"))?;
         if self.has_terminal {
             leave_terminal()?;
         }
-        let users = self.users.as_deref();
-        let kept: Vec<_> = users.map(Entrance::file).into_iter().chain([joining.answer.as_fd()]).collect();
-        close_all_but(&kept)?;
-        self.process.take_on(self.filter.as_ref(), users)?;
+        self.give_up_files_and_rights()?;
         let pid = self.process.start(self.process.command()?, self.has_terminal)?;
-        rustix::io::write(&joining.answer, format!("pid {pid}").as_bytes())
-            .map_err(Error::system("answering the shim"))?;
-        Ok(())
+        Answer::Successor(pid.cast_signed()).send(&self.answer).map_err(Error::system("answering the shim"))
+    }
+
+    fn give_up_files_and_rights(&self) -> Result<()> {
+        // The library leaves files to be closed when the program runs.
+        let users = self.users.as_deref();
+        let kept: Vec<_> = users.map(Entrance::file).into_iter().chain([self.answer.as_fd()]).collect();
+        close_all_but(&kept)?;
+        self.process.take_on(self.filter.as_ref(), users)
     }
 }
 
@@ -252,7 +251,7 @@ mod tests {
         );
         assert_eq!(told["linux"], json!({"namespaces": [{"type": "mount"}, {"type": "pid"}]}));
         assert_eq!(told["mounts"][0]["type"], "proc");
-        assert!(plan.filter().is_some() && plan.first.transition.is_some() && plan.successor.is_none());
+        assert!(plan.filter().is_some() && plan.first.transition.is_some() && !plan.has_successor);
     }
 
     #[test]
@@ -267,6 +266,6 @@ mod tests {
         let mounts = &plan.document["mounts"];
         assert_eq!((&mounts[0]["type"], &mounts[0]["source"]), (&json!("bind"), &json!("/pods/x/proc")));
         assert_eq!(mounts[1]["type"], "sysfs");
-        assert!(plan.successor.is_some() && plan.first.joining.is_some());
+        assert!(plan.has_successor && plan.first.joining.is_some());
     }
 }

@@ -203,6 +203,9 @@ pub struct State {
     pub exit_code: i32,
     /// The kernel ended one of its processes for lack of memory.
     pub oom_killed: bool,
+    /// Why its program could not be run. Shims of earlier versions do not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub start_error: Option<String>,
 }
 
 /// What a frame carries.

@@ -257,6 +257,43 @@ fn running_out_of_memory_has_a_reason() {
 }
 
 #[test]
+fn a_program_that_cannot_be_run_is_an_error_of_the_start() {
+    on_a_node("start", async |node| {
+        for (name, processes) in [("own", NamespaceMode::Container), ("shared", NamespaceMode::Pod)] {
+            let options = NamespaceOption { pid: processes.into(), ..NamespaceOption::default() };
+            let mut sandbox = node.pod(name);
+            let security = sandbox.linux.as_mut().unwrap().security_context.as_mut().unwrap();
+            security.namespace_options = Some(options.clone());
+            let pod = node.run_pod(&sandbox).await;
+            let container = |name: &str, command: &[&str]| {
+                let mut config = shell(name, "true");
+                config.command = strings(command);
+                let security = config.linux.get_or_insert_default().security_context.get_or_insert_default();
+                security.namespace_options = Some(options.clone());
+                config
+            };
+            for (name, program, reason) in [
+                ("missing", "/no/such/program", "No such file or directory"),
+                ("unknown", "no-such-program", "executable file not found in $PATH"),
+                ("directory", "/bin", "Permission denied"),
+            ] {
+                let why = node.fail_to_start(&pod, &sandbox, container(name, &[program])).await;
+                assert!(why.contains(&format!("exec: {program:?}: {reason}")), "{why}");
+            }
+            node.wait_for_text(&node.path(&format!("logs/{name}/missing/0.log")), "/no/such/program").await;
+            // A program may choose the same exit code.
+            let id = node.run_container(&pod, &sandbox, container("ran", &["sh", "-c", "exit 128"])).await;
+            let status = node.wait_exited(&id).await;
+            assert_eq!(
+                (status.exit_code, status.reason.as_str(), status.message.as_str()),
+                (128, "Error", "")
+            );
+            node.remove_pod(&pod).await;
+        }
+    });
+}
+
+#[test]
 fn mistakes_have_messages() {
     on_a_node("err", async |node| {
         let sandbox = node.pod("err");
@@ -267,12 +304,6 @@ fn mistakes_have_messages() {
         let mut config = shell("main", "true");
         config.image = Some(ImageSpec { image: "no-such-image".into(), ..ImageSpec::default() });
         assert_eq!(node.try_create(&pod, &sandbox, config).await.unwrap_err().code(), tonic::Code::NotFound);
-        // A program that does not exist is one that failed: Jobs count it.
-        let mut config = shell("missing", "true");
-        config.command = strings(&["/no/such/program"]);
-        let id = node.run_container(&pod, &sandbox, config).await;
-        assert_eq!(node.wait_exited(&id).await.exit_code, 128);
-        node.wait_for_text(&node.path("logs/err/missing/0.log"), "/no/such/program").await;
         // The one that failed left the name free.
         let id = node.run_container(&pod, &sandbox, shell("main", "exit 0")).await;
         let status = node.wait_exited(&id).await;

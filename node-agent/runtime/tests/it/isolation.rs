@@ -70,8 +70,8 @@ fn a_shared_process_namespace_leads_nowhere() {
         {
             let mut config = with(shell(name, "ls"), security.clone());
             config.working_dir = directory;
-            let id = node.run_container(&pod, &sandbox, config).await;
-            assert_eq!(node.wait_exited(&id).await.exit_code, 128, "{name}");
+            let why = node.fail_to_start(&pod, &sandbox, config).await;
+            assert!(why.contains("is outside of the container"), "{name}: {why}");
             let log = node.path(&format!("logs/pause/{name}/0.log"));
             node.wait_for_text(&log, "is outside of the container").await;
         }

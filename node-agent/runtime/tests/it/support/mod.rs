@@ -166,6 +166,23 @@ impl Node {
         id
     }
 
+    /// Makes a container whose program cannot be run, and answers why.
+    pub async fn fail_to_start(
+        &mut self,
+        pod: &str,
+        sandbox: &PodSandboxConfig,
+        config: ContainerConfig,
+    ) -> String {
+        let id = self.create(pod, sandbox, config).await;
+        let request = StartContainerRequest { container_id: id.clone() };
+        let error = self.runtime.start_container(request).await.unwrap_err();
+        let status = self.status(&id).await;
+        assert_eq!(status.state(), ContainerState::ContainerExited);
+        assert_eq!((status.exit_code, status.reason.as_str()), (128, "StartError"));
+        assert_eq!(status.message, error.message());
+        status.message
+    }
+
     pub async fn status(&mut self, id: &str) -> ContainerStatus {
         let request = ContainerStatusRequest { container_id: id.into(), verbose: true };
         self.runtime.container_status(request).await.unwrap().into_inner().status.unwrap()
