@@ -8,11 +8,13 @@
 //! | [`unpack`] | a layer archive becomes an overlay directory, whiteouts and all |
 //! | [`archive`] | importing OCI archives and `docker save` files |
 //! | [`pull`] | fetching from a registry |
+//! | [`progress`] | how far that is |
 //! | [`build`] | assembling an image from files, offline |
 
 pub mod archive;
 pub mod build;
 pub mod config;
+pub mod progress;
 pub mod pull;
 pub mod reference;
 pub mod store;

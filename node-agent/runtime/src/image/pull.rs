@@ -11,26 +11,30 @@ use oci_client::client::{ClientConfig, ClientProtocol};
 use oci_client::errors::OciDistributionError as PullError;
 use oci_client::manifest::OciDescriptor;
 use oci_client::secrets::RegistryAuth;
+use parking_lot::Mutex;
 use proto::cri::AuthConfig;
 use tokio::io::AsyncWriteExt;
 
 use super::config::Manifest;
+use super::progress::Progress;
 use super::reference::Reference;
 use super::store::{Image, Store, WorkDir, check_layer_count, digest_of};
 use crate::error::{Error, Result, chain};
 use crate::limits::{IMAGE_DOCUMENT_BYTES_MAX, IMAGE_LAYERS_MAX, LAYERS_AT_ONCE_MAX, PULL_ENDPOINTS_MAX};
 use crate::options::Registries;
 
-/// Fetches an image and adds it to the store under its name.
+/// Fetches an image and adds it to the store under its name. Meanwhile `progress` says how far it is.
 pub async fn pull(
     store: &std::sync::Arc<Store>,
     registries: &Registries,
     name: &Reference,
     auth: Option<&AuthConfig>,
+    progress: &Mutex<Progress>,
 ) -> Result<Image> {
     let mut failure = None;
     for endpoint in endpoints(registries, name) {
-        match pull_from(store, registries, name, &endpoint, auth).await {
+        *progress.lock() = Progress::default();
+        match pull_from(store, registries, name, &endpoint, auth, progress).await {
             Ok(image) => return Ok(image),
             Err(error) => {
                 tracing::debug!(image = %name, endpoint, error = error.chain(), "pull failed");
@@ -52,6 +56,7 @@ async fn pull_from(
     name: &Reference,
     endpoint: &str,
     auth: Option<&AuthConfig>,
+    progress: &Mutex<Progress>,
 ) -> Result<Image> {
     let failed = |error: PullError| translate(name, error);
     let client = oci_client::Client::new(ClientConfig {
@@ -76,16 +81,18 @@ async fn pull_from(
     if let Ok(Some(image)) = named {
         return Ok(image);
     }
+    let sizes = manifest.layers.iter().map(|layer| layer.size);
+    progress.lock().total_bytes = sizes.fold(manifest.config.size, u64::saturating_add);
     let work = store.work_dir()?;
     let config_path = work.path().join("config");
-    fetch(&client, &exact, &manifest.config, &config_path).await.map_err(failed)?;
+    fetch(&client, &exact, &manifest.config, &config_path, progress).await.map_err(failed)?;
     let mut downloads = Vec::new();
     for (position, layer) in manifest.layers.iter().enumerate() {
         let (client, exact, path, of) =
             (&client, &exact, work.path().join(position.to_string()), manifest.layers.len());
         downloads.push(async move {
             tracing::info!(image = %name, layer = position + 1, of, bytes = layer.size, "pulling");
-            fetch(client, exact, layer, &path).await
+            fetch(client, exact, layer, &path, progress).await
         });
     }
     let downloads = futures::stream::iter(downloads).buffer_unordered(LAYERS_AT_ONCE_MAX);
@@ -121,6 +128,7 @@ async fn fetch(
     image: &oci_client::Reference,
     blob: &super::config::Descriptor,
     path: &Path,
+    progress: &Mutex<Progress>,
 ) -> std::result::Result<(), PullError> {
     let descriptor = OciDescriptor {
         media_type: blob.media_type.clone(),
@@ -132,7 +140,9 @@ async fn fetch(
     let mut stream = client.pull_blob_stream(image, &descriptor).await?;
     let mut file = tokio::fs::File::create(path).await?;
     while let Some(chunk) = stream.next().await {
-        file.write_all(&chunk?).await?;
+        let chunk = chunk?;
+        file.write_all(&chunk).await?;
+        progress.lock().downloaded_bytes += chunk.len() as u64;
     }
     file.flush().await?;
     Ok(())

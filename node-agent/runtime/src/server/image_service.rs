@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Runtime, blocking, now_ns};
 use crate::error::{Error, Result};
-use crate::image::{self, Reference, pull};
+use crate::image::{self, Reference, progress, pull};
 
 /// The service.
 pub struct Service {
@@ -54,7 +54,8 @@ impl ImageService for Service {
 
     async fn image_status(&self, request: Request<ImageStatusRequest>) -> Reply<ImageStatusResponse> {
         let request = request.into_inner();
-        let found = self.runtime.images.find(&name_of(request.image)?);
+        let name = name_of(request.image)?;
+        let found = self.runtime.images.find(&name);
         let mut info = std::collections::HashMap::new();
         if let (true, Some(image)) = (request.verbose, &found) {
             let document = self.runtime.images.document(&image.id)?;
@@ -63,14 +64,20 @@ impl ImageService for Service {
                 format!("{{\"imageSpec\":{}}}", String::from_utf8_lossy(&document)),
             );
         }
+        if request.verbose
+            && let Some(progress) = Reference::parse(&name).ok().and_then(|name| self.runtime.pulls.of(&name))
+        {
+            info.insert(progress::INFO_KEY.to_string(), serde_json::json!(progress).to_string());
+        }
         Ok(Response::new(ImageStatusResponse { image: found.map(describe), info }))
     }
 
     async fn pull_image(&self, request: Request<PullImageRequest>) -> Reply<PullImageResponse> {
         let request = request.into_inner();
         let name = Reference::parse(&name_of(request.image)?)?;
-        let registries = &self.runtime.options.registries;
-        let image = pull::pull(&self.runtime.images, registries, &name, request.auth.as_ref()).await?;
+        let Runtime { images, options, pulls, .. } = &*self.runtime;
+        let progress = pulls.begin(&name);
+        let image = pull::pull(images, &options.registries, &name, request.auth.as_ref(), &progress).await?;
         Ok(Response::new(PullImageResponse { image_ref: image.id }))
     }
 

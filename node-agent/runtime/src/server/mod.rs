@@ -35,6 +35,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::error::{Error, Result};
+use crate::image::progress::Pulls;
 use crate::image::{Store, archive};
 use crate::limits::{EVENT_QUEUE_MAX, SHIM_MESSAGE_BYTES_MAX};
 use crate::lsm::apparmor::AppArmor;
@@ -61,6 +62,7 @@ pub struct Server {
 pub(crate) struct Runtime {
     options: Options,
     images: Arc<Store>,
+    pulls: Pulls,
     network: Arc<PodNetwork>,
     cgroups: Layout,
     available: Available,
@@ -94,6 +96,7 @@ impl Server {
         let apparmor = blocking(|| Ok(AppArmor::set_up())).await?;
         let runtime = Arc::new(Runtime {
             images,
+            pulls: Pulls::default(),
             network,
             cgroups: Layout::detect()?,
             available: Available::of_this_process(),

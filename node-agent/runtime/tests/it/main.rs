@@ -11,5 +11,6 @@ mod cri;
 mod devices;
 mod images;
 mod isolation;
+mod pull;
 mod streaming;
 mod support;
