@@ -11,7 +11,7 @@ use tracing::warn;
 use super::{cgroup, sandbox as sandbox_config, start, users, worker::Outcome};
 use crate::{
     cri::{self, v1},
-    dra, env,
+    csi, dra, env,
     references::Hold,
     shared::Shared,
     spec,
@@ -28,7 +28,14 @@ pub(super) async fn volumes(
     pod_ips: Vec<String>,
     cancel: CancellationToken,
 ) -> Outcome {
-    Outcome::Volumes(set_up(shared, pod, &hold, &tokens, &pod_ips, &cancel).await)
+    let outcome = set_up(Arc::clone(&shared), Arc::clone(&pod), &hold, &tokens, &pod_ips, &cancel).await;
+    if outcome.is_err() && !cancel.is_cancelled() {
+        let volumes = Box::pin(csi::attachment::over_limit(&shared, spec::uid(&pod))).await;
+        if !volumes.is_empty() {
+            return Outcome::OverAttachmentLimit(volumes);
+        }
+    }
+    Outcome::Volumes(outcome)
 }
 
 async fn set_up(

@@ -109,6 +109,13 @@ impl Worker {
     fn take_outcome(&mut self, outcome: Outcome) {
         match outcome {
             Outcome::Volumes(outcome) => self.take_volumes(outcome),
+            Outcome::OverAttachmentLimit(volumes) => {
+                let volumes = volumes.join(" ");
+                let why = format!(
+                    "Node has reached its volume attachment limit, rejecting pod. unattached volumes=[{volumes}]"
+                );
+                self.reject("VolumeAttachmentLimitExceeded", &why);
+            }
             Outcome::Unprepared(why) => {
                 let text = format!("Failed to prepare dynamic resources: {why}");
                 self.events().warning("FailedPrepareDynamicResources", text);

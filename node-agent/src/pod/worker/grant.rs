@@ -52,10 +52,16 @@ impl Worker {
             Ok(()) => self.save(),
             Err(rejection) => {
                 self.shared.release(&self.uid);
-                self.events().warning(&rejection.reason, rejection.message.clone());
-                let message = format!("Pod was rejected: {}", rejection.message);
-                self.memory.stopped = Some(Stop::new(&rejection.reason, message));
+                self.reject(&rejection.reason, &rejection.message);
             }
+        }
+    }
+
+    /// Fails a pod that cannot run on this node, unless it is being stopped for another reason.
+    pub(super) fn reject(&mut self, reason: &str, why: &str) {
+        if self.memory.stopped.is_none() {
+            self.events().warning(reason, why);
+            self.memory.stopped = Some(Stop::new(reason, format!("Pod was rejected: {why}")));
         }
     }
 

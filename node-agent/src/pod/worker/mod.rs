@@ -56,6 +56,8 @@ pub enum Input {
 pub(super) enum Outcome {
     /// Volumes are set up; they are due again at the time, if any.
     Volumes(Result<Option<Timestamp>, volume::Failure>),
+    /// The node has no room to attach these volumes.
+    OverAttachmentLimit(Vec<String>),
     /// The ResourceClaims could not be prepared, so there is no sandbox.
     Unprepared(String),
     /// A sandbox was created.

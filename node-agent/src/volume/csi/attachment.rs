@@ -5,8 +5,9 @@ use std::collections::HashMap;
 
 use client::attachments;
 use k8s_openapi::api::{core::v1::Node, storage::v1::VolumeAttachment};
+use tracing::warn;
 
-use super::volume::Volume;
+use super::{record::Record, registration, volume::Volume};
 use crate::{limits, shared::Shared};
 
 /// What a driver said when it attached a volume.
@@ -62,4 +63,30 @@ pub async fn look(shared: &Shared, volume: &Volume) -> Result<Context, String> {
     let failed = status.attach_error.and_then(|error| error.message);
     Err(failed
         .unwrap_or_else(|| format!("volume {} is not attached for volume attachment {id}", volume.handle)))
+}
+
+/// The volumes of a pod that cannot be attached because the node has as many as it can take. Their drivers are asked for the limit again, so that
+/// the scheduler sends no more such pods.
+///
+/// Only drivers whose limit may change count (`nodeAllocatableUpdatePeriodSeconds`): with others the next pod would come to the same node.
+pub async fn over_limit(shared: &Shared, uid: &str) -> Vec<String> {
+    let records = shared.csi.records().await.unwrap_or_default();
+    let mut volumes = Vec::new();
+    for (_, Record { name, driver, attachment, is_asked, .. }) in
+        records.into_iter().filter(|(pod, _)| pod == uid)
+    {
+        if attachment.is_empty() || is_asked || registration::limit_period(shared, &driver).is_none() {
+            continue;
+        }
+        let found = shared.client.get::<VolumeAttachment>("", &attachment).await.ok();
+        let code =
+            found.and_then(|found| found.status.filter(|status| !status.attached)?.attach_error?.error_code);
+        if code == Some(tonic::Code::ResourceExhausted as i32) {
+            if let Err(error) = registration::refresh_limit(shared, &driver).await {
+                warn!(driver, error, "the limit of volumes of a storage driver may be out of date");
+            }
+            volumes.push(name);
+        }
+    }
+    volumes
 }

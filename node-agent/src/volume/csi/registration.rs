@@ -51,10 +51,7 @@ pub async fn refresh_limits(shared: &Shared) {
     let mut registered = shared.csi.registered.subscribe();
     loop {
         let all = registered.borrow_and_update().clone();
-        let period = |name: &str| {
-            let seconds = shared.csi.objects.find("", name)?.spec.node_allocatable_update_period_seconds?;
-            u64::try_from(seconds).ok().filter(|seconds| *seconds > 0).map(Duration::from_secs)
-        };
+        let period = |name: &str| limit_period(shared, name);
         let shortest = all.keys().filter_map(|name| period(name)).min();
         if tokio::time::timeout(shortest.unwrap_or(limits::DRIVER_PERIOD_CHECK), registered.changed())
             .await
@@ -62,16 +59,23 @@ pub async fn refresh_limits(shared: &Shared) {
         {
             continue;
         }
-        for (name, Registered { driver, .. }) in all.iter().filter(|(name, _)| period(name).is_some()) {
-            if let Err(error) = refresh_limit(shared, name, driver).await {
+        for name in all.keys().filter(|name| period(name).is_some()) {
+            if let Err(error) = refresh_limit(shared, name).await {
                 warn!(driver = name, error, "the limit of volumes of a storage driver may be out of date");
             }
         }
     }
 }
 
-async fn refresh_limit(shared: &Shared, name: &str, driver: &Driver) -> Result<(), String> {
-    let said = driver.info().await.map_err(|e| e.to_string())?;
+/// How often a driver wants to be asked for its limit, if at all.
+pub(super) fn limit_period(shared: &Shared, name: &str) -> Option<Duration> {
+    let seconds = shared.csi.objects.find("", name)?.spec.node_allocatable_update_period_seconds?;
+    u64::try_from(seconds).ok().filter(|seconds| *seconds > 0).map(Duration::from_secs)
+}
+
+/// Asks a driver how many volumes the node can take, and tells the API.
+pub(super) async fn refresh_limit(shared: &Shared, name: &str) -> Result<(), String> {
+    let said = shared.csi.find(name)?.info().await.map_err(|e| e.to_string())?;
     let _turn = shared.csi.writing.lock().await;
     let is_still_there = shared.csi.registered.borrow().contains_key(name);
     if is_still_there { node::install(shared, name, &said).await } else { Ok(()) }

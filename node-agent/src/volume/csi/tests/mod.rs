@@ -2,6 +2,7 @@
 //! for real.
 
 mod driver;
+mod limit;
 
 use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
