@@ -10,6 +10,10 @@ pub const WORKERS_MAX: usize = 2_048;
 pub const CRI_TIMEOUT: Duration = Duration::from_secs(120);
 /// An image pull; large images over slow links take long.
 pub const PULL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// How long a pull takes before an event says how far it is. Each further wait is twice as long.
+pub const PULL_PROGRESS_MIN: Duration = Duration::from_secs(10);
+/// Longest wait between two such events: the rate at which an object earns events.
+pub const PULL_PROGRESS_MAX: Duration = Duration::from_secs(5 * 60);
 /// Bytes of one CRI answer: a listing of every container of a full node with room to spare.
 pub const CRI_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Pulls at once: more only share the same link.
@@ -169,6 +173,8 @@ pub const IMAGE_DISK_PERCENT_HIGH: u64 = 85;
 pub const IMAGE_DISK_PERCENT_LOW: u64 = 80;
 /// Images named in the node's status, as upstream.
 pub const NODE_IMAGES_MAX: usize = 50;
+/// Names of one image in the node's status, as upstream.
+pub const NODE_IMAGE_NAMES_MAX: usize = 5;
 
 /// Connections of the agent's server at once.
 pub const SERVER_CONNECTIONS_MAX: usize = 512;

@@ -223,7 +223,15 @@ fn images(images: &[v1::Image]) -> Vec<ContainerImage> {
     let mut sorted: Vec<&v1::Image> = images.iter().collect();
     sorted.sort_by(|a, b| b.size.cmp(&a.size).then_with(|| a.id.cmp(&b.id)));
     let row = |image: &v1::Image| ContainerImage {
-        names: Some(image.repo_digests.iter().chain(&image.repo_tags).cloned().collect()),
+        names: Some(
+            image
+                .repo_digests
+                .iter()
+                .chain(&image.repo_tags)
+                .take(limits::NODE_IMAGE_NAMES_MAX)
+                .cloned()
+                .collect(),
+        ),
         size_bytes: i64::try_from(image.size).ok(),
     };
     sorted.into_iter().take(limits::NODE_IMAGES_MAX).map(row).collect()
@@ -363,6 +371,16 @@ mod tests {
         let status = of(&Options::default(), &inputs, &NodeStatus::default());
         let holds = status.conditions.unwrap().into_iter().filter(|c| c.status == "True");
         assert_eq!(holds.map(|c| c.type_).collect::<Vec<_>>(), ["DiskPressure", "Ready"]);
+    }
+
+    #[test]
+    fn a_node_names_its_largest_images_by_a_few_names() {
+        let repo_tags: Vec<String> = (0..9).map(|tag| format!("web:{tag}")).collect();
+        let image = |size| v1::Image { size, repo_tags: repo_tags.clone(), ..v1::Image::default() };
+        let inputs = Inputs { images: (1..=60).map(image).collect(), ..inputs(true) };
+        let images = of(&Options::default(), &inputs, &NodeStatus::default()).images.unwrap();
+        assert_eq!((images.len(), images[0].size_bytes), (50, Some(60)));
+        assert_eq!(images[0].names.as_deref().unwrap(), &repo_tags[..5]);
     }
 
     #[test]
