@@ -144,6 +144,8 @@ impl Agent {
         let client = client.managed_by("kubelet");
         let informers = Informers::new(reader, shutdown.clone());
         let (recorder, writer) = Recorder::new(client.clone(), "kubelet", &self.options.node_name);
+        let (progress_recorder, progress_writer) =
+            Recorder::new(client.clone(), "kubelet", &self.options.node_name);
         let reporter = report::Handle::default();
         let pods = informers
             .select::<Pod>(Selection::of_fields(&format!("spec.nodeName={}", self.options.node_name)));
@@ -176,12 +178,14 @@ impl Agent {
             clock: self.clock,
             client: client.clone(),
             recorder,
+            progress_recorder,
             reporter: reporter.clone(),
         });
         let port = self.server.as_ref().map_or(0, Server::port);
         info!(node = shared.options.node_name, port, "the node agent begins");
         let mut parts: JoinSet<&'static str> = JoinSet::new();
         spawn(&mut parts, "events", writer.run(shutdown.clone()));
+        spawn(&mut parts, "progress", progress_writer.run(shutdown.clone()));
         spawn(&mut parts, "statuses", reporter.run(client, shutdown.clone()));
         spawn(&mut parts, "lease", lease::run(Arc::clone(&shared), shutdown.clone()));
         let registrar = Registrar::new(Arc::clone(&shared), port, self.ready);

@@ -42,6 +42,8 @@ pub struct Shared {
     pub client: client::Client,
     /// Events for people.
     pub recorder: Recorder,
+    /// Events about pulls that take long. Each recorder lets a pod have only so many, and these must not use up those that say how it ended.
+    pub progress_recorder: Recorder,
     /// Mounts and owners.
     pub kernel: Arc<dyn Kernel>,
     /// The time.

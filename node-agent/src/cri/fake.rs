@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::sync::broadcast;
 
-use super::{Error, Events, Kind, Result, Runtime, Selector, v1};
+use super::{Error, Events, Kind, PullProgress, Result, Runtime, Selector, v1};
 use crate::sys::Clock;
 
 /// Events kept for a slow reader.
@@ -31,6 +31,8 @@ struct State {
     configs: BTreeMap<String, v1::ContainerConfig>,
     images: BTreeSet<String>,
     registry: BTreeSet<String>,
+    /// Seconds that the pull of an image takes, and how many of them are over.
+    slow_pulls: BTreeMap<String, (u64, u64)>,
     exits: BTreeMap<String, VecDeque<i32>>,
     execs: BTreeMap<String, i32>,
     refuse: BTreeMap<&'static str, (u32, Error)>,
@@ -68,6 +70,11 @@ impl Fake {
     /// The next starts of a container of this name end at once with these codes, in order.
     pub fn script_exit(&self, container: &str, codes: &[i32]) {
         self.state.lock().exits.entry(container.to_owned()).or_default().extend(codes);
+    }
+
+    /// The next pull of this image takes so many seconds, in each of which a MiB arrives.
+    pub fn script_slow_pull(&self, image: &str, seconds: u64) {
+        self.state.lock().slow_pulls.insert(image.to_owned(), (seconds, 0));
     }
 
     /// What `exec_sync` in a container of this name answers from now on.
@@ -143,6 +150,10 @@ impl Fake {
     }
 
     fn end(&self, id: &str, code: i32) {
+        self.end_because(id, code, if code == 0 { "Completed" } else { "Error" }, "");
+    }
+
+    fn end_because(&self, id: &str, code: i32, reason: &str, message: &str) {
         let now = self.nanos();
         let mut state = self.state.lock();
         let Some(container) = state.containers.get_mut(id) else { return };
@@ -152,7 +163,7 @@ impl Fake {
         container.state = v1::ContainerState::ContainerExited as i32;
         container.exit_code = code;
         container.finished_at = now;
-        container.reason = if code == 0 { "Completed".into() } else { "Error".into() };
+        (container.reason, container.message) = (reason.to_owned(), message.to_owned());
         self.announce(&state, id, v1::ContainerEventType::ContainerStoppedEvent);
     }
 
@@ -341,7 +352,10 @@ impl Runtime for Fake {
             let scripted = state.exits.get_mut(&name).and_then(VecDeque::pop_front);
             (name, scripted)
         };
-        self.begin("start_container", &name)?;
+        if let Err(error) = self.begin("start_container", &name) {
+            self.end_because(id, 128, "StartError", error.description());
+            return Err(error);
+        }
         {
             let mut state = self.state.lock();
             let container = state.containers.get_mut(id).ok_or_else(|| no_such("container", id))?;
@@ -463,12 +477,24 @@ impl Runtime for Fake {
         _sandbox: v1::PodSandboxConfig,
     ) -> Result<String> {
         self.begin("pull_image", name)?;
+        let seconds = self.state.lock().slow_pulls.get(name).map_or(0, |(seconds, _)| *seconds);
+        for over in 1..=seconds {
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            self.state.lock().slow_pulls.insert(name.to_owned(), (seconds, over));
+        }
+        self.state.lock().slow_pulls.remove(name);
         let mut state = self.state.lock();
         if !state.registry.contains(name) {
             return Err(Error::new(Kind::NotFound, format!("image {name:?} not found")));
         }
         state.images.insert(name.to_owned());
         Ok(image_of(name).id)
+    }
+
+    async fn pull_progress(&self, name: &str) -> Result<Option<PullProgress>> {
+        let known = self.state.lock().slow_pulls.get(name).copied();
+        Ok(known
+            .map(|(seconds, over)| PullProgress { downloaded_bytes: over << 20, total_bytes: seconds << 20 }))
     }
 
     async fn remove_image(&self, id: &str) -> Result<()> {

@@ -42,6 +42,21 @@ impl Error {
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into() }
     }
+
+    /// The runtime's words without the code of gRPC before them.
+    pub fn description(&self) -> &str {
+        self.message.split_once(" desc = ").map_or(&self.message, |(_, words)| words)
+    }
+}
+
+/// How far the pull of an image is. Both numbers are 0 until the registry has answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PullProgress {
+    /// What has arrived.
+    pub downloaded_bytes: u64,
+    /// What there is to download.
+    pub total_bytes: u64,
 }
 
 /// Outcome of a call.
@@ -126,6 +141,8 @@ pub trait Runtime: Send + Sync + 'static {
         auth: Option<v1::AuthConfig>,
         sandbox: v1::PodSandboxConfig,
     ) -> Result<String>;
+    /// How far the pull of an image is, if one is under way and the runtime says. CRI does not ask that of it.
+    async fn pull_progress(&self, name: &str) -> Result<Option<PullProgress>>;
     /// Removes an image.
     async fn remove_image(&self, id: &str) -> Result<()>;
     /// Where images are, and how much room they take.

@@ -8,8 +8,11 @@ use hyper_util::rt::TokioIo;
 use tonic::transport::{Channel, Endpoint, Uri};
 use v1::{image_service_client::ImageServiceClient, runtime_service_client::RuntimeServiceClient};
 
-use super::{Error, Events, Kind, Result, Runtime, Selector, v1};
+use super::{Error, Events, Kind, PullProgress, Result, Runtime, Selector, v1};
 use crate::limits;
+
+/// Where our own runtime tells how far a pull is, in the `info` of a verbose `ImageStatus`.
+const PULL_PROGRESS_KEY: &str = "pullProgress";
 
 /// The client. Connects when first used and again whenever the connection breaks; cheap to clone.
 #[derive(Clone, Debug)]
@@ -267,6 +270,12 @@ impl Runtime for Remote {
         let request = v1::PullImageRequest { image: image_spec(name), auth, sandbox_config: Some(sandbox) };
         let call = async { self.images.clone().pull_image(request).await };
         Ok(Box::pin(bounded(limits::PULL_TIMEOUT, call)).await?.image_ref)
+    }
+
+    async fn pull_progress(&self, name: &str) -> Result<Option<PullProgress>> {
+        let request = v1::ImageStatusRequest { image: image_spec(name), verbose: true };
+        let info = quick(self.images.clone().image_status(request)).await?.info;
+        Ok(info.get(PULL_PROGRESS_KEY).and_then(|text| serde_json::from_str(text).ok()))
     }
 
     async fn remove_image(&self, id: &str) -> Result<()> {

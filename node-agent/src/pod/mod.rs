@@ -13,7 +13,7 @@
 //! | [`resources`], [`cgroup`], [`security`], [`dns`], [`hosts`], [`sandbox`], [`image`] | pure: the API's words in CRI's |
 //! | [`admission`], [`allocation`], [`users`] | which pods the node takes, and what it gives them |
 //! | [`observed`] | what the runtime has |
-//! | [`worker`], [`start`], [`kill`], [`resize`], [`hook`] and `effects` | thin effects |
+//! | [`worker`], [`start`], [`kill`], [`resize`], [`hook`], `pull` and `effects` | thin effects |
 //! | [`supervisor`], [`orphan`] | all pods of the node |
 
 pub mod admission;
@@ -32,6 +32,7 @@ pub mod observed;
 pub mod orphan;
 pub mod phase;
 pub mod plan;
+mod pull;
 pub mod report;
 pub mod resize;
 pub mod sandbox;

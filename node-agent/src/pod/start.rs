@@ -16,21 +16,16 @@ use tracing::warn;
 use super::{
     cgroup,
     events::Events,
-    hook, hosts,
-    image::{self, Policy},
-    sandbox,
+    hook, hosts, sandbox,
     security::{self, ImageUser},
     users,
 };
 use crate::{
-    cri::{self, labels, v1},
-    device, dra,
-    env::{self, Sources},
+    cri::{labels, v1},
+    device, dra, env,
     references::Hold,
     shared::Shared,
-    spec,
-    sys::clock::remaining,
-    volume,
+    spec, volume,
 };
 
 /// Why a container did not start: the reason its status shows, and words.
@@ -43,7 +38,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    fn new(reason: &'static str, message: impl Into<String>) -> Self {
+    pub(super) fn new(reason: &'static str, message: impl Into<String>) -> Self {
         Self { reason, message: message.into() }
     }
 }
@@ -132,10 +127,10 @@ impl Start {
         let users = self.users().map_err(|why| Failure::new("CreateContainerConfigError", why))?;
         let sandbox = self.sandbox_config(users);
         let created = runtime.create_container(&self.sandbox_id, config, sandbox).await;
-        let id = created.map_err(|e| Failure::new("CreateContainerError", e.message))?;
-        events.container(&self.name, "Created", format!("Created container: {}", self.name));
-        runtime.start_container(&id).await.map_err(|e| Failure::new("RunContainerError", e.message))?;
-        events.container(&self.name, "Started", format!("Started container {}", self.name));
+        let id = created.map_err(|e| Failure::new("CreateContainerError", e.description()))?;
+        events.container(&self.name, "Created", "Container created");
+        runtime.start_container(&id).await.map_err(|e| Failure::new("RunContainerError", e.description()))?;
+        events.container(&self.name, "Started", "Container started");
         self.post_start(container, &id, events).await
     }
 
@@ -188,98 +183,6 @@ impl Start {
                 Err(Failure::new("PostStartHookError", format!("PostStartHook failed: {why}{more}")))
             }
         }
-    }
-
-    /// The container's own image, and those that it has as volumes.
-    async fn images(
-        &self,
-        container: &Container,
-        events: &Events,
-    ) -> Result<(v1::Image, volume::mounts::Images), Failure> {
-        let mut volumes = volume::mounts::Images::new();
-        for volume in spec::of(&self.pod).volumes.iter().flatten() {
-            let is_used = container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name);
-            let Some(source) = volume.image.as_ref().filter(|_| is_used) else { continue };
-            let asked = source.reference.as_deref().unwrap_or("");
-            let policy = image::policy(asked, source.pull_policy.as_deref());
-            let image = self.image(asked, policy, events).await?;
-            volumes.insert(volume.name.clone(), image_spec(&image, asked));
-        }
-        let asked = container.image.as_deref().unwrap_or("");
-        let policy = image::policy(asked, container.image_pull_policy.as_deref());
-        Ok((self.image(asked, policy, events).await?, volumes))
-    }
-
-    async fn image(&self, asked: &str, policy: Policy, events: &Events) -> Result<v1::Image, Failure> {
-        let name = image::with_tag(asked).map_err(|why| {
-            events.container_warning(&self.name, "InspectFailed", why.clone());
-            Failure::new("InvalidImageName", why)
-        })?;
-        let runtime = &self.shared.runtime;
-        let inspect = |e: cri::Error| Failure::new("ImageInspectError", e.message);
-        let present = runtime.image(&name).await.map_err(inspect)?;
-        match (present, policy) {
-            (Some(image), Policy::IfNotPresent | Policy::Never) => {
-                let text = format!("Container image {asked:?} already present on machine");
-                events.container(&self.name, "Pulled", text);
-                return Ok(image);
-            }
-            (None, Policy::Never) => {
-                let text = format!("Container image {asked:?} is not present with pull policy of Never");
-                events.container_warning(&self.name, "ErrImageNeverPull", text.clone());
-                return Err(Failure::new("ErrImageNeverPull", text));
-            }
-            (None, Policy::IfNotPresent) | (_, Policy::Always) => {}
-        }
-        self.pull(asked, &name, events).await?;
-        let pulled = runtime.image(&name).await.map_err(inspect)?;
-        pulled.ok_or_else(|| {
-            Failure::new("ErrImagePull", format!("image {asked:?} is not there after its pull"))
-        })
-    }
-
-    async fn pull(&self, asked: &str, name: &str, events: &Events) -> Result<(), Failure> {
-        events.container(&self.name, "Pulling", format!("Pulling image {asked:?}"));
-        let waiting = self.shared.clock.now();
-        let permit = self.shared.pulls.acquire().await;
-        let _permit = permit.map_err(|_| cancelled())?;
-        let begun = self.shared.clock.now();
-        let secrets: Vec<_> = {
-            let names = spec::of(&self.pod).image_pull_secrets.iter().flatten();
-            names.filter_map(|r| self.hold.secret(&r.name).ok().flatten()).collect()
-        };
-        let auth = image::credentials(name, secrets.iter().map(AsRef::as_ref));
-        if let Err(e) = Box::pin(self.pull_with_credentials(name, auth)).await {
-            let text = format!("Failed to pull image {asked:?}: {}", e.message);
-            events.container_warning(&self.name, "Failed", text);
-            return Err(Failure::new("ErrImagePull", e.message));
-        }
-        let size = self.shared.runtime.image(name).await.ok().flatten().map_or(0, |i| i.size);
-        let text = format!(
-            "Successfully pulled image {asked:?} in {} ({} including waiting). Image size: {size} bytes.",
-            short(self.since(begun)),
-            short(self.since(waiting))
-        );
-        events.container(&self.name, "Pulled", text);
-        Ok(())
-    }
-
-    /// Tries the credentials of the pod's Secrets, then those of the node's providers, until some work. Without any it tries without.
-    async fn pull_with_credentials(&self, name: &str, own: Option<v1::AuthConfig>) -> cri::Result<String> {
-        let provided = self.shared.credential_providers.credentials(name).await;
-        let mut all = own.into_iter().chain(provided);
-        let mut auth = all.next();
-        loop {
-            let outcome = self.shared.runtime.pull_image(name, auth, self.sandbox_config(None)).await;
-            auth = all.next();
-            if outcome.is_ok() || auth.is_none() {
-                return outcome;
-            }
-        }
-    }
-
-    fn since(&self, begun: jiff::Timestamp) -> std::time::Duration {
-        remaining(begun, self.shared.clock.now())
     }
 
     async fn config(
@@ -412,7 +315,7 @@ impl Start {
         .into()
     }
 
-    fn sandbox_config(&self, users: Option<v1::UserNamespace>) -> v1::PodSandboxConfig {
+    pub(super) fn sandbox_config(&self, users: Option<v1::UserNamespace>) -> v1::PodSandboxConfig {
         // The runtime takes the resolver from the sandbox that is already there.
         sandbox::config(&self.pod, &self.shared.options, self.sandbox_attempt, "", users)
     }
@@ -425,11 +328,11 @@ impl Start {
 /// The reason of a start that was given up because the pod is to stop; never shown.
 pub const CANCELLED: &str = "Cancelled";
 
-fn cancelled() -> Failure {
+pub(super) fn cancelled() -> Failure {
     Failure::new(CANCELLED, "the pod is being stopped")
 }
 
-fn image_spec(image: &v1::Image, asked: &str) -> v1::ImageSpec {
+pub(super) fn image_spec(image: &v1::Image, asked: &str) -> v1::ImageSpec {
     let reference = if image.id.is_empty() { asked } else { &image.id };
     v1::ImageSpec {
         image: reference.to_owned(),
@@ -471,13 +374,5 @@ fn file_mount(container_path: &str, host: &Path) -> v1::Mount {
         host_path: host.to_string_lossy().into_owned(),
         selinux_relabel: true,
         ..v1::Mount::default()
-    }
-}
-
-fn short(duration: std::time::Duration) -> String {
-    if duration.as_secs() >= 1 {
-        format!("{:.3}s", duration.as_secs_f64())
-    } else {
-        format!("{}ms", duration.as_millis())
     }
 }

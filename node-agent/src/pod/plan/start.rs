@@ -1,7 +1,5 @@
 //! Bringing a pod up and keeping it up.
 
-use std::time::Duration;
-
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod};
 
@@ -13,7 +11,7 @@ use crate::{
         resize::{self, Change},
     },
     spec::{self, RestartPolicy, Role},
-    sys::clock::after,
+    sys::clock::{after, go_duration},
 };
 
 pub(super) fn start(context: Context<'_>, plan: &mut Plan) {
@@ -308,14 +306,4 @@ fn next_restarts(pod: &Pod, role: Role, name: &str, seen: Option<&Container>) ->
     };
     let before = known.iter().flatten().find(|s| s.name == name && s.container_id.is_some());
     before.map_or(0, |s| u32::try_from(s.restart_count).unwrap_or(0) + 1)
-}
-
-/// A duration as Go prints whole seconds: `10s`, `1m20s`, `5m0s`.
-pub fn go_duration(duration: Duration) -> String {
-    let seconds = duration.as_secs();
-    match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
-        (0, 0, s) => format!("{s}s"),
-        (0, m, s) => format!("{m}m{s}s"),
-        (h, m, s) => format!("{h}h{m}m{s}s"),
-    }
 }

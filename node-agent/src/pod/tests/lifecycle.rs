@@ -27,8 +27,8 @@ async fn a_pod_starts_and_becomes_ready() {
     for (reason, text) in [
         ("Pulling", "Pulling image \"web:1\""),
         ("Pulled", "Successfully pulled image \"web:1\" in "),
-        ("Created", "Created container: web"),
-        ("Started", "Started container web"),
+        ("Created", "Container created"),
+        ("Started", "Container started"),
     ] {
         let event = node.wait_for_event(reason, text).await;
         assert_eq!(event.involved_object.field_path.as_deref(), Some("spec.containers{web}"));
@@ -439,8 +439,7 @@ async fn an_ephemeral_container_sees_its_targets_processes_and_never_restarts() 
     assert_eq!(options.pid, crate::cri::v1::NamespaceMode::Target as i32);
     let web = row(&pod, "web").unwrap().container_id.clone().unwrap();
     assert_eq!(format!("fake://{}", options.target_id), web);
-    let event = node.wait_for_event("Started", "Started container debug").await;
-    assert_eq!(event.involved_object.field_path.as_deref(), Some("spec.ephemeralContainers{debug}"));
+    node.wait_for_event_about("spec.ephemeralContainers{debug}", "Started", "Container started").await;
 
     node.runtime.exit("debug", 3);
     let ended = |pod: &Pod| of(pod).and_then(|s| s.state?.terminated).is_some_and(|t| t.exit_code == 3);

@@ -4,6 +4,7 @@ mod lifecycle;
 mod plan;
 mod resize;
 mod restart;
+mod start;
 mod statics;
 
 use std::{sync::Arc, time::Duration};
@@ -80,6 +81,7 @@ impl Node {
         let objects: Arc<fake::Objects> = Arc::new(self.objects.clone());
         let informers = Informers::new(objects.clone(), shutdown.clone());
         let (recorder, writer) = Recorder::new(self.client.clone(), "kubelet", "n1");
+        let (progress_recorder, progress_writer) = Recorder::new(self.client.clone(), "kubelet", "n1");
         let reporter = report::Handle::default();
         let options = Options {
             node_name: "n1".into(),
@@ -98,6 +100,7 @@ impl Node {
             metrics: Vec::new(),
             client: self.client.clone(),
             recorder,
+            progress_recorder,
             kernel: self.kernel.clone(),
             clock: self.clock.clone(),
             references: References::new(objects, shutdown.clone()),
@@ -116,6 +119,7 @@ impl Node {
         let pods = informers.select::<Pod>(Selection::of_fields("spec.nodeName=n1"));
         let tasks = TaskTracker::new();
         tasks.spawn(writer.run(shutdown.clone()));
+        tasks.spawn(progress_writer.run(shutdown.clone()));
         tasks.spawn(reporter.run(self.client.clone(), shutdown.clone()));
         let (orders, wishes) = mpsc::channel(limits::ORDERS_MAX);
         self.orders = Some(orders);
@@ -183,10 +187,17 @@ impl Node {
     }
 
     async fn wait_for_event(&self, reason: &str, part: &str) -> Event {
+        self.wait_for_event_about("", reason, part).await
+    }
+
+    /// `field` is the beginning of the event's field path.
+    async fn wait_for_event_about(&self, field: &str, reason: &str, part: &str) -> Event {
         let find = async |_: &fake::Objects| {
             let events = self.client.list::<Event>("default", "").await.unwrap();
             let is_it = |e: &Event| {
-                e.reason.as_deref() == Some(reason) && e.message.as_deref().is_some_and(|m| m.contains(part))
+                e.involved_object.field_path.as_deref().unwrap_or("").starts_with(field)
+                    && e.reason.as_deref() == Some(reason)
+                    && e.message.as_deref().is_some_and(|m| m.contains(part))
             };
             events.into_iter().find(is_it)
         };

@@ -1,0 +1,76 @@
+//! Starts that fail, and starts that take long.
+
+use k8s_openapi::api::core::v1::Event;
+use serde_json::json;
+
+use super::{Node, is_ready, phase, row, waiting};
+use crate::cri::{Error, Kind};
+
+const WHY: &str = "exec: \"nothing\": executable file not found in $PATH";
+
+async fn without_program(restart_policy: &str) -> Node {
+    let node = Node::start().await;
+    let error = Error::new(Kind::Failed, format!("rpc error: code = Unknown desc = {WHY}"));
+    node.runtime.refuse("start_container", u32::MAX, error);
+    node.create(json!({"restartPolicy": restart_policy, "containers": [{"name": "web", "image": "web:1"}]}))
+        .await;
+    node
+}
+
+async fn count_events(node: &Node, reason: &str) -> usize {
+    let events = node.client.list::<Event>("default", "").await.unwrap();
+    events.iter().filter(|event| event.reason.as_deref() == Some(reason)).count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_without_a_program_is_never_said_to_have_started() {
+    let node = without_program("Always").await;
+    let pod = node.wait_for_pod("failed to run", |p| waiting(p, "web") == "RunContainerError").await;
+    let status = json!(row(&pod, "web"));
+    assert_eq!(status["state"]["waiting"]["message"], WHY);
+    assert_eq!(status["lastState"]["terminated"]["reason"], "StartError");
+    let event = node.wait_for_event("Failed", &format!("Error: {WHY}")).await;
+    assert_eq!(event.type_.as_deref(), Some("Warning"));
+    node.wait_for_pod("backing off", |p| waiting(p, "web") == "CrashLoopBackOff").await;
+    node.wait_for_event("BackOff", "restarting failed container").await;
+    assert_eq!(count_events(&node, "Started").await, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_never_restarts_fails_with_the_reason() {
+    let node = without_program("Never").await;
+    let pod = node.wait_for_pod("failed", |p| phase(p) == "Failed").await;
+    let end = row(&pod, "web").unwrap().state.clone().unwrap().terminated.unwrap();
+    assert_eq!(
+        (end.exit_code, end.reason.as_deref(), end.message.as_deref()),
+        (128, Some("StartError"), Some(WHY))
+    );
+    assert_eq!(node.count("start_container"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_pull_says_less_and_less_often_how_far_it_is() {
+    let node = Node::start().await;
+    node.runtime.script_slow_pull("web:1", 400);
+    let containers = json!([{"name": "web", "image": "web:1"}, {"name": "side", "image": "side:1"}]);
+    node.create(json!({"containers": containers})).await;
+    node.wait_for_event("PullProgress", "Still pulling image \"web:1\" after 10s: downloaded ").await;
+    node.wait_for_event("PullProgress", "of 400.0 MiB (77%)").await;
+    node.wait_for_event("Pulled", "\"web:1\" in 6m40s (6m40s including waiting). Image size: 1000 bytes.")
+        .await;
+    assert_eq!(count_events(&node, "PullProgress").await, 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn progress_takes_the_place_of_no_other_event() {
+    let node = Node::start().await;
+    let images = ["web:1", "web:2", "setup:1", "side:1"];
+    images.iter().for_each(|image| node.runtime.script_slow_pull(image, 200));
+    let containers = images.map(|image| json!({"name": image.replace(':', "-"), "image": image}));
+    node.create(json!({"containers": containers})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    for image in images {
+        let field = format!("spec.containers{{{}}}", image.replace(':', "-"));
+        node.wait_for_event_about(&field, "Started", "Container started").await;
+    }
+}
