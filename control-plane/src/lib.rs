@@ -20,10 +20,12 @@
 //! every write they make carries the fence of their election (C4).
 
 pub mod agent;
+mod agent_options;
 mod certificates;
 mod cloud;
 pub mod control_plane;
 mod http;
+mod image_import;
 pub mod join;
 pub mod local;
 mod peers;
@@ -31,6 +33,7 @@ pub mod pki;
 mod presence;
 pub mod program;
 mod ranges;
+mod resolver;
 pub mod roles;
 mod scheduling;
 mod virtual_ip;

@@ -1,9 +1,5 @@
 //! A node: CRI runtime, node agent, service proxy, network policies, cluster DNS and routes to the other nodes, in one process.
 
-mod images;
-mod options;
-mod resolver;
-
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
@@ -18,11 +14,12 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-pub use self::options::Options;
+pub use crate::agent_options::Options;
 use crate::{
+    image_import,
     join::upkeep::{self, Upkeep},
     local::plan,
-    peers,
+    peers, resolver,
 };
 
 /// Why a node could not start or had to stop.
@@ -100,7 +97,7 @@ impl Agent {
                 let network = server.pod_network();
                 let (store, dirs, watching) = (server.images(), options.image_dirs.clone(), stop.clone());
                 parts.spawn(async move {
-                    images::follow(store, dirs, watching).await;
+                    image_import::follow(store, dirs, watching).await;
                     ("image import", Ok(()))
                 });
                 parts.spawn(async move {

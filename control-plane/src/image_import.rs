@@ -14,7 +14,7 @@ use tracing::{info, warn};
 const IMAGES_POLL: Duration = Duration::from_secs(1);
 
 /// Imports archives that appear or change in the image directories. Those there at the start were imported already.
-pub(super) async fn follow(store: Arc<runtime::image::Store>, dirs: Vec<PathBuf>, stop: CancellationToken) {
+pub(crate) async fn follow(store: Arc<runtime::image::Store>, dirs: Vec<PathBuf>, stop: CancellationToken) {
     let mut known = archives(&dirs);
     while stop.run_until_cancelled(tokio::time::sleep(IMAGES_POLL)).await.is_some() {
         let present = archives(&dirs);

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::Options;
+use crate::agent::Options;
 
 /// Longest the resolver configuration may be, in bytes; the resolver of libc reads no more either.
 const RESOLV_CONF_BYTES_MAX: usize = 64 * 1024;
@@ -29,11 +29,11 @@ fn stubs() -> Vec<IpAddr> {
 }
 
 /// The resolver configuration that is of use in any network namespace.
-pub(super) fn resolv_conf() -> PathBuf {
+pub(crate) fn resolv_conf() -> PathBuf {
     PathBuf::from(if stubs().is_empty() { RESOLV_CONF } else { RESOLV_CONF_BEHIND })
 }
 
-pub(super) fn dns_options(options: &Options, address: IpAddr) -> dns::Options {
+pub(crate) fn dns_options(options: &Options, address: IpAddr) -> dns::Options {
     let mut resolv_conf = std::fs::read_to_string(resolv_conf()).unwrap_or_default();
     resolv_conf.truncate(RESOLV_CONF_BYTES_MAX);
     let mut listen = vec![address];

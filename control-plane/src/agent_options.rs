@@ -16,10 +16,9 @@ use network::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Error, resolver::resolv_conf};
-use crate::local::plan;
+use crate::{agent::Error, local::plan, resolver::resolv_conf};
 
-/// Options of an [`Agent`](super::Agent).
+/// Options of an [`Agent`](crate::agent::Agent).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Options {
@@ -197,7 +196,7 @@ impl Options {
     }
 
     /// Where to listen for all addresses of the node. A socket of IPv6 takes IPv4 too.
-    pub(super) fn wildcard(&self) -> IpAddr {
+    pub(crate) fn wildcard(&self) -> IpAddr {
         match self.addresses().iter().any(IpAddr::is_ipv6) {
             true => Ipv6Addr::UNSPECIFIED.into(),
             false => Ipv4Addr::UNSPECIFIED.into(),
@@ -205,7 +204,7 @@ impl Options {
     }
 
     /// The same with the data directory by its real name: mounts in it are known by that.
-    pub(super) fn settled(mut self) -> Result<Self, Error> {
+    pub(crate) fn settled(mut self) -> Result<Self, Error> {
         self.validate()?;
         let real = std::fs::create_dir_all(&self.data_dir).and_then(|()| self.data_dir.canonicalize());
         self.data_dir = real.map_err(|source| Error::File { path: self.data_dir.clone(), source })?;
@@ -222,7 +221,7 @@ impl Options {
         })
     }
 
-    pub(super) fn runtime(&self) -> Result<runtime::Options, Error> {
+    pub(crate) fn runtime(&self) -> Result<runtime::Options, Error> {
         let shim = if self.shim_command.is_empty() {
             let program = std::env::current_exe()
                 .map_err(|source| Error::File { path: "/proc/self/exe".into(), source })?;
@@ -239,7 +238,7 @@ impl Options {
     }
 
     /// One for each family.
-    pub(super) fn proxies(&self) -> Vec<Proxy> {
+    pub(crate) fn proxies(&self) -> Vec<Proxy> {
         let options = |(service_cidr, cluster_cidr)| proxy::Options {
             table: format!("kontiki-services-{}", self.instance()),
             node_name: self.name.clone(),
@@ -249,19 +248,19 @@ impl Options {
         self.service_cidr.iter().zip(self.cluster_cidr.iter()).map(options).map(Proxy::new).collect()
     }
 
-    pub(super) fn firewall(&self) -> firewall::Needs {
+    pub(crate) fn firewall(&self) -> firewall::Needs {
         let ports = vec![format!("{}/tcp", self.port), format!("{}/udp", network::pod::VXLAN_PORT)];
         firewall::Needs { ranges: self.cluster_cidr.iter().collect(), ports }
     }
 
-    pub(super) fn policy(&self) -> policy::Options {
+    pub(crate) fn policy(&self) -> policy::Options {
         policy::Options {
             table: format!("kontiki-policies-{}", self.instance()),
             node_name: self.name.clone(),
         }
     }
 
-    pub(super) fn node_agent(&self, socket: PathBuf) -> node_agent::Options {
+    pub(crate) fn node_agent(&self, socket: PathBuf) -> node_agent::Options {
         node_agent::Options {
             node_name: self.name.clone(),
             node_ip: self.address,
