@@ -12,11 +12,15 @@ pub fn id_of(headers: &HeaderMap) -> HeaderValue {
     let is_usable =
         |id: &&HeaderValue| (1..=limits::AUDIT_ID_BYTES_MAX).contains(&id.len()) && id.to_str().is_ok();
     let given = headers.get(AUDIT_ID).filter(is_usable).cloned();
-    given.unwrap_or_else(|| HeaderValue::try_from(new_id()).expect("a UUID is printable"))
+    let mut id = given.unwrap_or_else(|| HeaderValue::try_from(new_id()).expect("a UUID is printable"));
+    // It never comes again, so it must not push the headers that do out of the table by which HTTP/2 compresses them.
+    id.set_sensitive(true);
+    id
 }
 
 pub(super) fn new_id() -> String {
-    uuid::Uuid::new_v4().to_string()
+    // `Uuid::new_v4` would ask the kernel each time.
+    uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
 }
 
 #[cfg(test)]
