@@ -6,16 +6,10 @@ use std::time::Duration;
 pub const PODS_MAX: u32 = 110;
 /// Pods the agent holds workers for at once, terminating ones included: several generations of a full node.
 pub const WORKERS_MAX: usize = 2_048;
-/// Unary CRI calls that should be immediate. Upstream's `runtimeRequestTimeout`.
-pub const CRI_TIMEOUT: Duration = Duration::from_secs(120);
-/// An image pull; large images over slow links take long.
-pub const PULL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// How long a pull takes before an event says how far it is. Each further wait is twice as long.
 pub const PULL_PROGRESS_MIN: Duration = Duration::from_secs(10);
 /// Longest wait between two such events: the rate at which an object earns events.
 pub const PULL_PROGRESS_MAX: Duration = Duration::from_secs(5 * 60);
-/// Bytes of one CRI answer: a listing of every container of a full node with room to spare.
-pub const CRI_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Pulls at once: more only share the same link.
 pub const PULLS_MAX: usize = 4;
 /// How long a credential provider may take, as upstream.
@@ -52,8 +46,6 @@ pub const OBSERVE_RETRY: Duration = Duration::from_secs(1);
 pub const GRACE_S_MIN: i64 = 1;
 /// Grace when the pod does not say.
 pub const GRACE_S_DEFAULT: i64 = 30;
-/// Time a stop may take beyond its grace before the call is given up and repeated.
-pub const STOP_MARGIN: Duration = Duration::from_secs(60);
 
 /// Listing of everything in the runtime while its event stream works.
 pub const RELIST_SLOW: Duration = Duration::from_secs(10);

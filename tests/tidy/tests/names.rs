@@ -40,7 +40,7 @@ const RULES: &[Rule] = &[
             "control-plane/src/",
             "node-agent/src/server/",
             "node-agent/src/probe/",
-            "node-agent/src/cri/",
+            "node-agent/cri-client/",
             "node-agent/src/sys/socket.rs",
             "node-agent/runtime/src/streaming/",
             "node-agent/ingress/",
