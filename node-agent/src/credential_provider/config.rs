@@ -58,7 +58,9 @@ pub struct Variable {
 /// Reads a file in YAML or JSON, whose programs are in `bin_dir`.
 pub fn read(file: &Path, bin_dir: &Path) -> Result<Vec<Provider>, String> {
     let bytes = fs::read(file).map_err(|e| e.to_string())?;
-    let Config { kind, mut providers } = serde_saphyr::from_slice(&bytes).map_err(|e| e.to_string())?;
+    // By way of a tree, so that the parser of YAML is compiled for one type only.
+    let tree: serde_json::Value = serde_saphyr::from_slice(&bytes).map_err(|e| e.to_string())?;
+    let Config { kind, mut providers } = serde_json::from_value(tree).map_err(|e| e.to_string())?;
     if kind != "CredentialProviderConfig" {
         return Err("it is not of kind CredentialProviderConfig".into());
     }
