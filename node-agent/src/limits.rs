@@ -28,6 +28,8 @@ pub const CPU_RECONCILE: Duration = Duration::from_secs(10);
 pub const RESTART_BACKOFF_MIN: Duration = Duration::from_secs(10);
 /// Longest wait before a crashed container starts again.
 pub const RESTART_BACKOFF_MAX: Duration = Duration::from_secs(300);
+/// How often a container that waits for its image looks whether the node has it by now. Upstream looks about every ten seconds.
+pub const IMAGE_RECHECK: Duration = Duration::from_secs(5);
 /// How long a failed pull is shown as `ErrImagePull` before it is shown as `ImagePullBackOff`.
 pub const PULL_ERROR_SHOWN: Duration = Duration::from_secs(2);
 /// Wait before a container that could not be configured or created is tried again.

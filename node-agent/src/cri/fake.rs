@@ -72,6 +72,11 @@ impl Fake {
         self.state.lock().exits.entry(container.to_owned()).or_default().extend(codes);
     }
 
+    /// The node has this image from now on, without a pull.
+    pub fn import(&self, image: &str) {
+        self.state.lock().images.insert(image.to_owned());
+    }
+
     /// The next pull of this image takes so many seconds, in each of which a MiB arrives.
     pub fn script_slow_pull(&self, image: &str, seconds: u64) {
         self.state.lock().slow_pulls.insert(image.to_owned(), (seconds, 0));

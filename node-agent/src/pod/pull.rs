@@ -46,6 +46,7 @@ impl Start {
         let runtime = &self.shared.runtime;
         let inspect = |e: cri::Error| Failure::new("ImageInspectError", e.message);
         let present = runtime.image(&name).await.map_err(inspect)?;
+        let missing_image = (policy != Policy::Always).then(|| name.clone());
         match (present, policy) {
             (Some(image), Policy::IfNotPresent | Policy::Never) => {
                 let text = format!("Container image {asked:?} already present on machine");
@@ -55,11 +56,11 @@ impl Start {
             (None, Policy::Never) => {
                 let text = format!("Container image {asked:?} is not present with pull policy of Never");
                 events.container_warning(&self.name, "ErrImageNeverPull", text.clone());
-                return Err(Failure::new("ErrImageNeverPull", text));
+                return Err(Failure { missing_image, ..Failure::new("ErrImageNeverPull", text) });
             }
             (None, Policy::IfNotPresent) | (_, Policy::Always) => {}
         }
-        self.pull(asked, &name, events).await?;
+        self.pull(asked, &name, events).await.map_err(|failure| Failure { missing_image, ..failure })?;
         let pulled = runtime.image(&name).await.map_err(inspect)?;
         pulled.ok_or_else(|| {
             Failure::new("ErrImagePull", format!("image {asked:?} is not there after its pull"))

@@ -35,11 +35,13 @@ pub struct Failure {
     pub reason: &'static str,
     /// For people.
     pub message: String,
+    /// The image that the node lacks, where it would do if the image came by other ways than a pull.
+    pub missing_image: Option<String>,
 }
 
 impl Failure {
     pub(super) fn new(reason: &'static str, message: impl Into<String>) -> Self {
-        Self { reason, message: message.into() }
+        Self { reason, message: message.into(), missing_image: None }
     }
 }
 

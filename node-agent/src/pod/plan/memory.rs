@@ -31,6 +31,8 @@ pub struct StartFailure {
     pub at: Timestamp,
     /// When to try again.
     pub retry_at: Timestamp,
+    /// An image whose arrival on the node ends the wait.
+    pub missing_image: Option<String>,
 }
 
 /// Why a pod that could still run must not.

@@ -280,6 +280,9 @@ fn bring_up(context: Context<'_>, plan: &mut Plan, sandbox_id: &str, role: Role,
 
 fn wait_for_retry(plan: &mut Plan, container: &ContainerSpec, failure: &StartFailure, now: Timestamp) {
     plan.wake_at(failure.retry_at);
+    if failure.missing_image.is_some() {
+        plan.wake_at(after(now, limits::IMAGE_RECHECK));
+    }
     let shown_until = after(failure.at, limits::PULL_ERROR_SHOWN);
     if failure.reason == "ErrImagePull" && now >= shown_until {
         let image = container.image.as_deref().unwrap_or("");

@@ -1,10 +1,14 @@
 //! Starts that fail, and starts that take long.
 
-use k8s_openapi::api::core::v1::Event;
+use k8s_openapi::api::core::v1::{Event, Pod};
 use serde_json::json;
+use tokio::time::Instant;
 
 use super::{Node, is_ready, phase, row, waiting};
-use crate::cri::{Error, Kind};
+use crate::{
+    cri::{Error, Kind},
+    limits,
+};
 
 const WHY: &str = "exec: \"nothing\": executable file not found in $PATH";
 
@@ -73,4 +77,33 @@ async fn progress_takes_the_place_of_no_other_event() {
         let field = format!("spec.containers{{{}}}", image.replace(':', "-"));
         node.wait_for_event_about(&field, "Started", "Container started").await;
     }
+}
+
+/// A pod whose next pull is minutes away.
+async fn in_long_back_off() -> Node {
+    let node = Node::start().await;
+    node.create(json!({"containers": [{"name": "web", "image": "nowhere:1"}]})).await;
+    node.wait_until("many pulls failed", || node.count("pull_image") >= 6).await;
+    node.wait_for_pod("backing off", |p| waiting(p, "web") == "ImagePullBackOff").await;
+    node
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_imported_image_ends_the_back_off() {
+    let node = in_long_back_off().await;
+    let begin = Instant::now();
+    node.runtime.import("nowhere:1");
+    node.wait_for_pod("ready", is_ready).await;
+    assert!(begin.elapsed() < 2 * limits::IMAGE_RECHECK, "{:?}", begin.elapsed());
+    assert_eq!(node.count("pull_image"), 6);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_corrected_image_is_pulled_at_once() {
+    let node = in_long_back_off().await;
+    let begin = Instant::now();
+    let patch = json!({"spec": {"containers": [{"name": "web", "image": "web:1"}]}});
+    node.client.merge::<Pod>("default", "p", &patch).await.unwrap();
+    node.wait_for_pod("ready", is_ready).await;
+    assert!(begin.elapsed() < limits::IMAGE_RECHECK, "{:?}", begin.elapsed());
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
 use tokio::task::{Id, JoinError};
 use tracing::{debug, info, warn};
 
@@ -227,7 +228,34 @@ impl Worker {
             }
             _ => after(at, limits::START_RETRY),
         };
-        let (reason, message) = (failure.reason.to_owned(), failure.message);
-        self.memory.failures.insert(name.to_owned(), StartFailure { reason, message, at, retry_at });
+        let (reason, message, missing_image) =
+            (failure.reason.to_owned(), failure.message, failure.missing_image);
+        let failure = StartFailure { reason, message, at, retry_at, missing_image };
+        self.memory.failures.insert(name.to_owned(), failure);
+    }
+
+    /// The back-off spares the registry. A container whose image was imported, or pulled for another pod, need not wait.
+    pub(super) async fn look_for_missing_images(&mut self) {
+        let now = self.shared.clock.now();
+        for failure in self.memory.failures.values_mut().filter(|failure| failure.retry_at > now) {
+            if let Some(image) = &failure.missing_image
+                && matches!(self.shared.runtime.image(image).await, Ok(Some(_)))
+            {
+                failure.retry_at = now;
+            }
+        }
+    }
+
+    /// A container that is given another image does not wait because of the one before.
+    pub(super) fn forget_failures_of_replaced_images(&mut self, new: &Pod) {
+        let image = |pod: &Pod, name: &str| spec::container(pod, name).map(|(_, one)| one.image.clone());
+        let (old, pulls) = (&self.wanted, &mut self.memory.pulls);
+        self.memory.failures.retain(|name, _| {
+            let is_same = image(old, name) == image(new, name);
+            if !is_same {
+                pulls.reset(name);
+            }
+            is_same
+        });
     }
 }

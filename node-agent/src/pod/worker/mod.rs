@@ -162,6 +162,7 @@ impl Worker {
                 tokio::time::sleep(limits::OBSERVE_RETRY).await;
                 continue;
             };
+            self.look_for_missing_images().await;
             let now = self.shared.clock.now();
             self.probe(&observed);
             let pod = Arc::clone(&self.pod);
@@ -200,6 +201,7 @@ impl Worker {
                     self.hold = Arc::new(self.shared.references.hold(&pod, &self.sources_changed));
                 }
                 self.shared.reporter.observed(&self.uid, &pod);
+                self.forget_failures_of_replaced_images(&pod);
                 self.wanted = pod;
                 self.grant();
             }
