@@ -57,8 +57,8 @@ impl Container {
     /// Takes in what the shim said. True if it is news.
     pub fn learn(&self, state: State) -> bool {
         self.state.send_if_modified(|known| {
-            // The shim's word is in order, except that a new connection starts with the past.
-            let is_news = known.as_ref() != Some(&state);
+            // States come by the shim's connection and from its file, and one way may overtake the other.
+            let is_news = known.as_ref().is_none_or(|known| *known != state && known.phase <= state.phase);
             if is_news {
                 *known = Some(state);
             }
@@ -446,6 +446,25 @@ fn stop_signal(text: &str) -> Result<i32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_container_that_has_ended_does_not_run_again_by_late_news() {
+        let (config, record) = Default::default();
+        let container = container_of("c".into(), "s".into(), config, record, PathBuf::new());
+        let state = |phase| State {
+            id: "c".into(),
+            phase,
+            pid: 7,
+            started_ns: 0,
+            finished_ns: 0,
+            exit_code: 0,
+            oom_killed: false,
+            start_error: None,
+        };
+        let heard = [Phase::Created, Phase::Exited, Phase::Running, Phase::Exited];
+        assert_eq!(heard.map(|phase| container.learn(state(phase))), [true, true, false, false]);
+        assert_eq!(container.phase(), Some(Phase::Exited));
+    }
 
     #[test]
     fn stop_signals_are_names_or_numbers() {

@@ -64,8 +64,11 @@ impl Runtime {
         }
         match sandbox.shim.describe().await {
             Ok(description) => {
+                // The shim's word holds, also where a damaged file made a container look ended.
                 for state in description.containers.clone() {
-                    self.learn_by_id(state);
+                    if let Ok(container) = self.container(&state.id) {
+                        container.state.send_replace(Some(state));
+                    }
                 }
                 *sandbox.description.lock() = Some(description);
                 sandbox.alive.store(true, Ordering::Release);

@@ -175,8 +175,8 @@ pub struct Description {
     pub containers: Vec<State>,
 }
 
-/// How far a container is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// How far a container is. It never goes back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Phase {
     /// Everything is there, its program does not run yet.
     Created,
