@@ -9,6 +9,8 @@ pub mod bootstrap_token;
 pub mod certificates;
 pub mod duration;
 pub mod identity;
+#[doc(hidden)]
+pub mod known_bugs;
 pub mod meta;
 pub mod objects;
 pub mod openapi;
