@@ -26,14 +26,16 @@ use store_client::{
 };
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use tracing::{info, warn};
 
 use crate::{
     certificates::{Files, Shown},
+    host::Host,
     join::membership::Members,
     pki::{self, Pki},
     plugin_runtime::PluginRuntime,
-    presence::Presence,
+    presence::{self, Presence},
     virtual_ip,
 };
 
@@ -230,6 +232,7 @@ pub struct ControlPlane {
     pki: Pki,
     address: SocketAddr,
     store: Option<store::Handle>,
+    peer_routes: Option<Routes>,
     registry: Registry,
     dns_address: IpAddr,
     api: apiserver::Handle,
@@ -247,7 +250,24 @@ impl ControlPlane {
     /// [`ControlPlane::ready`].
     #[boxed]
     pub async fn start(options: Options) -> Result<Self, Error> {
+        Self::start_parts(options, None).await
+    }
+
+    /// Like [`ControlPlane::start`], but listens nowhere and runs all parts on the caller's runtime. The caller brings clients to
+    /// [`ControlPlane::api`], and serves [`ControlPlane::peer_routes`] to the other servers.
+    #[boxed]
+    pub async fn start_on(options: Options, host: Host) -> Result<Self, Error> {
+        Self::start_parts(options, Some(host)).await
+    }
+
+    async fn start_parts(options: Options, host: Option<Host>) -> Result<Self, Error> {
         crate::install_crypto();
+        let is_hosted = host.is_some();
+        let is_listening = host.as_ref().map_or(presence::is_listening as _, |host| host.is_listening);
+        let plugin_runtime = |name: &str| match is_hosted {
+            true => Ok(PluginRuntime::shared()),
+            false => PluginRuntime::new(name).map_err(Error::Threads),
+        };
         if options.data_dir.as_os_str().is_empty() {
             return Err(Error::Options("dataDir must be set".to_owned()));
         }
@@ -257,9 +277,10 @@ impl ControlPlane {
         let pki = Pki::open(&options.authorities())?;
         let stop = CancellationToken::new();
         let mut parts = JoinSet::new();
-        let mut etcd_api = None;
+        let (mut etcd_api, mut peer_routes) = (None, None);
         let (kv, store, remote): (Arc<dyn Kv>, _, _) = if options.etcd_servers.is_empty() {
-            let server = store::Server::start(store_options(&options, &pki)?).await?;
+            let server = start_store(store_options(&options, &pki)?, host).await?;
+            peer_routes = Some(server.peer_routes());
             let (handle, ending) = (server.handle(), stop.clone());
             etcd_api = Some((handle.clone(), server.client_routes()));
             parts.spawn(async move { ("the store", server.run(ending).await.map_err(Error::from)) });
@@ -272,7 +293,10 @@ impl ControlPlane {
             Registry::start_encrypted(kv, registry_options(&options), encryption(&options)?, stop.clone())
                 .await
                 .map_err(Error::Registry)?;
-        let server = apiserver::Server::bind(api_options(&options, &pki)?, registry.clone()).await?;
+        let server = match is_hosted {
+            true => apiserver::Server::without_listener(api_options(&options, &pki)?, registry.clone())?,
+            false => apiserver::Server::bind(api_options(&options, &pki)?, registry.clone()).await?,
+        };
         let (address, api) = (server.local_addr(), server.handle());
         if let Some((member, store)) = etcd_api {
             server.serve_membership(Box::new(Members {
@@ -293,7 +317,7 @@ impl ControlPlane {
         let ending = stop.clone();
         parts.spawn(async move { ("the API server", server.run(ending).await.map_err(Error::from)) });
         let advertised = SocketAddr::new(options.advertise, options.listen_shared.unwrap_or(address).port());
-        let presence = Presence::new(registry.clone(), &options, pki.ca(), advertised);
+        let presence = Presence::new(registry.clone(), &options, pki.ca(), advertised, is_listening);
         let (ending, ours) = (stop.clone(), registry.clone());
         let dns_address = crate::local::plan::dns_address(options.service_cidr);
         parts.spawn(async move {
@@ -310,7 +334,7 @@ impl ControlPlane {
         if options.scheduler {
             let context = context(&options, &api, "kube-scheduler", &stop);
             let election = scheduler_election(&options.name, options.leadership_s);
-            let runtime = PluginRuntime::new("scheduler").map_err(Error::Threads)?;
+            let runtime = plugin_runtime("scheduler")?;
             parts.spawn(async move {
                 runtime.run(lead_scheduler(election, scheduling, context)).await;
                 ("the scheduler", Ok(()))
@@ -326,14 +350,14 @@ impl ControlPlane {
             let plugin =
                 controllers::Controllers::new(settings).map_err(|why| Error::Options(why.to_string()))?;
             let context = context(&options, &api, "kube-controller-manager", &stop);
-            let runtime = PluginRuntime::new("controllers").map_err(Error::Threads)?;
+            let runtime = plugin_runtime("controllers")?;
             parts.spawn(async move {
                 runtime.run(plugin.run(context)).await;
                 ("the controller manager", Ok(()))
             });
         }
         info!(server = options.name, %address, "server started");
-        Ok(Self { pki, address, store, registry, dns_address, api, parts, stop })
+        Ok(Self { pki, address, store, peer_routes, registry, dns_address, api, parts, stop })
     }
 
     /// Waits until the API serves and what every cluster has exists.
@@ -373,6 +397,16 @@ impl ControlPlane {
     /// The store below, if it is in this process: watch it, back it up, ask who leads.
     pub fn store(&self) -> Option<store::Handle> {
         self.store.clone()
+    }
+
+    /// The API server, which also serves connections that the caller has accepted.
+    pub fn api(&self) -> apiserver::Handle {
+        self.api.clone()
+    }
+
+    /// What the other members of the store call, if the store is in this process.
+    pub fn peer_routes(&self) -> Option<Routes> {
+        self.peer_routes.clone()
     }
 
     /// Serves until `shutdown`, then stops in order; or returns why the server had to stop.
@@ -489,6 +523,12 @@ async fn renew(options: Options, api: apiserver::Handle, store: Option<RemoteKv>
             }
         }
     }
+}
+
+async fn start_store(options: store::Options, host: Option<Host>) -> Result<store::Server, store::Error> {
+    let Some(host) = host else { return store::Server::start(options).await };
+    let options = store::Options { peer_tls: None, client_tls: None, ..options };
+    store::Server::start_with(options, store::Listeners::default(), host.store).await
 }
 
 fn store_options(options: &Options, pki: &Pki) -> Result<store::Options, Error> {

@@ -25,6 +25,7 @@ mod certificates;
 mod cloud;
 pub mod control_plane;
 pub mod disk_reserve;
+mod host;
 mod http;
 mod image_import;
 mod ingress_proxy;
@@ -44,6 +45,7 @@ mod virtual_ip;
 pub use agent::Agent;
 pub use cloud::CloudProvider;
 pub use control_plane::{ControlPlane, Error, Options, Peer};
+pub use host::Host;
 pub use network::Cidrs;
 
 /// Chooses the process's cryptography. TLS stacks that find no choice, or two, panic at first use; so this is the first

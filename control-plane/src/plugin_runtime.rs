@@ -16,10 +16,16 @@ impl PluginRuntime {
         Ok(Self(Some(runtime)))
     }
 
+    /// No threads: the plugin runs among the tasks of the caller.
+    pub(crate) fn shared() -> Self {
+        Self(None)
+    }
+
     /// Runs the plugin to its end, or until this future is dropped. The panic of a plugin is logged by the panic hook and ends it.
     pub(crate) async fn run(self, plugin: impl Future<Output = ()> + Send + 'static) {
-        if let Some(runtime) = &self.0 {
-            _ = runtime.spawn(plugin).await;
+        match &self.0 {
+            Some(runtime) => _ = runtime.spawn(plugin).await,
+            None => plugin.await,
         }
     }
 }

@@ -63,4 +63,4 @@ pub mod websocket;
 
 pub use authn::Identity;
 pub use options::{ClientCertificate, Options, Pem, StaticToken};
-pub use server::{Error, Handle, Server};
+pub use server::{Error, Handle, Server, Transport};

@@ -13,7 +13,11 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 use api::Status;
 use async_recursion::async_recursion as boxed;
 use registry::{Caller, Registry};
-use tokio::{net::TcpListener, sync::Semaphore};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpListener,
+    sync::Semaphore,
+};
 use tokio_util::sync::CancellationToken;
 
 pub use self::connection::Connection;
@@ -84,11 +88,16 @@ pub enum Error {
 
 /// An API server that is bound to its address but does not answer yet.
 pub struct Server {
-    listener: TcpListener,
+    listener: Option<TcpListener>,
     shared: Option<SharedPort>,
     address: SocketAddr,
     handle: Handle,
 }
+
+/// The bytes of a connection, in both directions.
+pub trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Transport for T {}
 
 /// A way into a running server. Cheap to clone.
 #[derive(Clone)]
@@ -102,6 +111,19 @@ impl Server {
     /// Reads certificates and keys, and listens.
     #[boxed]
     pub async fn bind(options: Options, registry: Registry) -> Result<Self, Error> {
+        let mut server = Self::without_listener(options, registry)?;
+        let options = server.handle.options.clone();
+        let listen = |source| Error::Listen { address: options.bind, source };
+        let listener = TcpListener::bind(options.bind).await.map_err(listen)?;
+        server.address = listener.local_addr().map_err(listen)?;
+        server.listener = Some(listener);
+        let share = |address| SharedPort::bind(address).map_err(|source| Error::Listen { address, source });
+        server.shared = options.bind_shared.map(share).transpose()?;
+        Ok(server)
+    }
+
+    /// Like [`Server::bind`], but opens no socket: the caller brings connections to [`Handle::serve_connection`].
+    pub fn without_listener(options: Options, registry: Registry) -> Result<Self, Error> {
         options.validate().map_err(Error::Options)?;
         let tls = Arc::new(tls::Reloadable::load(&options)?);
         let revocations = Revocations::default();
@@ -127,13 +149,9 @@ impl Server {
         registry.lend_authorization(Arc::new(authorizer.for_expressions()));
         let nodes = tls::node_client(&options)?;
         let gateway = Arc::new(Gateway::new(registry, authenticator, authorizer, nodes, &options)?);
-        let listen = |source| Error::Listen { address: options.bind, source };
-        let listener = TcpListener::bind(options.bind).await.map_err(listen)?;
-        let address = listener.local_addr().map_err(listen)?;
-        let share = |address| SharedPort::bind(address).map_err(|source| Error::Listen { address, source });
-        let shared = options.bind_shared.map(share).transpose()?;
+        let address = options.bind;
         let handle = Handle { gateway, tls, options: Arc::new(options) };
-        Ok(Self { listener, shared, address, handle })
+        Ok(Self { listener: None, shared: None, address, handle })
     }
 
     /// Lets servers join and leave through this one. The first call counts.
@@ -202,7 +220,13 @@ impl Server {
                 shared.serve(&handle, &admission, &shutdown).await;
             }
         };
-        tokio::join!(accept(&listener, &handle, &admission, &shutdown), sharing);
+        let accepting = async {
+            match &listener {
+                Some(listener) => accept(listener, &handle, &admission, &shutdown).await,
+                None => shutdown.cancelled().await,
+            }
+        };
+        tokio::join!(accepting, sharing);
         drop(listener);
         gateway.closing.cancel();
         handle.gateway.tasks.close();
@@ -225,6 +249,13 @@ impl Handle {
     pub fn local_channel(&self, caller: Caller) -> tonic::transport::Channel {
         let who = Identity { caller }.authenticated();
         local::channel(self.gateway.clone(), who)
+    }
+
+    /// Serves HTTP on a connection from `remote` that the embedding program has accepted, and has authenticated as `caller`.
+    pub fn serve_connection(&self, stream: Box<dyn Transport>, remote: SocketAddr, caller: Caller) {
+        let mut from = Connection::local(Identity { caller }.authenticated());
+        from.remote = Some(remote);
+        self.gateway.tasks.spawn(connection::serve(self.gateway.clone(), stream, from));
     }
 
     /// Reads certificates, keys and authorities again; connections made from now on use them.
