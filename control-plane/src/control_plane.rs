@@ -31,11 +31,11 @@ use tracing::{info, warn};
 
 use crate::{
     certificates::{Files, Shown},
-    host::Host,
+    host::{self, Connect, Host},
     join::membership::Members,
     pki::{self, Pki},
     plugin_runtime::PluginRuntime,
-    presence::{self, Presence},
+    presence::Presence,
     virtual_ip,
 };
 
@@ -263,7 +263,7 @@ impl ControlPlane {
     async fn start_parts(options: Options, host: Option<Host>) -> Result<Self, Error> {
         crate::install_crypto();
         let is_hosted = host.is_some();
-        let is_listening = host.as_ref().map_or(presence::is_listening as _, |host| host.is_listening);
+        let connect = host.as_ref().map_or(host::connect as Connect, |host| host.connect);
         let plugin_runtime = |name: &str| match is_hosted {
             true => Ok(PluginRuntime::shared()),
             false => PluginRuntime::new(name).map_err(Error::Threads),
@@ -317,7 +317,7 @@ impl ControlPlane {
         let ending = stop.clone();
         parts.spawn(async move { ("the API server", server.run(ending).await.map_err(Error::from)) });
         let advertised = SocketAddr::new(options.advertise, options.listen_shared.unwrap_or(address).port());
-        let presence = Presence::new(registry.clone(), &options, pki.ca(), advertised, is_listening);
+        let presence = Presence::new(registry.clone(), &options, pki.ca(), advertised, connect);
         let (ending, ours) = (stop.clone(), registry.clone());
         let dns_address = crate::local::plan::dns_address(options.service_cidr);
         parts.spawn(async move {

@@ -1,17 +1,24 @@
 //! What a program supplies that runs a server on its own network and disks, as the simulation of the whole cluster does.
 
-use std::net::SocketAddr;
+use std::{io, net::SocketAddr};
 
+use apiserver::Transport;
 use futures::future::BoxFuture;
+use tokio::net::TcpStream;
 
-/// Tries whether an address takes connections.
-pub(crate) type Probe = fn(SocketAddr) -> BoxFuture<'static, bool>;
+/// Opens a connection.
+pub(crate) type Connect = fn(SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Transport>>>;
 
 /// The surroundings of a server that opens no socket and starts no thread; see
 /// [`ControlPlane::start_on`](crate::ControlPlane::start_on).
 pub struct Host {
     /// Database, disk and outgoing connections of the store. Its members use no TLS: securing the network is up to the host.
     pub store: store::Seams,
-    /// Tries whether another API server takes connections at this address.
-    pub is_listening: Probe,
+    /// Connects to another API server, to learn whether it is alive.
+    pub connect: Connect,
+}
+
+/// The [`Connect`] of this machine's network.
+pub(crate) fn connect(address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Transport>>> {
+    Box::pin(async move { Ok(Box::new(TcpStream::connect(address).await?) as Box<dyn Transport>) })
 }

@@ -11,15 +11,15 @@ use api::{
     objects::{Scope, Target},
 };
 use controllers::joining::{CERTIFIED_ADDRESSES, SERVER_LEASE};
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use jiff::Timestamp;
 use registry::{Caller, ListOptions, PatchBody, Registry, WriteOptions};
 use serde_json::{Value, json};
-use tokio::{net::TcpStream, time::Instant};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::{certificates, control_plane::Options, host::Probe, join::cluster_info::Settings};
+use crate::{certificates, control_plane::Options, host::Connect, join::cluster_info::Settings};
 
 /// Where the Leases are.
 const NAMESPACE: &str = "kube-system";
@@ -37,7 +37,7 @@ pub(crate) struct Presence {
     address: SocketAddr,
     annotations: Value,
     settings: Settings,
-    is_listening: Probe,
+    connect: Connect,
     renewed: Option<Instant>,
     /// Whether the servers in `settings` are what was last written.
     is_published: bool,
@@ -50,7 +50,7 @@ impl Presence {
         options: &Options,
         ca: &str,
         address: SocketAddr,
-        is_listening: Probe,
+        connect: Connect,
     ) -> Self {
         let certified: Vec<String> =
             certificates::api_addresses(options).iter().map(ToString::to_string).collect();
@@ -60,7 +60,7 @@ impl Presence {
             address,
             annotations: json!({"kontiki.dev/address": address.to_string(), CERTIFIED_ADDRESSES: certified.join(",")}),
             settings: Settings::new(options, ca, address),
-            is_listening,
+            connect,
             renewed: None,
             is_published: false,
         }
@@ -121,10 +121,7 @@ impl Presence {
         let (leases, now) = (self.registry.list(&scope, &options).await?, Timestamp::now());
         let renewing = leases.items.iter().filter_map(|lease| address_if_live(&lease.json, now));
         let others: Vec<SocketAddr> = renewing.filter(|address| *address != self.address).collect();
-        let is_listening = self.is_listening;
-        let if_listening = |address| async move {
-            tokio::time::timeout(PROBE, is_listening(address)).await.ok()?.then_some(address)
-        };
+        let if_listening = |address| if_listening(self.connect, address);
         let mut addresses: Vec<SocketAddr> =
             join_all(others.into_iter().map(if_listening)).await.into_iter().flatten().collect();
         addresses.push(self.address);
@@ -143,9 +140,8 @@ pub(crate) async fn forget(registry: &Registry, name: &str) -> Result<(), Status
     }
 }
 
-/// The [`Probe`] of this machine's network.
-pub(crate) fn is_listening(address: SocketAddr) -> BoxFuture<'static, bool> {
-    Box::pin(async move { TcpStream::connect(address).await.is_ok() })
+async fn if_listening(connect: Connect, address: SocketAddr) -> Option<SocketAddr> {
+    tokio::time::timeout(PROBE, connect(address)).await.ok()?.ok().map(|_| address)
 }
 
 fn leases() -> GroupVersionResource {
