@@ -26,7 +26,6 @@ pub mod apart;
 pub mod bugs;
 pub mod clock;
 pub mod cluster;
-pub mod coverage;
 pub mod invariants;
 pub mod ledger;
 pub mod limits;
@@ -35,8 +34,9 @@ pub mod plan;
 pub mod run;
 pub mod site;
 pub mod strike;
-pub mod trace;
 pub mod wire;
+
+pub use simulator::{coverage, trace};
 
 /// Seeds that every run of the tests tries.
 pub const SEEDS: u64 = 128;
