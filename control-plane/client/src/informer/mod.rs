@@ -9,6 +9,7 @@
 //! handler or an index that panics over one object goes on with the next.
 
 mod factory;
+mod managed_fields;
 mod reflect;
 mod store;
 #[cfg(test)]
@@ -187,7 +188,7 @@ impl<K: Cached> Informer<K> {
 
     /// One object.
     pub fn find(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
-        self.get(&ObjectKey::new(namespace, name))
+        self.shared.store.read().find(namespace, name)
     }
 
     /// All objects, by namespace and name.
@@ -213,6 +214,22 @@ impl<K: Cached> Informer<K> {
     /// All objects with this value in the index; none if there is no such index.
     pub fn by_index(&self, index: &'static str, value: &str) -> Vec<Arc<K>> {
         self.shared.store.read().by_index(index, value)
+    }
+
+    /// How many objects have this value in the index.
+    pub fn index_len(&self, index: &'static str, value: &str) -> usize {
+        self.shared.store.read().index_len(index, value)
+    }
+
+    /// All values that some object has in the index.
+    pub fn index_values(&self, index: &'static str) -> BTreeSet<String> {
+        self.shared.store.read().index_values(index)
+    }
+
+    /// From now on, each object that arrives is passed to `share` together with its earlier state and its neighbours by
+    /// name, one at a time. `share` saves memory by letting the first use the second's copy of equal parts.
+    pub fn share_with(&self, share: fn(&mut K, &K)) {
+        self.shared.store.write().share = Some(share);
     }
 
     /// How many objects there are.
@@ -301,6 +318,11 @@ impl Changes {
             }
             changed.await;
         }
+    }
+
+    /// Forgets the keys changed so far, for a subscriber that is about to read all objects.
+    pub fn clear(&mut self) {
+        self.pending.keys.lock().clear();
     }
 
     /// All keys changed so far; at least one.

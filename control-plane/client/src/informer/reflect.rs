@@ -12,7 +12,7 @@ use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use super::{Cached, Informer, ObjectKey, Selection};
+use super::{Cached, Informer, ObjectKey, Selection, managed_fields};
 use crate::{
     backoff::Backoff,
     error::chain,
@@ -97,13 +97,29 @@ impl<K: Cached> Reflector<K> {
     }
 
     async fn list(&self) -> Result<String, Status> {
-        let options = ListOptions {
+        let mut options = ListOptions {
             label_selector: self.selection.labels.clone(),
             field_selector: self.selection.fields.clone(),
+            limit: limits::LIST_PAGE,
             ..ListOptions::default()
         };
-        let (items, position) = typed::list_all(&*self.objects, &self.scope, &options).await?;
-        let objects = items.iter().filter_map(|body| self.decode(body)).collect();
+        // Page by page: the encoded objects of a large cluster take several times the memory of the decoded ones.
+        let mut objects = Vec::new();
+        let position = loop {
+            let page = self.objects.list(&self.scope, &options).await?;
+            let share = self.informer.shared.store.read().share;
+            for mut object in page.items.iter().filter_map(|body| self.decode(body)) {
+                if let Some((share, neighbour)) = share.zip(objects.last()) {
+                    share(&mut object, neighbour);
+                }
+                objects.push(object);
+            }
+            if page.continue_token.is_empty() {
+                break page.resource_version;
+            }
+            options.continue_token = page.continue_token;
+            options.resource_version.clear();
+        };
         let revision = position.parse().unwrap_or(0);
         self.informer.apply(|store| store.replace(objects, revision));
         self.informer.shared.synced.send_replace(true);
@@ -142,7 +158,7 @@ impl<K: Cached> Reflector<K> {
 
     /// An object that is not of its type is left out: it must not blind us to all others.
     fn decode(&self, body: &[u8]) -> Option<K> {
-        let why = match isolated("decoding an object", || typed::decode::<K>(body)) {
+        let why = match isolated("decoding an object", || typed::decode::<K>(&managed_fields::cut(body))) {
             Some(Ok(mut object)) => {
                 object.meta_mut().managed_fields = None;
                 return Some(object.compacted());

@@ -1,7 +1,13 @@
 //! The objects of one resource and the indexes over them. Pure: no clock, no I/O.
+//!
+//! The sets hold the objects themselves, in the order of namespace and name. No key is stored, so an object costs one
+//! pointer in each set that it is in.
 
 use std::{
+    borrow::Borrow,
+    cmp::Ordering,
     collections::{BTreeMap, BTreeSet, HashMap},
+    ops::Bound,
     sync::Arc,
 };
 
@@ -11,20 +17,24 @@ use crate::isolation::isolated;
 /// The built-in index over owners' UIDs.
 const OWNER: &str = "owner";
 
-struct Index<K> {
-    values: fn(&K) -> Vec<String>,
-    entries: HashMap<String, BTreeSet<ObjectKey>>,
-}
+/// Lets the first object use the memory of the second for the parts in which they are equal.
+pub(super) type Share<K> = fn(&mut K, &K);
 
 pub(super) struct Store<K> {
-    objects: BTreeMap<ObjectKey, Arc<K>>,
+    objects: BTreeSet<Entry<K>>,
     indexes: BTreeMap<&'static str, Index<K>>,
+    pub(super) share: Option<Share<K>>,
     revision: u64,
+}
+
+struct Index<K> {
+    values: fn(&K) -> Vec<String>,
+    entries: HashMap<String, BTreeSet<Entry<K>>>,
 }
 
 impl<K: Cached> Default for Store<K> {
     fn default() -> Self {
-        let mut store = Self { objects: BTreeMap::new(), indexes: BTreeMap::new(), revision: 0 };
+        let mut store = Self { objects: BTreeSet::new(), indexes: BTreeMap::new(), share: None, revision: 0 };
         store.add_index(OWNER, |object| {
             object.meta().owner_references.iter().flatten().map(|owner| owner.uid.clone()).collect()
         });
@@ -33,21 +43,22 @@ impl<K: Cached> Default for Store<K> {
 }
 
 impl<K: Cached> Store<K> {
+    pub(super) fn find(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
+        self.objects.get::<dyn Named>(&(namespace, name)).map(Entry::object)
+    }
+
     pub(super) fn get(&self, key: &ObjectKey) -> Option<Arc<K>> {
-        self.objects.get(key).cloned()
+        self.find(&key.namespace, &key.name)
     }
 
     pub(super) fn all(&self) -> Vec<Arc<K>> {
-        self.objects.values().cloned().collect()
+        self.objects.iter().map(Entry::object).collect()
     }
 
     pub(super) fn in_namespace(&self, namespace: &str) -> Vec<Arc<K>> {
-        let from = ObjectKey::new(namespace, "");
-        self.objects
-            .range(from..)
-            .take_while(|(k, _)| k.namespace == namespace)
-            .map(|(_, o)| o.clone())
-            .collect()
+        let first: &dyn Named = &(namespace, "");
+        let rest = self.objects.range::<dyn Named, _>((Bound::Included(first), Bound::Unbounded));
+        rest.take_while(|entry| entry.name().0 == namespace).map(Entry::object).collect()
     }
 
     pub(super) fn owned_by(&self, uid: &str) -> Vec<Arc<K>> {
@@ -55,8 +66,15 @@ impl<K: Cached> Store<K> {
     }
 
     pub(super) fn by_index(&self, index: &str, value: &str) -> Vec<Arc<K>> {
-        let keys = self.indexes.get(index).and_then(|i| i.entries.get(value));
-        keys.into_iter().flatten().filter_map(|key| self.get(key)).collect()
+        self.indexed(index, value).into_iter().flatten().map(Entry::object).collect()
+    }
+
+    pub(super) fn index_len(&self, index: &str, value: &str) -> usize {
+        self.indexed(index, value).map_or(0, BTreeSet::len)
+    }
+
+    pub(super) fn index_values(&self, index: &str) -> BTreeSet<String> {
+        self.indexes.get(index).into_iter().flat_map(|index| index.entries.keys()).cloned().collect()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -76,79 +94,189 @@ impl<K: Cached> Store<K> {
             return;
         }
         let mut index = Index { values, entries: HashMap::new() };
-        for (key, object) in &self.objects {
-            index.insert(key, object);
-        }
+        self.objects.iter().for_each(|entry| index.put(None, &entry.0));
         self.indexes.insert(name, index);
     }
 
     /// Takes the new state of one object. One that is not newer than what we have changes nothing.
-    pub(super) fn put(&mut self, object: K) -> Option<Change<K>> {
-        let revision = crate::refs::revision(object.meta());
-        self.advance(revision);
-        let key = ObjectKey::of(object.meta());
-        let old = self.objects.get(&key).cloned();
+    pub(super) fn put(&mut self, mut object: K) -> Option<Change<K>> {
+        self.advance(crate::refs::revision(object.meta()));
+        let name: &dyn Named = &name_of(&object);
+        let before = self.objects.range::<dyn Named, _>((Bound::Unbounded, Bound::Included(name))).next_back();
+        let old = before.filter(|entry| entry.name() == name.name()).map(Entry::object);
         if let Some(old) = &old
             && old.meta().resource_version == object.meta().resource_version
             && old.meta().uid == object.meta().uid
         {
             return None;
         }
-        if let Some(old) = &old {
-            self.unindex(&key, old);
+        if let Some(share) = self.share {
+            // The children of one owner have names that begin alike, so a neighbour is usually a sibling.
+            let after = self.objects.range::<dyn Named, _>((Bound::Excluded(name), Bound::Unbounded)).next();
+            for other in [after, before].map(|entry| entry.map(Entry::object)).into_iter().flatten() {
+                share(&mut object, &other);
+            }
         }
         let new = Arc::new(object);
         for index in self.indexes.values_mut() {
-            index.insert(&key, &new);
+            index.put(old.as_ref(), &new);
         }
-        self.objects.insert(key, new.clone());
+        self.objects.replace(Entry(new.clone()));
         Some(Change { old, new: Some(new) })
     }
 
     /// Forgets an object; `revision` is that of its deletion.
     pub(super) fn remove(&mut self, key: &ObjectKey, revision: u64) -> Option<Change<K>> {
         self.advance(revision);
-        let old = self.objects.remove(key)?;
-        self.unindex(key, &old);
+        let Entry(old) = self.objects.take::<dyn Named>(&(key.namespace.as_str(), key.name.as_str()))?;
+        for index in self.indexes.values_mut() {
+            index.remove(&old, index.values_of(&old));
+        }
         Some(Change { old: Some(old), new: None })
     }
 
     /// Takes a complete list: what is not in it is gone.
     pub(super) fn replace(&mut self, objects: Vec<K>, revision: u64) -> Vec<Change<K>> {
-        let present: BTreeSet<ObjectKey> = objects.iter().map(|o| ObjectKey::of(o.meta())).collect();
-        let gone: Vec<ObjectKey> = self.objects.keys().filter(|k| !present.contains(k)).cloned().collect();
+        let present: BTreeSet<(&str, &str)> = objects.iter().map(name_of).collect();
+        let gone = self.objects.iter().filter(|entry| !present.contains(&entry.name()));
+        let gone: Vec<ObjectKey> = gone.map(|entry| ObjectKey::of(entry.0.meta())).collect();
         let mut changes: Vec<Change<K>> = gone.iter().filter_map(|key| self.remove(key, revision)).collect();
         changes.extend(objects.into_iter().filter_map(|object| self.put(object)));
         self.advance(revision);
         changes
     }
 
-    fn unindex(&mut self, key: &ObjectKey, object: &K) {
-        for index in self.indexes.values_mut() {
-            index.remove(key, object);
-        }
+    fn indexed(&self, index: &str, value: &str) -> Option<&BTreeSet<Entry<K>>> {
+        self.indexes.get(index)?.entries.get(value)
     }
 }
 
-impl<K> Index<K> {
+impl<K: Cached> Index<K> {
     fn values_of(&self, object: &K) -> Vec<String> {
         isolated("indexing an object", || (self.values)(object)).unwrap_or_default()
     }
 
-    fn insert(&mut self, key: &ObjectKey, object: &K) {
-        for value in self.values_of(object) {
-            self.entries.entry(value).or_default().insert(key.clone());
+    fn put(&mut self, old: Option<&Arc<K>>, new: &Arc<K>) {
+        let values = self.values_of(new);
+        if let Some(before) = old.map(|old| self.values_of(old)).filter(|before| *before != values) {
+            self.remove(new, before);
+        }
+        for value in values {
+            self.entries.entry(value).or_default().replace(Entry(new.clone()));
         }
     }
 
-    fn remove(&mut self, key: &ObjectKey, object: &K) {
-        for value in self.values_of(object) {
-            if let Some(keys) = self.entries.get_mut(&value) {
-                keys.remove(key);
-                if keys.is_empty() {
+    fn remove(&mut self, object: &K, values: Vec<String>) {
+        for value in values {
+            if let Some(entries) = self.entries.get_mut(&value) {
+                entries.remove::<dyn Named>(&name_of(object));
+                if entries.is_empty() {
                     self.entries.remove(&value);
                 }
             }
         }
+    }
+}
+
+/// An object that compares by namespace and name.
+struct Entry<K>(Arc<K>);
+
+impl<K> Entry<K> {
+    fn object(&self) -> Arc<K> {
+        self.0.clone()
+    }
+}
+
+/// What has a namespace and a name. An entry is looked up by any of these.
+trait Named {
+    fn name(&self) -> (&str, &str);
+}
+
+fn name_of<K: Cached>(object: &K) -> (&str, &str) {
+    let meta = object.meta();
+    (meta.namespace.as_deref().unwrap_or(""), meta.name.as_deref().unwrap_or(""))
+}
+
+impl<K: Cached> Named for Entry<K> {
+    fn name(&self) -> (&str, &str) {
+        name_of(&*self.0)
+    }
+}
+
+impl Named for (&str, &str) {
+    fn name(&self) -> (&str, &str) {
+        *self
+    }
+}
+
+impl<'a, K: Cached> Borrow<dyn Named + 'a> for Entry<K> {
+    fn borrow(&self) -> &(dyn Named + 'a) {
+        self
+    }
+}
+
+macro_rules! order_by_name {
+    ([$($generics:tt)*] $type:ty) => {
+        impl<$($generics)*> Ord for $type {
+            fn cmp(&self, other: &Self) -> Ordering {
+                self.name().cmp(&other.name())
+            }
+        }
+
+        impl<$($generics)*> PartialOrd for $type {
+            fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+                Some(self.cmp(other))
+            }
+        }
+
+        impl<$($generics)*> PartialEq for $type {
+            fn eq(&self, other: &Self) -> bool {
+                self.name() == other.name()
+            }
+        }
+
+        impl<$($generics)*> Eq for $type {}
+    };
+}
+
+order_by_name!([K: Cached] Entry<K>);
+order_by_name!(['a] dyn Named + 'a);
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::ConfigMap;
+    use serde_json::json;
+
+    use super::*;
+
+    fn map(namespace: &str, name: &str, version: u64, color: &str) -> ConfigMap {
+        let metadata = json!({"namespace": namespace, "name": name, "resourceVersion": version.to_string()});
+        serde_json::from_value(json!({"metadata": metadata, "data": {"color": color}})).unwrap()
+    }
+
+    fn shown(objects: &[Arc<ConfigMap>]) -> Vec<String> {
+        let show = |map: &Arc<ConfigMap>| {
+            format!("{}@{}", ObjectKey::of(&map.metadata), crate::refs::revision(&map.metadata))
+        };
+        objects.iter().map(show).collect()
+    }
+
+    #[test]
+    fn an_index_has_the_newest_state_of_each_object_under_its_present_values() {
+        let mut store = Store::<ConfigMap>::default();
+        store.put(map("b", "x", 1, "red"));
+        store.add_index("color", |map| map.data.iter().flatten().map(|(_, color)| color.clone()).collect());
+        for (namespace, name, version, color) in
+            [("a", "y", 2, "red"), ("a", "x", 3, "blue"), ("b", "x", 4, "red"), ("a", "x", 5, "green")]
+        {
+            store.put(map(namespace, name, version, color));
+        }
+        assert!(store.put(map("a", "x", 5, "green")).is_none());
+        assert_eq!(shown(&store.by_index("color", "red")), ["a/y@2", "b/x@4"]);
+        assert_eq!(shown(&store.in_namespace("a")), ["a/x@5", "a/y@2"]);
+        assert_eq!(Vec::from_iter(store.index_values("color")), ["green", "red"]);
+
+        assert_eq!(store.replace(vec![map("b", "x", 4, "red")], 9).len(), 2);
+        assert_eq!((store.index_len("color", "red"), store.index_len("color", "green")), (1, 0));
     }
 }
