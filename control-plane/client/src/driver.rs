@@ -39,6 +39,7 @@ pub async fn run<R: Reconcile>(
     workers: usize,
     shutdown: CancellationToken,
 ) {
+    queue.defer_waiting();
     let mut tasks = JoinSet::new();
     for _ in 0..workers.max(1) {
         tasks.spawn(work(name, controller.clone(), queue.clone()));

@@ -30,6 +30,10 @@ pub const QUEUE_DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Keys that may wait in one queue. They are deduplicated, so this is more objects than a cluster has; beyond
 /// it new keys are refused and counted.
 pub const QUEUE_KEYS_MAX: usize = 1_000_000;
+/// Keys that must wait at a controller's start before later changes go first. Fewer are done in a moment anyway.
+pub const QUEUE_BACKLOG_MIN: usize = 100;
+/// While changes and a backlog both wait, one key in this many is taken from the backlog, so that it ends under any load.
+pub const QUEUE_BACKLOG_TURN: u64 = 4;
 /// How long workers may finish what they do after shutdown or loss of leadership.
 pub const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Events waiting to be written; beyond it they are dropped and counted: they must never slow a control loop.

@@ -2,6 +2,9 @@
 //!
 //! Knows keys, times and counts; must not know what a key stands for. A key added while it is worked on is
 //! handed out again afterwards, so the last change is never missed.
+//!
+//! A controller that starts looks at every object once, and nearly all need nothing. These keys are its backlog: keys
+//! that change meanwhile go first.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet, VecDeque},
@@ -39,7 +42,10 @@ struct Shared<K> {
 
 struct State<K> {
     ready: VecDeque<K>,
-    /// In `ready`, or to be put there once its worker is done.
+    /// Taken from the end. A key that is not in `deferred` any more is skipped.
+    backlog: Vec<K>,
+    deferred: HashSet<K>,
+    /// In `ready` or `deferred`, or to be put into `ready` once its worker is done.
     dirty: HashSet<K>,
     working: HashSet<K>,
     failures: HashMap<K, u32>,
@@ -75,6 +81,8 @@ impl<K: Key> Queue<K> {
     pub fn new(backoff: Backoff) -> Self {
         let state = State {
             ready: VecDeque::new(),
+            backlog: Vec::new(),
+            deferred: HashSet::new(),
             dirty: HashSet::new(),
             working: HashSet::new(),
             failures: HashMap::new(),
@@ -97,8 +105,19 @@ impl<K: Key> Queue<K> {
         if delay.is_zero() {
             return self.add(key);
         }
-        self.shared.state.lock().add_at(key, Instant::now() + delay.min(limits::QUEUE_DELAY_MAX));
-        self.shared.changed.notify_one();
+        if self.shared.state.lock().add_at(key, Instant::now() + delay.min(limits::QUEUE_DELAY_MAX)) {
+            self.shared.changed.notify_one();
+        }
+    }
+
+    /// Makes the keys that wait now the backlog, if they are many. The newest of them is handed out first: it is the
+    /// most likely to come from a change and not from the first list.
+    pub fn defer_waiting(&self) {
+        let state = &mut *self.shared.state.lock();
+        if state.ready.len() >= limits::QUEUE_BACKLOG_MIN {
+            state.deferred.extend(state.ready.iter().cloned());
+            state.backlog.extend(std::mem::take(&mut state.ready));
+        }
     }
 
     /// Adds the key after its back-off, which grows with each call until [`Self::forget`].
@@ -136,7 +155,7 @@ impl<K: Key> Queue<K> {
                 }
                 state.promote(Instant::now());
                 if let Some(key) = state.take() {
-                    if !state.ready.is_empty() {
+                    if state.depth() > 0 {
                         self.shared.changed.notify_one();
                     }
                     return Some(key);
@@ -168,13 +187,16 @@ impl<K: Key> Queue<K> {
     /// What the queue has done so far.
     pub fn metrics(&self) -> Metrics {
         let state = self.shared.state.lock();
-        Metrics { depth: state.ready.len(), ..state.metrics }
+        Metrics { depth: state.depth(), ..state.metrics }
     }
 }
 
 impl<K: Key> State<K> {
     fn add(&mut self, key: K) {
         if self.dirty.contains(&key) {
+            if self.deferred.remove(&key) {
+                self.ready.push_back(key);
+            }
             return;
         }
         if self.is_full() {
@@ -188,18 +210,24 @@ impl<K: Key> State<K> {
         self.dirty.insert(key);
     }
 
-    fn add_at(&mut self, key: K, at: Instant) {
+    /// Answers whether the key is due earlier than it was.
+    fn add_at(&mut self, key: K, at: Instant) -> bool {
         if self.due.get(&key).is_some_and(|earlier| *earlier <= at) {
-            return;
+            return false;
         }
         if self.is_full() {
             self.metrics.refused += 1;
-            return;
+            return false;
         }
         if let Some(later) = self.due.insert(key.clone(), at) {
             self.by_time.remove(&(later, key.clone()));
         }
         self.by_time.insert((at, key), ());
+        true
+    }
+
+    fn depth(&self) -> usize {
+        self.ready.len() + self.deferred.len()
     }
 
     fn is_full(&self) -> bool {
@@ -217,11 +245,26 @@ impl<K: Key> State<K> {
     }
 
     fn take(&mut self) -> Option<K> {
-        let key = self.ready.pop_front()?;
+        let is_turn = (self.metrics.started + 1).is_multiple_of(limits::QUEUE_BACKLOG_TURN);
+        let deferred = if is_turn || self.ready.is_empty() { self.take_deferred() } else { None };
+        let key = deferred.or_else(|| self.ready.pop_front())?;
         self.dirty.remove(&key);
         self.working.insert(key.clone());
         self.metrics.started += 1;
         Some(key)
+    }
+
+    fn take_deferred(&mut self) -> Option<K> {
+        if self.backlog.is_empty() {
+            return None;
+        }
+        let key = std::iter::from_fn(|| self.backlog.pop()).find(|key| self.deferred.remove(key));
+        if self.deferred.is_empty() {
+            // The tables were made for every object of the cluster.
+            (self.backlog, self.deferred) = Default::default();
+            self.dirty.shrink_to_fit();
+        }
+        key
     }
 
     fn done(&mut self, key: &K) {
@@ -305,5 +348,19 @@ mod tests {
         queue.add_after("a", Duration::MAX);
         assert_eq!(queue.next().await, Some("a"));
         assert!(start.elapsed() >= limits::QUEUE_DELAY_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn changes_go_before_the_backlog_which_still_gets_its_turns() {
+        let queue = Queue::default();
+        (0..200).for_each(|key| queue.add(key));
+        queue.defer_waiting();
+        [1_000, 7, 1_001, 1_002].into_iter().for_each(|key| queue.add(key));
+        let mut order = Vec::new();
+        while queue.metrics().depth > 0 {
+            order.extend(queue.next().await);
+        }
+        assert_eq!(order[..6], [1_000, 7, 1_001, 199, 1_002, 198]);
+        assert_eq!(order.len(), 203, "each key is handed out once");
     }
 }

@@ -52,7 +52,9 @@ mod tests {
     fn only_the_managed_fields_of_the_object_itself_are_cut() {
         let cut = |body: &str| String::from_utf8(super::cut(body.as_bytes()).into_owned()).unwrap();
         assert_eq!(
-            cut(r#"{"data":{"metadata":{"managedFields":[1]}},"metadata":{"managedFields": [{"a":"]"}],"name":"n"},"z":1}"#),
+            cut(
+                r#"{"data":{"metadata":{"managedFields":[1]}},"metadata":{"managedFields": [{"a":"]"}],"name":"n"},"z":1}"#
+            ),
             r#"{"data":{"metadata":{"managedFields":[1]}},"metadata":{"managedFields": null,"name":"n"},"z":1}"#
         );
         for same in [r#"{"metadata":{"name":"n"}}"#, r#"{"metadata":{"managedFields":["#, "[]", ""] {

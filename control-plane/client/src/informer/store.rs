@@ -102,7 +102,8 @@ impl<K: Cached> Store<K> {
     pub(super) fn put(&mut self, mut object: K) -> Option<Change<K>> {
         self.advance(crate::refs::revision(object.meta()));
         let name: &dyn Named = &name_of(&object);
-        let before = self.objects.range::<dyn Named, _>((Bound::Unbounded, Bound::Included(name))).next_back();
+        let before =
+            self.objects.range::<dyn Named, _>((Bound::Unbounded, Bound::Included(name))).next_back();
         let old = before.filter(|entry| entry.name() == name.name()).map(Entry::object);
         if let Some(old) = &old
             && old.meta().resource_version == object.meta().resource_version
