@@ -16,6 +16,7 @@ pub mod objects;
 pub mod openapi;
 pub mod patch;
 pub mod pattern;
+pub mod pointer;
 pub mod protobuf;
 pub mod quantity;
 pub mod quota;

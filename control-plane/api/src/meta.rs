@@ -2,6 +2,8 @@
 
 use serde_json::{Value, json};
 
+use crate::pointer::Pointer as _;
+
 /// `metadata.name`, or empty.
 pub fn name(object: &Value) -> &str {
     text(object, "name")
@@ -24,7 +26,7 @@ pub fn resource_version(object: &Value) -> &str {
 
 /// `metadata.generation`, or 0.
 pub fn generation(object: &Value) -> i64 {
-    object.pointer("/metadata/generation").and_then(Value::as_i64).unwrap_or(0)
+    object.at("/metadata/generation").and_then(Value::as_i64).unwrap_or(0)
 }
 
 /// One label, if set.
@@ -39,13 +41,13 @@ pub fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
 
 /// Whether deletion has begun.
 pub fn is_terminating(object: &Value) -> bool {
-    object.pointer("/metadata/deletionTimestamp").is_some_and(|v| !v.is_null())
+    object.at("/metadata/deletionTimestamp").is_some_and(|v| !v.is_null())
 }
 
 /// `metadata.finalizers`.
 pub fn finalizers(object: &Value) -> impl Iterator<Item = &str> {
     object
-        .pointer("/metadata/finalizers")
+        .at("/metadata/finalizers")
         .and_then(Value::as_array)
         .into_iter()
         .flatten()

@@ -1,12 +1,13 @@
 //! `metadata.managedFields`: one entry per manager, operation, version and subresource.
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json, value::RawValue};
 
 use super::{Manager, set::Set};
-use crate::status::Status;
+use crate::{pointer::Pointer as _, status::Status};
 
 /// How a manager came to own its fields.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
     /// By server-side apply.
     Apply,
@@ -14,23 +15,29 @@ pub enum Operation {
     Update,
 }
 
-impl Operation {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Apply => "Apply",
-            Self::Update => "Update",
-        }
-    }
-}
-
-#[derive(Clone, Debug)]
+/// The fields are in the order in which they are stored.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Entry {
+    #[serde(default)]
+    api_version: String,
+    #[serde(skip_deserializing)]
+    fields_type: FieldsType,
+    #[serde(default, rename = "fieldsV1")]
+    fields: Set,
+    #[serde(default)]
     manager: String,
     operation: Operation,
-    api_version: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     subresource: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     time: String,
-    fields: Set,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+enum FieldsType {
+    #[default]
+    FieldsV1,
 }
 
 impl Entry {
@@ -66,7 +73,7 @@ pub struct Managers {
 impl Managers {
     /// Reads the record of an object; none is an empty record.
     pub fn read(object: &Value) -> Result<Self, Status> {
-        object.pointer("/metadata/managedFields").map_or_else(|| Ok(Self::default()), Self::parse)
+        object.at("/metadata/managedFields").map_or_else(|| Ok(Self::default()), Self::parse)
     }
 
     /// Reads the value of `metadata.managedFields`.
@@ -93,16 +100,30 @@ impl Managers {
                 api_version: text("apiVersion"),
                 subresource: text("subresource"),
                 time: text("time"),
+                fields_type: FieldsType::FieldsV1,
                 fields,
             });
         }
         Ok(Self { entries })
     }
 
+    /// Reads the JSON text of `metadata.managedFields`.
+    pub fn from_text(text: &RawValue) -> Result<Self, Status> {
+        let entries = serde_json::from_str(text.get())
+            .map_err(|why| Status::bad_request(format!("metadata.managedFields: {why}")))?;
+        Ok(Self { entries })
+    }
+
+    /// The JSON text of `metadata.managedFields`; `None` for an empty record.
+    pub fn into_text(mut self) -> Option<Box<RawValue>> {
+        self.trim();
+        let text = || serde_json::value::to_raw_value(&self.entries).expect("entries are made of strings");
+        (!self.entries.is_empty()).then(text)
+    }
+
     /// Writes the record into an object; an empty record removes the field.
     pub fn write(mut self, object: &mut Value) {
-        self.entries.retain(|entry| !entry.fields.is_empty());
-        self.fold_old_updates();
+        self.trim();
         let Some(object) = object.as_object_mut() else { return };
         let metadata = object.entry("metadata").or_insert_with(|| json!({}));
         let Some(metadata) = metadata.as_object_mut() else { return };
@@ -110,26 +131,13 @@ impl Managers {
             metadata.remove("managedFields");
             return;
         }
-        let written = self.entries.iter().map(|entry| {
-            let mut written = json!({
-                "manager": entry.manager,
-                "operation": entry.operation.name(),
-                "apiVersion": entry.api_version,
-                "fieldsType": "FieldsV1",
-                "fieldsV1": entry.fields.write(),
-            });
-            if !entry.time.is_empty() {
-                written["time"] = json!(entry.time);
-            }
-            if !entry.subresource.is_empty() {
-                written["subresource"] = json!(entry.subresource);
-            }
-            written
-        });
-        metadata.insert("managedFields".to_owned(), Value::Array(written.collect()));
+        let written = serde_json::to_value(&self.entries).expect("entries are made of strings");
+        metadata.insert("managedFields".to_owned(), written);
     }
 
-    fn fold_old_updates(&mut self) {
+    /// Drops entries that own nothing, and folds the oldest updates into one.
+    fn trim(&mut self) {
+        self.entries.retain(|entry| !entry.fields.is_empty());
         let updates = |entries: &[Entry]| entries.iter().filter(|e| e.operation == Operation::Update).count();
         while updates(&self.entries) > UPDATE_MANAGERS_MAX {
             let mut order: Vec<usize> = (0..self.entries.len())
@@ -183,14 +191,14 @@ impl Managers {
             return;
         }
         for entry in &mut self.entries {
-            entry.fields = entry.fields.minus(fields);
+            entry.fields.subtract(fields);
         }
     }
 
     /// Takes fields away from everybody but the manager's own record of updates.
     pub fn give_up_except(&mut self, fields: &Set, manager: &Manager<'_>) {
         for entry in self.entries.iter_mut().filter(|entry| !entry.is(manager, Operation::Update)) {
-            entry.fields = entry.fields.minus(fields);
+            entry.fields.subtract(fields);
         }
     }
 
@@ -202,6 +210,7 @@ impl Managers {
             api_version: manager.api_version.to_owned(),
             subresource: manager.subresource.to_owned(),
             time: manager.time.to_owned(),
+            fields_type: FieldsType::FieldsV1,
             fields,
         });
     }

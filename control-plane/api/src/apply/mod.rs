@@ -14,7 +14,7 @@
 //! computes them from objects and their differences, [`managed`] reads and writes `metadata.managedFields`.
 //! Everything here is a pure function; the time is passed in.
 
-use serde_json::Value;
+use serde_json::{Value, value::RawValue};
 
 use crate::{
     meta,
@@ -191,16 +191,37 @@ pub fn track(
         (_, Some(live)) => Managers::read(live)?,
         (_, None) => Managers::default(),
     };
-    let mut difference = walk::compare(table, ty, live.unwrap_or(&empty), new);
-    difference.strip_identity();
-    if !difference.is_empty() {
-        let changed = difference.changed();
-        managers.give_up_except(&changed, manager);
-        managers.give_up(&difference.removed);
-        managers.add_update(manager, changed);
-    }
+    record_update(&mut managers, walk::compare(table, ty, live.unwrap_or(&empty), new), manager);
     managers.write(new);
     Ok(())
+}
+
+/// The same as [`track`] for objects whose `managedFields` are kept apart as JSON text, which is far cheaper than a tree.
+/// `record` is that of `live`; the result is that of `new`.
+pub fn track_text(
+    table: &Table,
+    ty: TypeId,
+    live: Option<&Value>,
+    new: &Value,
+    record: Option<&RawValue>,
+    manager: &Manager<'_>,
+) -> Result<Option<Box<RawValue>>, Status> {
+    let empty = Value::Object(serde_json::Map::new());
+    let mut managers = record.map(Managers::from_text).transpose()?.unwrap_or_default();
+    record_update(&mut managers, walk::compare(table, ty, live.unwrap_or(&empty), new), manager);
+    Ok(managers.into_text())
+}
+
+fn record_update(managers: &mut Managers, mut difference: walk::Difference, manager: &Manager<'_>) {
+    difference.strip_identity();
+    if difference.is_empty() {
+        return;
+    }
+    let mut changed = difference.added;
+    changed.add(difference.modified);
+    managers.give_up_except(&changed, manager);
+    managers.give_up(&difference.removed);
+    managers.add_update(manager, changed);
 }
 
 fn is_reset(entries: &[Value]) -> bool {

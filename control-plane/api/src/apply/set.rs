@@ -9,8 +9,16 @@
 //!
 //! A set is a tree; `.` marks that the path itself belongs to it, not only what is below.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    fmt,
+};
 
+use serde::{
+    Deserialize, Deserializer, Serialize, Serializer,
+    de::{self, DeserializeSeed, IgnoredAny, MapAccess, Visitor},
+    ser::SerializeMap as _,
+};
 use serde_json::{Map, Value};
 
 /// One step of a path. Values are held as canonical JSON text, which orders and compares them.
@@ -27,15 +35,6 @@ pub enum Element {
 }
 
 impl Element {
-    fn written(&self) -> String {
-        match self {
-            Self::Field(name) => format!("f:{name}"),
-            Self::Key(key) => format!("k:{key}"),
-            Self::Item(value) => format!("v:{value}"),
-            Self::Index(at) => format!("i:{at}"),
-        }
-    }
-
     fn parse(text: &str) -> Option<Self> {
         let (kind, rest) = text.split_once(':')?;
         let canonical = |text: &str| serde_json::from_str::<Value>(text).ok().map(|value| value.to_string());
@@ -89,15 +88,38 @@ impl Set {
     /// Adds what is below one element.
     pub fn insert(&mut self, element: Element, set: Set) {
         if !set.is_empty() {
-            self.below.entry(element).or_default().add(set);
+            self.add_below(element, set);
+        }
+    }
+
+    fn add_below(&mut self, element: Element, set: Set) {
+        match self.below.entry(element) {
+            Entry::Vacant(place) => _ = place.insert(set),
+            Entry::Occupied(place) => place.into_mut().add(set),
         }
     }
 
     /// Adds every path of another set.
     pub fn add(&mut self, other: Set) {
         self.here |= other.here;
+        if self.below.is_empty() {
+            self.below = other.below;
+            return;
+        }
         for (element, set) in other.below {
-            self.below.entry(element).or_default().add(set);
+            self.add_below(element, set);
+        }
+    }
+
+    /// Takes out every path of another set.
+    pub fn subtract(&mut self, other: &Self) {
+        self.here &= !other.here;
+        for (element, there) in &other.below {
+            let Some(set) = self.below.get_mut(element) else { continue };
+            set.subtract(there);
+            if set.is_empty() {
+                self.below.remove(element);
+            }
         }
     }
 
@@ -118,15 +140,9 @@ impl Set {
     /// Paths here but not there.
     #[must_use]
     pub fn minus(&self, other: &Self) -> Self {
-        let below = self
-            .below
-            .iter()
-            .filter_map(|(element, set)| {
-                let rest = other.below.get(element).map_or_else(|| set.clone(), |there| set.minus(there));
-                (!rest.is_empty()).then(|| (element.clone(), rest))
-            })
-            .collect();
-        Self { here: self.here && !other.here, below }
+        let mut rest = self.clone();
+        rest.subtract(other);
+        rest
     }
 
     /// Takes out what identifies an object rather than configures it; nobody owns these.
@@ -164,47 +180,109 @@ impl Set {
 
     /// The written form.
     pub fn write(&self) -> Value {
-        let mut map = Map::new();
-        if self.here && !self.below.is_empty() {
-            map.insert(".".to_owned(), Value::Object(Map::new()));
-        }
-        for (element, set) in &self.below {
-            map.insert(element.written(), set.write());
-        }
-        Value::Object(map)
+        serde_json::to_value(self).expect("a set has strings for keys and no values")
     }
 
     /// Reads the written form; `None` when it is not one.
     pub fn read(value: &Value) -> Option<Self> {
-        let map = value.as_object()?;
-        let mut set = Self::default();
-        for (name, below) in map {
-            if name == "." {
-                set.here = true;
-            } else {
-                set.below.insert(Element::parse(name)?, Self::read_below(below, 1)?);
-            }
+        Self::deserialize(value).ok()
+    }
+}
+
+impl Serialize for Element {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Field(name) => serializer.collect_str(&format_args!("f:{name}")),
+            Self::Key(key) => serializer.collect_str(&format_args!("k:{key}")),
+            Self::Item(value) => serializer.collect_str(&format_args!("v:{value}")),
+            Self::Index(at) => serializer.collect_str(&format_args!("i:{at}")),
         }
-        Some(set)
+    }
+}
+
+impl Serialize for Set {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(None)?;
+        if self.here && !self.below.is_empty() {
+            map.serialize_entry(".", &Self::default())?;
+        }
+        for (element, set) in &self.below {
+            map.serialize_entry(element, set)?;
+        }
+        map.end()
+    }
+}
+
+impl<'de> Deserialize<'de> for Set {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        SetAt { depth: 0 }.deserialize(deserializer)
+    }
+}
+
+/// Reads a set at some depth of the written form.
+struct SetAt {
+    depth: usize,
+}
+
+impl<'de> DeserializeSeed<'de> for SetAt {
+    type Value = Set;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Set, D::Error> {
+        if self.depth > DEPTH_MAX {
+            return Err(de::Error::custom("nested too deeply"));
+        }
+        deserializer.deserialize_map(self)
+    }
+}
+
+impl<'de> Visitor<'de> for SetAt {
+    type Value = Set;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a set of fields")
     }
 
-    fn read_below(value: &Value, depth: usize) -> Option<Self> {
-        let map = value.as_object()?;
-        if depth > DEPTH_MAX {
-            return None;
-        }
-        if map.is_empty() {
-            return Some(Self::leaf());
-        }
-        let mut set = Self::default();
-        for (name, below) in map {
-            if name == "." {
-                set.here = true;
-            } else {
-                set.below.insert(Element::parse(name)?, Self::read_below(below, depth + 1)?);
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Set, A::Error> {
+        let mut set = Set::default();
+        while let Some(key) = map.next_key_seed(Key)? {
+            match key {
+                Some(element) => {
+                    set.below.insert(element, map.next_value_seed(SetAt { depth: self.depth + 1 })?);
+                }
+                None => {
+                    map.next_value::<IgnoredAny>()?;
+                    set.here = true;
+                }
             }
         }
-        Some(set)
+        set.here |= self.depth > 0 && set.below.is_empty();
+        Ok(set)
+    }
+}
+
+/// Reads a key of the written form: an element, or `None` for the dot.
+struct Key;
+
+impl<'de> DeserializeSeed<'de> for Key {
+    type Value = Option<Element>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_str(self)
+    }
+}
+
+impl Visitor<'_> for Key {
+    type Value = Option<Element>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an element of a path")
+    }
+
+    fn visit_str<E: de::Error>(self, key: &str) -> Result<Self::Value, E> {
+        match key {
+            "." => Ok(None),
+            _ => Element::parse(key).map(Some).ok_or_else(|| E::custom("not an element of a path")),
+        }
     }
 }
 

@@ -213,3 +213,26 @@ fn a_tree_without_a_schema_is_owned_key_by_key() {
         assert_eq!(live["values"], json!({"image": {"tag": "t"}, "off": null}));
     }
 }
+
+#[test]
+fn a_record_that_is_kept_as_text_says_what_the_tree_says() {
+    let (table, ty) = deployment();
+    let with = |replicas: u32, containers: Value| {
+        config(json!({"replicas": replicas, "template": {"spec": {"containers": containers}}}))
+    };
+    let writes = [
+        ("me", with(1, json!([{"name": "a \"b\"", "image": "x"}, {"name": "c", "image": "x"}]))),
+        ("you", with(2, json!([{"name": "a \"b\"", "image": "y"}, {"name": "c", "image": "x"}]))),
+        ("me", with(3, json!([{"name": "c", "image": "x"}]))),
+        ("nobody", with(3, json!([{"name": "c", "image": "x"}]))),
+    ];
+    let (mut tree, mut bare, mut text) = (None, None, None::<Box<RawValue>>);
+    for (manager, new) in writes {
+        text = track_text(table, ty, bare.as_ref(), &new, text.as_deref(), &by(manager)).unwrap();
+        let mut tracked = new.clone();
+        track(table, ty, tree.as_ref(), &mut tracked, &by(manager)).unwrap();
+        assert_eq!(text.as_ref().unwrap().get(), tracked["metadata"]["managedFields"].to_string());
+        (tree, bare) = (Some(tracked), Some(new));
+    }
+    assert_eq!(owned(&tree.unwrap(), "you"), Value::Null);
+}

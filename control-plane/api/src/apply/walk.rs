@@ -152,17 +152,26 @@ fn differ(
 ) {
     match (old, new) {
         (None, None) => {}
-        (Some(old), Some(new)) if old == new => {}
         (None, Some(new)) => into.added.add(one_sided(table, ty, new)),
         (Some(old), None) => into.removed.add(one_sided(table, ty, old)),
         (Some(old), Some(new)) => match (walk(table, ty), old, new) {
             (Walk::Fields(id), Value::Object(old), Value::Object(new)) => {
                 let names = old.keys().chain(new.keys().filter(|name| !old.contains_key(*name)));
                 for name in names {
-                    let (ty, _) = field_type(table, id, name);
-                    step(table, ty, Element::Field(name.clone()), old.get(name), new.get(name), into);
+                    let (old, new) = (old.get(name), new.get(name));
+                    if old != new {
+                        step(
+                            table,
+                            field_type(table, id, name).0,
+                            Element::Field(name.clone()),
+                            old,
+                            new,
+                            into,
+                        );
+                    }
                 }
             }
+            _ if old == new => {}
             (Walk::Items { item, keys }, Value::Array(old), Value::Array(new)) => {
                 items(table, item, keys, old, new, into);
             }
@@ -186,11 +195,12 @@ fn step(
 ) {
     let mut below = Difference::default();
     differ(table, ty, old, new, &mut below);
-    if !below.is_empty() {
-        into.added.insert(element.clone(), below.added);
-        into.modified.insert(element.clone(), below.modified);
-        into.removed.insert(element, below.removed);
+    for (all, set) in [(&mut into.modified, below.modified), (&mut into.removed, below.removed)] {
+        if !set.is_empty() {
+            all.insert(element.clone(), set);
+        }
     }
+    into.added.insert(element, below.added);
 }
 
 fn items(

@@ -49,14 +49,15 @@ fn fill_object(
     // Decided on what was given, before any of it is written: rules look at their siblings.
     let missing: Vec<(&Field, Value)> = fields
         .iter()
+        .filter(|field| !field.rules.is_empty() || field.default.is_some() || embedded(table, field))
         .filter(|field| is_missing(table, field, map.get(&field.name)))
         .filter_map(|field| Some((field, decide(table, ty, field, within, map)?)))
         .collect();
     for (field, value) in missing {
         map.insert(field.name.clone(), value);
     }
-    for field in fields {
-        if let Some(value) = map.get_mut(&field.name) {
+    for (name, value) in map.iter_mut().filter(|(_, value)| value.is_object() || value.is_array()) {
+        if let Some(field) = table.field(ty, name) {
             fill(table, field.ty, Some(ty), value);
         }
     }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Number, Value};
+use serde_json::{Map, Number, Value, map::Entry};
 
 use super::bounds::check_key;
 use super::limits::{DOCUMENT_OBJECTS_MAX, REPORTED_FIELDS_MAX};
@@ -37,8 +37,17 @@ impl<'de> Deserialize<'de> for Tree {
 
 /// Parses a JSON document.
 pub fn parse_json(bytes: &[u8]) -> Result<Decoded, ParseError> {
+    // Checking the whole text once is faster than checking each string. The parser says where it is not UTF-8.
+    match std::str::from_utf8(bytes) {
+        Ok(text) => parse(serde_json::Deserializer::from_str(text)),
+        Err(_) => parse(serde_json::Deserializer::from_slice(bytes)),
+    }
+}
+
+fn parse<'de, R: serde_json::de::Read<'de>>(
+    mut deserializer: serde_json::Deserializer<R>,
+) -> Result<Decoded, ParseError> {
     let mut duplicates = Vec::new();
-    let mut deserializer = serde_json::Deserializer::from_slice(bytes);
     let node = Node { path: &Path::Root, duplicates: &mut duplicates, objects: &mut 0 };
     let value = node.deserialize(&mut deserializer)?;
     deserializer.end()?;
@@ -128,10 +137,15 @@ impl<'de> Visitor<'de> for Node<'_> {
                 duplicates: self.duplicates,
                 objects: self.objects,
             })?;
-            if map.contains_key(&key) && self.duplicates.len() < REPORTED_FIELDS_MAX {
-                self.duplicates.push(path.to_string());
+            match map.entry(key) {
+                Entry::Vacant(place) => _ = place.insert(value),
+                Entry::Occupied(mut place) => {
+                    if self.duplicates.len() < REPORTED_FIELDS_MAX {
+                        self.duplicates.push(self.path.key(place.key()).to_string());
+                    }
+                    place.insert(value);
+                }
             }
-            map.insert(key, value);
         }
         Ok(Value::Object(map))
     }

@@ -1,0 +1,45 @@
+//! JSON pointers (RFC 6901) without allocation.
+//!
+//! [`Value::pointer`] allocates twice for each step of a path, and a write follows hundreds of paths.
+
+use serde_json::Value;
+
+/// Looks values up by JSON pointer.
+pub trait Pointer {
+    /// The same as [`Value::pointer`].
+    fn at(&self, pointer: &str) -> Option<&Value>;
+}
+
+impl Pointer for Value {
+    fn at(&self, pointer: &str) -> Option<&Value> {
+        let (mut value, mut rest) = (self, pointer);
+        while let Some(path) = rest.strip_prefix('/') {
+            let end = path.bytes().position(|byte| matches!(byte, b'/' | b'~')).unwrap_or(path.len());
+            let (key, tail) = path.split_at(end);
+            match value {
+                Value::Object(fields) if !tail.starts_with('~') => value = fields.get(key)?,
+                // Escapes and indexes are rare.
+                _ => return value.pointer(rest),
+            }
+            rest = tail;
+        }
+        rest.is_empty().then_some(value)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn it_finds_what_serde_json_finds() {
+        let value = json!({"a": {"b": [{"c": 1}], "x/y": {"~": 2}, "": 3}, "n": null});
+        for pointer in
+            ["", "/", "a", "/a", "/a/", "/a/b/0/c", "/a/b/00", "/a/x~1y/~0", "/a/x/y", "/n", "/n/m"]
+        {
+            assert_eq!(value.at(pointer), value.pointer(pointer), "{pointer}");
+        }
+    }
+}
