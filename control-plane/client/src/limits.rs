@@ -6,11 +6,21 @@ use std::time::Duration;
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Deadline of one unary call; longer than the server's own (a write may wait for an election of the store).
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Idle time after which a connection is pinged, and how long the answer may take. A paused server is noticed
-/// within their sum.
+/// Idle time after which a connection in use is pinged, and how long the answer or a TLS handshake may take. A frozen server
+/// is left within their sum.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// See [`KEEP_ALIVE_INTERVAL`].
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for a client that knows one address. It has nowhere to go, and a pause of 20 s must not make all nodes reconnect.
+pub const LONE_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// See [`LONE_KEEP_ALIVE_INTERVAL`].
+pub const LONE_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Least time between two new connections to a lone address that is not current: each costs the server a TLS handshake.
+pub const REDIAL_PAUSE: Duration = Duration::from_secs(10);
+/// Least time at a server before a timeout or a 503 makes a client leave it. Such failures are often the same everywhere.
+pub const DEGRADED_MOVE_PAUSE: Duration = Duration::from_secs(60);
+/// How long a watch that asked for bookmarks may deliver nothing. Servers send one every minute.
+pub const WATCH_SILENCE_MAX: Duration = Duration::from_secs(150);
 /// Bytes of one received gRPC message: a list chunk of a few objects of 3 MiB each.
 pub const MESSAGE_RECEIVE_BYTES_MAX: usize = 64 << 20;
 /// Bytes of one sent gRPC message: one batch of objects.

@@ -1,8 +1,11 @@
 //! The verbs over gRPC (`kontiki.objects.v1`).
 //!
 //! Knows endpoints, failover and how statuses travel; must not know what the objects mean. One connection per
-//! API server is kept open lazily; calls stick to one server until it fails, then move to the next. Reads are
-//! tried once on every server; a write is tried elsewhere only if it was certainly never sent.
+//! API server is kept open lazily; calls and watches stick to one server until it fails, then all move to the next
+//! (invariant C7). Reads are tried once on every server; a write is tried elsewhere only if no server has acted on it.
+//!
+//! A server that is cut off from the store says so. A frozen server or a dead connection is found by one HTTP/2 ping for
+//! the whole connection, and a single watch that is stuck by its missing bookmarks.
 
 mod convert;
 mod endpoints;
@@ -11,10 +14,11 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-use std::{future::Future, sync::Arc};
+use std::{future::Future, sync::Arc, time::Duration};
 
 use api::{
     Status,
+    known_bugs::{self, Bug},
     objects::{
         List, ListOptions, Objects, PatchType, Scope, Target, WatchOptions, WatchStream, Write, WriteOptions,
     },
@@ -22,10 +26,11 @@ use api::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use proto::objects::{self as wire, objects_client::ObjectsClient};
-use tonic::transport::Channel;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::{Channel, Endpoint};
 
-use self::endpoints::Endpoints;
 pub use self::endpoints::{ClientTls, ConnectError};
+use self::endpoints::{Endpoints, Fault, Route};
 use crate::limits;
 
 /// The verbs on a remote API server. Cheap to clone.
@@ -38,15 +43,21 @@ impl Remote {
     /// Talks to the API servers at these `https://host:port` addresses. Connections open on first use, so an
     /// unreachable server is not an error here.
     pub fn connect(endpoints: &[String], tls: &ClientTls) -> Result<Self, ConnectError> {
-        Ok(Self { endpoints: Arc::new(Endpoints::connect(endpoints, tls)?) })
+        let endpoints = Endpoints::connect(endpoints, Some(tls), |endpoint| endpoint.connect_lazy())?;
+        Ok(Self { endpoints: Arc::new(endpoints) })
+    }
+
+    /// The same without TLS, over channels that `dial` makes: for a network of the caller's own, such as a simulated one.
+    pub fn connect_with(endpoints: &[String], dial: fn(Endpoint) -> Channel) -> Result<Self, ConnectError> {
+        Ok(Self { endpoints: Arc::new(Endpoints::connect(endpoints, None, dial)?) })
     }
 
     /// Talks over one channel, such as the in-memory one of a single process.
     pub fn from_channel(channel: Channel) -> Self {
-        Self { endpoints: Arc::new(Endpoints::of_channel(channel)) }
+        Self { endpoints: Arc::new(Endpoints::of_channels(vec![channel])) }
     }
 
-    /// Talks to other servers, or with a renewed certificate, from the next call on.
+    /// Takes a new list of servers, or a renewed certificate. Only the latter interrupts a connection that works.
     pub fn replace(&self, endpoints: &[String], tls: &ClientTls) -> Result<(), ConnectError> {
         self.endpoints.replace(endpoints, tls)
     }
@@ -57,37 +68,57 @@ impl Remote {
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
         T: Send,
     {
-        let mut tries_left = self.endpoints.len().max(2);
-        loop {
-            tries_left -= 1;
-            let (index, channel) = self.endpoints.current();
-            let failure = match tokio::time::timeout(limits::CALL_TIMEOUT, call(client(channel))).await {
-                Ok(Ok(response)) => return Ok(response.into_inner()),
-                Ok(Err(failure)) => failure,
+        Ok(self.call_routed(repeatable, call).await?.0)
+    }
+
+    /// Makes a call; also says which server answered it.
+    async fn call_routed<T, F, Fut>(&self, repeatable: Repeatable, call: F) -> Result<(T, Route), Status>
+    where
+        F: Fn(ObjectsClient<Channel>) -> Fut + Send + Sync,
+        Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
+        T: Send,
+    {
+        let mut last = status::moved();
+        for _ in 0..self.endpoints.len().max(2) {
+            let route = self.endpoints.current();
+            let answer = tokio::select! {
+                biased;
+                answer = tokio::time::timeout(limits::CALL_TIMEOUT, call(client(route.channel.clone()))) => answer,
+                // A write stays where it is: abandoning it would leave its outcome unknown.
+                () = route.left.cancelled(), if repeatable != Repeatable::IfNeverSent => continue,
+            };
+            let mut verdict = match answer {
+                Ok(Ok(response)) => {
+                    self.endpoints.answered();
+                    return Ok((response.into_inner(), route));
+                }
+                Ok(Err(failure)) => status::judge(&failure),
                 Err(_) => {
-                    self.endpoints.failed(index);
+                    self.endpoints.failed(&route, Fault::Degraded);
                     return Err(Status::timeout("the API server did not answer in time"));
                 }
             };
-            let verdict = status::judge(&failure);
-            if verdict.move_on {
-                self.endpoints.failed(index);
-            }
-            let again = match repeatable {
-                Repeatable::Always => verdict.move_on,
-                Repeatable::IfNeverSent => verdict.never_sent,
+            verdict.fault.take_if(|fault| *fault == Fault::Degraded && repeatable == Repeatable::Proxied);
+            let Some(fault) = verdict.fault else {
+                self.endpoints.answered();
+                return Err(verdict.status);
             };
-            if !again || tries_left == 0 {
+            self.endpoints.failed(&route, fault);
+            if repeatable == Repeatable::IfNeverSent && !verdict.never_sent {
                 return Err(verdict.status);
             }
+            last = verdict.status;
         }
+        Err(last)
     }
 }
 
 /// Whether a call that failed in transport may be made again.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Repeatable {
     Always,
+    /// Always, but a 503 comes from an extension server and says nothing about ours.
+    Proxied,
     IfNeverSent,
 }
 
@@ -114,7 +145,7 @@ impl Objects for Remote {
             let request = request.clone();
             async move { client.read(request).await }
         };
-        Ok(self.call(Repeatable::Always, send).await?.body)
+        Ok(self.call(Repeatable::Proxied, send).await?.body)
     }
 
     async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<List, Status> {
@@ -138,8 +169,14 @@ impl Objects for Remote {
                 Ok(tonic::Response::new((requests, response.into_inner())))
             }
         };
-        let (requests, incoming) = self.call(Repeatable::Always, send).await?;
-        Ok(stream::events(requests, incoming))
+        let _turn = self.endpoints.turn_to_watch().await;
+        let ((_requests, incoming), mut route) = self.call_routed(Repeatable::Always, send).await?;
+        let mut silence_max = if options.bookmarks { limits::WATCH_SILENCE_MAX } else { Duration::MAX };
+        if known_bugs::is_on(Bug::K3) {
+            (route.left, silence_max) = (CancellationToken::new(), Duration::MAX);
+        }
+        let endpoints = Arc::clone(&self.endpoints);
+        Ok(stream::Watch { _requests, incoming, endpoints, route, silence_max }.events())
     }
 
     async fn create(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {

@@ -5,32 +5,40 @@ use std::error::Error;
 use api::{Reason, Status};
 use tonic::Code;
 
+use super::endpoints::Fault;
+
 /// Binary metadata entry that holds the Kubernetes Status as JSON.
 const METADATA_KEY: &str = "kontiki-status-bin";
+/// Metadata entry of a server that refuses a call without looking at it, because it is starting or stale.
+pub(super) const NOT_READY_KEY: &str = "kontiki-not-ready";
 
 /// What to make of a failed call.
 pub(super) struct Verdict {
     /// For the caller.
     pub(super) status: Status,
-    /// The server or the way to it is at fault; another may do better.
-    pub(super) move_on: bool,
-    /// No server has seen the call.
+    /// Set if the server or the way to it is at fault; another may do better.
+    pub(super) fault: Option<Fault>,
+    /// No server has acted on the call.
     pub(super) never_sent: bool,
 }
 
 pub(super) fn judge(failure: &tonic::Status) -> Verdict {
     if let Some(status) = embedded(failure) {
-        let move_on = status.is(Reason::ServiceUnavailable);
-        return Verdict { status, move_on, never_sent: false };
+        if failure.metadata().contains_key(NOT_READY_KEY) {
+            return Verdict { status, fault: Some(Fault::NotCurrent), never_sent: true };
+        }
+        let fault = status.is(Reason::ServiceUnavailable).then_some(Fault::Degraded);
+        return Verdict { status, fault, never_sent: false };
     }
-    let move_on =
+    let is_broken =
         matches!(failure.code(), Code::Unavailable | Code::Unknown | Code::Cancelled | Code::Internal);
-    Verdict { status: from_code(failure), move_on, never_sent: is_connect_failure(failure) }
+    let fault = is_broken.then_some(Fault::Unreachable);
+    Verdict { status: from_code(failure), fault, never_sent: is_connect_failure(failure) }
 }
 
-/// The Kubernetes Status of a gRPC status; made up from the code if the server did not send one.
-pub(super) fn from_grpc(failure: &tonic::Status) -> Status {
-    embedded(failure).unwrap_or_else(|| from_code(failure))
+/// How a read or a watch ends when the client leaves its server.
+pub(super) fn moved() -> Status {
+    Status::unavailable("the client has moved to another API server")
 }
 
 /// Decodes a Status; a body that is none becomes an internal error.
@@ -86,13 +94,13 @@ mod tests {
         metadata.insert_bin(METADATA_KEY, MetadataValue::from_bytes(&serde_json::to_vec(&sent).unwrap()));
         let verdict = judge(&tonic::Status::with_metadata(Code::NotFound, "x", metadata));
         assert_eq!(verdict.status, sent);
-        assert!(!verdict.move_on && !verdict.never_sent);
+        assert!(verdict.fault.is_none() && !verdict.never_sent);
     }
 
     #[test]
     fn a_bare_unavailable_moves_on_without_repeating_writes() {
         let verdict = judge(&tonic::Status::unavailable("gone"));
         assert!(verdict.status.is(Reason::ServiceUnavailable));
-        assert!(verdict.move_on && !verdict.never_sent);
+        assert!(verdict.fault == Some(Fault::Unreachable) && !verdict.never_sent);
     }
 }

@@ -1,5 +1,7 @@
 //! The streamed verbs: list chunks gathered into one page, and watches.
 
+use std::{sync::Arc, time::Duration};
+
 use api::{
     Status,
     objects::{List, WatchEvent, WatchStream},
@@ -10,7 +12,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::{convert, status};
+use super::{
+    convert,
+    endpoints::{Endpoints, Fault, Route},
+    status,
+};
 
 /// The one watch of a stream.
 const WATCH_ID: u64 = 1;
@@ -45,23 +51,48 @@ pub(super) fn requests(start: wire::WatchStart) -> (Requests, ReceiverStream<wir
     (sender, ReceiverStream::new(receiver))
 }
 
-/// The events of one watch, until it ends or fails.
-pub(super) fn events(requests: Requests, incoming: Streaming<wire::WatchResponse>) -> WatchStream {
-    let batches = futures::stream::unfold(Some((requests, incoming)), |state| async move {
-        let (requests, mut incoming) = state?;
-        match incoming.message().await {
-            Ok(Some(response)) if response.ended => Some((vec![Err(end_status(&response))], None)),
-            Ok(Some(response)) => {
-                let events: Vec<Result<WatchEvent, Status>> =
-                    response.events.into_iter().map(convert::event).collect();
-                let healthy = events.iter().all(Result::is_ok);
-                Some((events, healthy.then_some((requests, incoming))))
+/// A watch that is open at a server.
+pub(super) struct Watch {
+    pub(super) _requests: Requests,
+    pub(super) incoming: Streaming<wire::WatchResponse>,
+    pub(super) endpoints: Arc<Endpoints>,
+    pub(super) route: Route,
+    /// How long it may deliver nothing.
+    pub(super) silence_max: Duration,
+}
+
+impl Watch {
+    /// The events, until the watch ends or fails, or the client leaves its server.
+    pub(super) fn events(self) -> WatchStream {
+        let batches = futures::stream::unfold(Some(self), |watch| async move {
+            let mut watch = watch?;
+            let events: Vec<Result<WatchEvent, Status>> = match watch.message().await.transpose()? {
+                Ok(response) if response.ended => vec![Err(end_status(&response))],
+                Ok(response) => response.events.into_iter().map(convert::event).collect(),
+                Err(status) => vec![Err(status)],
+            };
+            let healthy = events.iter().all(Result::is_ok);
+            Some((events, healthy.then_some(watch)))
+        });
+        batches.flat_map(futures::stream::iter).boxed()
+    }
+
+    async fn message(&mut self) -> Result<Option<wire::WatchResponse>, Status> {
+        let message = tokio::time::timeout(self.silence_max, self.incoming.message());
+        let (status, fault) = match self.route.left.run_until_cancelled(message).await {
+            Some(Ok(Ok(message))) => return Ok(message),
+            Some(Ok(Err(failure))) => {
+                let verdict = status::judge(&failure);
+                (verdict.status, verdict.fault)
             }
-            Ok(None) => None,
-            Err(failure) => Some((vec![Err(status::from_grpc(&failure))], None)),
+            Some(Err(_)) => (Status::unavailable("the watch has fallen silent"), Some(Fault::NotCurrent)),
+            None => (status::moved(), None),
+        };
+        if let Some(fault) = fault {
+            self.endpoints.failed(&self.route, fault);
         }
-    });
-    batches.flat_map(futures::stream::iter).boxed()
+        Err(status)
+    }
 }
 
 fn end_status(response: &wire::WatchResponse) -> Status {

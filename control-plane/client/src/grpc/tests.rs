@@ -1,6 +1,12 @@
 //! The remote verbs against the in-memory ones, with a real gRPC connection between them.
 
-use std::{pin::Pin, sync::Arc};
+use std::{
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use api::objects::Objects as _;
 use futures::{Stream, StreamExt};
@@ -209,4 +215,52 @@ async fn calls_move_on_from_a_dead_server_and_unsent_writes_too() {
     let client = Client::new(Arc::new(remote));
     client.create(&config("a")).await.unwrap();
     assert_eq!(client.list::<ConfigMap>("ns", "").await.unwrap().len(), 1);
+}
+
+/// Passes calls on until it is told that its server is stale. The watches that are open stay open and silent.
+async fn serve_until_stale(objects: &fake::Objects, is_stale: Arc<AtomicBool>) -> Channel {
+    let gate = move |request: Request<()>| {
+        if !is_stale.load(Ordering::SeqCst) {
+            return Ok(request);
+        }
+        let mut refusal = refused(Status::unavailable("stale"));
+        refusal.metadata_mut().insert(status::NOT_READY_KEY, "true".parse().unwrap());
+        Err(refusal)
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = format!("http://{}", listener.local_addr().unwrap());
+    let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
+    let service = ObjectsServer::with_interceptor(Server(objects.clone()), gate);
+    tokio::spawn(tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming));
+    Endpoint::from_shared(address).unwrap().connect_lazy()
+}
+
+#[tokio::test]
+async fn c7_a_write_that_leaves_a_stale_server_takes_the_watches_along() {
+    let (cut_off, current, is_stale) =
+        (fake::Objects::new(), fake::Objects::new(), Arc::<AtomicBool>::default());
+    let channels = vec![
+        serve_until_stale(&cut_off, is_stale.clone()).await,
+        serve_until_stale(&current, Arc::default()).await,
+    ];
+    let client = Client::new(Arc::new(Remote { endpoints: Arc::new(Endpoints::of_channels(channels)) }));
+    let scope = Scope { resource: resource_of::<ConfigMap>(), namespace: String::new() };
+    let mut silent = client.objects().watch(&scope, &WatchOptions::default()).await.unwrap();
+    is_stale.store(true, Ordering::SeqCst);
+    client.create(&config("a")).await.unwrap();
+    let end = tokio::time::timeout(limits::CALL_TIMEOUT, silent.next()).await.unwrap();
+    assert_eq!(end.unwrap().unwrap_err(), status::moved());
+    let mut resumed = client.objects().watch(&scope, &WatchOptions::default()).await.unwrap();
+    assert!(matches!(resumed.next().await, Some(Ok(api::objects::WatchEvent::Added(_)))));
+}
+
+#[tokio::test]
+async fn c7_a_watch_without_its_bookmarks_is_given_up() {
+    let remote = Remote::from_channel(serve_until_stale(&fake::Objects::new(), Arc::default()).await);
+    let scope = Scope { resource: resource_of::<ConfigMap>(), namespace: String::new() };
+    let options = WatchOptions { bookmarks: true, ..WatchOptions::default() };
+    let mut silent = remote.watch(&scope, &options).await.unwrap();
+    tokio::time::pause();
+    let end = tokio::time::timeout(limits::WATCH_SILENCE_MAX * 2, silent.next()).await.unwrap();
+    assert!(end.unwrap().unwrap_err().message.contains("silent"));
 }

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use api::{
     Reason, Status,
     objects::{ListOptions, Objects, Scope, WatchEvent, WatchOptions},
+    status::CauseType,
 };
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ObjectReference;
@@ -51,7 +52,7 @@ impl<K: Cached> Reflector<K> {
                 // This server does not have the resource (yet): there is nothing to wait for.
                 self.informer.shared.synced.send_replace(true);
             }
-            if status.is(Reason::Expired) || status.is(Reason::Gone) {
+            if needs_list(&status) {
                 debug!(%resource, "the watch expired; listing again");
                 position = None;
             }
@@ -169,6 +170,15 @@ impl<K: Cached> Reflector<K> {
         report(&self.recorder, body, &why);
         None
     }
+}
+
+/// Whether a watch cannot resume: its position is compacted, or lies in the future because the cluster was restored from a backup.
+/// A server that is only behind says neither. The list that follows is linearizable, so it never leads back in time (kubernetes#59848).
+fn needs_list(status: &Status) -> bool {
+    let mut causes = status.details.iter().flat_map(|details| &details.causes);
+    status.is(Reason::Expired)
+        || status.is(Reason::Gone)
+        || causes.any(|cause| cause.kind == CauseType::ResourceVersionTooLarge)
 }
 
 /// What names an object. It can be read whatever the rest of the object looks like.

@@ -143,7 +143,8 @@ impl<K: Cached> Store<K> {
         let gone: Vec<ObjectKey> = gone.map(|entry| ObjectKey::of(entry.0.meta())).collect();
         let mut changes: Vec<Change<K>> = gone.iter().filter_map(|key| self.remove(key, revision)).collect();
         changes.extend(objects.into_iter().filter_map(|object| self.put(object)));
-        self.advance(revision);
+        // It is lower than before only after a restore from a backup.
+        self.revision = revision;
         changes
     }
 
