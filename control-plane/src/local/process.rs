@@ -20,14 +20,19 @@ const POLL: Duration = Duration::from_millis(20);
 pub fn running(dir: &Path) -> Option<u32> {
     let pid: u32 = fs::read_to_string(dir.join("pid")).ok()?.trim().parse().ok()?;
     let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let dir = dir.to_str()?.as_bytes();
-    let alive = command.windows(dir.len()).any(|part| part == dir) && !is_zombie(pid);
-    alive.then_some(pid)
+    // Read second, so that it explains a command line that was empty because the process is ending.
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    runs_from(dir.to_str()?, &command, &stat).then_some(pid)
 }
 
-fn is_zombie(pid: u32) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(')').is_some_and(|(_, rest)| rest.trim_start().starts_with('Z'))
+/// Judges by `/proc/PID/cmdline` and `/proc/PID/stat`.
+fn runs_from(dir: &str, command: &[u8], stat: &str) -> bool {
+    const PF_EXITING: u32 = 0x4;
+    const PF_KTHREAD: u32 = 0x20_0000;
+    let flags = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(6)?.parse::<u32>().ok());
+    // `spawn` returns before the kernel has loaded the binary, and until then the command line is empty. On a busy machine that takes a while.
+    let is_ours = command.is_empty() || command.windows(dir.len()).any(|part| part == dir.as_bytes());
+    is_ours && flags.is_some_and(|flags| flags & (PF_EXITING | PF_KTHREAD) == 0)
 }
 
 /// Starts a process that outlives us, with its output in `DIR/log`.
@@ -99,4 +104,24 @@ pub fn log_tail(dir: &Path) -> String {
     let text = String::from_utf8_lossy(&log);
     let lines: Vec<&str> = text.lines().collect();
     lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_that_is_still_being_loaded_runs() {
+        for (what, command, state, flags, runs) in [
+            ("running", "kontiki\0--config\0/d/server-1/config.json", "S", 0x40_0000, true),
+            ("being loaded", "", "D", 0x40_0000, true),
+            ("ending", "", "R", 0x40_0004, false),
+            ("a zombie", "", "Z", 0x40_800c, false),
+            ("a kernel thread", "", "S", 0x20_8040, false),
+            ("somebody else", "sleep", "S", 0x40_0000, false),
+        ] {
+            let stat = format!("7 (a) b) {state} 1 7 7 0 -1 {flags} 0 0");
+            assert_eq!(runs_from("/d/server-1", command.as_bytes(), &stat), runs, "{what}");
+        }
+    }
 }
