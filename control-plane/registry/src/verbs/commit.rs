@@ -218,7 +218,6 @@ impl Write<'_> {
             }
             _ => Side::default(),
         };
-        let side = side.and(fence::side(self.core, self.options.fence.as_ref(), retry).await?);
         let admitted = self.judge(old, mutated).await?;
         let lease = match self.row.strategy.ttl_s(&self.core.options) {
             Some(ttl_s) if !self.options.dry_run => self.core.leases.lease(&self.core.storage, ttl_s).await?,
@@ -229,6 +228,8 @@ impl Write<'_> {
             true => admitted.in_version(|object| self.core.to_be_stored(self.row, object)).await?,
             false => admitted,
         };
+        // After the webhooks: one that is slower than the renewals of the Lease would make every attempt fail.
+        let side = side.and(fence::side(self.core, self.options.fence.as_ref(), retry).await?);
         let resource = self.row.group_resource();
         let charge = Charge {
             resource: &resource,
