@@ -166,6 +166,8 @@ pub struct WatchOptions {
     pub bookmarks: bool,
     /// Send the present objects, then, with `bookmarks`, one that says they are complete.
     pub send_initial_events: bool,
+    /// With `bookmarks`, send one as soon as a watch that resumes has caught up.
+    pub starts_with_bookmark: bool,
 }
 
 /// What happened to an object, as seen through the selectors of a watch.

@@ -141,6 +141,8 @@ async fn open(
         resource_version: start.resource_version,
         bookmarks: start.bookmarks,
         send_initial_events: start.send_initial_events,
+        // A new leader learns by it that its informers are current.
+        starts_with_bookmark: true,
     };
     let (view, scope) = View::of(&what)?;
     let watch = call.gateway.registry.watch(&scope, &options);

@@ -108,7 +108,7 @@ impl Watcher {
             past,
             queue,
             bookmarks,
-            due: None,
+            due: (options.bookmarks && options.starts_with_bookmark && snapshot.is_none()).then_some(revision),
             delivered: revision,
             ended: false,
         }
@@ -135,6 +135,8 @@ impl Watcher {
                 continue;
             }
             if let Some(revision) = self.due.take() {
+                // A client that resumed from an older revision would get the changes since then twice.
+                let revision = revision.max(self.delivered);
                 return Some(Ok(Event { kind: EventKind::Bookmark, object: None, revision }));
             }
             let change = match &mut self.bookmarks {

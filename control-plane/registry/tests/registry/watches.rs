@@ -104,6 +104,24 @@ async fn bookmarks_move_on_although_nothing_matches() {
     assert_eq!((kind, revision), (EventKind::Bookmark, world.kv.revision().0));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_resumed_watch_can_tell_at_once_that_it_has_caught_up() {
+    let world = world().await;
+    let resource_version = world.kv.revision().0.to_string();
+    world.create("configmaps", config_map("a", json!({}))).await.unwrap();
+    let options =
+        WatchOptions { resource_version, bookmarks: true, starts_with_bookmark: true, ..Default::default() };
+    let (mut watch, began) = (world.watch("configmaps", options).await.unwrap(), tokio::time::Instant::now());
+    world.create("configmaps", config_map("b", json!({}))).await.unwrap();
+    tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    assert_eq!(next(&mut watch).await.1, "a");
+    let (_, name, delivered) = next(&mut watch).await;
+    assert_eq!(name, "b");
+    let (kind, _, revision) = next(&mut watch).await;
+    assert_eq!((kind, revision), (EventKind::Bookmark, delivered), "a bookmark never goes back");
+    assert_eq!(began.elapsed().as_secs(), 0);
+}
+
 #[tokio::test]
 async fn a_watch_by_node_hears_of_pods_that_come_to_the_node_and_only_of_those() {
     let world = world().await;
