@@ -13,9 +13,10 @@ use apiserver::Pem;
 use async_recursion::async_recursion as boxed;
 use client::{
     Context, Plugin,
-    election::{self, Elector},
+    election::{self, Elector, Liveness},
     grpc::Remote,
 };
+use futures::{FutureExt as _, TryFutureExt as _};
 use ipnet::Ipv4Net;
 use network::{Cidrs, Family};
 use registry::{Caller, Registry, encryption::Encryption};
@@ -108,8 +109,8 @@ pub struct Options {
     pub scheduler_config: Option<PathBuf>,
     /// Whether this server stands for election as controller manager.
     pub controllers: bool,
-    /// Seconds that others wait for a silent scheduler or controller manager, at least 3. Writes are fenced, so a
-    /// short time risks a needless takeover, never two writers.
+    /// Seconds that others wait for a silent scheduler or controller manager; 10, and at least 3. One whose process has ended is
+    /// replaced at once. Writes are fenced, so a short time risks a needless takeover, never two writers.
     pub leadership_s: u64,
     /// Seconds after which a silent node is not ready.
     pub node_grace_s: u64,
@@ -153,7 +154,7 @@ impl Default for Options {
             scheduler: true,
             scheduler_config: None,
             controllers: true,
-            leadership_s: 3,
+            leadership_s: 10,
             node_grace_s: 40,
             pod_security: registry::pod_security::PodSecurityConfiguration::default(),
             cloud_provider: None,
@@ -331,8 +332,13 @@ impl ControlPlane {
             renew(of, renewed, remote, ending).await;
             ("certificate renewal", Ok(()))
         });
+        let own = if address.ip().is_unspecified() { options.advertise } else { address.ip() };
+        let liveness = Liveness {
+            address: SocketAddr::new(own, address.port()),
+            connect: Arc::new(move |to| connect(to).map_ok(drop).boxed()),
+        };
         if options.scheduler {
-            let context = context(&options, &api, "kube-scheduler", &stop);
+            let context = context(&options, &api, "kube-scheduler", &liveness, &stop);
             let election = scheduler_election(&options.name, options.leadership_s);
             let runtime = plugin_runtime("scheduler")?;
             parts.spawn(async move {
@@ -349,7 +355,7 @@ impl ControlPlane {
             };
             let plugin =
                 controllers::Controllers::new(settings).map_err(|why| Error::Options(why.to_string()))?;
-            let context = context(&options, &api, "kube-controller-manager", &stop);
+            let context = context(&options, &api, "kube-controller-manager", &liveness, &stop);
             let runtime = plugin_runtime("controllers")?;
             parts.spawn(async move {
                 runtime.run(plugin.run(context)).await;
@@ -454,11 +460,23 @@ async fn bootstrap(registry: &Registry, dns_address: IpAddr) {
     }
 }
 
-/// What a plugin of this process is given: an in-memory channel with an identity of its own.
-fn context(options: &Options, api: &apiserver::Handle, name: &str, stop: &CancellationToken) -> Context {
+/// What a plugin of this process is given: an in-memory channel with an identity of its own. Its election has another, and runs on
+/// the threads of the server.
+fn context(
+    options: &Options,
+    api: &apiserver::Handle,
+    name: &str,
+    liveness: &Liveness,
+    stop: &CancellationToken,
+) -> Context {
     let caller = Caller { user: format!("system:{name}"), ..Caller::default() };
-    let objects = Arc::new(Remote::from_channel(api.local_channel(caller)));
-    Context::new(objects, &options.name, stop.clone())
+    let channel = || Arc::new(Remote::from_channel(api.local_channel(caller.clone())));
+    let election = election::Resources {
+        objects: Some(channel()),
+        runtime: Some(tokio::runtime::Handle::current()),
+        liveness: Some(liveness.clone()),
+    };
+    Context { election, ..Context::new(channel(), &options.name, stop.clone()) }
 }
 
 /// Runs the scheduler while this server leads.
@@ -467,23 +485,22 @@ pub(crate) async fn lead_scheduler(
     scheduling: scheduler::Options,
     context: Context,
 ) {
-    let (objects, stop) = (Arc::clone(&context.objects), context.shutdown.clone());
-    let term = |fence, term| {
-        let context = context.for_term(fence, term);
-        let plugin = scheduler::Scheduling::new(scheduling.clone());
-        async move { plugin.run(context).await }
-    };
-    Elector::new(objects, options).run_while_leading(stop, term).await;
+    Elector::new(context, options)
+        .run(move |term| scheduler::Scheduling::new(scheduling.clone()).run(term))
+        .await;
 }
 
 pub(crate) fn scheduler_election(identity: &str, leadership_s: u64) -> election::Options {
-    let lease = Duration::from_secs(leadership_s);
     election::Options {
-        lease,
-        renew: lease * 2 / 3,
-        retry: lease / 3,
+        lease: Duration::from_secs(leadership_s),
+        retry: Duration::from_secs(renewal_s(leadership_s)),
         ..election::Options::new("kube-system", "kube-scheduler", identity)
     }
+}
+
+/// Seconds between two renewals of a leader.
+fn renewal_s(leadership_s: u64) -> u64 {
+    (leadership_s / 5).max(1)
 }
 
 /// Renews what the server shows, as long as it runs. The member of the store reads its files by itself.
@@ -638,8 +655,7 @@ pub(crate) fn controller_options(
         node_grace_seconds: node_grace_s,
         root_ca: ca,
         lease_seconds: leadership_s,
-        renew_seconds: leadership_s * 2 / 3,
-        retry_seconds: leadership_s / 3,
+        retry_seconds: renewal_s(leadership_s),
         ..controllers::Options::default()
     }
 }

@@ -14,7 +14,7 @@ pub(crate) type Connect = fn(SocketAddr) -> BoxFuture<'static, io::Result<Box<dy
 pub struct Host {
     /// Database, disk and outgoing connections of the store. Its members use no TLS: securing the network is up to the host.
     pub store: store::Seams,
-    /// Connects to another API server, to learn whether it is alive.
+    /// Connects to another API server, to learn whether it is alive. `ConnectionRefused` means that it has ended.
     pub connect: Connect,
 }
 

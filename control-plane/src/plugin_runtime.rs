@@ -3,7 +3,7 @@
 
 use tokio::runtime::{Builder, Runtime};
 
-/// Threads of one plugin, so that a few long plans leave one to renew the lease.
+/// Threads of one plugin, so that a few long plans leave one for its informers.
 const THREADS: usize = 4;
 
 /// Stops its tasks when dropped. A plain runtime would wait for them, which is not allowed inside of another.

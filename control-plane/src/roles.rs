@@ -41,7 +41,8 @@ pub struct Options {
 pub struct Shared {
     /// Addresses of pods.
     pub cluster_cidr: Cidrs,
-    /// Seconds that others wait for a silent leader, at least 3.
+    /// Seconds that others wait for a silent leader; 3, which is the least. These processes listen nowhere, so only their silence
+    /// tells that they have ended.
     pub leadership_s: u64,
     /// Seconds after which a silent node is not ready.
     pub node_grace_s: u64,
@@ -50,11 +51,7 @@ pub struct Shared {
 impl Default for Shared {
     fn default() -> Self {
         let defaults = control_plane::Options::default();
-        Self {
-            cluster_cidr: defaults.cluster_cidr,
-            leadership_s: defaults.leadership_s,
-            node_grace_s: defaults.node_grace_s,
-        }
+        Self { cluster_cidr: defaults.cluster_cidr, leadership_s: 3, node_grace_s: defaults.node_grace_s }
     }
 }
 
@@ -75,8 +72,10 @@ impl Options {
         if self.name.is_empty() || self.servers.is_empty() {
             return Err(bad(&"name and servers must be set"));
         }
-        let remote = Remote::connect(&self.servers, &tls).map_err(|why| bad(&why))?;
-        Ok(Context::new(Arc::new(remote), &self.name, stop.clone()))
+        let connect = || Remote::connect(&self.servers, &tls).map(Arc::new).map_err(|why| bad(&why));
+        let mut context = Context::new(connect()?, &self.name, stop.clone());
+        context.election.objects = Some(connect()?);
+        Ok(context)
     }
 }
 

@@ -46,6 +46,19 @@ pub const QUEUE_BACKLOG_MIN: usize = 100;
 pub const QUEUE_BACKLOG_TURN: u64 = 4;
 /// How long workers may finish what they do after shutdown or loss of leadership.
 pub const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// First and longest wait of a candidate that could not read or write its Lease. Short, because the store often elects a new leader
+/// at just that time, and a killed leader must be replaced within 2 s.
+pub const CAMPAIGN_RETRY_FIRST: Duration = Duration::from_millis(50);
+/// See [`CAMPAIGN_RETRY_FIRST`].
+pub const CAMPAIGN_RETRY_MAX: Duration = Duration::from_millis(250);
+/// Least time for one attempt to win or renew a Lease: longer than an election of the store.
+pub const CAMPAIGN_CALL_TIMEOUT_MIN: Duration = Duration::from_secs(3);
+/// How long a leader that shuts down tries to release its Lease.
+pub const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time between two connections by which a standby checks that the leader's process runs.
+pub const LIVENESS_INTERVAL: Duration = Duration::from_millis(250);
+/// Time for one such connection. Running out of it proves nothing.
+pub const LIVENESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Events waiting to be written; beyond it they are dropped and counted: they must never slow a control loop.
 pub const EVENTS_PENDING_MAX: usize = 1_000;
 /// Event series remembered for counting, as client-go.

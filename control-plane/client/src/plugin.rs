@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
-use api::objects::{Fence, Objects};
+use api::{
+    known_bugs::{self, Bug},
+    objects::{Fence, Objects},
+};
 use async_trait::async_trait;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Client, Informers};
+use crate::{Client, Informers, election};
 
 /// A consumer of the API that runs until it is told to stop.
 #[async_trait]
@@ -31,25 +34,25 @@ pub struct Context {
     pub fence: Option<Fence>,
     /// Who this process is: unique and stable while it runs, such as the host name.
     pub identity: String,
+    /// What the process offers to the plugin's election.
+    pub election: election::Resources,
 }
 
 impl Context {
     /// With informers of its own and no leadership.
     pub fn new(objects: Arc<dyn Objects>, identity: &str, shutdown: CancellationToken) -> Self {
         let informers = Informers::new(objects.clone(), shutdown.clone());
-        Self { objects, informers, shutdown, fence: None, identity: identity.to_owned() }
+        let election = election::Resources::default();
+        Self { objects, informers, shutdown, fence: None, identity: identity.to_owned(), election }
     }
 
-    /// The same for one term of leadership: fenced, with informers that end with the term.
-    pub fn for_term(&self, fence: Fence, term: CancellationToken) -> Self {
-        let informers = Informers::new(self.objects.clone(), term.clone());
-        Self {
-            objects: self.objects.clone(),
-            informers,
-            shutdown: term,
-            fence: Some(fence),
-            identity: self.identity.clone(),
-        }
+    /// The same for one term of leadership, which was won at `revision`.
+    pub(crate) fn for_term(&self, fence: Fence, revision: u64, term: CancellationToken) -> Self {
+        let informers = match known_bugs::is_on(Bug::K2) {
+            true => Informers::new(self.objects.clone(), term.clone()),
+            false => self.informers.for_term(revision, term.clone()),
+        };
+        Self { informers, shutdown: term, fence: Some(fence), ..self.clone() }
     }
 
     /// Typed access under this context's fence.

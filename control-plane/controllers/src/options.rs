@@ -59,8 +59,6 @@ pub struct Options {
     pub lease_namespace: String,
     /// Seconds that others wait for a leader that has gone silent. Default 15, as upstream.
     pub lease_seconds: u64,
-    /// Seconds a leader tries to renew before it gives up; less than `leaseSeconds`. Default 10, as upstream.
-    pub renew_seconds: u64,
     /// Seconds between tries to lead or renew. Default 2, as upstream.
     pub retry_seconds: u64,
 }
@@ -86,7 +84,6 @@ impl Default for Options {
             signing_key: Secret::default(),
             lease_namespace: "kube-system".to_owned(),
             lease_seconds: 15,
-            renew_seconds: 10,
             retry_seconds: 2,
         }
     }
@@ -108,8 +105,8 @@ pub enum OptionsError {
     /// A node has one part of each family at most.
     #[error("clusterCidrs must be one range, or one of each address family")]
     Families,
-    /// The leader must give up before others take over.
-    #[error("retrySeconds < renewSeconds < leaseSeconds must hold")]
+    /// The leader must renew before others take over.
+    #[error("retrySeconds must be at most half of leaseSeconds")]
     Lease,
     /// The authority must be able to sign.
     #[error("signingKey does not go with rootCa")]
@@ -146,7 +143,7 @@ impl Options {
                 return Err(OptionsError::NodePrefix { prefix, cluster, max });
             }
         }
-        if self.retry_seconds >= self.renew_seconds || self.renew_seconds >= self.lease_seconds {
+        if self.retry_seconds > self.lease_seconds / 2 {
             return Err(OptionsError::Lease);
         }
         self.authority()?;
@@ -172,7 +169,7 @@ mod tests {
     fn settings_that_cannot_work_are_refused() {
         assert!(Options::default().validate().is_ok());
         assert!(Options { node_cidr_prefix: 8, ..Options::default() }.validate().is_err());
-        assert!(Options { renew_seconds: 15, ..Options::default() }.validate().is_err());
+        assert!(Options { retry_seconds: 15, ..Options::default() }.validate().is_err());
         assert!(Options { workers: 0, ..Options::default() }.validate().is_err());
     }
 }

@@ -29,7 +29,6 @@ impl Controllers {
     fn election(&self, identity: &str) -> election::Options {
         election::Options {
             lease: Duration::from_secs(self.options.lease_seconds),
-            renew: Duration::from_secs(self.options.renew_seconds),
             retry: Duration::from_secs(self.options.retry_seconds),
             ..election::Options::new(&self.options.lease_namespace, NAME, identity)
         }
@@ -43,10 +42,8 @@ impl Plugin for Controllers {
     }
 
     async fn run(self, context: Context) {
-        let elector = Elector::new(context.objects.clone(), self.election(&context.identity));
-        let (options, shutdown) = (self.options.clone(), context.shutdown.clone());
-        let lead = move |fence, term| lead(options.clone(), context.for_term(fence, term));
-        elector.run_while_leading(shutdown, lead).await;
+        let election = self.election(&context.identity);
+        Elector::new(context, election).run(move |term| lead(self.options.clone(), term)).await;
     }
 }
 
@@ -64,7 +61,6 @@ pub(crate) async fn lead(options: Arc<Options>, context: Context) {
     context.shutdown.cancelled().await;
     tasks.close();
     tasks.wait().await;
-    context.informers.stopped().await;
 }
 
 fn start(env: &Environment) {

@@ -29,7 +29,8 @@ pub fn running(dir: &Path) -> Option<u32> {
 fn runs_from(dir: &str, command: &[u8], stat: &str) -> bool {
     const PF_EXITING: u32 = 0x4;
     const PF_KTHREAD: u32 = 0x20_0000;
-    let flags = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(6)?.parse::<u32>().ok());
+    let flags =
+        stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(6)?.parse::<u32>().ok());
     // `spawn` returns before the kernel has loaded the binary, and until then the command line is empty. On a busy machine that takes a while.
     let is_ours = command.is_empty() || command.windows(dir.len()).any(|part| part == dir.as_bytes());
     is_ours && flags.is_some_and(|flags| flags & (PF_EXITING | PF_KTHREAD) == 0)

@@ -1,22 +1,39 @@
 //! Leadership on a `coordination.k8s.io/v1` Lease, with a fence for every write of the leader.
 //!
-//! Knows the Lease; must not know what leaders do. Time is measured on the own monotonic clock since the Lease
-//! was last seen to change, so clocks of servers need not agree. Each term increments `leaseTransitions`, also
-//! when the holder follows itself, so a fence (holder, transitions) names exactly one term (invariant C4): a
-//! paused ex-leader's writes are refused whatever its clock says.
+//! Knows the Lease; must not know what leaders do. Each term increments `leaseTransitions`, also when the holder follows itself, so
+//! a fence (holder, transitions) names exactly one term (invariant C4): a former leader's writes are refused whatever its clock says.
+//!
+//! Slow is not dead. Because its writes are fenced, a leader keeps its term until it reads that the Lease is no longer its own; so
+//! a candidate without rivals never loses one. A standby takes over
+//!
+//! - at once, when the holder has released the Lease or its process has ended (see [`Liveness`]);
+//! - when the Lease has not changed for its duration. Only time in which the standby could read the Lease counts, on its own clock.
+//!
+//! Informers outlive terms and are warm on standbys. Everything else that a leader builds is dropped when its term ends.
+
+mod liveness;
+#[cfg(test)]
+mod tests;
 
 use std::{future::Future, sync::Arc, time::Duration};
 
-use api::objects::{Fence, Objects};
+use api::{
+    known_bugs::{self, Bug},
+    objects::{Fence, Objects},
+};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Fuse, FusedFuture},
+};
 use k8s_openapi::{
     api::coordination::v1::{Lease, LeaseSpec},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
+use tokio::{runtime::Handle, task::JoinSet, time::Instant};
 use tracing::{debug, info, warn};
 
-use crate::{Client, Error, clock, error::chain, limits, refs};
+pub use self::liveness::{Connect, Liveness};
+use crate::{Client, Context, Error, backoff::Backoff, clock, error::chain, limits, refs};
 
 /// Which Lease, who we are, and how patient everybody is.
 #[derive(Clone, Debug)]
@@ -27,11 +44,9 @@ pub struct Options {
     pub name: String,
     /// Who we are; must be unique among candidates that live at the same time.
     pub identity: String,
-    /// How long others wait after the last renewal they saw. Default 15 s.
+    /// How long others wait for us when we lead and are silent. Default 15 s.
     pub lease: Duration,
-    /// How long the leader tries to renew before it gives up; less than `lease`. Default 10 s.
-    pub renew: Duration,
-    /// Time between tries. Default 2 s.
+    /// Time between two renewals, and between two reads of a standby. Default 2 s.
     pub retry: Duration,
 }
 
@@ -43,204 +58,42 @@ impl Options {
             name: name.to_owned(),
             identity: format!("{identity}_{}", uuid::Uuid::new_v4()),
             lease: Duration::from_secs(15),
-            renew: Duration::from_secs(10),
             retry: Duration::from_secs(2),
         }
     }
 }
 
-/// A candidate for leadership.
-pub struct Elector {
-    options: Options,
-    client: Client,
-    /// The Lease as last read, and when it was last seen to change.
-    observed: Option<(Lease, Instant)>,
+/// What a process can offer to the elections of its plugins. All of it is optional.
+#[derive(Clone, Default)]
+pub struct Resources {
+    /// A connection for the Lease alone, so that renewals do not queue behind the plugin's lists and writes.
+    pub objects: Option<Arc<dyn Objects>>,
+    /// Where renewals run, so that they do not wait for one of the plugin's threads.
+    pub runtime: Option<Handle>,
+    /// Without it, a process that was killed is replaced only when its Lease has expired.
+    pub liveness: Option<Liveness>,
 }
 
-impl Elector {
-    /// A candidate.
-    pub fn new(objects: Arc<dyn Objects>, options: Options) -> Self {
-        Self { client: Client::new(objects), options, observed: None }
-    }
+/// A candidate for leadership.
+pub struct Elector {
+    context: Context,
+    lock: Lock,
+    /// The Lease as last read while somebody else held it.
+    observed: Option<Observed>,
+    /// Completes when the process of that holder has ended.
+    holder_ended: Fuse<BoxFuture<'static, ()>>,
+    /// The highest count of terms seen. It keeps fences unique when the Lease is deleted.
+    transitions: i32,
+    /// Whether no holder has been seen yet, ourselves included.
+    is_new: bool,
+}
 
-    /// Campaigns, and runs `lead` once per term with the term's fence, until shutdown. The token `lead` is
-    /// given ends when leadership is lost or shutdown begins; `lead` then has
-    /// [`limits::STEP_DOWN_TIMEOUT`] to return. If `lead` returns on its own, leadership is released and this
-    /// returns too. At shutdown the Lease is released, so that another candidate need not wait.
-    pub async fn run_while_leading<F, Fut>(mut self, shutdown: CancellationToken, mut lead: F)
-    where
-        F: FnMut(Fence, CancellationToken) -> Fut,
-        Fut: Future<Output = ()>,
-    {
-        while let Some(fence) = shutdown.run_until_cancelled(self.campaign()).await {
-            info!(
-                lease = self.options.name,
-                identity = self.options.identity,
-                term = fence.transitions,
-                "leading"
-            );
-            let term = shutdown.child_token();
-            let work = lead(fence.clone(), term.clone());
-            tokio::pin!(work);
-            let ended = tokio::select! {
-                () = &mut work => Ended::Finished,
-                () = self.hold(&fence) => Ended::Lost,
-                () = shutdown.cancelled() => Ended::Shutdown,
-            };
-            term.cancel();
-            if ended != Ended::Finished
-                && tokio::time::timeout(limits::STEP_DOWN_TIMEOUT, work).await.is_err()
-            {
-                warn!(lease = self.options.name, "the leader's work did not end in time and was stopped");
-            }
-            if ended == Ended::Lost {
-                warn!(lease = self.options.name, term = fence.transitions, "leadership lost");
-                continue;
-            }
-            self.release(&fence).await;
-            return;
-        }
-    }
-
-    /// Tries until leadership is won.
-    async fn campaign(&mut self) -> Fence {
-        loop {
-            match self.try_acquire().await {
-                Ok(Some(fence)) => return fence,
-                Ok(None) => {}
-                Err(error) if error.is_conflict() || error.is_already_exists() => {}
-                Err(error) => debug!(lease = self.options.name, error = chain(&error), "cannot campaign"),
-            }
-            tokio::time::sleep(self.options.retry.mul_f64(1.0 + rand::random_range(0.0..0.2))).await;
-        }
-    }
-
-    async fn try_acquire(&mut self) -> Result<Option<Fence>, Error> {
-        let (namespace, name) = (&self.options.namespace, &self.options.name);
-        let Some(mut lease) = self.client.find::<Lease>(namespace, name).await? else {
-            let metadata = ObjectMeta {
-                namespace: Some(namespace.clone()),
-                name: Some(name.clone()),
-                ..ObjectMeta::default()
-            };
-            let lease = Lease { metadata, spec: Some(self.spec(1)) };
-            let created = self.client.create(&lease).await?;
-            return Ok(Some(self.won(created)));
-        };
-        if !self.is_free(&lease) {
-            return Ok(None);
-        }
-        let transitions = lease.spec.as_ref().and_then(|s| s.lease_transitions).unwrap_or(0);
-        lease.spec = Some(self.spec(transitions.wrapping_add(1)));
-        let updated = self.client.update(&lease).await?;
-        Ok(Some(self.won(updated)))
-    }
-
-    /// Whether nobody holds the Lease, as far as we have seen for long enough.
-    fn is_free(&mut self, lease: &Lease) -> bool {
-        let now = Instant::now();
-        let same = |seen: &Lease| refs::revision(&seen.metadata) == refs::revision(&lease.metadata);
-        let since = match &self.observed {
-            Some((seen, since)) if same(seen) => *since,
-            _ => {
-                self.observed = Some((lease.clone(), now));
-                now
-            }
-        };
-        let spec = lease.spec.as_ref();
-        let holder = spec.and_then(|s| s.holder_identity.as_deref()).unwrap_or("");
-        let seconds = spec.and_then(|s| s.lease_duration_seconds).and_then(|s| u64::try_from(s).ok());
-        let patience = seconds.map_or(self.options.lease, Duration::from_secs);
-        holder.is_empty() || holder == self.options.identity || now.duration_since(since) >= patience
-    }
-
-    fn spec(&self, transitions: i32) -> LeaseSpec {
-        let now = clock::micro_time();
-        LeaseSpec {
-            holder_identity: Some(self.options.identity.clone()),
-            lease_duration_seconds: Some(
-                i32::try_from(self.options.lease.as_secs().max(1)).unwrap_or(i32::MAX),
-            ),
-            acquire_time: Some(now.clone()),
-            renew_time: Some(now),
-            lease_transitions: Some(transitions),
-            ..LeaseSpec::default()
-        }
-    }
-
-    fn won(&mut self, lease: Lease) -> Fence {
-        let transitions = lease.spec.as_ref().and_then(|s| s.lease_transitions).unwrap_or(0);
-        self.observed = Some((lease, Instant::now()));
-        Fence {
-            namespace: self.options.namespace.clone(),
-            name: self.options.name.clone(),
-            holder: self.options.identity.clone(),
-            transitions: i64::from(transitions),
-        }
-    }
-
-    /// Renews until that has failed for too long or somebody else leads.
-    async fn hold(&mut self, fence: &Fence) {
-        let mut renewed = Instant::now();
-        loop {
-            tokio::time::sleep(self.options.retry).await;
-            let deadline = renewed + self.options.renew;
-            let began = Instant::now();
-            match tokio::time::timeout_at(deadline, self.renew(fence)).await {
-                Ok(Ok(true)) => renewed = began,
-                Ok(Ok(false)) => return,
-                Ok(Err(error)) => debug!(lease = self.options.name, error = chain(&error), "cannot renew"),
-                Err(_) => return,
-            }
-            if renewed.elapsed() >= self.options.renew {
-                return;
-            }
-        }
-    }
-
-    /// Writes a new renew time; `false` if the Lease is no longer ours.
-    async fn renew(&mut self, fence: &Fence) -> Result<bool, Error> {
-        let Some((mut lease, _)) = self.observed.clone() else { return Ok(false) };
-        if let Some(spec) = &mut lease.spec {
-            spec.renew_time = Some(clock::micro_time());
-        }
-        match self.client.update(&lease).await {
-            Ok(lease) => {
-                self.observed = Some((lease, Instant::now()));
-                Ok(true)
-            }
-            // Perhaps an earlier renewal was written although its answer was lost: look.
-            Err(error) if error.is_conflict() || error.is_not_found() => {
-                match self.client.find::<Lease>(&fence.namespace, &fence.name).await? {
-                    Some(lease) if is_term(&lease, fence) => {
-                        self.observed = Some((lease, Instant::now()));
-                        Ok(true)
-                    }
-                    _ => Ok(false),
-                }
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    async fn release(&mut self, fence: &Fence) {
-        let Some((mut lease, _)) = self.observed.take() else { return };
-        if !is_term(&lease, fence) {
-            return;
-        }
-        if let Some(spec) = &mut lease.spec {
-            spec.holder_identity = Some(String::new());
-            spec.lease_duration_seconds = Some(1);
-            spec.renew_time = Some(clock::micro_time());
-        }
-        match tokio::time::timeout(self.options.retry, self.client.update(&lease)).await {
-            Ok(Ok(_)) => info!(lease = self.options.name, "leadership released"),
-            Ok(Err(error)) => {
-                debug!(lease = self.options.name, error = chain(&error), "cannot release the lease")
-            }
-            Err(_) => debug!(lease = self.options.name, "releasing the lease took too long"),
-        }
-    }
+struct Observed {
+    holder: String,
+    revision: u64,
+    read_at: Instant,
+    /// For how long the Lease was seen not to change.
+    silence: Duration,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -250,76 +103,240 @@ enum Ended {
     Shutdown,
 }
 
+impl Elector {
+    /// A candidate for the plugin that has this context.
+    pub fn new(context: Context, options: Options) -> Self {
+        let objects = context.election.objects.clone().unwrap_or_else(|| context.objects.clone());
+        let lock = Lock { client: Client::new(objects), options };
+        Self { context, lock, observed: None, holder_ended: Fuse::terminated(), transitions: 0, is_new: true }
+    }
+
+    /// Campaigns, and runs `lead` once per term until shutdown. Its context is fenced, and its `shutdown` ends with the term; `lead`
+    /// then has [`limits::STEP_DOWN_TIMEOUT`] to return. If `lead` returns on its own, the Lease is released and this returns too. It
+    /// is also released at shutdown, so that another candidate need not wait.
+    ///
+    /// A candidate that begins as a standby calls `lead` once for a term that is already over, and can write nothing. The informers
+    /// that `lead` asks for then are warm when a real term begins.
+    pub async fn run<F, Fut>(mut self, mut lead: F)
+    where
+        F: FnMut(Context) -> Fut,
+        Fut: Future<Output = ()>,
+    {
+        let shutdown = self.context.shutdown.clone();
+        while let Some(won) = shutdown.run_until_cancelled(self.campaign()).await {
+            let term = shutdown.child_token();
+            let Some(lease) = won else {
+                term.cancel();
+                lead(self.context.for_term(self.lock.fence(-1), 0, term)).await;
+                continue;
+            };
+            let (name, fence) = (&self.lock.options.name, self.lock.fence(transitions(&lease)));
+            info!(lease = name, identity = fence.holder, term = fence.transitions, "leading");
+            let context = self.context.for_term(fence.clone(), refs::revision(&lease.metadata), term.clone());
+            let mut renewals = JoinSet::new();
+            let runtime = self.context.election.runtime.clone().unwrap_or_else(Handle::current);
+            renewals.spawn_on(self.lock.clone().hold(lease, fence.clone()).boxed(), &runtime);
+            let mut work = Box::pin(lead(context));
+            let ended = tokio::select! {
+                biased;
+                () = shutdown.cancelled() => Ended::Shutdown,
+                _ = renewals.join_next() => Ended::Lost,
+                () = &mut work => Ended::Finished,
+            };
+            term.cancel();
+            if ended != Ended::Finished
+                && tokio::time::timeout(limits::STEP_DOWN_TIMEOUT, work).await.is_err()
+            {
+                warn!(lease = name, "the leader's work did not end in time and was stopped");
+            }
+            renewals.shutdown().await;
+            self.context.informers.drop_ended_handlers();
+            if ended != Ended::Lost {
+                return self.lock.release(&fence).boxed().await;
+            }
+            warn!(lease = name, term = fence.transitions, "leadership lost");
+        }
+    }
+
+    /// Tries until the Lease is won. Answers `None` once, if it is somebody else's at the first look.
+    fn campaign(&mut self) -> BoxFuture<'_, Option<Lease>> {
+        Box::pin(async move {
+            let (retry, mut failures) = (self.lock.options.retry, 0u32);
+            loop {
+                let was_new = self.is_new;
+                let pause = match tokio::time::timeout(self.lock.call_timeout(), self.try_acquire()).await {
+                    Ok(Ok(Some(lease))) => {
+                        (self.observed, self.holder_ended) = (None, Fuse::terminated());
+                        (self.transitions, self.is_new) = (transitions(&lease), false);
+                        return Some(lease);
+                    }
+                    Ok(Ok(None)) if was_new => return None,
+                    Ok(Ok(None)) => {
+                        failures = 0;
+                        retry.mul_f64(rand::random_range(0.8..1.0))
+                    }
+                    failed => {
+                        if let Ok(Err(error)) = failed {
+                            debug!(lease = self.lock.options.name, error = chain(&error), "cannot campaign");
+                        }
+                        // While the Lease cannot be read, its holder may not be able to renew it either.
+                        self.observed.iter_mut().for_each(|observed| observed.silence = Duration::ZERO);
+                        failures = failures.saturating_add(1);
+                        CAMPAIGN_BACKOFF.jittered(failures)
+                    }
+                };
+                let is_watched = !self.holder_ended.is_terminated();
+                tokio::select! {
+                    biased;
+                    () = &mut self.holder_ended, if is_watched => {}
+                    () = tokio::time::sleep(pause) => {}
+                }
+            }
+        })
+    }
+
+    async fn try_acquire(&mut self) -> Result<Option<Lease>, Error> {
+        let found = self.lock.read().await?;
+        if found.as_ref().is_some_and(|lease| !self.is_free(lease)) {
+            return Ok(None);
+        }
+        let Options { namespace, name, identity, lease: duration, .. } = &self.lock.options;
+        let exists = found.is_some();
+        let mut lease = found.unwrap_or_else(|| {
+            let (namespace, name) = (Some(namespace.clone()), Some(name.clone()));
+            Lease { metadata: ObjectMeta { namespace, name, ..ObjectMeta::default() }, spec: None }
+        });
+        let now = clock::micro_time();
+        lease.spec = Some(LeaseSpec {
+            holder_identity: Some(identity.clone()),
+            lease_duration_seconds: Some(i32::try_from(duration.as_secs().max(1)).unwrap_or(i32::MAX)),
+            acquire_time: Some(now.clone()),
+            renew_time: Some(now),
+            lease_transitions: Some(self.transitions.max(transitions(&lease)).checked_add(1).unwrap_or(0)),
+            ..LeaseSpec::default()
+        });
+        if let Some(liveness) = &self.context.election.liveness {
+            liveness.publish(&mut lease, identity);
+        }
+        let client = &self.lock.client;
+        if exists { client.update(&lease).await } else { client.create(&lease).await }.map(Some)
+    }
+
+    /// Takes note of the Lease, and says whether it may be taken.
+    fn is_free(&mut self, lease: &Lease) -> bool {
+        let (options, spec) = (&self.lock.options, lease.spec.as_ref());
+        let holder = spec.and_then(|spec| spec.holder_identity.as_deref()).unwrap_or("");
+        self.transitions = self.transitions.max(transitions(lease));
+        if holder.is_empty() || holder == options.identity {
+            return true;
+        }
+        let (revision, read_at) = (refs::revision(&lease.metadata), Instant::now());
+        let mut silence = Duration::ZERO;
+        match self.observed.as_ref().filter(|observed| observed.holder == holder) {
+            // If the reads were further apart than planned, we or the API stood still, which says nothing about the holder.
+            Some(observed) if observed.revision == revision => {
+                silence = observed.silence + read_at.duration_since(observed.read_at).min(options.retry);
+            }
+            Some(_) => {}
+            None => {
+                let liveness = self.context.election.liveness.as_ref();
+                let ended = liveness.and_then(|liveness| liveness.ended(lease, holder, self.is_new));
+                self.holder_ended = ended.unwrap_or_else(|| futures::future::pending().boxed()).fuse();
+            }
+        }
+        self.observed = Some(Observed { holder: holder.to_owned(), revision, read_at, silence });
+        self.is_new = false;
+        let _ = (&mut self.holder_ended).now_or_never();
+        let seconds = spec.and_then(|spec| u64::try_from(spec.lease_duration_seconds?).ok());
+        self.holder_ended.is_terminated() || silence >= seconds.map_or(options.lease, Duration::from_secs)
+    }
+}
+
+const CAMPAIGN_BACKOFF: Backoff =
+    Backoff { first: limits::CAMPAIGN_RETRY_FIRST, max: limits::CAMPAIGN_RETRY_MAX };
+
+/// Access to the Lease.
+#[derive(Clone)]
+struct Lock {
+    client: Client,
+    options: Options,
+}
+
+impl Lock {
+    fn fence(&self, transitions: i32) -> Fence {
+        let Options { namespace, name, identity, .. } = self.options.clone();
+        Fence { namespace, name, holder: identity, transitions: i64::from(transitions) }
+    }
+
+    /// A call that hangs is given up in time for another one before the Lease expires.
+    fn call_timeout(&self) -> Duration {
+        (self.options.lease / 2).max(limits::CAMPAIGN_CALL_TIMEOUT_MIN)
+    }
+
+    async fn read(&self) -> Result<Option<Lease>, Error> {
+        self.client.find(&self.options.namespace, &self.options.name).await
+    }
+
+    /// Renews until the Lease is known to be no longer ours.
+    async fn hold(self, mut lease: Lease, fence: Fence) {
+        let (mut renewed, mut pause) = (Instant::now(), self.options.retry);
+        loop {
+            tokio::time::sleep(pause).await;
+            if known_bugs::is_on(Bug::K1) && renewed.elapsed() > self.options.retry + Duration::from_secs(1) {
+                return;
+            }
+            pause = self.options.retry / 2;
+            match tokio::time::timeout(self.call_timeout(), self.renew(&lease, &fence)).await {
+                Ok(Ok(Some(newer))) => (lease, renewed, pause) = (newer, Instant::now(), self.options.retry),
+                Ok(Ok(None)) => return,
+                Ok(Err(error)) => debug!(lease = fence.name, error = chain(&error), "cannot renew"),
+                Err(_) => debug!(lease = fence.name, "a renewal took too long"),
+            }
+        }
+    }
+
+    /// Writes a new renew time; `None` if the Lease is no longer ours.
+    async fn renew(&self, lease: &Lease, fence: &Fence) -> Result<Option<Lease>, Error> {
+        let write = |mut lease: Lease| async move {
+            lease.spec.get_or_insert_default().renew_time = Some(clock::micro_time());
+            self.client.update(&lease).await.map(Some)
+        };
+        match write(lease.clone()).await {
+            // Perhaps an earlier renewal was written although its answer was lost.
+            Err(error) if error.is_conflict() || error.is_not_found() => match self.read().await? {
+                Some(lease) if is_term(&lease, fence) => write(lease).await,
+                _ => Ok(None),
+            },
+            written => written,
+        }
+    }
+
+    async fn release(&self, fence: &Fence) {
+        let release = async {
+            let Some(mut lease) = self.read().await?.filter(|lease| is_term(lease, fence)) else {
+                return Ok(());
+            };
+            let spec = lease.spec.get_or_insert_default();
+            spec.holder_identity = Some(String::new());
+            spec.lease_duration_seconds = Some(1);
+            spec.renew_time = Some(clock::micro_time());
+            self.client.update(&lease).await.map(drop)
+        };
+        match tokio::time::timeout(limits::RELEASE_TIMEOUT, release).await {
+            Ok(Ok(())) => info!(lease = fence.name, "leadership released"),
+            Ok(Err(error)) => debug!(lease = fence.name, error = chain(&error), "cannot release the lease"),
+            Err(_) => debug!(lease = fence.name, "releasing the lease took too long"),
+        }
+    }
+}
+
+fn transitions(lease: &Lease) -> i32 {
+    lease.spec.as_ref().and_then(|spec| spec.lease_transitions).unwrap_or(0)
+}
+
 fn is_term(lease: &Lease, fence: &Fence) -> bool {
     lease.spec.as_ref().is_some_and(|spec| {
         spec.holder_identity.as_deref() == Some(&fence.holder)
             && spec.lease_transitions.map(i64::from) == Some(fence.transitions)
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use k8s_openapi::api::core::v1::ConfigMap;
-    use tokio::sync::mpsc;
-
-    use super::*;
-    use crate::fake;
-
-    type Terms = mpsc::UnboundedReceiver<(String, Fence)>;
-
-    fn candidate(
-        objects: &fake::Objects,
-        identity: &str,
-        sender: &mpsc::UnboundedSender<(String, Fence)>,
-    ) -> CancellationToken {
-        let shutdown = CancellationToken::new();
-        let options = Options::new("kube-system", "x", identity);
-        let elector = Elector::new(Arc::new(objects.clone()), options);
-        let (identity, sender) = (identity.to_owned(), sender.clone());
-        tokio::spawn(elector.run_while_leading(shutdown.clone(), move |fence, term| {
-            sender.send((identity.clone(), fence)).unwrap();
-            async move { term.cancelled().await }
-        }));
-        shutdown
-    }
-
-    fn channel() -> (mpsc::UnboundedSender<(String, Fence)>, Terms) {
-        mpsc::unbounded_channel()
-    }
-
-    fn named(name: &str) -> ConfigMap {
-        let metadata =
-            ObjectMeta { name: Some(name.into()), namespace: Some("ns".into()), ..ObjectMeta::default() };
-        ConfigMap { metadata, ..ConfigMap::default() }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn one_leads_and_a_graceful_end_hands_over_at_once() {
-        let objects = fake::Objects::new();
-        let (sender, mut terms) = channel();
-        let first = candidate(&objects, "a", &sender);
-        let (_, fence) = terms.recv().await.unwrap();
-        let _second = candidate(&objects, "b", &sender);
-        assert!(tokio::time::timeout(Duration::from_secs(60), terms.recv()).await.is_err());
-        let client = Client::new(Arc::new(objects.clone())).fenced(Some(fence.clone()));
-        client.create(&named("one")).await.unwrap();
-        let start = Instant::now();
-        first.cancel();
-        let (winner, second_fence) = terms.recv().await.unwrap();
-        assert_eq!(winner, "b");
-        assert!(start.elapsed() < Duration::from_secs(4), "{:?}", start.elapsed());
-        assert_eq!(second_fence.transitions, fence.transitions + 1);
-        assert!(client.create(&named("two")).await.unwrap_err().is_conflict());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_leader_that_cannot_renew_steps_down_and_leads_a_new_term_later() {
-        let objects = fake::Objects::new();
-        let (sender, mut terms) = channel();
-        let _candidate = candidate(&objects, "a", &sender);
-        let (_, first) = terms.recv().await.unwrap();
-        objects.fail_writes(8, api::Status::unavailable("no"));
-        let (_, second) = terms.recv().await.unwrap();
-        assert_eq!(second.transitions, first.transitions + 1);
-    }
 }

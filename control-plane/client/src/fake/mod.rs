@@ -77,6 +77,11 @@ impl Objects {
         self.shared.revision.send_modify(|_| {});
     }
 
+    /// Whether new watches are refused, as by a server that is not available.
+    pub fn refuse_watches(&self, refuse: bool) {
+        self.shared.state.lock().refuses_watches = refuse;
+    }
+
     /// How many writes have succeeded.
     pub fn revision(&self) -> u64 {
         *self.shared.revision.borrow()
@@ -143,6 +148,9 @@ impl api::objects::Objects for Objects {
     async fn watch(&self, scope: &Scope, options: &WatchOptions) -> Result<WatchStream, Status> {
         let selectors = Selectors::parse(&options.label_selector, &options.field_selector)?;
         let state = self.shared.state.lock();
+        if state.refuses_watches {
+            return Err(Status::unavailable("watches are refused"));
+        }
         let from_start = matches!(options.resource_version.as_str(), "" | "0") || options.send_initial_events;
         let mut first: Vec<Result<WatchEvent, Status>> = Vec::new();
         let position = if from_start {

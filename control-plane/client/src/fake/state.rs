@@ -20,6 +20,7 @@ pub(super) struct State {
     pub(super) revision: u64,
     /// Watches of an earlier epoch are over.
     pub(super) epoch: u64,
+    pub(super) refuses_watches: bool,
     pub(super) failing: Option<(u32, Status)>,
     /// Namespaces that are gone. One that never was is taken to be there, which spares tests from creating it.
     pub(super) gone_namespaces: BTreeSet<String>,

@@ -9,14 +9,18 @@ use std::{
 
 use api::{
     GroupVersionResource,
+    known_bugs::{self, Bug},
     objects::{Objects, Scope},
 };
 use async_recursion::async_recursion as boxed;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{Cached, Informer, PartialObject, reflect::Reflector};
+use super::{
+    Cached, Informer, PartialObject,
+    reflect::Reflector,
+    term::{AnyInformer, Progress, Term},
+};
 use crate::{
     Client,
     events::Recorder,
@@ -45,6 +49,9 @@ impl Selection {
 #[derive(Clone)]
 pub struct Informers {
     shared: Arc<Factory>,
+    term: Option<Term>,
+    /// What [`Self::wait_synced`] waits for.
+    handed_out: Arc<Mutex<Vec<Arc<dyn AnyInformer>>>>,
 }
 
 struct Factory {
@@ -62,7 +69,18 @@ type Followed = (TypeId, GroupVersionResource, Selection);
 
 struct Running {
     informer: Box<dyn Any + Send + Sync>,
-    synced: watch::Receiver<bool>,
+    any: Arc<dyn AnyInformer>,
+}
+
+/// Drops the handlers of an informer when its task ends.
+struct HandlersGuard(Arc<dyn AnyInformer>);
+
+impl Drop for HandlersGuard {
+    fn drop(&mut self) {
+        if !known_bugs::is_on(Bug::K2) {
+            self.0.drop_handlers(true);
+        }
+    }
 }
 
 impl Informers {
@@ -86,7 +104,26 @@ impl Informers {
             recorder: OnceLock::new(),
             running: Mutex::default(),
         };
-        Self { shared: Arc::new(shared) }
+        Self { shared: Arc::new(shared), term: None, handed_out: Arc::default() }
+    }
+
+    /// The same informers for a term of leadership that was won at `revision`. They count as synced once they have reached it, and
+    /// their handlers end with the term.
+    pub(crate) fn for_term(&self, revision: u64, ended: CancellationToken) -> Self {
+        Self { term: Some(Term { revision, ended }), ..self.separate() }
+    }
+
+    /// The same informers, but [`Self::wait_synced`] of the one does not wait for what the other hands out. For resources that may
+    /// never be listed, such as custom resources whose conversion webhook is down.
+    pub fn separate(&self) -> Self {
+        Self { handed_out: Arc::default(), ..self.clone() }
+    }
+
+    /// Frees the handlers of terms that have ended, and all that they hold.
+    pub(crate) fn drop_ended_handlers(&self) {
+        // Handlers may ask for informers, so this lock must not be held while theirs is taken.
+        let all: Vec<_> = self.shared.running.lock().values().map(|running| running.any.clone()).collect();
+        all.iter().for_each(|informer| informer.drop_handlers(false));
     }
 
     /// All objects of a type.
@@ -109,14 +146,16 @@ impl Informers {
         self.start(resource.clone(), selection)
     }
 
-    /// Waits until every informer handed out before this call has its first list.
+    /// Waits until every informer handed out before this call has synced; forever in a term that has ended.
     pub fn wait_synced(&self) -> impl Future<Output = ()> + Send + 'static {
-        let synced: Vec<watch::Receiver<bool>> =
-            self.shared.running.lock().values().map(|r| r.synced.clone()).collect();
+        let all: Vec<Progress> = self.handed_out.lock().iter().map(|informer| informer.progress()).collect();
+        let has_ended = self.term.as_ref().is_some_and(|term| term.ended.is_cancelled());
         async move {
-            for mut receiver in synced {
-                // An informer that is gone has nothing left to wait for.
-                let _ = receiver.wait_for(|synced| *synced).await;
+            if has_ended {
+                std::future::pending::<()>().await;
+            }
+            for progress in all {
+                progress.wait().await;
             }
         }
     }
@@ -139,6 +178,21 @@ impl Informers {
     }
 
     fn start<K: Cached>(&self, resource: GroupVersionResource, selection: Selection) -> Informer<K> {
+        let informer = self.find_or_start::<K>(resource, selection);
+        let mut handed_out = self.handed_out.lock();
+        if !handed_out
+            .iter()
+            .any(|known| std::ptr::addr_eq(Arc::as_ptr(known), Arc::as_ptr(&informer.shared)))
+        {
+            handed_out.push(informer.shared.clone());
+        }
+        match &self.term {
+            Some(term) => informer.during(term),
+            None => informer,
+        }
+    }
+
+    fn find_or_start<K: Cached>(&self, resource: GroupVersionResource, selection: Selection) -> Informer<K> {
         let followed = (TypeId::of::<K>(), resource.clone(), selection.clone());
         let mut running = self.shared.running.lock();
         if let Some(known) = running.get(&followed) {
@@ -155,9 +209,13 @@ impl Informers {
             recorder: self.recorder(),
             poll_period: self.shared.poll_period,
         };
-        self.shared.tasks.spawn(reflector.run(self.shared.shutdown.clone()));
-        let synced = informer.shared.synced.subscribe();
-        running.insert(followed, Running { informer: Box::new(informer.clone()), synced });
+        let (guard, shutdown) = (HandlersGuard(informer.shared.clone()), self.shared.shutdown.clone());
+        self.shared.tasks.spawn(async move {
+            let _guard = guard;
+            reflector.run(shutdown).await;
+        });
+        running
+            .insert(followed, Running { informer: Box::new(informer.clone()), any: informer.shared.clone() });
         informer
     }
 }

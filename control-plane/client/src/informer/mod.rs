@@ -12,6 +12,7 @@ mod factory;
 mod managed_fields;
 mod reflect;
 mod store;
+mod term;
 #[cfg(test)]
 mod tests;
 
@@ -25,9 +26,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 
 pub use self::factory::{Informers, Selection};
-use self::store::Store;
+use self::{
+    store::Store,
+    term::{AnyInformer, Barrier},
+};
 use crate::{isolation::isolated, typed::Object};
 
 /// Names an object of a known resource.
@@ -146,9 +151,16 @@ struct Listener<K> {
     handler: Handler<K>,
     /// Dead once its subscriber is dropped; `None` lives as long as the informer.
     alive: Option<Weak<Pending>>,
+    /// Dead once this term of leadership has ended.
+    term: Option<CancellationToken>,
 }
 
 impl<K> Listener<K> {
+    fn is_alive(&self) -> bool {
+        self.alive.as_ref().is_none_or(|alive| alive.strong_count() > 0)
+            && self.term.as_ref().is_none_or(|term| !term.is_cancelled())
+    }
+
     fn notify(&self, change: &Change<K>) {
         isolated("handling the change of an object", || (self.handler)(change));
     }
@@ -158,16 +170,19 @@ struct Shared<K> {
     store: RwLock<Store<K>>,
     listeners: Mutex<Vec<Listener<K>>>,
     synced: watch::Sender<bool>,
+    barrier: Barrier,
 }
 
 /// A local copy of one resource. Cheap to clone; clones share it.
 pub struct Informer<K> {
     shared: Arc<Shared<K>>,
+    /// The term of leadership with which the handlers registered through this copy end.
+    term: Option<CancellationToken>,
 }
 
 impl<K> Clone for Informer<K> {
     fn clone(&self) -> Self {
-        Self { shared: self.shared.clone() }
+        Self { shared: self.shared.clone(), term: self.term.clone() }
     }
 }
 
@@ -177,8 +192,9 @@ impl<K: Cached> Informer<K> {
             store: RwLock::new(Store::default()),
             listeners: Mutex::new(Vec::new()),
             synced: watch::Sender::new(false),
+            barrier: Barrier::default(),
         };
-        Self { shared: Arc::new(shared) }
+        Self { shared: Arc::new(shared), term: None }
     }
 
     /// One object.
@@ -248,9 +264,9 @@ impl<K: Cached> Informer<K> {
     }
 
     /// Calls the handler for every object present (as new) and then for every change, in order, as long as the
-    /// informer lives. The handler must not block, nor register handlers itself.
+    /// informer runs and the term of leadership lasts, if there is one. The handler must not block, nor register handlers itself.
     pub fn on_change(&self, handler: impl Fn(&Change<K>) + Send + Sync + 'static) {
-        self.listen(Listener { handler: Box::new(handler), alive: None });
+        self.listen(Listener { handler: Box::new(handler), alive: None, term: self.term.clone() });
     }
 
     /// The keys that change from now on, beginning with those present. Changes of one key that are not
@@ -265,23 +281,25 @@ impl<K: Cached> Informer<K> {
                 pending.changed.notify_one();
             }
         });
-        self.listen(Listener { handler, alive });
+        self.listen(Listener { handler, alive, term: self.term.clone() });
         Changes { pending }
     }
 
-    /// Waits until the first list is in the store and its handlers have been called.
+    /// Waits until the first list is in the store and its handlers have been called; in a term of leadership also until the store has
+    /// reached the revision of the election.
     pub async fn wait_synced(&self) {
-        let mut synced = self.shared.synced.subscribe();
-        // The sender lives in `self`, so this cannot fail.
-        let _ = synced.wait_for(|synced| *synced).await;
+        self.shared.progress().wait().await;
     }
 
     fn listen(&self, listener: Listener<K>) {
         let mut listeners = self.shared.listeners.lock();
+        if !listener.is_alive() {
+            return;
+        }
         for object in self.list() {
             listener.notify(&Change { old: None, new: Some(object) });
         }
-        listeners.retain(|l| l.alive.as_ref().is_none_or(|a| a.strong_count() > 0));
+        listeners.retain(Listener::is_alive);
         listeners.push(listener);
     }
 
@@ -294,6 +312,7 @@ impl<K: Cached> Informer<K> {
                 listener.notify(change);
             }
         }
+        self.shared.barrier.reached(self.revision());
     }
 }
 

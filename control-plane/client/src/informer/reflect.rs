@@ -49,8 +49,7 @@ impl<K: Cached> Reflector<K> {
                 Err(status) => status,
             };
             if status.is(Reason::NotFound) || status.is(Reason::MethodNotAllowed) {
-                // This server does not have the resource (yet): there is nothing to wait for.
-                self.informer.shared.synced.send_replace(true);
+                self.informer.mark_absent();
             }
             if needs_list(&status) {
                 debug!(%resource, "the watch expired; listing again");
@@ -61,7 +60,7 @@ impl<K: Cached> Reflector<K> {
             if failures == 5 {
                 info!(%resource, error = %status, "cannot follow the resource; still trying");
             }
-            tokio::time::sleep(BACKOFF.jittered(failures)).await;
+            let _ = tokio::time::timeout(BACKOFF.jittered(failures), self.informer.barrier_raised()).await;
         }
     }
 
@@ -87,7 +86,7 @@ impl<K: Cached> Reflector<K> {
             bookmarks: true,
             send_initial_events: false,
         };
-        let mut events = self.objects.watch(&self.scope, &options).await?;
+        let mut events = self.informer.until_behind(self.objects.watch(&self.scope, &options).await?);
         while let Some(event) = events.next().await {
             if let Some(seen) = self.take(event?) {
                 *position = Some(seen);

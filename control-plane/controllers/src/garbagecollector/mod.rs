@@ -59,9 +59,9 @@ pub(crate) fn start(env: &Environment) {
     for kind in Kinds::ownable() {
         graph.follow(&kind, &queue);
     }
-    // Custom resources are followed as their definitions appear.
+    // Custom resources are followed as their definitions appear. One that cannot be listed must not hold up the collector.
     kinds.definitions().on_change({
-        let (graph, queue) = (graph.clone(), queue.clone());
+        let (graph, queue) = (Graph { informers: env.informers.separate(), ..graph.clone() }, queue.clone());
         move |change| {
             if let Some(kind) = change.new.as_ref().and_then(|d| d.kind()) {
                 graph.follow(&kind, &queue);

@@ -50,7 +50,8 @@ pub(crate) fn start(env: &Environment) {
     let quotas = env.informers.get::<ResourceQuota>();
     let queue = Queue::default();
     let kinds = Kinds::new(&env.informers);
-    let sources = Sources::new(env.informers.clone(), quotas.clone(), queue.clone(), kinds);
+    // Each measurement waits for its own source.
+    let sources = Sources::new(env.informers.separate(), quotas.clone(), queue.clone(), kinds);
     quotas.on_change({
         let (sources, queue) = (sources.clone(), queue.clone());
         move |change| {

@@ -1,6 +1,10 @@
 //! Writers that must still lead (invariant C4).
 
-use api::{Status, objects::Fence};
+use api::{
+    Status,
+    known_bugs::{self, Bug},
+    objects::Fence,
+};
 use store_client::{Compare, Revision};
 
 use super::Core;
@@ -9,7 +13,7 @@ use crate::{storage::Side, strategy::rules::text};
 /// What must hold in the transaction of a fenced write: the lease is as it was when the fence was checked. A
 /// renewal in between makes the write try again; a new leader makes it fail.
 pub(super) async fn side(core: &Core, fence: Option<&Fence>, fresh: bool) -> Result<Side, Status> {
-    let Some(fence) = fence else { return Ok(Side::default()) };
+    let Some(fence) = fence.filter(|_| !known_bugs::is_on(Bug::K8)) else { return Ok(Side::default()) };
     let lost = || {
         let resource = api::GroupResource { group: "coordination.k8s.io".into(), resource: "leases".into() };
         Status::conflict(&resource, &fence.name, "the writer no longer holds the lease of its election")

@@ -108,7 +108,8 @@ impl Watcher {
             past,
             queue,
             bookmarks,
-            due: (options.bookmarks && options.starts_with_bookmark && snapshot.is_none()).then_some(revision),
+            due: (options.bookmarks && options.starts_with_bookmark && snapshot.is_none())
+                .then_some(revision),
             delivered: revision,
             ended: false,
         }
