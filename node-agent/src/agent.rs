@@ -4,7 +4,7 @@ use std::{fs, sync::Arc};
 
 use api::objects::Objects;
 use async_recursion::async_recursion as boxed;
-use client::{Informers, events::Recorder, informer::Selection};
+use client::{Informer, Informers, events::Recorder, informer::Selection};
 use k8s_openapi::api::{
     core::v1::{Pod, Service},
     storage::v1::CSIDriver,
@@ -23,18 +23,20 @@ use crate::{
     credential_provider::Providers,
     cri, csi, device, dra,
     eviction::{Watchdog, signal::Threshold, soft::Soft},
-    gc, host_paths,
+    gc,
+    host::{self, Host},
+    host_paths,
     keyed_mutex::KeyedMutex,
     limits,
     node::{self, lease, register::Registrar},
     plugin_watcher,
-    pod::{allocation::Allocations, qos_cgroups, report, status, supervisor::Supervisor},
+    pod::{allocation::Allocations, qos_cgroups, report, status, supervisor::{Order, Supervisor}},
     pod_resources,
     pull_records::PullRecords,
     references::References,
     server::Server,
     shared::{HealthCheck, Isolate, Shared, WriteMetrics},
-    sys::{Clock, Facts, Kernel, Linux},
+    sys::{Clock, Kernel, Linux, kernel},
 };
 
 /// A node agent, ready to run.
@@ -45,6 +47,12 @@ pub struct Agent {
     isolate: Option<Isolate>,
     health_checks: Vec<HealthCheck>,
     metrics: Vec<WriteMetrics>,
+    host: Arc<dyn Host>,
+    /// The host is not this machine, so nothing here is to be watched or cleaned up.
+    is_simulated: bool,
+    /// Where cluster-wide watches and the node's own come from, if the agent shares them.
+    cluster_informers: Option<Informers>,
+    node_informers: Option<Informers>,
     kernel: Arc<dyn Kernel>,
     clock: Clock,
     cpus: Cpus,
@@ -106,22 +114,48 @@ impl Agent {
             Some(tls) => Some(Server::bind(options.server_addr, tls)?),
             None => None,
         };
-        let ready = watch::Sender::new(false);
-        let (kernel, clock) = (Arc::new(Linux), Clock::System);
-        Ok(Self {
+        Ok(Self { credential_providers, server, ..Self::with(options, objects, runtime, cpus) })
+    }
+
+    /// An agent on another host than this machine. It has no server, no plugins and no static pods, and evicts nothing.
+    pub fn simulated(
+        options: Options,
+        objects: Arc<dyn Objects>,
+        runtime: Arc<dyn cri::Runtime>,
+        host: Arc<dyn Host>,
+        clock: Clock,
+    ) -> Result<Self, Error> {
+        options.validate()?;
+        let cpus = Cpus::load(&options, Topology(Vec::new())).map_err(Error::Options)?;
+        let agent = Self { host, is_simulated: true, ..Self::with(options, objects, runtime, cpus) };
+        Ok(agent.on(Arc::new(kernel::Fake::default()), clock))
+    }
+
+    fn with(options: Options, objects: Arc<dyn Objects>, runtime: Arc<dyn cri::Runtime>, cpus: Cpus) -> Self {
+        Self {
             options,
             objects,
             runtime,
             isolate: None,
             health_checks: Vec::new(),
             metrics: Vec::new(),
-            kernel,
-            clock,
+            host: Arc::new(host::Local),
+            is_simulated: false,
+            cluster_informers: None,
+            node_informers: None,
+            kernel: Arc::new(Linux),
+            clock: Clock::System,
             cpus,
-            credential_providers,
-            server,
-            ready,
-        })
+            credential_providers: Providers::default(),
+            server: None,
+            ready: watch::Sender::new(false),
+        }
+    }
+
+    /// Follows what concerns the whole cluster, and what concerns only this node, through informers that others use too.
+    pub fn sharing(mut self, cluster: Informers, node: Informers) -> Self {
+        (self.cluster_informers, self.node_informers) = (Some(cluster), Some(node));
+        self
     }
 
     /// Starts containers only after this has said yes.
@@ -162,7 +196,8 @@ impl Agent {
         let _stop = shutdown.clone().drop_guard();
         let (reader, client) = (Arc::clone(&self.objects), client::Client::new(Arc::clone(&self.objects)));
         let client = client.managed_by("kubelet");
-        let informers = Informers::new(reader, shutdown.clone());
+        let informers = self.node_informers.unwrap_or_else(|| Informers::new(reader, shutdown.clone()));
+        let cluster = self.cluster_informers.unwrap_or_else(|| informers.clone());
         let (recorder, writer) = Recorder::new(client.clone(), "kubelet", &self.options.node_name);
         let (progress_recorder, progress_writer) =
             Recorder::new(client.clone(), "kubelet", &self.options.node_name);
@@ -170,7 +205,7 @@ impl Agent {
         let pods = informers
             .select::<Pod>(Selection::of_fields(&format!("spec.nodeName={}", self.options.node_name)));
         let runtime_name = self.runtime.version().await.map(|v| v.runtime_name).unwrap_or_default();
-        let facts = Facts::read(&self.options.root_dir);
+        let facts = self.host.facts(&self.options).await;
         let (devices, device_plugins) = device::Plugins::load(&self.options);
         let shared = Arc::new(Shared {
             allocations: Allocations::new(Shared::capacity(&self.options, &facts))
@@ -178,17 +213,21 @@ impl Agent {
                 .without_port(self.options.server_addr.port()),
             facts,
             references: References::new(self.objects, shutdown.clone()),
-            csi: csi::Drivers::new(&self.options.root_dir, informers.get::<CSIDriver>()),
+            csi: csi::Drivers::new(&self.options.root_dir, cluster.get::<CSIDriver>()),
             devices,
             dra: dra::Drivers::load(&self.options),
-            services: informers.get::<Service>(),
+            services: cluster.get::<Service>(),
+            own_node: informers.select(Selection::of_fields(&format!("metadata.name={}", self.options.node_name))),
             node: RwLock::new(status::Node { ips: self.options.node_ips(), runtime: runtime_name }),
             statics: RwLock::default(),
             terminations: Default::default(),
             pressure: RwLock::default(),
             shutting_down: watch::Sender::new(false),
             pulls: KeyedMutex::default(),
-            pull_records: PullRecords::load(&self.options.root_dir),
+            pull_records: match self.is_simulated {
+ true => PullRecords::in_memory(),
+ false => PullRecords::load(&self.options.root_dir),
+ },
             probes: Arc::new(Semaphore::new(limits::PROBES_AT_ONCE_MAX)),
             options: self.options,
             runtime: self.runtime,
@@ -197,6 +236,7 @@ impl Agent {
             metrics: self.metrics,
             cpus: self.cpus,
             credential_providers: self.credential_providers,
+            host: self.host,
             kernel: self.kernel,
             clock: self.clock,
             client: client.clone(),
@@ -215,34 +255,13 @@ impl Agent {
         spawn(&mut parts, "node", registrar.run(shutdown.clone()));
         let (orders, wishes) = mpsc::channel(limits::ORDERS_MAX);
         let supervisor = Supervisor::new(Arc::clone(&shared), pods.clone(), wishes);
-        let thresholds = Threshold::parse(&shared.options.eviction_hard).map_err(Error::Options)?;
-        let ending = node::shutdown::run(Arc::clone(&shared), pods.clone(), orders.clone(), shutdown.clone());
-        spawn(&mut parts, "machine shutdown", ending);
-        let soft = Soft::parse(&shared.options.eviction_soft, &shared.options.eviction_soft_grace_period);
-        let watchdog = Watchdog::new(
-            Arc::clone(&shared),
-            pods.clone(),
-            orders,
-            thresholds,
-            soft.map_err(Error::Options)?,
-        );
-        spawn(&mut parts, "eviction", watchdog.run(shutdown.clone()));
-        spawn(&mut parts, "plugin watcher", plugin_watcher::run(Arc::clone(&shared), shutdown.clone()));
-        let devices = device::registration::run(Arc::clone(&shared), device_plugins, shutdown.clone());
-        spawn(&mut parts, "device plugins", devices);
-        spawn(
-            &mut parts,
-            "pod resources",
-            pod_resources::run(Arc::clone(&shared), pods.clone(), shutdown.clone()),
-        );
-        let upkeep = csi::upkeep::run(Arc::clone(&shared), pods.clone(), shutdown.clone());
-        spawn(&mut parts, "storage upkeep", upkeep);
+        if !self.is_simulated {
+            spawn_upkeep(&mut parts, &shared, &pods, orders, &shutdown)?;
+            let devices = device::registration::run(Arc::clone(&shared), device_plugins, shutdown.clone());
+            spawn(&mut parts, "device plugins", devices);
+        }
         spawn(&mut parts, "pods", supervisor.run(shutdown.clone()));
-        spawn(&mut parts, "cgroups", qos_cgroups::run(Arc::clone(&shared), shutdown.clone()));
-        spawn(&mut parts, "CPUs", cpu::reconcile::run(Arc::clone(&shared), shutdown.clone()));
-        spawn(&mut parts, "images", gc::images::run(Arc::clone(&shared), shutdown.clone()));
         spawn(&mut parts, "volumes", gc::volumes::run(Arc::clone(&shared), shutdown.clone()));
-        spawn(&mut parts, "logs", gc::logs::run(Arc::clone(&shared), shutdown.clone()));
         if let Some(server) = self.server {
             spawn(&mut parts, "server", server.run(Arc::clone(&shared), pods, shutdown.clone()));
         }
@@ -256,12 +275,38 @@ impl Agent {
     }
 }
 
+/// Starts the parts that look after this machine.
+fn spawn_upkeep(
+    parts: &mut JoinSet<&'static str>,
+    shared: &Arc<Shared>,
+    pods: &Informer<Pod>,
+    orders: mpsc::Sender<Order>,
+    shutdown: &CancellationToken,
+) -> Result<(), Error> {
+    let options = &shared.options;
+    let hard = Threshold::parse(&options.eviction_hard).map_err(Error::Options)?;
+    let soft = Soft::parse(&options.eviction_soft, &options.eviction_soft_grace_period).map_err(Error::Options)?;
+    let (shared, shutdown) = (|| Arc::clone(shared), || shutdown.clone());
+    spawn(parts, "machine shutdown", node::shutdown::run(shared(), pods.clone(), orders.clone(), shutdown()));
+    spawn(parts, "eviction", Watchdog::new(shared(), pods.clone(), orders, hard, soft).run(shutdown()));
+    spawn(parts, "plugin watcher", plugin_watcher::run(shared(), shutdown()));
+    spawn(parts, "pod resources", pod_resources::run(shared(), pods.clone(), shutdown()));
+    spawn(parts, "storage upkeep", csi::upkeep::run(shared(), pods.clone(), shutdown()));
+    spawn(parts, "cgroups", qos_cgroups::run(shared(), shutdown()));
+    spawn(parts, "CPUs", cpu::reconcile::run(shared(), shutdown()));
+    spawn(parts, "images", gc::images::run(shared(), shutdown()));
+    spawn(parts, "logs", gc::logs::run(shared(), shutdown()));
+    Ok(())
+}
+
 /// Every part runs as long as the agent and answers its name when it ends.
 fn spawn(
     parts: &mut JoinSet<&'static str>,
     name: &'static str,
     part: impl Future<Output = ()> + Send + 'static,
 ) {
+    // Boxed, or the task would hold it twice.
+    let part = Box::pin(part);
     parts.spawn(async move {
         part.await;
         name

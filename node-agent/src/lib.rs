@@ -39,7 +39,8 @@
 //!
 //! # What is deliberately not done
 //!
-//! The agent does not know which runtime it speaks to, nor how the network is made.
+//! The agent does not know which runtime it speaks to, nor how the network is made. All else that it does to its machine for a pod goes
+//! through [`host::Host`], so that a simulated node runs the same logic.
 
 pub mod agent;
 pub mod budget;
@@ -54,6 +55,7 @@ pub mod error;
 pub mod events;
 pub mod eviction;
 pub mod gc;
+pub mod host;
 pub mod host_paths;
 pub mod keyed_mutex;
 pub mod limits;

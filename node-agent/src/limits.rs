@@ -53,6 +53,12 @@ pub const SETUP_RETRY_MIN: Duration = Duration::from_millis(500);
 pub const SETUP_RETRY_MAX: Duration = Duration::from_secs(60);
 /// A pod is evaluated at least this often, whatever events say.
 pub const POD_RESYNC: Duration = Duration::from_secs(60);
+/// The same for a pod that waits for nothing. What changes in the runtime is found by listing it, not by this.
+pub const POD_RESYNC_AT_REST: Duration = Duration::from_secs(10 * 60);
+/// How often a worker that waits looks whether the clock was set.
+pub const CLOCK_CHECK: Duration = Duration::from_secs(60);
+/// Wait between a change of the Node and the look at it: changes come in bursts, and a write of the agent is one too.
+pub const NODE_CHANGE_PAUSE: Duration = Duration::from_millis(100);
 /// How long the status does not show that a container has ended which is being replaced. A kubelet looks at its containers once a second.
 pub const REPLACEMENT_UNREPORTED: Duration = Duration::from_secs(1);
 /// Wait before the runtime is asked again after it failed to answer.
@@ -64,7 +70,7 @@ pub const GRACE_S_MIN: i64 = 1;
 /// Grace when the pod does not say.
 pub const GRACE_S_DEFAULT: i64 = 30;
 
-/// Listing of everything in the runtime while its event stream works.
+/// Default of the listing of everything in the runtime while its event stream works.
 pub const RELIST_SLOW: Duration = Duration::from_secs(10);
 /// Listing of everything in the runtime while it offers no event stream.
 pub const RELIST_FAST: Duration = Duration::from_secs(1);

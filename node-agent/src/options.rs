@@ -9,6 +9,7 @@ use std::{
 };
 
 use api::quantity::Quantity;
+use k8s_openapi::api::core::v1::Taint;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -34,6 +35,8 @@ pub struct Options {
     pub provider_id: Option<String>,
     /// Labels put on the Node besides the well-known ones.
     pub labels: BTreeMap<String, String>,
+    /// Taints of the Node when it is created. As the kubelet's `registerWithTaints`.
+    pub register_with_taints: Vec<Taint>,
     /// Everything of the agent: pods' files below `pods/`, the data of node-local volumes below `volumes/`.
     pub root_dir: PathBuf,
     /// Container logs below `pods/`, links to them below `containers/`. Default: `logs` in `root_dir`.
@@ -96,6 +99,8 @@ pub struct Options {
     pub status_interval: Duration,
     /// How long an unchanged node status may go unwritten.
     pub status_report_interval: Duration,
+    /// How often everything in the runtime is listed while its event stream works.
+    pub relist_interval: Duration,
     /// How often the node's Lease is renewed.
     pub lease_interval: Duration,
     /// How long the Lease is good for.
@@ -141,6 +146,7 @@ impl Default for Options {
             external_cloud_provider: false,
             provider_id: None,
             labels: BTreeMap::new(),
+            register_with_taints: Vec::new(),
             root_dir: PathBuf::from("/var/lib/kontiki/agent"),
             log_dir: None,
             host_root: None,
@@ -171,6 +177,7 @@ impl Default for Options {
             kubelet_version: concat!("v1.36.0-kontiki", env!("CARGO_PKG_VERSION")).into(),
             status_interval: Duration::from_secs(10),
             status_report_interval: Duration::from_secs(5 * 60),
+            relist_interval: limits::RELIST_SLOW,
             lease_interval: Duration::from_secs(10),
             lease_duration: Duration::from_secs(40),
         }
@@ -192,7 +199,7 @@ impl Options {
         if !self.root_dir.is_absolute() {
             return fault("rootDir is not an absolute path");
         }
-        if self.lease_interval.is_zero() || self.status_interval.is_zero() {
+        if self.lease_interval.is_zero() || self.status_interval.is_zero() || self.relist_interval.is_zero() {
             return fault("an interval is zero");
         }
         if self.lease_duration <= self.lease_interval {

@@ -34,7 +34,8 @@ pub struct PullRecords(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    directory: PathBuf,
+    /// `None` for records that are not written down.
+    directory: Option<PathBuf>,
     state: Mutex<State>,
     /// Keeps an older state from being written after a newer one.
     writing: Mutex<()>,
@@ -90,7 +91,12 @@ impl PullRecords {
         let lost = || State { is_incomplete: path.exists(), ..State::default() };
         let mut state = checkpoint::read::<State>(&path).unwrap_or_else(lost);
         state.intents.values_mut().for_each(|intent| intent.abandoned_at = Some(Instant::now()));
-        Self(Arc::new(Inner { directory, state: Mutex::new(state), writing: Mutex::default() }))
+        Self(Arc::new(Inner { directory: Some(directory), state: Mutex::new(state), writing: Mutex::default() }))
+    }
+
+    /// Records that end with the agent, for a node whose images have nothing to protect.
+    pub fn in_memory() -> Self {
+        Self(Arc::new(Inner { directory: None, state: Mutex::default(), writing: Mutex::default() }))
     }
 
     /// Whether a pod that has these proofs may use an image that it found by this name.
@@ -144,13 +150,14 @@ impl PullRecords {
     }
 
     async fn save(&self) -> io::Result<()> {
+        let Some(directory) = self.0.directory.clone() else { return Ok(()) };
         let inner = Arc::clone(&self.0);
         let write = move || {
             let _writing = inner.writing.lock();
             let state = inner.state.lock().clone();
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(&inner.directory)?;
-            checkpoint::write(&inner.directory.join(FILE), &state)?;
-            fs::File::open(&inner.directory)?.sync_all()
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
+            checkpoint::write(&directory.join(FILE), &state)?;
+            fs::File::open(&directory)?.sync_all()
         };
         tokio::task::spawn_blocking(write).await.map_err(io::Error::other)?
     }

@@ -4,13 +4,14 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use client::{Informer, events::Recorder};
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use parking_lot::RwLock;
 use tokio::sync::{Semaphore, watch};
 
 use crate::{
     cpu, credential_provider, cri, csi, device, dra,
     env::field::Allocatable,
+    host::Host,
     keyed_mutex::KeyedMutex,
     limits, manifest,
     options::Options,
@@ -52,6 +53,8 @@ pub struct Shared {
     pub recorder: Recorder,
     /// Events about pulls that take long. Each recorder lets a pod have only so many, and these must not use up those that say how it ended.
     pub progress_recorder: Recorder,
+    /// Files and connections of pods.
+    pub host: Arc<dyn Host>,
     /// Mounts and owners.
     pub kernel: Arc<dyn Kernel>,
     /// The time.
@@ -66,6 +69,8 @@ pub struct Shared {
     pub dra: dra::Drivers,
     /// Services, for variables.
     pub services: Informer<Service>,
+    /// The Node of this agent, and no other.
+    pub own_node: Informer<Node>,
     /// Statuses on their way to the API.
     pub reporter: report::Handle,
     /// The machine is about to end.

@@ -1,13 +1,21 @@
 //! Variables that name the services a pod can see, in the form Docker links had.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
+use client::Informer;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
 
 /// The namespace whose API service every pod sees.
 const MASTER_NAMESPACE: &str = "default";
 /// The API service.
 const MASTER_NAME: &str = "kubernetes";
+
+/// The Services that may give variables to a pod of a namespace. A cluster can have thousands of others.
+pub fn visible(all: &Informer<Service>, namespace: &str, links: bool) -> Vec<Arc<Service>> {
+    let mut visible = if links { all.in_namespace(namespace) } else { Vec::new() };
+    visible.extend(all.find(MASTER_NAMESPACE, MASTER_NAME));
+    visible
+}
 
 /// The variables for a pod of a namespace. Without `links` only the API service is shown.
 pub fn variables<'a>(

@@ -27,7 +27,10 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     let work = async {
         loop {
             tokio::time::sleep(limits::VOLUME_GC).await;
-            if let Err(error) = collect(&shared).await {
+            let has_work = |node: Arc<Node>| local_volumes::removed(&node).count() + local_volumes::grown(&node).count() > 0;
+            if shared.own_node.find("", &shared.options.node_name).is_some_and(has_work)
+                && let Err(error) = collect(&shared).await
+            {
                 warn!(error = chain(&error), "volumes that are no more could not be looked at");
             }
         }
@@ -46,10 +49,7 @@ pub async fn collect(shared: &Shared) -> Result<(), client::Error> {
     if doomed.is_empty() && grown.is_empty() {
         return Ok(());
     }
-    let (pods, volumes) = (shared.options.pods_dir(), shared.options.volumes_dir());
-    let kernel = Arc::clone(&shared.kernel);
-    let work = move || (grow(&*kernel, &volumes, grown), remove(&pods, &volumes, doomed));
-    let (grown, removed) = tokio::task::spawn_blocking(work).await.unwrap_or_default();
+    let (grown, removed) = shared.host.update_local_volumes(shared, grown, doomed).await;
     let said = [(local_volumes::GROWN, grown), (local_volumes::REMOVED, removed)];
     for (prefix, volume) in
         said.into_iter().flat_map(|(prefix, all)| all.into_iter().map(move |v| (prefix, v)))
@@ -63,6 +63,14 @@ pub async fn collect(shared: &Shared) -> Result<(), client::Error> {
         );
     }
     Ok(())
+}
+
+/// Lets directories of this machine hold more, and removes others. Answers which have grown and which are gone.
+pub(crate) async fn update(shared: &Shared, grown: Vec<(String, u64)>, doomed: Vec<String>) -> (Vec<String>, Vec<String>) {
+    let (pods, volumes) = (shared.options.pods_dir(), shared.options.volumes_dir());
+    let kernel = Arc::clone(&shared.kernel);
+    let work = move || (grow(&*kernel, &volumes, grown), remove(&pods, &volumes, doomed));
+    tokio::task::spawn_blocking(work).await.unwrap_or_default()
 }
 
 fn bytes(size: &str) -> u64 {

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use api::{Reason, objects::PatchType};
-use client::error::chain;
+use client::{error::chain, refs};
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;
@@ -26,12 +26,14 @@ pub struct Registrar {
     port: u16,
     ready: watch::Sender<bool>,
     pod_cidr: Option<String>,
+    /// Of the last write of the status. A watched copy that is older is not believed.
+    written_revision: u64,
 }
 
 impl Registrar {
     /// For a node whose server listens on `port` (0 for none). `ready` follows the Ready condition.
     pub fn new(shared: Arc<Shared>, port: u16, ready: watch::Sender<bool>) -> Self {
-        Self { shared, port, ready, pod_cidr: None }
+        Self { shared, port, ready, pod_cidr: None, written_revision: 0 }
     }
 
     /// Registers, then writes the status whenever it changes, and at least every few minutes.
@@ -40,7 +42,8 @@ impl Registrar {
     }
 
     async fn work(&mut self) {
-        let options = self.shared.options.clone();
+        let shared = Arc::clone(&self.shared);
+        let options = &shared.options;
         let mut wait = limits::STATUS_RETRY_MIN;
         while let Err(error) = self.register().await {
             warn!(error = chain(&error), "the node could not be registered");
@@ -50,8 +53,9 @@ impl Registrar {
         info!(node = options.node_name, "registered");
         let mut last: Option<(NodeStatus, jiff::Timestamp)> = None;
         let mut devices = self.shared.devices.changes();
+        let mut changes = self.shared.own_node.changes();
         loop {
-            let pause = match self.update(&mut last).await {
+            let pause = match Box::pin(self.update(&mut last)).await {
                 Ok(true) => options.status_interval,
                 // Not ready yet: look again soon, so that a node that comes up is used at once.
                 Ok(false) => options.status_interval.min(Duration::from_millis(500)),
@@ -68,7 +72,13 @@ impl Registrar {
                     limits::STATUS_RETRY_MAX.min(options.status_interval)
                 }
             };
+            let changed = async {
+                changes.next().await;
+                tokio::time::sleep(limits::NODE_CHANGE_PAUSE).await;
+            };
             tokio::select! {
+                // It may have got its pod CIDR, or have been given up for lost.
+                () = changed => {}
                 () = tokio::time::sleep(pause) => {}
                 // Pods wait for the Node to say which volumes they use.
                 () = self.shared.csi.changed() => {}
@@ -100,7 +110,8 @@ impl Registrar {
         &mut self,
         last: &mut Option<(NodeStatus, jiff::Timestamp)>,
     ) -> Result<bool, client::Error> {
-        let options = self.shared.options.clone();
+        let shared = Arc::clone(&self.shared);
+        let options = &shared.options;
         let name = options.node_name.clone();
         let present = Box::pin(self.present(&name)).await?;
         // Whoever gave us up while we were cut off has written so: then that is what changes.
@@ -109,7 +120,7 @@ impl Registrar {
             _ => present,
         };
         let inputs = self.inputs().await;
-        let status = status::of(&options, &inputs, &before);
+        let status = status::of(options, &inputs, &before);
         let ready = status::is_ready(&status);
         let in_use = status.volumes_in_use.clone().unwrap_or_default();
         let written_at = last.as_ref().map(|(_, at)| at).filter(|at| **at <= inputs.now);
@@ -120,6 +131,7 @@ impl Registrar {
             let written: Node =
                 self.shared.client.patch("", &name, "status", PatchType::Strategic, &patch).await?;
             debug!(node = name, ready, "wrote the node's status");
+            self.written_revision = refs::revision(&written.metadata);
             *last = Some((status, inputs.now));
             self.take_pod_cidr(&written).await;
         }
@@ -130,9 +142,12 @@ impl Registrar {
 
     /// What the API holds of the node's status.
     async fn present(&mut self, name: &str) -> Result<NodeStatus, client::Error> {
-        let node = self.shared.client.get::<Node>("", name).await?;
+        let node = match self.shared.own_node.find("", name) {
+            Some(node) if refs::revision(&node.metadata) >= self.written_revision => node,
+            _ => Arc::new(self.shared.client.get::<Node>("", name).await?),
+        };
         self.take_pod_cidr(&node).await;
-        let mut status = node.status.unwrap_or_default();
+        let mut status = node.status.clone().unwrap_or_default();
         let advertised = status::advertised(&status, &self.shared.devices.counts());
         if !advertised.is_empty() {
             // Only to the Node as it was read: the administrator may have changed it again.
@@ -170,10 +185,9 @@ impl Registrar {
     }
 
     async fn inputs(&self) -> Inputs {
-        let root = self.shared.options.root_dir.clone();
-        let read = tokio::task::spawn_blocking(move || Facts::read(&root)).await;
+        let read = self.shared.host.facts(&self.shared.options).await;
         // Pods are admitted and limited by the huge pages that there were at the start.
-        let facts = Facts { huge_pages: self.shared.facts.huge_pages.clone(), ..read.unwrap_or_default() };
+        let facts = Facts { huge_pages: self.shared.facts.huge_pages.clone(), ..read };
         let runtime = &self.shared.runtime;
         let (status, version, images) =
             tokio::join!(runtime.status(), runtime.version(), runtime.list_images());
@@ -181,7 +195,7 @@ impl Registrar {
         if !version.runtime_name.is_empty() {
             self.shared.node.write().runtime.clone_from(&version.runtime_name);
         }
-        let volumes_in_use = self.shared.csi.in_use().await;
+        let volumes_in_use = self.shared.host.volumes_in_use(&self.shared).await;
         Inputs {
             facts,
             devices: self.shared.devices.counts(),

@@ -1,6 +1,6 @@
 //! What a worker's actions do, besides starting and stopping containers. Thin: decisions are in the plan.
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{io, sync::Arc};
 
 use client::typed::Deletion;
 use k8s_openapi::api::{core::v1::Pod, node::v1::RuntimeClass};
@@ -8,15 +8,14 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use super::{cgroup, qos_cgroups, sandbox as sandbox_config, start, users, worker::Outcome};
+use super::{cgroup, qos_cgroups, sandbox as sandbox_config, start, worker::Outcome};
 use crate::{
     cri::{self, v1},
-    csi, dra, env,
+    dra, env,
     references::Hold,
     shared::Shared,
     spec,
-    sys::tree,
-    volume::{self, Failure, payload, persistent, token::Tokens},
+    volume::{self, Failure, payload, token::Tokens},
 };
 
 /// Sets all volumes up, or brings them up to date.
@@ -30,7 +29,7 @@ pub(super) async fn volumes(
 ) -> Outcome {
     let outcome = set_up(Arc::clone(&shared), Arc::clone(&pod), &hold, &tokens, &pod_ips, &cancel).await;
     if outcome.is_err() && !cancel.is_cancelled() {
-        let volumes = Box::pin(csi::attachment::over_limit(&shared, spec::uid(&pod))).await;
+        let volumes = shared.host.volumes_over_limit(&shared, spec::uid(&pod)).await;
         if !volumes.is_empty() {
             return Outcome::OverAttachmentLimit(volumes);
         }
@@ -61,8 +60,7 @@ async fn set_up(
     }
     let (texts, due) = (tokens.texts(), tokens.due());
     drop(tokens);
-    let pod_dir = shared.options.pod_dir(spec::uid(&pod));
-    let (mut claims, settled) = persistent::works(&shared, &pod, &pod_dir, cancel).await;
+    let (mut claims, settled) = shared.host.claims(&shared, &pod, cancel).await;
     let (host_ips, allocatable) = (shared.host_ips(), shared.allocatable());
     let mut works = Vec::with_capacity(volumes.len());
     {
@@ -77,7 +75,7 @@ async fn set_up(
             }
         }
     }
-    volume::set_up(Arc::clone(&shared.kernel), Arc::clone(&pod), pod_dir, works, now).await?;
+    shared.host.set_up_volumes(&shared, &pod, works).await?;
     failed.map_or(Ok(due), Err)
 }
 
@@ -92,7 +90,7 @@ pub(super) async fn sandbox(shared: Arc<Shared>, pod: Arc<Pod>, attempt: u32) ->
 async fn make_sandbox(shared: &Shared, pod: &Pod, attempt: u32) -> cri::Result<()> {
     let failed = |e: io::Error| cri::Error::new(cri::Kind::Failed, e.to_string());
     let handler = handler(shared, pod).await?;
-    let users = users::of(pod, &shared.options).map_err(failed)?;
+    let users = shared.host.user_namespace(&shared.options, pod).map_err(failed)?;
     if users.is_some() && !supports_users(&shared.runtime.handlers().await?, &handler) {
         // To run it as the host's users would be less than it asks for.
         let why = if handler.is_empty() {
@@ -104,11 +102,9 @@ async fn make_sandbox(shared: &Shared, pod: &Pod, attempt: u32) -> cri::Result<(
         };
         return Err(cri::Error::new(cri::Kind::Failed, why));
     }
-    // A host without a resolver configuration has none to pass on.
-    let resolv_conf = tokio::fs::read_to_string(&shared.options.resolv_conf).await.unwrap_or_default();
+    let resolv_conf = shared.host.prepare_sandbox(&shared.options, pod).await.map_err(failed)?;
     let mut config = sandbox_config::config(pod, &shared.options, attempt, &resolv_conf, users);
     config.linux.get_or_insert_default().resources = Some(cgroup::of_pod(shared, pod));
-    tokio::fs::create_dir_all(&config.log_directory).await.map_err(failed)?;
     shared.runtime.run_sandbox(config, &handler).await?;
     qos_cgroups::apply(shared);
     Ok(())
@@ -154,21 +150,9 @@ pub(super) async fn remove_container(
         let logs = options.pod_log_dir(spec::namespace(&pod), spec::name(&pod), spec::uid(&pod));
         let words = start::termination_file(&options.pod_dir(spec::uid(&pod)), &name, restarts);
         let log = logs.join(start::log_path(&name, restarts));
-        let older = crate::gc::logs::rotated(&log).unwrap_or_default();
-        for path in older.into_iter().chain([log, words]) {
-            remove_file(path).await;
-        }
+        shared.host.remove_container_files(words, log).await;
     }
     Outcome::Removed(outcome)
-}
-
-async fn remove_file(path: PathBuf) {
-    match tokio::fs::remove_file(&path).await {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => {
-            warn!(path = %path.display(), error = %e, "a file of a removed container stays");
-        }
-        _ => {}
-    }
 }
 
 /// Frees the disk of what a pod that runs no more has written. Needs neither the API nor free space. The logs go last: eviction waits for that.
@@ -177,13 +161,14 @@ pub(super) async fn discard(shared: Arc<Shared>, pod: Arc<Pod>, containers: Vec<
     let pod_dir = options.pod_dir(uid);
     let scratch = volume::scratch(&pod).map(|volume| volume::path(&pod_dir, volume));
     // Containers can write to their termination messages and their hosts file, too.
-    remove_dirs(scratch.chain(["containers", "etc-hosts"].map(|name| pod_dir.join(name))).collect()).await;
+    let written = scratch.chain(["containers", "etc-hosts"].map(|name| pod_dir.join(name))).collect();
+    shared.host.remove_dirs(written).await;
     for id in containers {
         if let Err(error) = shared.runtime.remove_container(&id).await {
             warn!(pod = spec::full_name(&pod), %error, "a container could not be removed to free the disk");
         }
     }
-    remove_dirs(vec![options.pod_log_dir(spec::namespace(&pod), spec::name(&pod), uid)]).await;
+    shared.host.remove_dirs(vec![options.pod_log_dir(spec::namespace(&pod), spec::name(&pod), uid)]).await;
     Outcome::Discarded
 }
 
@@ -195,7 +180,7 @@ pub(super) async fn tear_down(shared: Arc<Shared>, pod: Arc<Pod>) -> Outcome {
 /// Takes the volumes of a pod down and has its ResourceClaims unprepared. The one does not wait for a driver of the other.
 pub(super) async fn give_back(shared: &Arc<Shared>, uid: &str) -> Result<(), String> {
     let claims = Box::pin(dra::prepare::unprepare(&shared.dra, uid));
-    let (volumes, claims) = tokio::join!(volume::take_away(shared, uid), claims);
+    let (volumes, claims) = tokio::join!(shared.host.take_volumes_away(shared, uid), claims);
     volumes.and(claims)
 }
 
@@ -209,18 +194,4 @@ pub(super) async fn delete(shared: Arc<Shared>, pod: Arc<Pod>) -> Outcome {
         Err(e) if e.is_not_found() || e.is_conflict() => Ok(()),
         other => other,
     })
-}
-
-/// Removes directories; what stays is reported and found again by the next clean-up.
-pub(super) async fn remove_dirs(dirs: Vec<PathBuf>) {
-    let remove = move || {
-        for dir in dirs {
-            if let Err(error) = tree::remove(&dir) {
-                warn!(path = %dir.display(), %error, "a directory of a gone pod stays");
-            }
-        }
-    };
-    if tokio::task::spawn_blocking(remove).await.is_err() {
-        warn!("removing the directories of a gone pod was interrupted");
-    }
 }

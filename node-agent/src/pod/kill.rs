@@ -55,7 +55,7 @@ impl Kill {
         };
         let begun = tokio::time::Instant::now();
         let limit = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0));
-        match tokio::time::timeout(limit, hook::run(&target, hook)).await {
+        match tokio::time::timeout(limit, self.shared.host.hook(&target, hook)).await {
             Ok(Ok(())) => {}
             Ok(Err(why)) => {
                 events.container_warning(

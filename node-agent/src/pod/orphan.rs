@@ -53,7 +53,7 @@ pub async fn remove_files(shared: &Arc<Shared>, uid: &str, mut dirs: Vec<PathBuf
         Ok(()) => dirs.push(shared.options.pod_dir(uid)),
         Err(why) => warn!(uid, why, "volumes or claims of a gone pod stay"),
     }
-    effects::remove_dirs(dirs).await;
+    shared.host.remove_dirs(dirs).await;
 }
 
 fn grace_s(container: &v1::Container) -> i64 {

@@ -13,9 +13,10 @@ use api::{
     Reason,
     objects::{PatchType, Target, Write},
 };
-use client::typed::resource_of;
+use client::{refs, typed::resource_of};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::Mutex;
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -60,8 +61,39 @@ struct Entry {
     target: Target,
     /// What the API has is another object with the same name: the mirror of a static pod.
     is_static: bool,
-    written: Value,
-    desired: Value,
+    written: Encoded,
+    desired: Encoded,
+    /// Of the last write, until the watch has got that far. Older copies of the pod say nothing about what the API has now.
+    written_revision: u64,
+    /// The newest copy of the pod that came while a write was due.
+    observed: Option<Arc<Pod>>,
+}
+
+/// A status as JSON text, which takes a tenth of the memory of a parsed one.
+type Encoded = Arc<str>;
+
+impl Entry {
+    fn is_due(&self) -> bool {
+        self.written != self.desired
+    }
+
+    /// Takes what somebody else has written after us for what the API has, unless we are about to write anyway.
+    fn take_observed(&mut self) {
+        if self.is_due() {
+            return;
+        }
+        let Some(pod) = self.observed.take() else { return };
+        let revision = refs::revision(&pod.metadata);
+        if revision > self.written_revision {
+            self.written = encode(spec::status(&pod));
+        }
+        if revision >= self.written_revision {
+            self.written_revision = 0;
+        }
+        if !self.is_due() {
+            self.written = Arc::clone(&self.desired);
+        }
+    }
 }
 
 impl Handle {
@@ -73,7 +105,9 @@ impl Handle {
             target: target(pod),
             is_static: spec::is_static(pod),
             written: encode(spec::status(pod)),
-            desired: Value::Null,
+            desired: Encoded::default(),
+            written_revision: 0,
+            observed: None,
         });
         if entry.desired != desired {
             entry.desired = desired;
@@ -82,14 +116,11 @@ impl Handle {
     }
 
     /// The API has another status than was written; compare anew. `uid` is that by which the node knows the pod.
-    pub fn observed(&self, uid: &str, pod: &Pod) {
-        let mut pods = self.shared.pods.lock();
-        if let Some(entry) = pods.get_mut(uid)
-            && entry.written == entry.desired
-        {
-            let present = encode(spec::status(pod));
-            if diff(&present, &entry.desired).is_some() {
-                entry.written = present;
+    pub fn observed(&self, uid: &str, pod: &Arc<Pod>) {
+        if let Some(entry) = self.shared.pods.lock().get_mut(uid) {
+            entry.observed = Some(Arc::clone(pod));
+            entry.take_observed();
+            if entry.is_due() {
                 self.shared.work.notify_one();
             }
         }
@@ -108,7 +139,7 @@ impl Handle {
             tokio::pin!(written);
             written.as_mut().enable();
             let done =
-                self.shared.pods.lock().get(uid).is_none_or(|e| diff(&e.written, &e.desired).is_none());
+                self.shared.pods.lock().get(uid).is_none_or(|e| !e.is_due());
             if done {
                 return;
             }
@@ -142,6 +173,7 @@ impl Handle {
         loop {
             let batch = self.next_batch(&tried);
             if batch.is_empty() {
+                self.shared.written.notify_waiters();
                 return complete;
             }
             tried.extend(batch.iter().map(|(uid, _, _)| uid.clone()));
@@ -149,7 +181,7 @@ impl Handle {
             match client.objects().batch(writes, client.write_options()).await {
                 Ok(outcomes) => {
                     for ((uid, desired, _), outcome) in batch.into_iter().zip(outcomes) {
-                        complete &= self.settle(&uid, desired, outcome.map(|_| ()));
+                        complete &= self.settle(&uid, desired, outcome.map(|pod| revision_of(&pod)));
                     }
                 }
                 Err(status) => {
@@ -161,11 +193,16 @@ impl Handle {
         }
     }
 
-    fn next_batch(&self, tried: &BTreeSet<String>) -> Vec<(String, Value, Write)> {
-        let pods = self.shared.pods.lock();
-        let fresh = pods.iter().filter(|(uid, _)| !tried.contains(*uid));
-        let write = |(uid, entry): (&String, &Entry)| {
-            let status = diff(&entry.written, &entry.desired)?;
+    fn next_batch(&self, tried: &BTreeSet<String>) -> Vec<(String, Encoded, Write)> {
+        let mut pods = self.shared.pods.lock();
+        let fresh = pods.iter_mut().filter(|(uid, entry)| entry.is_due() && !tried.contains(*uid));
+        let write = |(uid, entry): (&String, &mut Entry)| {
+            let Some(status) = diff(&decode(&entry.written), &decode(&entry.desired)) else {
+                // They differ only in what is not ours to write.
+                let desired = Arc::clone(&entry.desired);
+                self.mark_written(entry, desired);
+                return None;
+            };
             let meta = if entry.is_static { json!({}) } else { json!({ "uid": uid }) };
             let body = json!({"metadata": meta, "status": status}).to_string();
             let write = Write::Patch(entry.target.clone(), PatchType::Strategic, body.into());
@@ -174,13 +211,22 @@ impl Handle {
         fresh.filter_map(write).take(limits::STATUS_BATCH_MAX).collect()
     }
 
+    fn mark_written(&self, entry: &mut Entry, status: Encoded) {
+        entry.written = status;
+        entry.take_observed();
+        if entry.is_due() {
+            self.shared.work.notify_one();
+        }
+    }
+
     /// Takes note of an outcome; false if the write has to be repeated.
-    fn settle(&self, uid: &str, desired: Value, outcome: Result<(), api::Status>) -> bool {
+    fn settle(&self, uid: &str, desired: Encoded, outcome: Result<u64, api::Status>) -> bool {
         let mut pods = self.shared.pods.lock();
         match outcome {
-            Ok(()) => {
+            Ok(revision) => {
                 if let Some(entry) = pods.get_mut(uid) {
-                    entry.written = desired;
+                    entry.written_revision = revision;
+                    self.mark_written(entry, desired);
                 }
                 true
             }
@@ -202,8 +248,26 @@ fn target(pod: &Pod) -> Target {
     Target::new(resource_of::<Pod>(), spec::namespace(pod), spec::name(pod)).subresource("status")
 }
 
-fn encode(status: &PodStatus) -> Value {
-    serde_json::to_value(status).unwrap_or_default()
+fn encode(status: &PodStatus) -> Encoded {
+    serde_json::to_string(status).unwrap_or_default().into()
+}
+
+fn decode(status: &str) -> Value {
+    serde_json::from_str(status).unwrap_or_default()
+}
+
+/// The resource version of an encoded object; 0 if it has none.
+fn revision_of(object: &[u8]) -> u64 {
+    #[derive(Deserialize)]
+    struct Object {
+        metadata: Metadata,
+    }
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Metadata {
+        resource_version: String,
+    }
+    serde_json::from_slice::<Object>(object).ok().and_then(|o| o.metadata.resource_version.parse().ok()).unwrap_or(0)
 }
 
 /// What has to be patched to get from one status to another; `None` for nothing.
@@ -278,9 +342,25 @@ fn changed_conditions(written: &Value, desired: &Value) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use super::*;
 
-    use super::diff;
+    #[test]
+    fn a_change_by_another_writer_is_undone_also_when_it_is_seen_before_our_write_returns() {
+        let pod = |revision: u64, ready: &str| -> Arc<Pod> {
+            let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
+            let metadata = json!({"uid": "u", "resourceVersion": revision.to_string()});
+            Arc::new(serde_json::from_value(json!({"metadata": metadata, "status": status})).unwrap())
+        };
+        // Our write gets revision 5: a copy from before it is only late.
+        for (seen, writes) in [(4, 0), (6, 1)] {
+            let reporter = Handle::default();
+            reporter.report(&pod(1, "False"), spec::status(&pod(1, "True")));
+            let (uid, status, _) = reporter.next_batch(&BTreeSet::new()).remove(0);
+            reporter.observed("u", &pod(seen, "False"));
+            reporter.settle(&uid, status, Ok(5));
+            assert_eq!(reporter.next_batch(&BTreeSet::new()).len(), writes, "{seen}");
+        }
+    }
 
     #[test]
     fn only_what_changed_is_patched() {

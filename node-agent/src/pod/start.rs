@@ -17,7 +17,6 @@ use super::{
     events::Events,
     hook, hosts, sandbox,
     security::{self, ImageUser},
-    users,
 };
 use crate::{
     cri::{labels, v1},
@@ -133,8 +132,7 @@ impl Start {
         let id = created.map_err(|e| Failure::new("CreateContainerError", e.description()))?;
         events.container(&self.name, "Created", "Container created");
         if let Some(link) = Link::new(&id, &self.labels(), self.restarts) {
-            // The next look at the logs tries again, and reports a failure.
-            drop(link.create(&self.shared.options.log_links_dir()));
+            self.shared.host.link_log(&self.shared.options, &link);
         }
         runtime.start_container(&id).await.map_err(|e| Failure::new("RunContainerError", e.description()))?;
         events.container(&self.name, "Started", "Container started");
@@ -169,7 +167,7 @@ impl Start {
         };
         let pod_ip = self.pod_ips.first().map_or("", String::as_str);
         let target = hook::Target { runtime: &*self.shared.runtime, container, container_id: id, pod_ip };
-        let done = self.cancel.run_until_cancelled(hook::run(&target, hook)).await;
+        let done = self.cancel.run_until_cancelled(self.shared.host.hook(&target, hook)).await;
         match done {
             None => Err(cancelled()),
             Some(Ok(())) => Ok(()),
@@ -205,15 +203,13 @@ impl Start {
         if let (Some(target), Some(options)) = (&self.target, &mut security.namespace_options) {
             target.share_processes(options).map_err(failed)?;
         }
-        let mut mounts = self.mounts(container, &variables, volumes).map_err(failed)?;
+        let (mut mounts, devices) = self.shared.host.prepare_container(self, container, &variables, volumes).map_err(failed)?;
         if let Some(users) = users {
             // Files on the host belong to the user inside who has the same number as their owner.
             for mount in &mut mounts {
                 (mount.uid_mappings, mount.gid_mappings) = (users.uids.clone(), users.gids.clone());
             }
         }
-        let pod_dir = self.shared.options.pod_dir(spec::uid(&self.pod));
-        let devices = volume::mounts::devices(&self.pod, container, &pod_dir).map_err(failed)?;
         let budget = crate::budget::Budget::of_container("the command and its arguments", &self.pod);
         let known = env::by_name(&variables);
         let expand = |list: &Option<Vec<String>>| {
@@ -253,7 +249,7 @@ impl Start {
             allocatable: &allocatable,
         };
         let links = spec::of(&self.pod).enable_service_links.unwrap_or(true);
-        let known = self.shared.services.list();
+        let known = env::services::visible(&self.shared.services, spec::namespace(&self.pod), links);
         let services =
             env::services::variables(spec::namespace(&self.pod), links, known.iter().map(AsRef::as_ref));
         let pod_dir = self.shared.options.pod_dir(spec::uid(&self.pod));
@@ -261,7 +257,8 @@ impl Start {
         env::of(&facts, container, services, &*self.hold, &read)
     }
 
-    fn mounts(
+    /// Makes the files that a container has of this machine, and answers its mounts.
+    pub(crate) fn mounts(
         &self,
         container: &Container,
         variables: &[(String, String)],
@@ -327,7 +324,7 @@ impl Start {
     }
 
     fn users(&self) -> Result<Option<v1::UserNamespace>, String> {
-        users::of(&self.pod, &self.shared.options).map_err(|e| format!("user namespace: {e}"))
+        self.shared.host.user_namespace(&self.shared.options, &self.pod).map_err(|e| format!("user namespace: {e}"))
     }
 }
 

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 use tokio::{
     sync::mpsc,
     task::{AbortHandle, Id, JoinSet},
-    time::{Instant, interval_at},
+    time::{Instant, Interval, MissedTickBehavior, interval_at},
 };
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
@@ -52,7 +52,7 @@ pub struct Supervisor {
     inventory: Inventory,
     events: Option<cri::Events>,
     orders: mpsc::Receiver<Order>,
-    manifests: Folder,
+    manifests: Option<Folder>,
     /// The manifests could be read, so pods that are not among them are no static pods.
     manifests_known: bool,
     mirroring: Option<AbortHandle>,
@@ -63,9 +63,10 @@ pub struct Supervisor {
 impl Supervisor {
     /// For the pods an informer shows and those of the node's manifests.
     pub fn new(shared: Arc<Shared>, pods: Informer<Pod>, orders: mpsc::Receiver<Order>) -> Self {
+        let manifests = shared.host.manifests(&shared.options);
         Self {
-            manifests: Folder::new(shared.options.manifests_dir(), &shared.options.node_name),
-            manifests_known: false,
+            manifests_known: manifests.is_none(),
+            manifests,
             mirroring: None,
             synced: false,
             orders,
@@ -94,14 +95,14 @@ impl Supervisor {
             while !self.synced {
                 tokio::select! {
                     () = &mut synced => self.synced = true,
-                    _ = files.tick() => self.read_manifests(&shutdown),
+                    _ = files.tick(), if self.manifests.is_some() => self.read_manifests(&shutdown),
                 }
             }
             self.read_manifests(&shutdown);
             info!(pods = self.pods.len(), "the API's list of pods is complete");
             self.listen().await;
             self.relist(&shutdown).await;
-            let mut relist = relist_timer(self.events.is_some());
+            let mut relist = self.relist_timer();
             let mut strays = interval_at(Instant::now(), limits::VOLUME_GC);
             let mut reopen = interval_at(Instant::now() + limits::EVENTS_RETRY, limits::EVENTS_RETRY);
             loop {
@@ -111,19 +112,19 @@ impl Supervisor {
                         Some(event) => self.take_event(event),
                         None => {
                             self.events = None;
-                            relist = relist_timer(false);
+                            relist = self.relist_timer();
                         }
                     },
                     _ = reopen.tick(), if self.events.is_none() => {
                         self.listen().await;
-                        relist = relist_timer(self.events.is_some());
+                        relist = self.relist_timer();
                     }
                     _ = relist.tick() => {
                         self.relist(&shutdown).await;
                         self.mirror();
                     }
                     _ = strays.tick() => self.remove_stray_dirs(&shutdown).await,
-                    _ = files.tick() => self.read_manifests(&shutdown),
+                    _ = files.tick(), if self.manifests.is_some() => self.read_manifests(&shutdown),
                     Some(order) = self.orders.recv() => {
                         if let Some(worker) = self.workers.get(&order.uid) {
                             worker.stop(order.stop);
@@ -168,7 +169,7 @@ impl Supervisor {
 
     /// Takes in what changed among the manifests. A folder that cannot be read is taken for unchanged.
     fn read_manifests(&mut self, shutdown: &CancellationToken) {
-        let pods = match self.manifests.changed() {
+        let pods = match self.manifests.as_mut().map_or(Ok(None), Folder::changed) {
             Ok(Some(pods)) => pods,
             Ok(None) => return,
             Err(e) => return warn!(error = %e, "the folder of manifests cannot be read"),
@@ -256,6 +257,14 @@ impl Supervisor {
         }
     }
 
+    fn relist_timer(&self) -> Interval {
+        let period = if self.events.is_some() { self.shared.options.relist_interval } else { limits::RELIST_FAST };
+        let mut timer = interval_at(Instant::now() + period, period);
+        // After a pause of the process, one listing is as good as all that were missed.
+        timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        timer
+    }
+
     async fn listen(&mut self) {
         match self.shared.runtime.events().await {
             Ok(events) => self.events = Some(events),
@@ -309,10 +318,9 @@ impl Supervisor {
 
     /// Directories of pods that neither the API nor the runtime has. What has to stay because its storage driver is not there is tried again.
     async fn remove_stray_dirs(&mut self, shutdown: &CancellationToken) {
-        let Ok(mut dirs) = tokio::fs::read_dir(self.shared.options.pods_dir()).await else { return };
+        let uids = self.shared.host.pods_with_files(&self.shared.options).await;
         let known: HashSet<String> = self.pods.list().iter().map(|p| spec::uid(p).to_owned()).collect();
-        while let Ok(Some(entry)) = dirs.next_entry().await {
-            let uid = entry.file_name().to_string_lossy().into_owned();
+        for uid in uids {
             let is_known = known.contains(&uid)
                 || self.workers.contains_key(&uid)
                 || self.orphans.contains(&uid)
@@ -343,9 +351,4 @@ async fn next_event(
         Some(events) => events.next().await,
         None => std::future::pending().await,
     }
-}
-
-fn relist_timer(has_events: bool) -> tokio::time::Interval {
-    let period = if has_events { limits::RELIST_SLOW } else { limits::RELIST_FAST };
-    interval_at(Instant::now() + period, period)
 }

@@ -29,7 +29,7 @@ pub struct Subject {
     /// To run commands.
     pub runtime: Arc<dyn cri::Runtime>,
     /// The container's specification.
-    pub container: Container,
+    pub container: Arc<Container>,
     /// The incarnation that is probed.
     pub container_id: String,
     /// Where the pod is.

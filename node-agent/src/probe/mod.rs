@@ -25,7 +25,7 @@ use self::{
     check::{Finding, Subject},
     tally::Tally,
 };
-use crate::sys::{Clock, clock};
+use crate::{host::Host, sys::{Clock, clock}};
 
 /// What a probe is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +59,11 @@ impl Purpose {
 
 const PURPOSES: [Purpose; 3] = [Purpose::Startup, Purpose::Liveness, Purpose::Readiness];
 
+/// Whether a container has a probe.
+pub fn has_any(container: &Container) -> bool {
+    PURPOSES.iter().any(|purpose| purpose.of(container).is_some())
+}
+
 /// Bad news of a probe, for an event.
 pub type Report = Arc<dyn Fn(&str, Purpose, &Finding) + Send + Sync>;
 
@@ -73,6 +78,7 @@ pub struct Set {
     /// Tells the probes that wait for a startup probe of each new verdict.
     verdict_given: watch::Sender<()>,
     at_once: Arc<Semaphore>,
+    host: Arc<dyn Host>,
     clock: Clock,
     report: Report,
 }
@@ -103,7 +109,7 @@ pub struct Probed {
 
 impl Set {
     /// No probes yet. `changed` is rung after every new verdict; `report` is told every finding but success.
-    pub fn new(clock: Clock, at_once: Arc<Semaphore>, changed: Arc<Notify>, report: Report) -> Self {
+    pub fn new(host: Arc<dyn Host>, clock: Clock, at_once: Arc<Semaphore>, changed: Arc<Notify>, report: Report) -> Self {
         Self {
             verdicts: Arc::default(),
             tasks: JoinSet::new(),
@@ -111,6 +117,7 @@ impl Set {
             changed,
             verdict_given: watch::Sender::new(()),
             at_once,
+            host,
             clock,
             report,
         }
@@ -175,10 +182,11 @@ impl Set {
             changed: Arc::clone(&self.changed),
             verdict_given: self.verdict_given.clone(),
             at_once: Arc::clone(&self.at_once),
+            host: Arc::clone(&self.host),
             clock: self.clock.clone(),
             report: Arc::clone(&self.report),
         };
-        self.tasks.spawn(task.run())
+        self.tasks.spawn(Box::new(task).run())
     }
 }
 
@@ -193,12 +201,13 @@ struct Task {
     changed: Arc<Notify>,
     verdict_given: watch::Sender<()>,
     at_once: Arc<Semaphore>,
+    host: Arc<dyn Host>,
     clock: Clock,
     report: Report,
 }
 
 impl Task {
-    async fn run(self) {
+    async fn run(self: Box<Self>) {
         let seconds = |value: Option<i32>, default: u64| {
             Duration::from_secs(value.and_then(|v| u64::try_from(v).ok()).unwrap_or(default))
         };
@@ -218,7 +227,7 @@ impl Task {
                 return;
             }
             let Ok(permit) = self.at_once.acquire().await else { return };
-            let mut check = Box::pin(check::run(&self.subject, &self.probe));
+            let mut check = self.host.probe(&self.subject, self.purpose, &self.probe);
             let in_turn = tokio::time::timeout(crate::limits::PROBE_TURN_MAX, &mut check).await;
             drop(permit);
             let finding = match in_turn {

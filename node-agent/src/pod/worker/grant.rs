@@ -20,8 +20,7 @@ use crate::{
 impl Worker {
     /// Takes the pod up as it was left, or decides whether the node takes it at all.
     pub(super) fn admit(&mut self) {
-        let pod_dir = self.shared.options.pod_dir(&self.uid);
-        let known = Record::load(&pod_dir);
+        let known = self.shared.host.load_record(&self.shared.options, &self.uid);
         let has_begun = known.is_some() || spec::status(&self.pod).start_time.is_some();
         self.record = known.unwrap_or_else(|| {
             let own = spec::of(&self.pod).resources.clone().map(|own| (POD_LEVEL.to_owned(), own));
@@ -121,8 +120,7 @@ impl Worker {
     }
 
     fn save(&self) {
-        let pod_dir = self.shared.options.pod_dir(&self.uid);
-        if let Err(e) = self.record.save(&pod_dir) {
+        if let Err(e) = self.shared.host.save_record(&self.shared.options, &self.uid, &self.record) {
             // The next agent takes the specification for what the pod was given.
             warn!(pod = spec::full_name(&self.pod), error = %e, "a pod's resources are not written down");
         }

@@ -45,7 +45,7 @@ impl Worker {
     fn probed(&self, observed: &Observed, container: &Container) -> Option<Probed> {
         let (role, spec) = spec::container(&self.pod, &container.name)?;
         let starting = self.memory.busy.contains(&Key::Start(container.name.clone()));
-        if matches!(role, Role::Init | Role::Ephemeral) || starting {
+        if matches!(role, Role::Init | Role::Ephemeral) || starting || !probe::has_any(&spec) {
             return None;
         }
         let rows = self.last.init_container_statuses.iter().chain(&self.last.container_statuses).flatten();
@@ -59,7 +59,7 @@ impl Worker {
         Some(Probed {
             subject: Subject {
                 runtime: Arc::clone(&self.shared.runtime),
-                container: spec.into_owned(),
+                container: Arc::new(spec.into_owned()),
                 container_id: container.id.clone(),
                 pod_ip: self.pod_ips(observed).into_iter().next().unwrap_or_default(),
             },

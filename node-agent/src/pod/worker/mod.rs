@@ -26,9 +26,7 @@ use tracing::{info, warn};
 use super::{
     allocation::Record,
     backoff::Backoff,
-    effects,
     events::Events,
-    last_words,
     observed::{Observed, State},
     plan::{self, Context, Files, Key, Memory, Plan, Stop},
     resize::Applied,
@@ -39,7 +37,7 @@ use crate::{
     references::{self, Hold},
     shared::Shared,
     spec,
-    sys::clock::after,
+    sys::{Clock, clock::after},
     volume::{self, token::Tokens},
 };
 
@@ -107,6 +105,8 @@ pub struct Worker {
     probes: probe::Set,
     tokens: Arc<tokio::sync::Mutex<Tokens>>,
     last: PodStatus,
+    /// When the clock was last read, to notice that it is set back.
+    clock_read_at: Timestamp,
     shown: BTreeMap<String, String>,
     words: HashMap<String, String>,
 }
@@ -120,7 +120,7 @@ impl Worker {
         let report: probe::Report =
             Arc::new(move |name, purpose, finding| health::unhealthy(&events, name, purpose, finding));
         let probes =
-            probe::Set::new(shared.clock.clone(), Arc::clone(&shared.probes), Arc::clone(&wake), report);
+            probe::Set::new(Arc::clone(&shared.host), shared.clock.clone(), Arc::clone(&shared.probes), Arc::clone(&wake), report);
         let mut worker = Self {
             uid: spec::uid(&pod).to_owned(),
             wanted: Arc::clone(&pod),
@@ -128,6 +128,7 @@ impl Worker {
             freed: shared.allocations.freed(),
             devices: shared.devices.changes(),
             last: spec::status(&pod).clone(),
+            clock_read_at: shared.clock.now(),
             memory: Memory::default(),
             setups: Backoff::new(limits::SETUP_RETRY_MIN, limits::SETUP_RETRY_MAX),
             actions: JoinSet::new(),
@@ -150,12 +151,12 @@ impl Worker {
     }
 
     /// Works until the pod is gone from the API and from the node, or until shutdown.
-    pub async fn run(mut self, shutdown: CancellationToken) {
-        shutdown.run_until_cancelled(self.work()).await;
+    pub async fn run(mut self: Box<Self>, shutdown: CancellationToken) {
+        // Boxed, because each future that wraps another holds a second copy of it.
+        shutdown.run_until_cancelled(Box::pin(self.work())).await;
     }
 
     async fn work(&mut self) {
-        let mut planned_at = self.shared.clock.now();
         loop {
             self.take_input();
             if self.memory.resize.pending.is_some() {
@@ -167,7 +168,7 @@ impl Worker {
             };
             self.look_for_missing_images().await;
             let now = self.shared.clock.now();
-            if after(now, limits::CLOCK_STEP_IGNORED) < std::mem::replace(&mut planned_at, now) {
+            if after(now, limits::CLOCK_STEP_IGNORED) < std::mem::replace(&mut self.clock_read_at, now) {
                 self.memory.end_waits(now);
                 // Tokens that were issued in the future are not valid yet.
                 self.tokens = Arc::default();
@@ -186,7 +187,11 @@ impl Worker {
             if plan.finished && self.memory.removed && self.keys.is_empty() && self.bury(&observed).await {
                 return;
             }
-            self.wait(plan.wake).await;
+            let is_at_rest = plan.waiting.is_empty() && self.keys.is_empty() && !self.memory.removed && !spec::is_deleting(&pod);
+            let resync = after(now, if is_at_rest { limits::POD_RESYNC_AT_REST } else { limits::POD_RESYNC });
+            // A pod waits for most of its life, and need not hold this meanwhile.
+            drop((observed, pod));
+            self.wait(plan.wake.map_or(resync, |wake| wake.min(resync))).await;
         }
     }
 
@@ -236,20 +241,15 @@ impl Worker {
                 return None;
             }
         };
-        let options = &self.shared.options;
-        let (namespace, name) = (spec::namespace(&self.pod), spec::name(&self.pod));
-        let logs = options.pod_log_dir(namespace, name, &self.uid);
-        let pod_dir = options.pod_dir(&self.uid);
+        let Shared { options, host, .. } = &*self.shared;
+        let (namespace, name, uid) = (spec::namespace(&self.pod), spec::name(&self.pod), &self.uid);
         for container in
             observed.containers.iter_mut().filter(|c| c.state == State::Exited && c.message.is_empty())
         {
             let words = self.words.entry(container.id.clone()).or_insert_with(|| {
-                let file = start::termination_file(&pod_dir, &container.name, container.restarts);
-                last_words::of(
-                    container,
-                    &file,
-                    &logs.join(start::log_path(&container.name, container.restarts)),
-                )
+                let file = start::termination_file(&options.pod_dir(uid), &container.name, container.restarts);
+                let log = options.pod_log_dir(namespace, name, uid).join(start::log_path(&container.name, container.restarts));
+                host.termination_message(container, &file, &log)
             });
             container.message.clone_from(words);
         }
@@ -333,7 +333,10 @@ impl Worker {
         }
         self.shared.reporter.report(&self.pod, &status);
         self.shared.terminations.count(&self.last, &status);
-        self.last = status;
+        if self.last != status {
+            // The lists of a clone have no spare room, and a container's row takes a kilobyte.
+            self.last = status.clone();
+        }
     }
 
     fn events(&self) -> Events {
@@ -341,10 +344,7 @@ impl Worker {
     }
 
     /// Waits for anything that could change the plan.
-    async fn wait(&mut self, wake: Option<Timestamp>) {
-        let now = self.shared.clock.now();
-        let resync = after(now, limits::POD_RESYNC);
-        let at = wake.map_or(resync, |wake| wake.min(resync));
+    async fn wait(&mut self, until: Timestamp) {
         tokio::select! {
             changed = self.input.changed() => if changed.is_err() {
                 // The supervisor is gone and so is the agent; shutdown follows.
@@ -356,7 +356,7 @@ impl Worker {
             () = self.devices.next(), if self.shared.devices.holds(&self.uid) => {}
             () = self.sources_changed.notified() => self.memory.volumes_due = Some(self.shared.clock.now()),
             Some(done) = self.actions.join_next_with_id() => self.settle(done),
-            () = self.shared.clock.sleep_until(at) => {}
+            () = sleep(&self.shared.clock, until, &mut self.clock_read_at) => {}
         }
         while let Some(done) = self.actions.try_join_next_with_id() {
             self.settle(done);
@@ -379,11 +379,23 @@ impl Worker {
         }
         let options = &self.shared.options;
         let logs = options.pod_log_dir(spec::namespace(&self.pod), spec::name(&self.pod), &self.uid);
-        effects::remove_dirs(vec![options.pod_dir(&self.uid), logs]).await;
+        self.shared.host.remove_dirs(vec![options.pod_dir(&self.uid), logs]).await;
         self.shared.reporter.forget(&self.uid);
         self.shared.release(&self.uid);
         info!(pod = spec::full_name(&self.pod), "nothing is left of a pod");
         true
+    }
+}
+
+/// Sleeps until a time, or until the clock is found to be set back. The clock can also jump ahead, as when the machine resumes.
+async fn sleep(clock: &Clock, until: Timestamp, read_at: &mut Timestamp) {
+    loop {
+        clock.sleep_until(until.min(after(clock.now(), limits::CLOCK_CHECK))).await;
+        let now = clock.now();
+        if now >= until || after(now, limits::CLOCK_STEP_IGNORED) < *read_at {
+            return;
+        }
+        *read_at = now;
     }
 }
 
@@ -397,10 +409,10 @@ pub struct Handle {
 
 impl Handle {
     /// A worker and its handle.
-    pub fn new(shared: Arc<Shared>, pod: Arc<Pod>) -> (Self, Worker) {
+    pub fn new(shared: Arc<Shared>, pod: Arc<Pod>) -> (Self, Box<Worker>) {
         let (input, receiver) = watch::channel(Input::Desired(Arc::clone(&pod)));
         let wake = Arc::new(Notify::new());
-        let worker = Worker::new(shared, pod, receiver, Arc::clone(&wake));
+        let worker = Box::new(Worker::new(shared, pod, receiver, Arc::clone(&wake)));
         (Self { input, wake, order: Arc::clone(&worker.order) }, worker)
     }
 
