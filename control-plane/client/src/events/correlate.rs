@@ -2,16 +2,21 @@
 //!
 //! The numbers are client-go's: events that differ only in their message are combined after ten within ten
 //! minutes; one object may cause 25 events in a burst and one more every five minutes.
+//!
+//! Only hashes and counts are remembered: a node reports three events for every pod that it starts.
 
-use std::{collections::HashMap, hash::Hash};
+use std::{
+    collections::HashMap,
+    hash::{BuildHasher, RandomState},
+};
 
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::core::v1::{Event, EventSource, ObjectReference},
+    api::core::v1::{Event, EventSource},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
-use super::{EventType, Report};
+use super::Report;
 use crate::{clock, limits};
 
 /// Similar events before they are combined, and seconds after which that count begins anew.
@@ -30,17 +35,25 @@ pub(super) enum Outcome {
 pub(super) struct Correlator {
     component: String,
     host: String,
-    series: Bounded<Series, Event>,
-    similar: Bounded<Similar, Messages>,
-    buckets: Bounded<String, Bucket>,
+    /// Has a random key, so nobody can make two reports look the same.
+    hasher: RandomState,
+    series: Bounded<Series>,
+    similar: Bounded<Messages>,
+    buckets: Bounded<Bucket>,
 }
 
-type Similar = (String, String, String, EventType, String);
-type Series = (Similar, String);
+/// What the later events of a series have of its first one.
+#[derive(Clone, Copy)]
+struct Series {
+    /// The end of the event's name.
+    suffix: u64,
+    first_at: Timestamp,
+    count: i32,
+}
 
 struct Messages {
     since: Timestamp,
-    seen: Vec<String>,
+    seen: Vec<u64>,
 }
 
 struct Bucket {
@@ -53,6 +66,7 @@ impl Correlator {
         Self {
             component: component.to_owned(),
             host: host.to_owned(),
+            hasher: RandomState::new(),
             series: Bounded::default(),
             similar: Bounded::default(),
             buckets: Bounded::default(),
@@ -60,36 +74,37 @@ impl Correlator {
     }
 
     pub(super) fn observe(&mut self, report: &Report, now: Timestamp) -> Outcome {
-        let similar = similar_key(report);
-        let message = self.message(&similar, &report.message, now);
-        if !self.take_token(&similar.0, now) {
+        let about = &report.about;
+        let object = self.hasher.hash_one((&about.kind, &about.namespace, &about.name, &about.uid));
+        let similar = self.hasher.hash_one((object, &about.field_path, &about.api_version, &report.reason, report.kind));
+        let message = self.message(similar, &report.message, now);
+        if !self.take_token(object, now) {
             return Outcome::Suppressed;
         }
-        let key = (similar, if message == report.message { message.clone() } else { String::new() });
-        if let Some(event) = self.series.get(&key) {
-            event.count = Some(event.count.unwrap_or(1).saturating_add(1));
-            event.last_timestamp = Some(clock::whole_seconds(now));
-            event.message = Some(message);
-            return Outcome::Repeat(event.clone());
-        }
-        let event = self.event(report, message, now);
-        self.series.insert(key, event.clone());
-        Outcome::Create(event)
+        let key = self.hasher.hash_one((similar, if message == report.message { message.as_str() } else { "" }));
+        // The random part keeps apart events of one nanosecond.
+        let suffix = || now.as_nanosecond() as u64 ^ u64::from(rand::random::<u16>());
+        let series = self.series.get_or(key, || Series { suffix: suffix(), first_at: now, count: 0 });
+        series.count = series.count.saturating_add(1);
+        let series = *series;
+        let event = self.event(report, message, series, now);
+        if series.count == 1 { Outcome::Create(event) } else { Outcome::Repeat(event) }
     }
 
     /// The message as it will be shown; combined once there were too many similar ones.
-    fn message(&mut self, key: &Similar, message: &str, now: Timestamp) -> String {
-        let mut shown = message.to_owned();
-        shown.truncate(shown.floor_char_boundary(limits::EVENT_MESSAGE_BYTES_MAX));
-        if self.similar.get(key).is_none_or(|m| now.as_second() - m.since.as_second() > SIMILAR_SECONDS) {
-            self.similar.insert(key.clone(), Messages { since: now, seen: Vec::new() });
+    fn message(&mut self, key: u64, message: &str, now: Timestamp) -> String {
+        let shown = message[..message.floor_char_boundary(limits::EVENT_MESSAGE_BYTES_MAX)].to_owned();
+        let hash = self.hasher.hash_one(&shown);
+        let none = || Messages { since: now, seen: Vec::new() };
+        let messages = self.similar.get_or(key, none);
+        if now.as_second() - messages.since.as_second() > SIMILAR_SECONDS {
+            *messages = none();
         }
-        let Some(messages) = self.similar.get(key) else { return shown };
-        if messages.seen.contains(&shown) {
+        if messages.seen.contains(&hash) {
             return shown;
         }
         if messages.seen.len() < SIMILAR_MAX {
-            messages.seen.push(shown.clone());
+            messages.seen.push(hash);
             return shown;
         }
         let mut combined = format!("(combined from similar events): {shown}");
@@ -97,11 +112,8 @@ impl Correlator {
         combined
     }
 
-    fn take_token(&mut self, object: &str, now: Timestamp) -> bool {
-        if self.buckets.get(&object.to_owned()).is_none() {
-            self.buckets.insert(object.to_owned(), Bucket { tokens: limits::EVENT_BURST, at: now });
-        }
-        let Some(bucket) = self.buckets.get(&object.to_owned()) else { return true };
+    fn take_token(&mut self, object: u64, now: Timestamp) -> bool {
+        let bucket = self.buckets.get_or(object, || Bucket { tokens: limits::EVENT_BURST, at: now });
         let earned = now.duration_since(bucket.at).as_secs_f64().max(0.0) / limits::EVENT_REFILL_SECONDS;
         bucket.tokens = (bucket.tokens + earned).min(limits::EVENT_BURST);
         bucket.at = now;
@@ -112,20 +124,15 @@ impl Correlator {
         enough
     }
 
-    fn event(&self, report: &Report, message: String, now: Timestamp) -> Event {
+    fn event(&self, report: &Report, message: String, series: Series, now: Timestamp) -> Event {
         let about = &report.about;
         let namespace =
             about.namespace.clone().filter(|n| !n.is_empty()).unwrap_or_else(|| "default".to_owned());
         let name = about.name.as_deref().unwrap_or("unknown");
         let host = Some(self.host.clone()).filter(|h| !h.is_empty());
-        let at = Some(clock::whole_seconds(now));
         Event {
             metadata: ObjectMeta {
-                // The random part keeps apart events of one nanosecond.
-                name: Some(format!(
-                    "{name}.{:016x}",
-                    now.as_nanosecond() as u64 ^ u64::from(rand::random::<u16>())
-                )),
+                name: Some(format!("{name}.{:016x}", series.suffix)),
                 namespace: Some(namespace),
                 ..ObjectMeta::default()
             },
@@ -133,9 +140,9 @@ impl Correlator {
             type_: Some(report.kind.as_str().to_owned()),
             reason: Some(report.reason.clone()),
             message: Some(message),
-            count: Some(1),
-            first_timestamp: at.clone(),
-            last_timestamp: at,
+            count: Some(series.count),
+            first_timestamp: Some(clock::whole_seconds(series.first_at)),
+            last_timestamp: Some(clock::whole_seconds(now)),
             source: Some(EventSource { component: Some(self.component.clone()), host }),
             reporting_component: Some(self.component.clone()),
             reporting_instance: Some(self.host.clone()),
@@ -144,50 +151,48 @@ impl Correlator {
     }
 }
 
-fn similar_key(report: &Report) -> Similar {
-    let about = &report.about;
-    let ObjectReference { kind, namespace, name, uid, .. } = about;
-    let text = |field: &Option<String>| field.clone().unwrap_or_default();
-    let object = format!("{}/{}/{}/{}", text(kind), text(namespace), text(name), text(uid));
-    let revision = text(&about.field_path);
-    (object, revision, report.reason.clone(), report.kind, text(&about.api_version))
-}
-
-/// A map that forgets its least recently used entry at [`limits::EVENT_SERIES_MAX`].
-struct Bounded<K, V> {
-    entries: HashMap<K, (u64, V)>,
+/// A map by hash that forgets the less recently used half of its entries at [`limits::EVENT_SERIES_MAX`].
+struct Bounded<V> {
+    entries: HashMap<u64, (u64, V)>,
     clock: u64,
 }
 
-impl<K, V> Default for Bounded<K, V> {
+impl<V> Default for Bounded<V> {
     fn default() -> Self {
         Self { entries: HashMap::new(), clock: 0 }
     }
 }
 
-impl<K: Hash + Eq + Clone, V> Bounded<K, V> {
-    fn get(&mut self, key: &K) -> Option<&mut V> {
-        self.clock += 1;
-        let (used, value) = self.entries.get_mut(key)?;
-        *used = self.clock;
-        Some(value)
-    }
-
-    fn insert(&mut self, key: K, value: V) {
+impl<V> Bounded<V> {
+    fn get_or(&mut self, key: u64, new: impl FnOnce() -> V) -> &mut V {
         self.clock += 1;
         if self.entries.len() >= limits::EVENT_SERIES_MAX && !self.entries.contains_key(&key) {
-            let oldest = self.entries.iter().min_by_key(|(_, (used, _))| *used).map(|(key, _)| key.clone());
-            if let Some(oldest) = oldest {
-                self.entries.remove(&oldest);
-            }
+            let mut uses: Vec<u64> = self.entries.values().map(|(used, _)| *used).collect();
+            let median = *uses.select_nth_unstable(self.entries.len() / 2).1;
+            self.entries.retain(|_, (used, _)| *used >= median);
         }
-        self.entries.insert(key, (self.clock, value));
+        let (used, value) = self.entries.entry(key).or_insert_with(|| (0, new()));
+        *used = self.clock;
+        value
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use k8s_openapi::api::core::v1::ObjectReference;
+
+    use super::{super::EventType, *};
+
+    #[test]
+    fn what_is_in_use_outlives_a_flood_of_other_entries() {
+        let mut map = Bounded::default();
+        for key in 1..=3 * limits::EVENT_SERIES_MAX as u64 {
+            map.get_or(key, || 0);
+            *map.get_or(0, || 0) += 1;
+            assert_eq!(*map.get_or(0, || 0), key);
+            assert!(map.entries.len() <= limits::EVENT_SERIES_MAX);
+        }
+    }
 
     fn report(message: &str) -> Report {
         let about =

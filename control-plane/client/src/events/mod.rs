@@ -54,13 +54,13 @@ struct Report {
 /// Where events are reported. Cheap to clone.
 #[derive(Clone)]
 pub struct Recorder {
-    sender: mpsc::Sender<Report>,
+    sender: mpsc::Sender<Box<Report>>,
     dropped: Arc<AtomicU64>,
 }
 
 /// Writes what recorders report.
 pub struct Writer {
-    reports: mpsc::Receiver<Report>,
+    reports: mpsc::Receiver<Box<Report>>,
     client: Client,
     correlator: Correlator,
 }
@@ -78,7 +78,8 @@ impl Recorder {
     pub fn event(&self, about: &ObjectReference, kind: EventType, reason: &str, message: impl Into<String>) {
         let report =
             Report { about: about.clone(), kind, reason: reason.to_owned(), message: message.into() };
-        if self.sender.try_send(report).is_err() {
+        // Boxed, because an empty channel has room for 32 messages, and a node has dozens of recorders.
+        if self.sender.try_send(Box::new(report)).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -110,7 +111,7 @@ impl Writer {
         let work = async {
             while let Some(report) = self.reports.recv().await {
                 let outcome = self.correlator.observe(&report, clock::now());
-                self.write(outcome).await;
+                Box::pin(self.write(outcome)).await;
             }
         };
         shutdown.run_until_cancelled(work).await;
