@@ -30,7 +30,11 @@ use crate::{
     limits,
     node::{self, lease, register::Registrar},
     plugin_watcher,
-    pod::{allocation::Allocations, qos_cgroups, report, status, supervisor::{Order, Supervisor}},
+    pod::{
+        allocation::Allocations,
+        qos_cgroups, report, status,
+        supervisor::{Order, Supervisor},
+    },
     pod_resources,
     pull_records::PullRecords,
     references::References,
@@ -217,7 +221,8 @@ impl Agent {
             devices,
             dra: dra::Drivers::load(&self.options),
             services: cluster.get::<Service>(),
-            own_node: informers.select(Selection::of_fields(&format!("metadata.name={}", self.options.node_name))),
+            own_node: informers
+                .select(Selection::of_fields(&format!("metadata.name={}", self.options.node_name))),
             node: RwLock::new(status::Node { ips: self.options.node_ips(), runtime: runtime_name }),
             statics: RwLock::default(),
             terminations: Default::default(),
@@ -225,9 +230,9 @@ impl Agent {
             shutting_down: watch::Sender::new(false),
             pulls: KeyedMutex::default(),
             pull_records: match self.is_simulated {
- true => PullRecords::in_memory(),
- false => PullRecords::load(&self.options.root_dir),
- },
+                true => PullRecords::in_memory(),
+                false => PullRecords::load(&self.options.root_dir),
+            },
             probes: Arc::new(Semaphore::new(limits::PROBES_AT_ONCE_MAX)),
             options: self.options,
             runtime: self.runtime,
@@ -285,7 +290,8 @@ fn spawn_upkeep(
 ) -> Result<(), Error> {
     let options = &shared.options;
     let hard = Threshold::parse(&options.eviction_hard).map_err(Error::Options)?;
-    let soft = Soft::parse(&options.eviction_soft, &options.eviction_soft_grace_period).map_err(Error::Options)?;
+    let soft =
+        Soft::parse(&options.eviction_soft, &options.eviction_soft_grace_period).map_err(Error::Options)?;
     let (shared, shutdown) = (|| Arc::clone(shared), || shutdown.clone());
     spawn(parts, "machine shutdown", node::shutdown::run(shared(), pods.clone(), orders.clone(), shutdown()));
     spawn(parts, "eviction", Watchdog::new(shared(), pods.clone(), orders, hard, soft).run(shutdown()));

@@ -22,7 +22,10 @@ use crate::{
     gc::{self, log_links::Link},
     manifest::Folder,
     pod::{allocation::Record, hook, last_words, observed, start::Start, users},
-    probe::{Purpose, check::{self, Finding, Subject}},
+    probe::{
+        Purpose,
+        check::{self, Finding, Subject},
+    },
     shared::Shared,
     spec,
     sys::{Facts, tree},
@@ -49,7 +52,12 @@ pub trait Host: Send + Sync + 'static {
     /// Finds what is behind the claims of a pod, and has storage drivers provide it.
     async fn claims(&self, shared: &Shared, pod: &Arc<Pod>, cancel: &CancellationToken) -> Claims;
     /// Sets volumes up, or brings them up to date. It is called again when the pod's labels or annotations change.
-    async fn set_up_volumes(&self, shared: &Shared, pod: &Arc<Pod>, works: Vec<(Volume, Work)>) -> Result<(), Failure>;
+    async fn set_up_volumes(
+        &self,
+        shared: &Shared,
+        pod: &Arc<Pod>,
+        works: Vec<(Volume, Work)>,
+    ) -> Result<(), Failure>;
     /// The volumes of a pod that the node has no room to attach.
     async fn volumes_over_limit(&self, shared: &Shared, uid: &str) -> Vec<String>;
     /// Takes all volumes away from a pod that runs no more.
@@ -127,7 +135,12 @@ impl Host for Local {
         persistent::works(shared, pod, &shared.options.pod_dir(spec::uid(pod)), cancel).await
     }
 
-    async fn set_up_volumes(&self, shared: &Shared, pod: &Arc<Pod>, works: Vec<(Volume, Work)>) -> Result<(), Failure> {
+    async fn set_up_volumes(
+        &self,
+        shared: &Shared,
+        pod: &Arc<Pod>,
+        works: Vec<(Volume, Work)>,
+    ) -> Result<(), Failure> {
         let (pod_dir, now) = (shared.options.pod_dir(spec::uid(pod)), shared.clock.now());
         volume::set_up(Arc::clone(&shared.kernel), Arc::clone(pod), pod_dir, works, now).await
     }

@@ -91,7 +91,11 @@ impl PullRecords {
         let lost = || State { is_incomplete: path.exists(), ..State::default() };
         let mut state = checkpoint::read::<State>(&path).unwrap_or_else(lost);
         state.intents.values_mut().for_each(|intent| intent.abandoned_at = Some(Instant::now()));
-        Self(Arc::new(Inner { directory: Some(directory), state: Mutex::new(state), writing: Mutex::default() }))
+        Self(Arc::new(Inner {
+            directory: Some(directory),
+            state: Mutex::new(state),
+            writing: Mutex::default(),
+        }))
     }
 
     /// Records that end with the agent, for a node whose images have nothing to protect.

@@ -4,6 +4,9 @@ use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSele
 
 use crate::labels::Labels;
 
+/// The label of simulated nodes. Nothing runs on them, so no packet is routed there.
+pub const SIMULATED: &str = "kontiki.io/simulated";
+
 /// Whether a node is one that the selector wants: any of its terms will do.
 pub fn selects(selector: &NodeSelector, name: &str, labels: &Labels) -> bool {
     selector.node_selector_terms.iter().any(|term| term_matches(term, name, labels))

@@ -27,7 +27,9 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     let work = async {
         loop {
             tokio::time::sleep(limits::VOLUME_GC).await;
-            let has_work = |node: Arc<Node>| local_volumes::removed(&node).count() + local_volumes::grown(&node).count() > 0;
+            let has_work = |node: Arc<Node>| {
+                local_volumes::removed(&node).count() + local_volumes::grown(&node).count() > 0
+            };
             if shared.own_node.find("", &shared.options.node_name).is_some_and(has_work)
                 && let Err(error) = collect(&shared).await
             {
@@ -66,7 +68,11 @@ pub async fn collect(shared: &Shared) -> Result<(), client::Error> {
 }
 
 /// Lets directories of this machine hold more, and removes others. Answers which have grown and which are gone.
-pub(crate) async fn update(shared: &Shared, grown: Vec<(String, u64)>, doomed: Vec<String>) -> (Vec<String>, Vec<String>) {
+pub(crate) async fn update(
+    shared: &Shared,
+    grown: Vec<(String, u64)>,
+    doomed: Vec<String>,
+) -> (Vec<String>, Vec<String>) {
     let (pods, volumes) = (shared.options.pods_dir(), shared.options.volumes_dir());
     let kernel = Arc::clone(&shared.kernel);
     let work = move || (grow(&*kernel, &volumes, grown), remove(&pods, &volumes, doomed));

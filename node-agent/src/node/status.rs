@@ -91,7 +91,13 @@ pub fn registration(options: &Options, inputs: &Inputs) -> Node {
             ..ObjectMeta::default()
         },
         spec: Some(NodeSpec {
-            taints: Some([taint].into_iter().chain(cloud::taint(options)).chain(options.register_with_taints.clone()).collect()),
+            taints: Some(
+                [taint]
+                    .into_iter()
+                    .chain(cloud::taint(options))
+                    .chain(options.register_with_taints.clone())
+                    .collect(),
+            ),
             provider_id: options.provider_id.clone(),
             ..NodeSpec::default()
         }),

@@ -138,8 +138,7 @@ impl Handle {
             let written = self.shared.written.notified();
             tokio::pin!(written);
             written.as_mut().enable();
-            let done =
-                self.shared.pods.lock().get(uid).is_none_or(|e| !e.is_due());
+            let done = self.shared.pods.lock().get(uid).is_none_or(|e| !e.is_due());
             if done {
                 return;
             }
@@ -267,7 +266,10 @@ fn revision_of(object: &[u8]) -> u64 {
     struct Metadata {
         resource_version: String,
     }
-    serde_json::from_slice::<Object>(object).ok().and_then(|o| o.metadata.resource_version.parse().ok()).unwrap_or(0)
+    serde_json::from_slice::<Object>(object)
+        .ok()
+        .and_then(|o| o.metadata.resource_version.parse().ok())
+        .unwrap_or(0)
 }
 
 /// What has to be patched to get from one status to another; `None` for nothing.

@@ -203,7 +203,8 @@ impl Start {
         if let (Some(target), Some(options)) = (&self.target, &mut security.namespace_options) {
             target.share_processes(options).map_err(failed)?;
         }
-        let (mut mounts, devices) = self.shared.host.prepare_container(self, container, &variables, volumes).map_err(failed)?;
+        let (mut mounts, devices) =
+            self.shared.host.prepare_container(self, container, &variables, volumes).map_err(failed)?;
         if let Some(users) = users {
             // Files on the host belong to the user inside who has the same number as their owner.
             for mount in &mut mounts {
@@ -324,7 +325,10 @@ impl Start {
     }
 
     fn users(&self) -> Result<Option<v1::UserNamespace>, String> {
-        self.shared.host.user_namespace(&self.shared.options, &self.pod).map_err(|e| format!("user namespace: {e}"))
+        self.shared
+            .host
+            .user_namespace(&self.shared.options, &self.pod)
+            .map_err(|e| format!("user namespace: {e}"))
     }
 }
 

@@ -258,7 +258,8 @@ impl Supervisor {
     }
 
     fn relist_timer(&self) -> Interval {
-        let period = if self.events.is_some() { self.shared.options.relist_interval } else { limits::RELIST_FAST };
+        let period =
+            if self.events.is_some() { self.shared.options.relist_interval } else { limits::RELIST_FAST };
         let mut timer = interval_at(Instant::now() + period, period);
         // After a pause of the process, one listing is as good as all that were missed.
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);

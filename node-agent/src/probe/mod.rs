@@ -25,7 +25,10 @@ use self::{
     check::{Finding, Subject},
     tally::Tally,
 };
-use crate::{host::Host, sys::{Clock, clock}};
+use crate::{
+    host::Host,
+    sys::{Clock, clock},
+};
 
 /// What a probe is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -109,7 +112,13 @@ pub struct Probed {
 
 impl Set {
     /// No probes yet. `changed` is rung after every new verdict; `report` is told every finding but success.
-    pub fn new(host: Arc<dyn Host>, clock: Clock, at_once: Arc<Semaphore>, changed: Arc<Notify>, report: Report) -> Self {
+    pub fn new(
+        host: Arc<dyn Host>,
+        clock: Clock,
+        at_once: Arc<Semaphore>,
+        changed: Arc<Notify>,
+        report: Report,
+    ) -> Self {
         Self {
             verdicts: Arc::default(),
             tasks: JoinSet::new(),

@@ -20,6 +20,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("controllers", &["api", "client", "routes"]),
     ("cri-client", &["proto"]),
     ("node-agent", &["api", "client", "cri-client", "proto", "runtime", "network", "dns"]),
+    ("node-sim", &["api", "client", "node-agent"]),
     ("runtime", &["api", "client", "cri-client", "proto", "network"]),
     ("network", &["api", "client", "proto"]),
     ("dns", &["api", "client", "proto", "network"]),

@@ -39,6 +39,7 @@ const ENTRANCES: &[&str] = &[
     "node-agent/network/src/policy/mod.rs",
     "node-agent/network/src/proxy/mod.rs",
     "node-agent/runtime/src/server/mod.rs",
+    "node-agent/sim/src/agent.rs",
 ];
 
 /// The public async functions that are neither boxed nor generic.

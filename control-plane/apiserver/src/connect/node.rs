@@ -142,7 +142,11 @@ pub async fn locate(registry: &Registry, node: &str) -> Result<Address, Status> 
     let target = Target::new(GroupVersionResource::new("", "v1", "nodes"), "", node);
     let json = registry.get(&target, "0").await?;
     let node: Value = serde_json::from_slice(&json).map_err(Status::internal)?;
-    address(&node).ok_or_else(|| Status::unavailable("the node has not told where its agent listens"))
+    let why = match node.pointer("/metadata/labels/kontiki.io~1simulated") {
+        Some(_) => "the node is simulated: no process runs on it, so it has no logs, exec or ports",
+        None => "the node has not told where its agent listens",
+    };
+    address(&node).ok_or_else(|| Status::unavailable(why))
 }
 
 fn address(node: &Value) -> Option<Address> {

@@ -76,12 +76,19 @@ impl Correlator {
     pub(super) fn observe(&mut self, report: &Report, now: Timestamp) -> Outcome {
         let about = &report.about;
         let object = self.hasher.hash_one((&about.kind, &about.namespace, &about.name, &about.uid));
-        let similar = self.hasher.hash_one((object, &about.field_path, &about.api_version, &report.reason, report.kind));
+        let similar = self.hasher.hash_one((
+            object,
+            &about.field_path,
+            &about.api_version,
+            &report.reason,
+            report.kind,
+        ));
         let message = self.message(similar, &report.message, now);
         if !self.take_token(object, now) {
             return Outcome::Suppressed;
         }
-        let key = self.hasher.hash_one((similar, if message == report.message { message.as_str() } else { "" }));
+        let key =
+            self.hasher.hash_one((similar, if message == report.message { message.as_str() } else { "" }));
         // The random part keeps apart events of one nanosecond.
         let suffix = || now.as_nanosecond() as u64 ^ u64::from(rand::random::<u16>());
         let series = self.series.get_or(key, || Series { suffix: suffix(), first_at: now, count: 0 });

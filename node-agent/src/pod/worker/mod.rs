@@ -119,8 +119,13 @@ impl Worker {
         let events = Events::new(shared.recorder.clone(), &pod);
         let report: probe::Report =
             Arc::new(move |name, purpose, finding| health::unhealthy(&events, name, purpose, finding));
-        let probes =
-            probe::Set::new(Arc::clone(&shared.host), shared.clock.clone(), Arc::clone(&shared.probes), Arc::clone(&wake), report);
+        let probes = probe::Set::new(
+            Arc::clone(&shared.host),
+            shared.clock.clone(),
+            Arc::clone(&shared.probes),
+            Arc::clone(&wake),
+            report,
+        );
         let mut worker = Self {
             uid: spec::uid(&pod).to_owned(),
             wanted: Arc::clone(&pod),
@@ -187,7 +192,10 @@ impl Worker {
             if plan.finished && self.memory.removed && self.keys.is_empty() && self.bury(&observed).await {
                 return;
             }
-            let is_at_rest = plan.waiting.is_empty() && self.keys.is_empty() && !self.memory.removed && !spec::is_deleting(&pod);
+            let is_at_rest = plan.waiting.is_empty()
+                && self.keys.is_empty()
+                && !self.memory.removed
+                && !spec::is_deleting(&pod);
             let resync = after(now, if is_at_rest { limits::POD_RESYNC_AT_REST } else { limits::POD_RESYNC });
             // A pod waits for most of its life, and need not hold this meanwhile.
             drop((observed, pod));
@@ -247,8 +255,11 @@ impl Worker {
             observed.containers.iter_mut().filter(|c| c.state == State::Exited && c.message.is_empty())
         {
             let words = self.words.entry(container.id.clone()).or_insert_with(|| {
-                let file = start::termination_file(&options.pod_dir(uid), &container.name, container.restarts);
-                let log = options.pod_log_dir(namespace, name, uid).join(start::log_path(&container.name, container.restarts));
+                let file =
+                    start::termination_file(&options.pod_dir(uid), &container.name, container.restarts);
+                let log = options
+                    .pod_log_dir(namespace, name, uid)
+                    .join(start::log_path(&container.name, container.restarts));
                 host.termination_message(container, &file, &log)
             });
             container.message.clone_from(words);

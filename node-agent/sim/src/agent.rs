@@ -1,0 +1,108 @@
+//! Running the node agent on a machine in memory.
+
+use std::sync::Arc;
+
+use api::objects::Objects;
+use async_recursion::async_recursion as boxed;
+use client::{
+    Informers,
+    informer::{PartialObject, Selection},
+    typed::resource_of,
+};
+use k8s_openapi::api::{
+    core::v1::{Namespace, Node},
+    discovery::v1::EndpointSlice,
+    networking::v1::{Ingress, NetworkPolicy, ServiceCIDR},
+};
+use node_agent::{Agent, Error};
+use tokio_util::sync::CancellationToken;
+
+use crate::{Machine, SIMULATED, limits};
+
+/// The directory of a simulated agent. No file can be below it, so nothing of this machine is read or written even by mistake.
+const ROOT_DIR: &str = "/dev/null/simulated";
+
+/// How a node follows what concerns the whole cluster. Its Node, its pods and what they refer to it always watches itself.
+#[derive(Clone)]
+pub enum Watches {
+    /// As a real node: it watches all Services, EndpointSlices, Namespaces, NetworkPolicies, Ingresses, ServiceCIDRs, CSIDrivers and
+    /// peers. It makes no rules of them.
+    Own,
+    /// It takes Services and CSIDrivers from informers that many nodes share, and does not watch the rest.
+    Shared(Informers),
+}
+
+impl Machine {
+    /// Runs an agent until `shutdown` or [`Self::power_off`]. `objects` should have the node's identity. Ending the agent, also by
+    /// dropping this future, stops no container.
+    #[boxed]
+    pub async fn run_agent(
+        &self,
+        objects: Arc<dyn Objects>,
+        watches: Watches,
+        shutdown: CancellationToken,
+    ) -> Result<(), Error> {
+        self.run_agent_with(objects, watches, shutdown, Box::new(|agent| agent)).await
+    }
+
+    /// The same with an agent that `prepare` has changed.
+    #[boxed]
+    pub async fn run_agent_with(
+        &self,
+        objects: Arc<dyn Objects>,
+        watches: Watches,
+        shutdown: CancellationToken,
+        prepare: Box<dyn FnOnce(Agent) -> Agent + Send>,
+    ) -> Result<(), Error> {
+        let powered_off = self.0.powered_off.notified();
+        self.with(|state, _| state.boots += u64::from(std::mem::take(&mut state.is_off)));
+        let shutdown = shutdown.child_token();
+        let _stop = shutdown.clone().drop_guard();
+        let own = Informers::new(Arc::clone(&objects), shutdown.clone());
+        let cluster = match watches {
+            Watches::Shared(informers) => informers,
+            Watches::Own => {
+                watch_as_the_network_does(&own);
+                own.clone()
+            }
+        };
+        let (machine, clock) = (Arc::new(self.clone()), self.0.options.clock.clone());
+        let agent = Agent::simulated(self.agent_options(), objects, machine.clone(), machine, clock)?;
+        tokio::select! {
+            biased;
+            () = powered_off => Ok(()),
+            ended = prepare(agent.sharing(cluster, own)).run(shutdown) => ended,
+        }
+    }
+
+    fn agent_options(&self) -> node_agent::Options {
+        let options = &self.0.options;
+        let mut labels = options.labels.clone();
+        labels.insert(SIMULATED.to_owned(), "true".to_owned());
+        node_agent::Options {
+            node_name: options.name.clone(),
+            node_ip: options.address,
+            labels,
+            register_with_taints: options.taints.clone(),
+            root_dir: ROOT_DIR.into(),
+            pods_max: options.pods_max,
+            relist_interval: limits::RELIST,
+            ..node_agent::Options::default()
+        }
+    }
+}
+
+/// The server sends whole objects, as to a real node. Only their metadata is kept.
+fn watch_as_the_network_does(informers: &Informers) {
+    for resource in [
+        resource_of::<EndpointSlice>(),
+        resource_of::<Namespace>(),
+        resource_of::<NetworkPolicy>(),
+        resource_of::<Ingress>(),
+        resource_of::<ServiceCIDR>(),
+    ] {
+        informers.partial(&resource);
+    }
+    // Real nodes leave simulated ones out, but in a real cluster of this size all would be peers.
+    informers.custom::<PartialObject>(&resource_of::<Node>(), Selection::default());
+}

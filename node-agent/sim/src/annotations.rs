@@ -1,0 +1,61 @@
+//! The annotations by which a pod says what its simulated containers do. Durations are written as `500ms`, `10s` or `1m30s`.
+
+use std::time::Duration;
+
+use jiff::SignedDuration;
+use k8s_openapi::api::core::v1::Pod;
+use node_agent::spec::{self, Role};
+
+use crate::limits;
+
+/// How long each regular container runs, or `forever`. Default: a second in the pods of Jobs, else forever.
+pub const RUN_FOR: &str = "simulated.kontiki.io/run-for";
+/// With which code it exits then. Default: 0.
+pub const EXIT_CODE: &str = "simulated.kontiki.io/exit-code";
+/// How long after a container's start its readiness probe succeeds, or `never`. It may change while the pod runs. Default: at once.
+pub const READY_AFTER: &str = "simulated.kontiki.io/ready-after";
+/// How long a container takes to exit when it is told to stop, or `never`. It is killed when its grace ends. Default: no time.
+pub const STOP_AFTER: &str = "simulated.kontiki.io/stop-after";
+
+/// What a container does. `None` is never.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Behavior {
+    pub run_for: Option<Duration>,
+    pub exit_code: i32,
+    pub stop_after: Option<Duration>,
+}
+
+impl Behavior {
+    /// The error says which annotation cannot be read.
+    pub(crate) fn of(pod: &Pod, role: Role) -> Result<Self, String> {
+        let is_of_job = client::refs::controller_of(&pod.metadata).is_some_and(|owner| owner.kind == "Job");
+        let run_for = duration(pod, RUN_FOR, is_of_job.then_some(limits::JOB_RUN))?;
+        let exit_code = match spec::annotations(&pod.metadata).get(EXIT_CODE) {
+            Some(text) => text.parse().map_err(|_| format!("annotation {EXIT_CODE} is not a number"))?,
+            None => 0,
+        };
+        let stop_after = duration(pod, STOP_AFTER, Some(Duration::ZERO))?;
+        ready_after(pod)?;
+        Ok(match role {
+            Role::Regular => Self { run_for, exit_code, stop_after },
+            Role::Init => Self { run_for: Some(Duration::ZERO), exit_code: 0, stop_after },
+            Role::Sidecar | Role::Ephemeral => Self { run_for: None, exit_code: 0, stop_after },
+        })
+    }
+}
+
+pub(crate) fn ready_after(pod: &Pod) -> Result<Option<Duration>, String> {
+    duration(pod, READY_AFTER, Some(Duration::ZERO))
+}
+
+fn duration(pod: &Pod, key: &str, default: Option<Duration>) -> Result<Option<Duration>, String> {
+    match spec::annotations(&pod.metadata).get(key).map(String::as_str) {
+        None => Ok(default),
+        Some("forever" | "never") => Ok(None),
+        Some(text) => {
+            let parsed =
+                text.parse::<SignedDuration>().ok().and_then(|signed| Duration::try_from(signed).ok());
+            parsed.map(Some).ok_or_else(|| format!("annotation {key} is not a duration such as 10s"))
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The files and connections of a machine in memory.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use async_trait::async_trait;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod, Probe, Volume};
+use node_agent::{
+    Options,
+    cri::v1,
+    gc::log_links::Link,
+    host::{Claims, Host},
+    manifest::Folder,
+    pod::{allocation::Record, hook, observed, start::Start},
+    probe::{
+        Purpose,
+        check::{Finding, Subject},
+    },
+    shared::Shared,
+    spec::{self, Role},
+    sys::{Facts, clock},
+    volume::{Failure, Work, mounts::Images},
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    Machine,
+    annotations::{self, Behavior},
+    limits, runtime,
+    state::State,
+};
+
+#[async_trait]
+impl Host for Machine {
+    async fn facts(&self, _: &Options) -> Facts {
+        Facts {
+            cpus: self.0.options.cpus,
+            memory_bytes: self.0.options.memory_bytes,
+            disk_bytes: limits::DISK_BYTES,
+            boot_id: format!("{}-{}", self.name(), self.with(|state, _| state.boots)),
+            kernel: "simulated".into(),
+            os_image: "Simulated".into(),
+            architecture: "amd64".into(),
+            apparmor: true,
+            ..Facts::default()
+        }
+    }
+
+    fn manifests(&self, _: &Options) -> Option<Folder> {
+        None
+    }
+
+    async fn pods_with_files(&self, _: &Options) -> Vec<String> {
+        self.with(|state, _| state.files.keys().cloned().collect())
+    }
+
+    fn load_record(&self, _: &Options, uid: &str) -> Option<Record> {
+        self.with(|state, _| state.files.get(uid)?.record.as_deref().cloned())
+    }
+
+    fn save_record(&self, _: &Options, uid: &str, record: &Record) -> io::Result<()> {
+        if record.pod_limits_due || !record.applied.is_empty() {
+            self.with(|state, _| {
+                state.files.entry(uid.to_owned()).or_default().record = Some(Box::new(record.clone()))
+            });
+        }
+        Ok(())
+    }
+
+    async fn claims(&self, _: &Shared, pod: &Arc<Pod>, _: &CancellationToken) -> Claims {
+        let volumes = spec::of(pod).volumes.iter().flatten();
+        let claims =
+            volumes.filter(|volume| volume.csi.is_some() || client::volumes::claim_of(pod, volume).is_some());
+        (BTreeMap::new(), claims.map(|volume| volume.name.clone()).collect())
+    }
+
+    async fn set_up_volumes(
+        &self,
+        _: &Shared,
+        pod: &Arc<Pod>,
+        _: Vec<(Volume, Work)>,
+    ) -> Result<(), Failure> {
+        // The start of a container reports an annotation that cannot be read.
+        let ready_after = annotations::ready_after(pod).unwrap_or(None);
+        self.with(|state, _| {
+            state.files.entry(spec::uid(pod).to_owned()).or_default().ready_after = ready_after
+        });
+        Ok(())
+    }
+
+    async fn volumes_over_limit(&self, _: &Shared, _: &str) -> Vec<String> {
+        Vec::new()
+    }
+
+    async fn take_volumes_away(&self, _: &Arc<Shared>, _: &str) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn volumes_in_use(&self, _: &Shared) -> Option<Vec<String>> {
+        Some(Vec::new())
+    }
+
+    async fn update_local_volumes(
+        &self,
+        _: &Shared,
+        grown: Vec<(String, u64)>,
+        removed: Vec<String>,
+    ) -> (Vec<String>, Vec<String>) {
+        (grown.into_iter().map(|(name, _)| name).collect(), removed)
+    }
+
+    fn user_namespace(&self, _: &Options, _: &Pod) -> io::Result<Option<v1::UserNamespace>> {
+        Ok(None)
+    }
+
+    async fn prepare_sandbox(&self, _: &Options, _: &Pod) -> io::Result<String> {
+        Ok(String::new())
+    }
+
+    fn prepare_container(
+        &self,
+        start: &Start,
+        container: &Container,
+        _: &[(String, String)],
+        _: &Images,
+    ) -> Result<(Vec<v1::Mount>, Vec<v1::Device>), String> {
+        let role = spec::container(&start.pod, &container.name).map_or(Role::Regular, |(role, _)| role);
+        let behavior = Behavior::of(&start.pod, role)?;
+        self.with(|state, _| {
+            let behaviors = &mut state.files.entry(spec::uid(&start.pod).to_owned()).or_default().behaviors;
+            behaviors.retain(|(name, _)| *name != container.name);
+            behaviors.push((container.name.clone(), behavior));
+            behaviors.shrink_to_fit();
+        });
+        Ok((Vec::new(), Vec::new()))
+    }
+
+    fn link_log(&self, _: &Options, _: &Link) {}
+
+    fn termination_message(&self, _: &observed::Container, _: &Path, _: &Path) -> String {
+        String::new()
+    }
+
+    async fn remove_container_files(&self, _: PathBuf, _: PathBuf) {}
+
+    async fn remove_dirs(&self, dirs: Vec<PathBuf>) {
+        // The directory of a pod is named by its UID.
+        for name in dirs.iter().filter_map(|dir| dir.file_name()?.to_str()) {
+            self.with(|state, _| state.files.remove(name));
+        }
+    }
+
+    async fn probe(&self, subject: &Subject, purpose: Purpose, _: &Probe) -> Finding {
+        let is_ready = |state: &mut State, now: Timestamp| {
+            let container = state.containers.get(&runtime::number(&subject.container_id))?;
+            let delay = state.files.get(&state.sandboxes.get(&container.sandbox)?.pod.uid)?.ready_after?;
+            Some(clock::remaining(container.started_at?, now) >= delay)
+        };
+        if purpose != Purpose::Readiness || self.with(is_ready) == Some(true) {
+            return Finding::Success;
+        }
+        Finding::Failure(format!(
+            "the simulated container is not ready; see the annotation {}",
+            annotations::READY_AFTER
+        ))
+    }
+
+    async fn hook(&self, target: &hook::Target<'_>, handler: &LifecycleHandler) -> Result<(), String> {
+        if handler.http_get.is_some() { Ok(()) } else { hook::run(target, handler).await }
+    }
+}

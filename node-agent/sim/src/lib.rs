@@ -1,0 +1,43 @@
+//! Simulated nodes: the real node agent on a machine in memory, thousands in a process.
+//!
+//! ```no_run
+//! # async fn example(objects: std::sync::Arc<dyn api::objects::Objects>) -> Result<(), kontiki_node_sim::Error> {
+//! use kontiki_node_sim::{Machine, Options, Watches};
+//!
+//! let machine = Machine::new(Options::new("n1", [198, 18, 0, 1].into()));
+//! machine.observe(|event| println!("{}: {:?}", event.pod.name, event.kind));
+//! machine.run_agent(objects, Watches::Own, Default::default()).await
+//! # }
+//! ```
+//!
+//! ```text
+//!   API <--> node_agent::Agent: Node, Lease, pod workers, plans, probes, ConfigMaps, Secrets, tokens, events
+//!                 | CRI                   | node_agent::host::Host
+//!                 v                       v
+//!              Machine: sandboxes, containers, addresses, checkpoints ---> observers
+//! ```
+//!
+//! A [`Machine`] owns no task, thread, file or socket, and outlives its agents: when one is dropped the containers run on, and
+//! the next one adopts them. No process runs in a container. What it does is up to the [`annotations`] of its pod.
+//!
+//! # What is deliberately not done
+//!
+//! No packet is sent, so there is no service proxy, DNS, ingress or network policy; see [`Watches`] for their load on the API.
+//! There are no logs, `exec`, metrics, static pods, evictions, or plugins for storage and devices. Every image can be pulled at
+//! once, and every claim can be mounted.
+
+mod agent;
+pub mod annotations;
+mod host;
+mod limits;
+mod machine;
+mod runtime;
+mod state;
+#[cfg(test)]
+mod tests;
+
+pub use agent::Watches;
+pub use client::nodes::SIMULATED;
+pub use machine::{Machine, Options};
+pub use node_agent::{Error, sys::Clock};
+pub use state::{Event, EventKind, PodRef};
