@@ -114,6 +114,8 @@ pub struct Options {
     pub leadership_s: u64,
     /// Seconds after which a silent node is not ready.
     pub node_grace_s: u64,
+    /// How fast nodes that are not ready are emptied; as upstream.
+    pub node_eviction: controllers::NodeEviction,
     /// What pods may do in namespaces whose labels don't say it, as upstream's `PodSecurityConfiguration`; everything.
     pub pod_security: registry::pod_security::PodSecurityConfiguration,
     /// With one, Services of type `LoadBalancer` without a class are left to the cloud; none.
@@ -156,6 +158,7 @@ impl Default for Options {
             controllers: true,
             leadership_s: 10,
             node_grace_s: 40,
+            node_eviction: controllers::NodeEviction::default(),
             pod_security: registry::pod_security::PodSecurityConfiguration::default(),
             cloud_provider: None,
             deny_service_external_ips: false,
@@ -351,6 +354,7 @@ impl ControlPlane {
             let settings = controllers::Options {
                 signing_key: controllers::Secret(pki.ca_key().to_owned()),
                 external_cloud_provider: options.cloud_provider.is_some(),
+                node_eviction: options.node_eviction,
                 ..controller_options(cluster, options.node_grace_s, options.leadership_s, pki.ca().to_owned())
             };
             let plugin =

@@ -46,6 +46,8 @@ pub struct Shared {
     pub leadership_s: u64,
     /// Seconds after which a silent node is not ready.
     pub node_grace_s: u64,
+    /// How fast nodes that are not ready are emptied.
+    pub node_eviction: controllers::NodeEviction,
 }
 
 impl Default for Shared {
@@ -97,6 +99,7 @@ pub async fn controllers(options: Options, stop: CancellationToken) -> Result<()
     let shared = &options.cluster;
     let settings = controllers::Options {
         external_cloud_provider: options.cloud_provider.is_some(),
+        node_eviction: shared.node_eviction,
         ..control_plane::controller_options(shared.cluster_cidr, shared.node_grace_s, shared.leadership_s, ca)
     };
     let plugin = controllers::Controllers::new(settings)

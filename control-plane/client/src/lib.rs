@@ -43,6 +43,7 @@ pub mod isolation;
 pub mod labels;
 pub mod limits;
 pub mod local_volumes;
+pub mod neighbors;
 pub mod nodes;
 pub mod plugin;
 pub mod queue;

@@ -96,5 +96,5 @@ mod volumeprotection;
 mod written;
 
 pub use certificates::AuthorityError;
-pub use options::{Options, OptionsError, Secret};
+pub use options::{NodeEviction, Options, OptionsError, Secret};
 pub use run::Controllers;

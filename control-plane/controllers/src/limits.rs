@@ -43,6 +43,20 @@ pub const REVISION_HISTORY_CHARS: usize = 2_000;
 pub const NAMESPACE_DELETION_DELAY: Duration = Duration::from_secs(2);
 /// Time between looks at the remaining content of an ending namespace.
 pub const NAMESPACE_RECHECK: Duration = Duration::from_secs(1);
+/// Time between looks at the nodes while one is in doubt, and the least time between two looks.
+pub const NODE_LOOK_MIN: Duration = Duration::from_millis(500);
+/// How late a look at the nodes may be and still count in full as their silence. The rest was the controller's own pause.
+pub const NODE_LOOK_LATE: Duration = Duration::from_secs(1);
+/// When the controller could not look for so long, all nodes get a new grace period: they may have to connect again.
+pub const NODE_LOOK_OUTAGE: Duration = Duration::from_secs(10);
+/// Silence after which a node is in doubt, with the default grace period: one and a half of its intervals of renewal.
+pub const NODE_OVERDUE: Duration = Duration::from_secs(15);
+/// Time that a node has to renew its Lease on request. TCP sends a lost segment again three times within it.
+pub const NODE_ANSWER_TIMEOUT: Duration = Duration::from_millis(2500);
+/// How often the cache of Leases is asked whether it has the controller's own write.
+pub const NODE_CACHE_POLL: Duration = Duration::from_millis(20);
+/// Leases that get other neighbors in one look, so that nodes that join or fail in crowds cause at most 200 writes a second.
+pub const NEIGHBOR_ASSIGNMENTS: usize = 100;
 /// Time between looks for orphaned and superfluous pods, as upstream.
 pub const POD_GC_PERIOD: Duration = Duration::from_secs(20);
 /// How long a node must be gone before its pods are deleted, as upstream's quarantine.

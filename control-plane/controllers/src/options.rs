@@ -16,6 +16,26 @@ impl std::fmt::Debug for Secret {
     }
 }
 
+/// How fast nodes that are not ready get the taint that evicts their pods. Names and defaults follow kube-controller-manager's flags.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct NodeEviction {
+    /// Nodes per second in each zone. Default 0.1.
+    pub rate: f64,
+    /// The same in a large zone that is unhealthy. Default 0.01.
+    pub secondary_rate: f64,
+    /// An unhealthy zone with at most so many nodes evicts nothing. Default 50.
+    pub large_cluster_size_threshold: usize,
+    /// Share of its nodes, and at least three, that must be lost for a zone to be unhealthy. Default 0.55.
+    pub unhealthy_zone_threshold: f64,
+}
+
+impl Default for NodeEviction {
+    fn default() -> Self {
+        Self { rate: 0.1, secondary_rate: 0.01, large_cluster_size_threshold: 50, unhealthy_zone_threshold: 0.55 }
+    }
+}
+
 /// Settings of all controllers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
@@ -28,6 +48,10 @@ pub struct Options {
     pub node_cidr_prefix_ipv6: u8,
     /// Seconds without a renewal of a node's Lease after which its state is unknown. Default 40, as upstream.
     pub node_grace_seconds: u64,
+    /// The same for a node that has never reported its status, if that is longer. Default 60, as upstream.
+    pub node_startup_grace_seconds: u64,
+    /// Rate limits for emptying nodes that are not ready.
+    pub node_eviction: NodeEviction,
     /// Seconds between looks at the nodes. Default 5, as upstream.
     pub node_period_seconds: u64,
     /// Ended pods to keep before the oldest are deleted; 0 keeps all. Default 12500, as upstream.
@@ -70,6 +94,8 @@ impl Default for Options {
             node_cidr_prefix: 24,
             node_cidr_prefix_ipv6: 64,
             node_grace_seconds: 40,
+            node_startup_grace_seconds: 60,
+            node_eviction: NodeEviction::default(),
             node_period_seconds: 5,
             terminated_pods_max: 12_500,
             autoscaler_period_seconds: 15,
@@ -111,6 +137,9 @@ pub enum OptionsError {
     /// The authority must be able to sign.
     #[error("signingKey does not go with rootCa")]
     Authority(#[from] AuthorityError),
+    /// A rate or a share that is none.
+    #[error("the rates of nodeEviction must not be negative, and its unhealthyZoneThreshold must lie between 0 and 1")]
+    NodeEviction,
     /// Zero where something must happen.
     #[error("{0} must be at least 1")]
     Zero(&'static str),
@@ -145,6 +174,11 @@ impl Options {
         }
         if self.retry_seconds > self.lease_seconds / 2 {
             return Err(OptionsError::Lease);
+        }
+        let NodeEviction { rate, secondary_rate, unhealthy_zone_threshold, .. } = self.node_eviction;
+        let is_rate = |rate: f64| rate.is_finite() && rate >= 0.0;
+        if !(is_rate(rate) && is_rate(secondary_rate) && (0.0..=1.0).contains(&unhealthy_zone_threshold)) {
+            return Err(OptionsError::NodeEviction);
         }
         self.authority()?;
         let counts = [

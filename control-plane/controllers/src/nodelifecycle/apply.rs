@@ -6,57 +6,40 @@ use client::{Error, clock, events::EventType, refs, typed::Deletion};
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use serde_json::json;
 
-use super::{BY_NODE, Controller, evict, health, taints, taints::Eviction};
+use super::{BY_NODE, Controller, evict, health, health::Liveness, taints, taints::Eviction};
 use crate::{
     environment::patch_seen,
     pods::{self, Pod},
 };
 
-/// Part of the nodes that must be lost for the fault to be elsewhere.
-const UNHEALTHY_PERCENT: usize = 55;
-/// Clusters of more nodes go on evicting.
-const LARGE_CLUSTER_NODES: usize = 50;
-
 impl Controller {
     /// Answers when the next pod must leave.
-    pub(super) async fn apply(&self, node: &Node, silent: bool) -> Result<Option<Duration>, Error> {
+    pub(super) async fn apply(&self, node: &Node, liveness: Liveness, eviction: Eviction) -> Result<Option<Duration>, Error> {
         let now = clock::now();
         let mut node = node.clone();
-        if silent && let Some(marked) = health::marked_unknown(&node, now) {
-            tracing::info!(node = refs::name(&node), "the node gives no sign of life");
+        if let Some(marked) = health::marked_unknown(&node, liveness, now) {
+            node = self.client.update_status(&marked).await?;
+            tracing::info!(node = refs::name(&node), ?liveness, "the node gives no sign of life");
             self.report(
                 &node,
                 "NodeNotReady",
                 format!("Node {} status is now: NodeNotReady", refs::name(&node)),
             );
-            node = self.client.update_status(&marked).await?;
         }
-        let is_lost = health::readiness(&node) != "True";
-        if is_lost {
+        if health::readiness(&node) != "True" {
             self.mark_pods_not_ready(&node).await?;
         }
-        // How the others are matters only to a node that is lost; there are many, and each is looked at often.
-        let eviction = if is_lost { self.eviction() } else { Eviction::On };
         if let Some(taints) = taints::wanted(&node, eviction, now) {
             node = patch_seen(&self.client, &node, json!({"spec": {"taints": taints}})).await?;
+        }
+        if node.spec.iter().flat_map(|s| s.taints.iter().flatten()).all(|t| t.effect != taints::NO_EXECUTE) {
+            return Ok(None);
         }
         let evictions = evict::plan(&node, &self.pods.by_index(BY_NODE, refs::name(&node)), now);
         for pod in &evictions.now {
             self.evict(pod).await?;
         }
         Ok(evictions.next)
-    }
-
-    /// Upstream's bounds, but for its zones and the slow evictions of large clusters.
-    fn eviction(&self) -> Eviction {
-        let nodes = self.nodes.list();
-        let lost = nodes.iter().filter(|node| health::readiness(node) != "True").count();
-        let most = lost > 2 && lost * 100 >= nodes.len() * UNHEALTHY_PERCENT;
-        match () {
-            () if lost == nodes.len() => Eviction::Off,
-            () if most && nodes.len() <= LARGE_CLUSTER_NODES => Eviction::NoMore,
-            () => Eviction::On,
-        }
     }
 
     /// Services must not send anything to pods that nobody vouches for.

@@ -1,77 +1,42 @@
 //! Whether a node still gives signs of life, and what its conditions say if it does not.
 
-use std::{collections::HashMap, time::Duration};
-
-use client::{clock::whole_seconds, refs};
+use client::clock::whole_seconds;
 use jiff::Timestamp;
 use k8s_openapi::api::{
     coordination::v1::Lease,
     core::v1::{Node, NodeCondition},
 };
-use parking_lot::Mutex;
-use tokio::time::Instant;
 
 pub(super) const READY: &str = "Ready";
 /// Conditions that a node is expected to report.
 const REPORTED: [&str; 4] = [READY, "MemoryPressure", "DiskPressure", "PIDPressure"];
 
-/// When each node was last seen to change. One entry per node.
-pub(super) struct Observed {
-    grace: Duration,
-    nodes: Mutex<HashMap<String, Seen>>,
-}
-
-#[derive(PartialEq)]
-struct Signs {
-    uid: String,
+/// What changes when a node is heard from. The controller's own writes change none of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Signs {
+    created: Option<Timestamp>,
     renewed: Option<Timestamp>,
     heartbeat: Option<Timestamp>,
-    ready: String,
 }
 
-struct Seen {
-    signs: Signs,
-    at: Instant,
-}
-
-impl Observed {
-    pub(super) fn new(grace: Duration) -> Self {
-        Self { grace, nodes: Mutex::default() }
-    }
-
-    pub(super) fn forget(&self, node: &str) {
-        self.nodes.lock().remove(node);
-    }
-
-    /// Notes what the node shows now; answers whether it has shown nothing new for longer than the grace.
-    pub(super) fn is_silent(&self, node: &Node, lease: Option<&Lease>) -> bool {
-        let ready = condition(node, READY);
-        let signs = Signs {
-            uid: refs::uid(node).to_owned(),
-            renewed: lease.and_then(|l| l.spec.as_ref()?.renew_time.as_ref()).map(|t| t.0),
-            heartbeat: ready.and_then(|c| c.last_heartbeat_time.as_ref()).map(|t| t.0),
-            // That we ourselves wrote Unknown is no sign of life.
-            ready: ready.map(|c| c.status.clone()).filter(|s| s != "Unknown").unwrap_or_default(),
-        };
-        let now = Instant::now();
-        let mut nodes = self.nodes.lock();
-        match nodes.get_mut(refs::name(node)) {
-            Some(seen) if seen.signs == signs => now.duration_since(seen.at) > self.grace,
-            Some(seen) if only_our_mark(&seen.signs, &signs) => {
-                seen.signs = signs;
-                now.duration_since(seen.at) > self.grace
-            }
-            _ => {
-                nodes.insert(refs::name(node).to_owned(), Seen { signs, at: now });
-                false
-            }
-        }
+impl Signs {
+    pub(super) fn of(node: &Node, lease: Option<&Lease>) -> Self {
+        let created = node.metadata.creation_timestamp.as_ref().map(|t| t.0);
+        let heartbeat = condition(node, READY).and_then(|c| c.last_heartbeat_time.as_ref()).map(|t| t.0);
+        let renewed = lease.and_then(|l| l.spec.as_ref()?.renew_time.as_ref()).map(|t| t.0);
+        // A node that never reported is marked with the time of its creation.
+        Self { created, renewed, heartbeat: heartbeat.or(created) }
     }
 }
 
-/// The difference is that Ready became Unknown, which nodes do not write.
-fn only_our_mark(old: &Signs, new: &Signs) -> bool {
-    new.ready.is_empty() && old.uid == new.uid && old.renewed == new.renewed && old.heartbeat == new.heartbeat
+/// What the controller believes of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Liveness {
+    Alive,
+    /// Its neighbors do not reach it, and it does not answer a request for a heartbeat.
+    Unreachable,
+    /// It has given no sign of life for the grace period.
+    Silent,
 }
 
 /// One of the node's conditions.
@@ -84,8 +49,13 @@ pub(super) fn readiness(node: &Node) -> &str {
     condition(node, READY).map_or("Unknown", |c| c.status.as_str())
 }
 
-/// The node with conditions that say that nothing is known; `None` if they say so already.
-pub(super) fn marked_unknown(node: &Node, now: Timestamp) -> Option<Node> {
+/// The node with conditions that say that nothing is known; `None` if they say so already, or if it is alive.
+pub(super) fn marked_unknown(node: &Node, liveness: Liveness, now: Timestamp) -> Option<Node> {
+    let (reason, message) = match liveness {
+        Liveness::Alive => return None,
+        Liveness::Unreachable => ("NodeUnreachable", "Neither the control plane nor other nodes reach the node."),
+        Liveness::Silent => ("NodeStatusUnknown", "Kubelet stopped posting node status."),
+    };
     let mut node = node.clone();
     let created = node.metadata.creation_timestamp.clone();
     let conditions = node.status.get_or_insert_default().conditions.get_or_insert_default();
@@ -95,8 +65,8 @@ pub(super) fn marked_unknown(node: &Node, now: Timestamp) -> Option<Node> {
             Some(condition) if condition.status == "Unknown" => {}
             Some(condition) => {
                 condition.status = "Unknown".to_owned();
-                condition.reason = Some("NodeStatusUnknown".to_owned());
-                condition.message = Some("Kubelet stopped posting node status.".to_owned());
+                condition.reason = Some(reason.to_owned());
+                condition.message = Some(message.to_owned());
                 condition.last_transition_time = Some(whole_seconds(now));
                 changed = true;
             }
@@ -131,39 +101,16 @@ mod tests {
         .unwrap()
     }
 
-    fn lease(second: i64) -> Lease {
-        let renewed = k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime(
-            Timestamp::from_second(second).unwrap(),
-        );
-        let mut lease = Lease::default();
-        lease.spec.get_or_insert_default().renew_time = Some(renewed);
-        lease
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_node_is_silent_after_the_grace_until_it_shows_something_new() {
-        let observed = Observed::new(Duration::from_secs(40));
-        let step = Duration::from_secs(30);
-        assert!(!observed.is_silent(&node("True"), Some(&lease(1))));
-        tokio::time::advance(step).await;
-        assert!(!observed.is_silent(&node("True"), Some(&lease(2))));
-        tokio::time::advance(step).await;
-        assert!(!observed.is_silent(&node("True"), Some(&lease(2))));
-        tokio::time::advance(step).await;
-        assert!(observed.is_silent(&node("True"), Some(&lease(2))));
-        assert!(observed.is_silent(&node("Unknown"), Some(&lease(2))), "our own mark is no sign of life");
-        assert!(!observed.is_silent(&node("Unknown"), Some(&lease(3))));
-    }
-
     #[test]
     fn a_silent_node_is_marked_once() {
         let now = Timestamp::from_second(5).unwrap();
-        let marked = marked_unknown(&node("True"), now).unwrap();
+        let marked = marked_unknown(&node("True"), Liveness::Silent, now).unwrap();
         assert_eq!(readiness(&marked), "Unknown");
         assert_eq!(
             condition(&marked, "PIDPressure").unwrap().reason.as_deref(),
             Some("NodeStatusNeverUpdated")
         );
-        assert!(marked_unknown(&marked, now).is_none());
+        assert!(marked_unknown(&marked, Liveness::Silent, now).is_none());
+        assert_eq!(Signs::of(&marked, None), Signs::of(&node("True"), None), "the mark is no sign of life");
     }
 }

@@ -1,23 +1,48 @@
 //! Nodes that fall silent: their conditions, taints, and the pods on them.
 //!
 //! Owns the Unknown state of node conditions, the taints that follow from conditions, readiness of pods on lost
-//! nodes, and the eviction of pods that do not tolerate a NoExecute taint. Silence is measured on our own clock
-//! since the Lease or the heartbeat was last seen to change, so clocks of nodes do not matter.
+//! nodes, and the eviction of pods that do not tolerate a NoExecute taint.
+//!
+//! ```text
+//!   Nodes, Leases --> watch: every few seconds --> monitor (pure) --> verdicts --> workers: conditions, taints, pods
+//!                                                   |-- ring: who probes whom, and whom they miss
+//!                                                   `-- zones: how fast nodes may be emptied
+//! ```
+//!
+//! A node is lost when it has not renewed its Lease for the grace period. It is lost sooner when most of the nodes that probe it
+//! miss it, and it does not answer a request for a heartbeat. That makes it and its pods not ready, but evicts nothing sooner.
+//! A renewal causes no work here: it is seen at the next look.
 
 mod apply;
 mod evict;
 mod health;
+mod monitor;
+mod ring;
 mod taints;
+#[cfg(test)]
+mod tests;
+mod watch;
+mod zones;
+
+use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue,
     driver::{After, Reconcile},
     events::Recorder,
-    informer::Selection,
+    informer::Change,
+    neighbors, refs,
 };
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
+use tokio::sync::Notify;
 
+use self::{
+    health::{Liveness, Signs},
+    monitor::Monitor,
+    taints::Eviction,
+    watch::{Verdicts, Watch},
+};
 use crate::{
     environment::{Environment, enqueue, enqueue_changes},
     pods::{self, Pod},
@@ -39,31 +64,56 @@ struct Controller {
     nodes: Informer<Node>,
     leases: Informer<Lease>,
     pods: Informer<Pod>,
-    health: health::Observed,
-    period: std::time::Duration,
+    verdicts: Verdicts,
 }
 
 pub(crate) fn start(env: &Environment) {
-    let leases = Selection { namespace: LEASES.to_owned(), ..Selection::default() };
     let controller = Controller {
         client: env.client.clone(),
         recorder: env.recorder("node-controller"),
         nodes: env.informers.get(),
-        leases: env.informers.select(leases),
+        leases: env.informers.get(),
         pods: env.informers.get(),
-        health: health::Observed::new(std::time::Duration::from_secs(env.options.node_grace_seconds)),
-        period: std::time::Duration::from_secs(env.options.node_period_seconds),
+        verdicts: Verdicts::default(),
     };
     controller.pods.add_index(BY_NODE, node_of);
-    let queue = Queue::default();
+    let (queue, news) = (Queue::default(), Arc::new(Notify::new()));
     enqueue_changes(&controller.nodes, &queue);
-    enqueue(&controller.leases, &queue, |change| vec![ObjectKey::new("", &change.key().name)]);
-    enqueue(&controller.pods, &queue, |change| {
-        let before = change.old.as_ref().map(|p| pods::node_name(p));
-        let after = pods::node_name(change.object());
-        if before == Some(after) || after.is_empty() { Vec::new() } else { vec![ObjectKey::new("", after)] }
+    enqueue(&controller.pods, &queue, concerned);
+    let told = news.clone();
+    controller.leases.on_change(move |change| {
+        let [old, new] = [&change.old, &change.new]
+            .map(|lease| neighbors::annotation(&lease.as_ref()?.metadata, neighbors::UNREACHABLE));
+        if old != new && refs::namespace(&**change.object()) == LEASES {
+            told.notify_one();
+        }
+    });
+    let watch = Arc::new(Watch {
+        client: env.client.clone(),
+        nodes: controller.nodes.clone(),
+        leases: controller.leases.clone(),
+        verdicts: controller.verdicts.clone(),
+        queue: queue.clone(),
+        news,
+        period: Duration::from_secs(env.options.node_period_seconds),
+    });
+    let options = env.options.clone();
+    // It runs a second time only after a panic.
+    env.every(watch.period, move || {
+        let (watch, monitor) = (watch.clone(), Monitor::new(&options));
+        async move { watch.run(monitor).await }
     });
     env.drive("nodelifecycle", controller, queue);
+}
+
+/// The node of a pod that has come to it, or whose tolerations have changed.
+fn concerned(change: &Change<Pod>) -> Vec<ObjectKey> {
+    let [old, new] = [&change.old, &change.new].map(|pod| {
+        let pod = pod.as_deref()?;
+        Some((pods::node_name(pod), &pod.metadata.uid, &pod.spec.as_ref()?.tolerations))
+    });
+    let node = new.filter(|(node, ..)| !node.is_empty() && old != new);
+    node.map(|(node, ..)| ObjectKey::new("", node)).into_iter().collect()
 }
 
 #[async_trait]
@@ -71,13 +121,10 @@ impl Reconcile for Controller {
     type Key = ObjectKey;
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-        let Some(node) = self.nodes.get(key) else {
-            self.health.forget(&key.name);
-            return Ok(After::Change);
-        };
-        let lease = self.leases.find(LEASES, &key.name);
-        let silent = self.health.is_silent(&node, lease.as_deref());
-        let next_eviction = self.apply(&node, silent).await?;
-        Ok(After::Delay(next_eviction.map_or(self.period, |next| next.min(self.period))))
+        let Some(node) = self.nodes.get(key) else { return Ok(After::Change) };
+        let signs = Signs::of(&node, self.leases.find(LEASES, &key.name).as_deref());
+        let verdict = self.verdicts.lock().get(&key.name).copied().filter(|verdict| verdict.signs == signs);
+        let (liveness, eviction) = verdict.map_or((Liveness::Alive, Eviction::NoMore), |v| (v.liveness, v.eviction));
+        Ok(self.apply(&node, liveness, eviction).await?.map_or(After::Change, After::Delay))
     }
 }

@@ -22,15 +22,20 @@ const BY_CONDITION: [(&str, &str, &str); 6] = [
     ("NetworkUnavailable", "True", "node.kubernetes.io/network-unavailable"),
 ];
 
-/// Whether pods are driven from nodes that are lost.
+/// Whether a node that is not ready has a NoExecute taint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Eviction {
-    /// From each.
+    /// It is its turn.
     On,
-    /// From those that were lost before most were: then the fault is more likely the network's.
+    /// It keeps the one that it has, and gets none.
     NoMore,
-    /// From none: if no node at all is ready, the fault is more likely ours than theirs.
+    /// It loses it: if no node at all is ready, the fault is more likely ours than theirs.
     Off,
+}
+
+/// Whether the node has a NoExecute taint for not being ready.
+pub(super) fn is_evicting(node: &Node) -> bool {
+    node.spec.iter().flat_map(|s| s.taints.iter().flatten()).any(|t| t.effect == NO_EXECUTE && is_ours(t))
 }
 
 /// The taints the node should have; `None` if it has them.
@@ -40,8 +45,7 @@ pub(super) fn wanted(node: &Node, eviction: Eviction, now: Timestamp) -> Option<
     for (condition, value, key) in BY_CONDITION {
         if health::condition(node, condition).map_or("", |c| c.status.as_str()) == value {
             wanted.push((key, NO_SCHEDULE));
-            let had = || current.iter().any(|t| t.key == key && t.effect == NO_EXECUTE);
-            let evicts = eviction == Eviction::On || eviction == Eviction::NoMore && had();
+            let evicts = eviction == Eviction::On || eviction == Eviction::NoMore && is_evicting(node);
             if evicts && condition == health::READY {
                 wanted.push((key, NO_EXECUTE));
             }
@@ -99,7 +103,9 @@ mod tests {
     fn where_most_are_lost_no_more_are_emptied() {
         let lost = json!([{"key": NOT_READY, "effect": "NoSchedule"},
             {"key": NOT_READY, "effect": "NoExecute", "timeAdded": "1970-01-01T00:00:00Z"}]);
-        assert_eq!(check_with("False", false, lost, Eviction::NoMore), None, "it was lost before");
+        assert_eq!(check_with("False", false, lost.clone(), Eviction::NoMore), None, "it was lost before");
+        let swapped = check_with("Unknown", false, lost, Eviction::NoMore);
+        assert_eq!(swapped.as_deref(), Some("unreachable:NoSchedule unreachable:NoExecute"));
         let now = check_with("False", false, json!([]), Eviction::NoMore);
         assert_eq!(now.as_deref(), Some("not-ready:NoSchedule"));
     }

@@ -1,0 +1,143 @@
+//! Which nodes probe each other, and what their reports add up to. Pure.
+//!
+//! The nodes that take part are ordered by a hash of their names, so the observers of a node rarely share its rack. Each probes the
+//! next few. A report counts only if its author was assigned that node.
+
+use std::{
+    collections::BTreeSet,
+    hash::{DefaultHasher, Hash, Hasher},
+    net::SocketAddr,
+};
+
+use client::{
+    neighbors::{self, Neighbor},
+    refs,
+};
+use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
+
+/// A node that takes part.
+pub(super) struct Member<'a> {
+    name: &'a str,
+    /// How it is written in the assignments of others.
+    entry: String,
+    assigned: &'a str,
+    unreachable: &'a str,
+}
+
+impl<'a> Member<'a> {
+    pub(super) fn of(node: &'a Node, lease: &'a Lease) -> Option<Self> {
+        let unreachable = neighbors::annotation(&lease.metadata, neighbors::UNREACHABLE)?;
+        let assigned = neighbors::annotation(&lease.metadata, neighbors::ASSIGNED).unwrap_or_default();
+        let (name, status) = (refs::name(node), node.status.as_ref()?);
+        let ip = status.addresses.iter().flatten().find(|a| a.type_ == "InternalIP")?.address.parse().ok()?;
+        let endpoint = status.daemon_endpoints.as_ref().and_then(|all| all.kubelet_endpoint.as_ref());
+        let address = SocketAddr::new(ip, u16::try_from(endpoint.map_or(0, |e| e.port)).ok()?);
+        Some(Self { name, entry: Neighbor { name: name.to_owned(), address }.to_string(), assigned, unreachable })
+    }
+
+    fn reports(&self, other: &Self) -> bool {
+        self.unreachable.split(',').take(neighbors::COUNT).any(|name| name == other.name)
+    }
+}
+
+pub(super) struct Ring<'a> {
+    members: Vec<Member<'a>>,
+    /// How many each member probes.
+    width: usize,
+}
+
+impl<'a> Ring<'a> {
+    pub(super) fn new(mut members: Vec<Member<'a>>) -> Self {
+        members.sort_by_cached_key(|member| {
+            let mut hasher = DefaultHasher::new();
+            member.name.hash(&mut hasher);
+            (hasher.finish(), member.name)
+        });
+        Self { width: members.len().saturating_sub(1).min(neighbors::COUNT), members }
+    }
+
+    /// The nodes whose Leases name other neighbors than they should, each with the right ones.
+    pub(super) fn assignments(&self) -> impl Iterator<Item = (String, String)> {
+        self.members.iter().enumerate().filter_map(|(at, member)| {
+            let wanted = self.targets(at).map(|target| target.entry.as_str()).collect::<Vec<_>>().join(",");
+            (wanted != member.assigned).then(|| (member.name.to_owned(), wanted))
+        })
+    }
+
+    /// The nodes that at least one of their observers does not reach.
+    pub(super) fn reported(&self) -> BTreeSet<&'a str> {
+        let mut reported = BTreeSet::new();
+        for (at, member) in self.members.iter().enumerate().filter(|(_, m)| !m.unreachable.is_empty()) {
+            reported.extend(self.targets(at).filter(|target| member.reports(target)).map(|target| target.name));
+        }
+        reported
+    }
+
+    /// The nodes that most of their observers do not reach, and at least two of them if there are two.
+    pub(super) fn suspects(&self, reported: &BTreeSet<&str>) -> BTreeSet<&'a str> {
+        let mut suspects = BTreeSet::new();
+        for (at, member) in self.members.iter().enumerate().filter(|(_, m)| reported.contains(m.name)) {
+            let (mut missing, mut reaching) = (0, 0);
+            for observer_at in (1..=self.width).map(|back| at + self.members.len() - back) {
+                let observer = self.member(observer_at);
+                if observer.reports(member) {
+                    // An observer that reaches nobody is more likely cut off itself.
+                    let is_cut_off = self.width > 1 && self.targets(observer_at).all(|t| observer.reports(t));
+                    missing += usize::from(!is_cut_off);
+                } else if !reported.contains(observer.name) {
+                    // One that others miss may be dead, and then its silence says nothing.
+                    reaching += 1;
+                }
+            }
+            if missing >= self.width.min(2) && missing > reaching {
+                suspects.insert(member.name);
+            }
+        }
+        suspects
+    }
+
+    fn targets(&self, at: usize) -> impl Iterator<Item = &Member<'a>> {
+        (1..=self.width).map(move |ahead| self.member(at + ahead))
+    }
+
+    fn member(&self, at: usize) -> &Member<'a> {
+        &self.members[at % self.members.len()]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Of a ring `a`, `b`, `c` and so on, in which each member makes this report.
+    fn suspects(reports: &[&'static str]) -> String {
+        let member = |(name, unreachable): (&'static str, &&'static str)| Member {
+            name,
+            entry: String::new(),
+            assigned: "",
+            unreachable,
+        };
+        let members: Vec<_> = "a b c d e f g".split(' ').zip(reports).map(member).collect();
+        let ring = Ring { width: (members.len() - 1).min(neighbors::COUNT), members };
+        ring.suspects(&ring.reported()).into_iter().collect()
+    }
+
+    #[test]
+    fn a_suspect_is_missed_by_most_of_its_own_observers() {
+        let cases: [(&[&str], &str, &str); 10] = [
+            (&["e", "e", "e", "e", "", "", ""], "e", "all agree"),
+            (&["", "e", "e", "e", "", "", ""], "e", "one agent is down"),
+            (&["", "", "e", "e", "", "", ""], "", "two still reach it"),
+            (&["e,c,d", "e,c,d", "", "", "", "c,d", "c,d"], "cde", "two observers died with it"),
+            (&["b,c,d", "", "", "", "", "", ""], "", "one node lies"),
+            (&["", "", "", "e", "", "e", "e"], "", "f and g are not its observers"),
+            (&["b,c,d,e", "c,d,e,f", "d,e,f,g", "", "", "", ""], "", "the observers are cut off"),
+            (&["c", "c", ""], "c", "three nodes"),
+            (&["c", "", ""], "", "one of three lies"),
+            (&["b", ""], "b", "two nodes"),
+        ];
+        for (reports, expect, why) in cases {
+            assert_eq!(suspects(reports), expect, "{why}");
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Looks at all nodes again and again, and hands the monitor's verdicts to the workers.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use client::{Client, Error, Informer, ObjectKey, Queue, clock, error::chain, neighbors, refs};
+use futures::{StreamExt as _, stream};
+use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep, timeout},
+};
+use tracing::debug;
+
+use super::{
+    LEASES,
+    monitor::{Monitor, Plan, Verdict},
+};
+use crate::limits;
+
+/// The Lease that the controller renews among those of the nodes, to learn whether they could.
+const CANARY: &str = "node-lifecycle-controller.kontiki.dev";
+
+/// The newest verdicts, by node.
+pub(super) type Verdicts = Arc<Mutex<BTreeMap<String, Verdict>>>;
+
+pub(super) struct Watch {
+    pub(super) client: Client,
+    pub(super) nodes: Informer<Node>,
+    pub(super) leases: Informer<Lease>,
+    pub(super) verdicts: Verdicts,
+    pub(super) queue: Queue<ObjectKey>,
+    /// Told of what cannot wait for the period to end.
+    pub(super) news: Arc<Notify>,
+    pub(super) period: Duration,
+}
+
+impl Watch {
+    /// Never ends.
+    pub(super) async fn run(&self, mut monitor: Monitor) {
+        let (mut is_in_doubt, mut planned, mut since) = (false, Duration::ZERO, Instant::now());
+        loop {
+            if is_in_doubt {
+                self.wait_until_current().await;
+            }
+            monitor.advance(planned, since.elapsed());
+            let Some(plan) = self.look(&mut monitor, is_in_doubt) else {
+                (is_in_doubt, planned, since) = (true, Duration::ZERO, Instant::now());
+                continue;
+            };
+            is_in_doubt = plan.is_in_doubt;
+            let is_busy = is_in_doubt || !plan.assignments.is_empty();
+            let began = Instant::now();
+            self.publish(plan.verdicts);
+            for node in self.request_heartbeats(plan.requests).await {
+                monitor.asked(&node);
+            }
+            self.assign(plan.assignments).await;
+            // The time of these writes is no silence of the nodes, but it may have been an outage.
+            since = if began.elapsed() < limits::NODE_LOOK_OUTAGE { Instant::now() } else { began };
+            planned = if is_busy { limits::NODE_LOOK_MIN } else { self.period };
+            sleep(limits::NODE_LOOK_MIN).await;
+            if !is_busy {
+                _ = timeout(planned.saturating_sub(limits::NODE_LOOK_MIN), self.news.notified()).await;
+            }
+        }
+    }
+
+    fn look(&self, monitor: &mut Monitor, is_current: bool) -> Option<Plan> {
+        let mut nodes = self.nodes.list();
+        nodes.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+        let leases: Vec<_> = nodes.iter().map(|node| self.leases.find(LEASES, refs::name(&**node))).collect();
+        let observed: Vec<_> = nodes.iter().zip(&leases).map(|(node, lease)| (&**node, lease.as_deref())).collect();
+        monitor.step(&observed, is_current)
+    }
+
+    /// Returns when a Lease could be written and has come back through the cache. A read would not show a store that refuses writes.
+    async fn wait_until_current(&self) {
+        loop {
+            match timeout(limits::NODE_LOOK_OUTAGE, self.round_trip()).await {
+                Ok(Ok(())) => return,
+                Ok(Err(error)) => debug!(error = chain(&error), "nodes are not judged while Leases cannot be written"),
+                Err(_) => debug!("nodes are not judged while their Leases may be stale"),
+            }
+            sleep(limits::NODE_LOOK_MIN).await;
+        }
+    }
+
+    async fn round_trip(&self) -> Result<(), Error> {
+        let revision = refs::revision(&self.renew_canary().await?.metadata);
+        while self.leases.revision() < revision {
+            sleep(limits::NODE_CACHE_POLL).await;
+        }
+        Ok(())
+    }
+
+    async fn renew_canary(&self) -> Result<Lease, Error> {
+        let mut lease = Lease::default();
+        lease.spec.get_or_insert_default().renew_time = Some(clock::micro_time());
+        match self.client.merge(LEASES, CANARY, &json!({"spec": lease.spec})).await {
+            Err(error) if error.is_not_found() => {
+                lease.metadata.namespace = Some(LEASES.to_owned());
+                lease.metadata.name = Some(CANARY.to_owned());
+                self.client.create(&lease).await
+            }
+            renewed => renewed,
+        }
+    }
+
+    fn publish(&self, new: BTreeMap<String, Verdict>) {
+        let mut verdicts = self.verdicts.lock();
+        for (name, _) in new.iter().filter(|(name, verdict)| verdicts.get(*name) != Some(*verdict)) {
+            self.queue.add(ObjectKey::new("", name));
+        }
+        *verdicts = new;
+    }
+
+    /// Returns the nodes that were asked. The others are in the next plan again.
+    async fn request_heartbeats(&self, nodes: Vec<String>) -> Vec<String> {
+        let now = clock::now().to_string();
+        let requests = nodes.into_iter().map(|node| (node, now.clone())).collect();
+        self.annotate::<Node>("", neighbors::HEARTBEAT_REQUESTED, requests).await
+    }
+
+    async fn assign(&self, assignments: Vec<(String, String)>) {
+        self.annotate::<Lease>(LEASES, neighbors::ASSIGNED, assignments).await;
+    }
+
+    /// Gives each named object its value. Returns the names of those that have it now.
+    async fn annotate<K: client::Object>(
+        &self,
+        namespace: &'static str,
+        annotation: &'static str,
+        values: Vec<(String, String)>,
+    ) -> Vec<String> {
+        let writes = values.into_iter().map(|(name, value)| async move {
+            let patch = json!({"metadata": {"annotations": {annotation: value}}});
+            match self.client.merge::<K>(namespace, &name, &patch).await {
+                Ok(_) => Some(name),
+                Err(error) => {
+                    debug!(node = name, annotation, error = chain(&error), "will try again");
+                    None
+                }
+            }
+        });
+        let writes: Vec<_> = writes.collect();
+        let written: Vec<Option<String>> = stream::iter(writes).buffered(limits::CONCURRENT_WRITES).collect().await;
+        written.into_iter().flatten().collect()
+    }
+}

@@ -1,0 +1,122 @@
+//! How fast the nodes of a zone may be emptied, given how many are lost. Pure; the rules are upstream's.
+
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Node;
+
+use crate::NodeEviction;
+
+/// A node with this label does not count for the health of its zone.
+const EXCLUDE_DISRUPTION: &str = "node.kubernetes.io/exclude-disruption";
+
+/// Region and zone. Nodes without these labels form one zone.
+pub(super) fn of(node: &Node) -> (&str, &str) {
+    let label = |beta: &str, stable: &str| {
+        let labels = node.metadata.labels.as_ref()?;
+        labels.get(beta).or_else(|| labels.get(stable)).map(String::as_str)
+    };
+    (
+        label("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region").unwrap_or_default(),
+        label("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone").unwrap_or_default(),
+    )
+}
+
+pub(super) fn is_counted(node: &Node) -> bool {
+    node.metadata.labels.as_ref().is_none_or(|labels| !labels.contains_key(EXCLUDE_DISRUPTION))
+}
+
+/// The nodes of a zone, or of the cluster.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Census {
+    pub(super) nodes: usize,
+    pub(super) lost: usize,
+}
+
+/// What the losses of a zone suggest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Disruption {
+    /// Single nodes have failed, or one whole zone while others work: pods are better off elsewhere.
+    None,
+    /// So many are lost that the fault is more likely the network's.
+    Partial,
+    /// No node of any zone works: the fault is more likely the control plane's.
+    Full,
+}
+
+impl Census {
+    pub(super) fn add(&mut self, is_lost: bool) {
+        self.nodes += 1;
+        self.lost += usize::from(is_lost);
+    }
+
+    pub(super) fn is_all_lost(self) -> bool {
+        self.nodes > 0 && self.lost == self.nodes
+    }
+
+    pub(super) fn disruption(self, cluster: Self, options: &NodeEviction) -> Disruption {
+        let is_most = self.lost > 2 && self.lost as f64 / self.nodes as f64 >= options.unhealthy_zone_threshold;
+        match () {
+            () if cluster.is_all_lost() => Disruption::Full,
+            () if is_most && !self.is_all_lost() => Disruption::Partial,
+            () => Disruption::None,
+        }
+    }
+
+    /// Nodes per second.
+    pub(super) fn rate(self, cluster: Self, options: &NodeEviction) -> f64 {
+        match self.disruption(cluster, options) {
+            Disruption::None => options.rate,
+            Disruption::Partial if self.nodes > options.large_cluster_size_threshold => options.secondary_rate,
+            Disruption::Partial | Disruption::Full => 0.0,
+        }
+    }
+}
+
+/// A token bucket. It starts empty, so that changes of leader do not add to the rate.
+#[derive(Default)]
+pub(super) struct Limiter {
+    tokens: f64,
+}
+
+impl Limiter {
+    /// Holds one token, or what one step earns if that is more.
+    pub(super) fn refill(&mut self, rate: f64, step: Duration) {
+        let earned = rate * step.as_secs_f64();
+        self.tokens = if rate > 0.0 { (self.tokens + earned).min(earned.max(1.0)) } else { 0.0 };
+    }
+
+    pub(super) fn take(&mut self) -> bool {
+        let has_token = self.tokens >= 1.0;
+        if has_token {
+            self.tokens -= 1.0;
+        }
+        has_token
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rate_follows_the_share_of_lost_nodes_and_the_size_of_the_zone() {
+        // Lost and all nodes of the zone, healthy nodes elsewhere, and the rate.
+        let cases = [
+            (1, 60, 0, 0.1),
+            (32, 60, 0, 0.1),
+            (33, 60, 0, 0.01),
+            (55, 100, 0, 0.01),
+            (48, 51, 0, 0.01),
+            (48, 50, 0, 0.0),
+            (3, 5, 100, 0.0),
+            (2, 3, 0, 0.1),
+            (60, 60, 1, 0.1),
+            (60, 60, 0, 0.0),
+            (0, 0, 0, 0.1),
+        ];
+        for (lost, nodes, elsewhere, expect) in cases {
+            let cluster = Census { nodes: nodes + elsewhere, lost };
+            assert_eq!(Census { nodes, lost }.rate(cluster, &NodeEviction::default()), expect, "{lost} of {nodes}");
+        }
+    }
+}
