@@ -189,6 +189,7 @@ impl Agent {
             let policies = policies.clone();
             Box::pin(async move { policies.isolate(&pod, &addresses).await })
         }));
+        let agent = agent.with_prober(Arc::new(node_agent::TcpProber));
         let agent = agent.with_health_check(Arc::new(move || outages.describe()));
         let agent = agent.with_metrics(Arc::new(move |text| dns_metrics.write(text)));
         let agent = agent.with_metrics(Arc::new(move |text| text.push_str(&ingress_metrics.to_string())));

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{
-    Error, Options,
+    Error, Options, Prober,
     cpu::{self, Cpus, topology::Topology},
     credential_provider::Providers,
     cri, csi, device, dra,
@@ -49,6 +49,7 @@ pub struct Agent {
     objects: Arc<dyn Objects>,
     runtime: Arc<dyn cri::Runtime>,
     isolate: Option<Isolate>,
+    prober: Option<Arc<dyn Prober>>,
     health_checks: Vec<HealthCheck>,
     metrics: Vec<WriteMetrics>,
     host: Arc<dyn Host>,
@@ -141,6 +142,7 @@ impl Agent {
             objects,
             runtime,
             isolate: None,
+            prober: None,
             health_checks: Vec::new(),
             metrics: Vec::new(),
             host: Arc::new(host::Local),
@@ -165,6 +167,12 @@ impl Agent {
     /// Starts containers only after this has said yes.
     pub fn isolated_by(mut self, isolate: Isolate) -> Self {
         self.isolate = Some(isolate);
+        self
+    }
+
+    /// Probes the neighbors that the control plane assigns, and lets them probe this node.
+    pub fn with_prober(mut self, prober: Arc<dyn Prober>) -> Self {
+        self.prober = Some(prober);
         self
     }
 
@@ -255,7 +263,8 @@ impl Agent {
         spawn(&mut parts, "events", writer.run(shutdown.clone()));
         spawn(&mut parts, "progress", progress_writer.run(shutdown.clone()));
         spawn(&mut parts, "statuses", reporter.run(client, shutdown.clone()));
-        spawn(&mut parts, "lease", lease::run(Arc::clone(&shared), shutdown.clone()));
+        let heartbeat = lease::run(Arc::clone(&shared), informers.clone(), self.prober, shutdown.clone());
+        spawn(&mut parts, "lease", heartbeat);
         let registrar = Registrar::new(Arc::clone(&shared), port, self.ready);
         spawn(&mut parts, "node", registrar.run(shutdown.clone()));
         let (orders, wishes) = mpsc::channel(limits::ORDERS_MAX);

@@ -80,5 +80,6 @@ pub use volume::csi;
 
 pub use agent::{Agent, Handle};
 pub use error::Error;
+pub use node::neighbors::{Neighbor, Prober, TcpProber};
 pub use options::{MemorySwap, Options, ServerTls};
 pub use shared::{HealthCheck, Isolate, WriteMetrics};

@@ -247,6 +247,14 @@ pub const SUB_PATH_BYTES_MAX: usize = 4_096;
 pub const POD_FILES_BYTES_MAX: usize = 64 << 20;
 /// What each such file and directory counts as beside its content: a page of a tmpfs.
 pub const FILE_BYTES: usize = 4_096;
+/// Time between two probes of a neighbor.
+pub const NEIGHBOR_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Time that a neighbor has to answer one attempt: more than a round trip around the earth.
+pub const NEIGHBOR_PROBE_TIMEOUT: Duration = Duration::from_millis(700);
+/// Further attempts after one that failed. If a fifth of all attempts fail, nine in a row do so once in two million probes.
+pub const NEIGHBOR_RETRIES: u32 = 8;
+/// Time between their beginnings. With the three limits above, a dead neighbor is reported within four seconds.
+pub const NEIGHBOR_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Different service account tokens of one pod.
 pub const POD_TOKENS_MAX: usize = 256;
 /// Different ConfigMaps and Secrets that one pod refers to.

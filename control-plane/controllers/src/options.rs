@@ -32,7 +32,12 @@ pub struct NodeEviction {
 
 impl Default for NodeEviction {
     fn default() -> Self {
-        Self { rate: 0.1, secondary_rate: 0.01, large_cluster_size_threshold: 50, unhealthy_zone_threshold: 0.55 }
+        Self {
+            rate: 0.1,
+            secondary_rate: 0.01,
+            large_cluster_size_threshold: 50,
+            unhealthy_zone_threshold: 0.55,
+        }
     }
 }
 
@@ -138,7 +143,9 @@ pub enum OptionsError {
     #[error("signingKey does not go with rootCa")]
     Authority(#[from] AuthorityError),
     /// A rate or a share that is none.
-    #[error("the rates of nodeEviction must not be negative, and its unhealthyZoneThreshold must lie between 0 and 1")]
+    #[error(
+        "the rates of nodeEviction must not be negative, and its unhealthyZoneThreshold must lie between 0 and 1"
+    )]
     NodeEviction,
     /// Zero where something must happen.
     #[error("{0} must be at least 1")]

@@ -1,8 +1,13 @@
 //! The node's heartbeat: a Lease in kube-node-lease, renewed every few seconds.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use client::error::chain;
+use client::{
+    Informers,
+    error::chain,
+    informer::Selection,
+    neighbors::{HEARTBEAT_REQUESTED, UNREACHABLE, annotation},
+};
 use k8s_openapi::{
     api::{
         coordination::v1::{Lease, LeaseSpec},
@@ -11,40 +16,68 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference},
 };
 use serde_json::json;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use super::neighbors::{self, Prober};
 use crate::{limits, shared::Shared};
 
 /// Where the Leases of nodes are.
 pub const NAMESPACE: &str = "kube-node-lease";
 
-/// Renews the Lease until shutdown. A renewal that fails is tried again soon, long before the Lease ends.
-pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
-    let work = async {
-        let mut wait = limits::STATUS_RETRY_MIN;
-        let mut is_owned = false;
+/// Renews the Lease until shutdown. With a prober, the Lease also brings the node's neighbors and carries its report about them.
+pub async fn run(
+    shared: Arc<Shared>,
+    informers: Informers,
+    prober: Option<Arc<dyn Prober>>,
+    shutdown: CancellationToken,
+) {
+    let (assigned, report) = (watch::Sender::new(Vec::new()), watch::Sender::new(String::new()));
+    let requested = Arc::new(Notify::new());
+    let probing = async {
+        let Some(prober) = &prober else { return };
+        let own = Selection::of_fields(&format!("metadata.name={}", shared.options.node_name));
+        let told = Arc::clone(&requested);
+        informers.select::<Node>(own).on_change(move |change| {
+            let [old, new] = [&change.old, &change.new]
+                .map(|node| annotation(&node.as_ref()?.metadata, HEARTBEAT_REQUESTED));
+            if old != new {
+                told.notify_one();
+            }
+        });
+        neighbors::run(prober.as_ref(), &assigned, &report).await;
+    };
+    let renewing = async {
+        let (mut wait, mut is_owned, mut reports) = (limits::STATUS_RETRY_MIN, false, report.subscribe());
         loop {
-            let pause = match renew(&shared, is_owned).await {
-                Ok(has_owner) => {
-                    is_owned = has_owner;
+            let unreachable = prober.is_some().then(|| reports.borrow_and_update().clone());
+            let pause = match renew(&shared, is_owned, unreachable).await {
+                Ok(lease) => {
+                    assigned.send_replace(client::neighbors::assigned(&lease.metadata));
+                    is_owned = lease.metadata.owner_references.is_some_and(|all| !all.is_empty());
                     wait = limits::STATUS_RETRY_MIN;
                     shared.options.lease_interval
                 }
+                // It is tried again soon, long before the Lease ends.
                 Err(error) => {
                     warn!(error = chain(&error), "the node's lease could not be renewed");
                     wait = (wait * 2).min(shared.options.lease_interval);
                     wait
                 }
             };
-            tokio::time::sleep(pause).await;
+            tokio::select! {
+                () = tokio::time::sleep(pause) => {}
+                () = requested.notified() => {}
+                _ = reports.changed() => {}
+            }
         }
     };
-    shutdown.run_until_cancelled(work).await;
+    shutdown.run_until_cancelled(async { tokio::join!(probing, renewing) }).await;
 }
 
-/// Answers whether the Lease belongs to the Node, so that it goes when that does.
-async fn renew(shared: &Shared, is_owned: bool) -> Result<bool, client::Error> {
+/// `is_owned` says that the Lease belongs to the Node already, so that it goes when that does.
+async fn renew(shared: &Shared, is_owned: bool, unreachable: Option<String>) -> Result<Lease, client::Error> {
     let name = &shared.options.node_name;
     let now = MicroTime(shared.clock.now());
     let duration = i32::try_from(shared.options.lease_duration.as_secs()).unwrap_or(i32::MAX);
@@ -55,26 +88,30 @@ async fn renew(shared: &Shared, is_owned: bool) -> Result<bool, client::Error> {
         ..LeaseSpec::default()
     };
     let mut patch = json!({"spec": spec});
+    let annotations = unreachable.map(|names| BTreeMap::from([(UNREACHABLE.to_owned(), names)]));
+    if let Some(annotations) = &annotations {
+        patch["metadata"]["annotations"] = json!(annotations);
+    }
     // The first renewals may come before the Node is registered.
     let owner = if is_owned { None } else { owner(shared).await };
     if let Some(owner) = &owner {
-        patch["metadata"] = json!({"ownerReferences": [owner]});
+        patch["metadata"]["ownerReferences"] = json!([owner]);
     }
-    let has_owner = |lease: Lease| lease.metadata.owner_references.is_some_and(|all| !all.is_empty());
     match shared.client.merge::<Lease>(NAMESPACE, name, &patch).await {
         Err(error) if error.is_not_found() => {}
-        other => return other.map(has_owner),
+        other => return other,
     }
     let lease = Lease {
         metadata: ObjectMeta {
             name: Some(name.clone()),
             namespace: Some(NAMESPACE.into()),
+            annotations,
             owner_references: owner.map(|o| vec![o]),
             ..ObjectMeta::default()
         },
         spec: Some(spec),
     };
-    shared.client.create(&lease).await.map(has_owner)
+    shared.client.create(&lease).await
 }
 
 async fn owner(shared: &Shared) -> Option<OwnerReference> {

@@ -14,7 +14,12 @@ use crate::{
 
 impl Controller {
     /// Answers when the next pod must leave.
-    pub(super) async fn apply(&self, node: &Node, liveness: Liveness, eviction: Eviction) -> Result<Option<Duration>, Error> {
+    pub(super) async fn apply(
+        &self,
+        node: &Node,
+        liveness: Liveness,
+        eviction: Eviction,
+    ) -> Result<Option<Duration>, Error> {
         let now = clock::now();
         let mut node = node.clone();
         if let Some(marked) = health::marked_unknown(&node, liveness, now) {

@@ -53,7 +53,9 @@ pub(super) fn readiness(node: &Node) -> &str {
 pub(super) fn marked_unknown(node: &Node, liveness: Liveness, now: Timestamp) -> Option<Node> {
     let (reason, message) = match liveness {
         Liveness::Alive => return None,
-        Liveness::Unreachable => ("NodeUnreachable", "Neither the control plane nor other nodes reach the node."),
+        Liveness::Unreachable => {
+            ("NodeUnreachable", "Neither the control plane nor other nodes reach the node.")
+        }
         Liveness::Silent => ("NodeStatusUnknown", "Kubelet stopped posting node status."),
     };
     let mut node = node.clone();

@@ -124,7 +124,8 @@ impl Reconcile for Controller {
         let Some(node) = self.nodes.get(key) else { return Ok(After::Change) };
         let signs = Signs::of(&node, self.leases.find(LEASES, &key.name).as_deref());
         let verdict = self.verdicts.lock().get(&key.name).copied().filter(|verdict| verdict.signs == signs);
-        let (liveness, eviction) = verdict.map_or((Liveness::Alive, Eviction::NoMore), |v| (v.liveness, v.eviction));
+        let (liveness, eviction) =
+            verdict.map_or((Liveness::Alive, Eviction::NoMore), |v| (v.liveness, v.eviction));
         Ok(self.apply(&node, liveness, eviction).await?.map_or(After::Change, After::Delay))
     }
 }

@@ -137,7 +137,8 @@ impl Monitor {
             }
         }
         let is_in_doubt = self.records.iter().any(|(name, record)| {
-            let is_awaited = suspects.contains(name.as_str()) && record.asked.is_none_or(|at| record.heard <= at);
+            let is_awaited =
+                suspects.contains(name.as_str()) && record.asked.is_none_or(|at| record.heard <= at);
             is_awaited || record.liveness != Liveness::Silent && self.clock - record.heard > self.overdue
         });
         if is_in_doubt && !is_current {

@@ -32,7 +32,12 @@ impl<'a> Member<'a> {
         let ip = status.addresses.iter().flatten().find(|a| a.type_ == "InternalIP")?.address.parse().ok()?;
         let endpoint = status.daemon_endpoints.as_ref().and_then(|all| all.kubelet_endpoint.as_ref());
         let address = SocketAddr::new(ip, u16::try_from(endpoint.map_or(0, |e| e.port)).ok()?);
-        Some(Self { name, entry: Neighbor { name: name.to_owned(), address }.to_string(), assigned, unreachable })
+        Some(Self {
+            name,
+            entry: Neighbor { name: name.to_owned(), address }.to_string(),
+            assigned,
+            unreachable,
+        })
     }
 
     fn reports(&self, other: &Self) -> bool {
@@ -68,7 +73,8 @@ impl<'a> Ring<'a> {
     pub(super) fn reported(&self) -> BTreeSet<&'a str> {
         let mut reported = BTreeSet::new();
         for (at, member) in self.members.iter().enumerate().filter(|(_, m)| !m.unreachable.is_empty()) {
-            reported.extend(self.targets(at).filter(|target| member.reports(target)).map(|target| target.name));
+            reported
+                .extend(self.targets(at).filter(|target| member.reports(target)).map(|target| target.name));
         }
         reported
     }

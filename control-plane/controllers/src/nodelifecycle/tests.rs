@@ -94,18 +94,21 @@ impl Cluster {
         let lease = self.client.get::<Lease>(LEASES, &name).await.unwrap();
         let is_missed = |other: &String| {
             let other = self.states[other.parse::<usize>().unwrap()];
-            matches!(self.states[at], State::Isolated | State::Lying) || matches!(other, State::Isolated | State::Dead)
+            matches!(self.states[at], State::Isolated | State::Lying)
+                || matches!(other, State::Isolated | State::Dead)
         };
         let assigned = neighbors::assigned(&lease.metadata).into_iter().map(|neighbor| neighbor.name);
         let report = assigned.filter(is_missed).collect::<Vec<_>>().join(",");
-        let request = neighbors::annotation(&node.metadata, neighbors::HEARTBEAT_REQUESTED).map(str::to_owned);
+        let request =
+            neighbors::annotation(&node.metadata, neighbors::HEARTBEAT_REQUESTED).map(str::to_owned);
         let now = Timestamp::from_second(i64::try_from(self.second).unwrap()).unwrap();
         if (self.second + at).is_multiple_of(10)
             || request != self.answered[at]
             || neighbors::annotation(&lease.metadata, neighbors::UNREACHABLE) != Some(report.as_str())
         {
             let annotations = json!({neighbors::UNREACHABLE: report});
-            let patch = json!({"metadata": {"annotations": annotations}, "spec": {"renewTime": MicroTime(now)}});
+            let patch =
+                json!({"metadata": {"annotations": annotations}, "spec": {"renewTime": MicroTime(now)}});
             self.client.merge::<Lease>(LEASES, &name, &patch).await.unwrap();
             self.answered[at] = request;
         }
@@ -128,9 +131,12 @@ impl Cluster {
     }
 
     async fn was_any_marked(&self) -> bool {
-        self.client.list::<k8s_openapi::api::core::v1::Event>("", "").await.unwrap().iter().any(|event| {
-            event.reason.as_deref() == Some("NodeNotReady")
-        })
+        self.client
+            .list::<k8s_openapi::api::core::v1::Event>("", "")
+            .await
+            .unwrap()
+            .iter()
+            .any(|event| event.reason.as_deref() == Some("NodeNotReady"))
     }
 }
 
@@ -190,7 +196,8 @@ async fn a_pause_or_an_outage_is_no_silence_of_the_nodes() {
         if is_paused {
             tokio::time::advance(Duration::from_secs(120)).await;
         } else {
-            let refusal = api::Status::not_found(&client::typed::resource_of::<Lease>().group_resource(), "any");
+            let refusal =
+                api::Status::not_found(&client::typed::resource_of::<Lease>().group_resource(), "any");
             cluster.objects.fail_writes(u32::MAX, refusal.clone());
             cluster.run(120).await;
             cluster.objects.fail_writes(0, refusal);

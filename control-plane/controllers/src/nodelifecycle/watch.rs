@@ -71,7 +71,8 @@ impl Watch {
         let mut nodes = self.nodes.list();
         nodes.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
         let leases: Vec<_> = nodes.iter().map(|node| self.leases.find(LEASES, refs::name(&**node))).collect();
-        let observed: Vec<_> = nodes.iter().zip(&leases).map(|(node, lease)| (&**node, lease.as_deref())).collect();
+        let observed: Vec<_> =
+            nodes.iter().zip(&leases).map(|(node, lease)| (&**node, lease.as_deref())).collect();
         monitor.step(&observed, is_current)
     }
 
@@ -80,7 +81,9 @@ impl Watch {
         loop {
             match timeout(limits::NODE_LOOK_OUTAGE, self.round_trip()).await {
                 Ok(Ok(())) => return,
-                Ok(Err(error)) => debug!(error = chain(&error), "nodes are not judged while Leases cannot be written"),
+                Ok(Err(error)) => {
+                    debug!(error = chain(&error), "nodes are not judged while Leases cannot be written")
+                }
                 Err(_) => debug!("nodes are not judged while their Leases may be stale"),
             }
             sleep(limits::NODE_LOOK_MIN).await;
@@ -145,7 +148,8 @@ impl Watch {
             }
         });
         let writes: Vec<_> = writes.collect();
-        let written: Vec<Option<String>> = stream::iter(writes).buffered(limits::CONCURRENT_WRITES).collect().await;
+        let written: Vec<Option<String>> =
+            stream::iter(writes).buffered(limits::CONCURRENT_WRITES).collect().await;
         written.into_iter().flatten().collect()
     }
 }

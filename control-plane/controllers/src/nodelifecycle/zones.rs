@@ -16,7 +16,8 @@ pub(super) fn of(node: &Node) -> (&str, &str) {
         labels.get(beta).or_else(|| labels.get(stable)).map(String::as_str)
     };
     (
-        label("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region").unwrap_or_default(),
+        label("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region")
+            .unwrap_or_default(),
         label("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone").unwrap_or_default(),
     )
 }
@@ -54,7 +55,8 @@ impl Census {
     }
 
     pub(super) fn disruption(self, cluster: Self, options: &NodeEviction) -> Disruption {
-        let is_most = self.lost > 2 && self.lost as f64 / self.nodes as f64 >= options.unhealthy_zone_threshold;
+        let is_most =
+            self.lost > 2 && self.lost as f64 / self.nodes as f64 >= options.unhealthy_zone_threshold;
         match () {
             () if cluster.is_all_lost() => Disruption::Full,
             () if is_most && !self.is_all_lost() => Disruption::Partial,
@@ -66,7 +68,9 @@ impl Census {
     pub(super) fn rate(self, cluster: Self, options: &NodeEviction) -> f64 {
         match self.disruption(cluster, options) {
             Disruption::None => options.rate,
-            Disruption::Partial if self.nodes > options.large_cluster_size_threshold => options.secondary_rate,
+            Disruption::Partial if self.nodes > options.large_cluster_size_threshold => {
+                options.secondary_rate
+            }
             Disruption::Partial | Disruption::Full => 0.0,
         }
     }
@@ -116,7 +120,11 @@ mod tests {
         ];
         for (lost, nodes, elsewhere, expect) in cases {
             let cluster = Census { nodes: nodes + elsewhere, lost };
-            assert_eq!(Census { nodes, lost }.rate(cluster, &NodeEviction::default()), expect, "{lost} of {nodes}");
+            assert_eq!(
+                Census { nodes, lost }.rate(cluster, &NodeEviction::default()),
+                expect,
+                "{lost} of {nodes}"
+            );
         }
     }
 }
