@@ -5,10 +5,10 @@
 //! ends by itself: every wait has a bound in [`limits`], and the whole has a deadline.
 //!
 //! ```text
-//!                    start  pod  failover  api  store        one module each
+//!                    start  pod  failover  api  store        one module each; also scheduler, net and scale
 //!                      |     |      |       |     |
 //!   cluster  (kontiki up / down / status)   |   store::members (kontiki store, etcd)
-//!                    |     |      |   api::servers (kontiki server; kube-apiserver and etcd)
+//!                    |     |      |   servers (kontiki server; upstream's components on etcd)
 //!                      \     |      |       |     |
 //!                       wire: one lean HTTP/2 client; grpc: frames on top of it
 //!                       load: closed-loop clients      samples, figures, table: what is printed
@@ -34,7 +34,9 @@ pub mod net;
 pub mod pod;
 pub mod process;
 pub mod samples;
+pub mod scale;
 pub mod scheduler;
+mod servers;
 pub mod start;
 pub mod store;
 pub mod table;

@@ -28,3 +28,9 @@ pub const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub const SETTLE: Duration = Duration::from_secs(2);
 /// How far a floor may move during a run, as a part of it, before the run is to be discarded.
 pub const FLOOR_DRIFT_MAX: f64 = 0.2;
+/// Longest that a large cluster may take for one thing, such as a rollout: upstream needs minutes when its cores are busy.
+pub const CONVERGE_MAX: Duration = Duration::from_secs(600);
+/// First and longest wait between two looks at something that converges; the wait grows by a fifth each time.
+pub const CONVERGE_POLL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// Workloads that are rolled out at once: enough to keep a control plane busy.
+pub const ROLLOUTS_AT_ONCE: usize = 32;

@@ -1,6 +1,6 @@
 //! `kontiki-bench`: the programs of the library, by name.
 
-use bench::{api, failover, limits::PROGRAM_MAX, net, pod, start, store};
+use bench::{api, failover, limits::PROGRAM_MAX, net, pod, scale, start, store};
 use clap::{Parser, Subcommand};
 use tokio::{
     runtime::Builder,
@@ -26,6 +26,10 @@ enum Program {
     Store(store::Options),
     Scheduler(bench::scheduler::Options),
     Net(net::Options),
+    Scale(scale::Options),
+    /// Simulated nodes, for `scale`
+    #[command(hide = true)]
+    SimulatedNodes(scale::nodes::Options),
     /// A gRPC server that does nothing, for the floor of `store`
     #[command(hide = true)]
     NoOpServer,
@@ -73,6 +77,8 @@ async fn run(program: Program) -> anyhow::Result<()> {
         Program::Store(options) => store::run(options).await,
         Program::Scheduler(options) => bench::scheduler::run(options).await,
         Program::Net(options) => net::run(options).await,
+        Program::Scale(options) => scale::run(options).await,
+        Program::SimulatedNodes(options) => scale::nodes::run(options).await,
         Program::NoOpServer | Program::InProcessTxns { .. } => unreachable!("they were run above"),
     }
 }

@@ -61,8 +61,14 @@ fn parse_memory(status: &str) -> Option<Memory> {
 
 /// Ends a process at once, as a crash would.
 pub fn kill(pid: u32) -> anyhow::Result<()> {
+    signal(pid, Signal::KILL)
+}
+
+/// Sends a signal to a process.
+pub fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).context("no process has such a number")?;
-    kill_process(pid, Signal::KILL).with_context(|| format!("killing process {}", pid.as_raw_nonzero()))
+    kill_process(pid, signal)
+        .with_context(|| format!("sending {signal:?} to process {}", pid.as_raw_nonzero()))
 }
 
 /// Whether containers and network namespaces can be made.

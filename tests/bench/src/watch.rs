@@ -35,9 +35,9 @@ impl Change {
 }
 
 impl Watch {
-    /// Opens a watch on a collection; it begins with what is there.
+    /// Opens a watch on a collection, which may have a query; it begins with what is there.
     pub async fn open(connection: &Connection, collection: &str) -> anyhow::Result<Self> {
-        let path = format!("{collection}?watch=true");
+        let path = format!("{collection}{}watch=true", if collection.contains('?') { '&' } else { '?' });
         let request = connection.request(Method::GET, &path).body(Full::new(Bytes::new()))?;
         let response = connection.send(request).await?;
         ensure!(response.status().is_success(), "{path}: {}", response.status());

@@ -10,7 +10,7 @@ fn bench() -> Command {
 
 #[test]
 fn every_program_says_what_it_takes() {
-    for program in ["start", "pod", "failover", "api", "scheduler", "store", "net"] {
+    for program in ["start", "pod", "failover", "api", "scheduler", "store", "net", "scale"] {
         let output = bench().args([program, "--help"]).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && text.contains("--quick"), "{program}: {text}");
@@ -60,6 +60,28 @@ fn an_api_server_is_measured_and_gone_afterwards() {
         );
     }
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "something is left behind");
+}
+
+#[test]
+fn a_small_cluster_is_measured_and_drawn() {
+    if bench::process::kontiki().is_err() && !beside().is_file() {
+        eprintln!("skipped: the program kontiki is not built");
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let picture = dir.path().join("scale.svg");
+    let mut command = bench();
+    command.args(["scale", "--quick", "--no-peer", "--picture"]).arg(&picture).env("TMPDIR", dir.path());
+    let output = command.output().unwrap();
+    let (text, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{text}{error}");
+    let rows: Vec<_> = text.lines().filter(|line| line.trim_start().starts_with('X')).collect();
+    assert!(
+        rows.len() > 10 && rows.iter().all(|row| !row.split_whitespace().any(|cell| cell == "-")),
+        "{text}"
+    );
+    assert!(std::fs::read_to_string(picture).unwrap().contains("<circle"));
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "something is left behind");
 }
 
 fn beside() -> std::path::PathBuf {

@@ -8,7 +8,6 @@
 //! has rights by RBAC.
 
 mod figures;
-mod servers;
 mod work;
 
 use std::{
@@ -21,10 +20,15 @@ use clap::Args;
 
 use self::{
     figures::{Figure, Figures},
-    servers::{Program, Server},
     work::{Clients, JSON, Kind, PROTOBUF},
 };
-use crate::{limits::SETTLE, load::Load, machine, process, store::members};
+use crate::{
+    limits::SETTLE,
+    load::Load,
+    machine, process,
+    servers::{Program, Server},
+    store::members,
+};
 
 /// The targets A1 to A13 of the API server: ours, those of kube-apiserver with etcd, and ratios
 #[derive(Args)]
@@ -90,7 +94,11 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     match peer.zip(options.peer_store.or_else(|| process::find("etcd"))).filter(|_| !options.no_peer) {
         Some((path, etcd)) => {
             println!("peer: {} ({})", machine::first_line(&path, "--version")?, path.display());
-            programs.push(Program::Upstream { path, etcd: members::Program::etcd(etcd)? });
+            programs.push(Program::Upstream {
+                path,
+                etcd: members::Program::etcd(etcd)?,
+                with_plugins: false,
+            });
         }
         None => println!("peer: absent (it takes kube-apiserver and etcd on PATH), so there are no ratios\n"),
     }

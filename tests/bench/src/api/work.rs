@@ -11,12 +11,12 @@ use futures::future::{try_join, try_join_all};
 use http::Method;
 use serde_json::{Value, json};
 
-use super::servers::Server;
 use crate::{
     cluster::HELLO,
     load::{self, Load, Until},
     process,
     samples::Samples,
+    servers::Server,
     watch::Watch,
     wire::Connection,
 };

@@ -1,8 +1,8 @@
-//! An API server with its store on loopback: `kontiki server`, or kube-apiserver and etcd. Both have the same keys and ask for the same rights.
+//! A control plane on loopback: `kontiki server`, or upstream's components on etcd. Both have the same keys and ask for the same rights.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::Stdio,
     time::{Duration, Instant},
 };
@@ -22,22 +22,23 @@ use crate::{
 };
 
 /// What is started.
-pub(super) enum Program {
+pub(crate) enum Program {
     /// Ours: store and API server, and if asked for, scheduler and controllers too.
     Kontiki { path: PathBuf, with_plugins: bool },
-    /// The peer.
-    Upstream { path: PathBuf, etcd: members::Program },
+    /// The peer: kube-apiserver on etcd, and if asked for, the kube-controller-manager and kube-scheduler of its directory.
+    Upstream { path: PathBuf, etcd: members::Program, with_plugins: bool },
 }
 
 /// The processes; killed when dropped.
-pub(super) struct Server {
+pub(crate) struct Server {
     /// As a user who has all rights by a binding, so that authorization and priority and fairness do their work.
-    pub(super) target: Target,
+    pub(crate) target: Target,
     /// From the start of the first process until the API was ready.
-    pub(super) start: Duration,
+    pub(crate) start: Duration,
     command: tokio::process::Command,
     child: Child,
     etcd: Option<Members>,
+    plugins: Vec<Child>,
     // After the processes, so that they are gone before their directory.
     dir: tempfile::TempDir,
 }
@@ -47,7 +48,7 @@ const READY: [&str; 2] = ["/readyz", "/api/v1/namespaces/default"];
 
 impl Server {
     /// Starts an empty cluster, and waits until pods can be created in it.
-    pub(super) async fn start(program: &Program, pinned: bool) -> anyhow::Result<Self> {
+    pub(crate) async fn start(program: &Program, pinned: bool) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("kontiki-bench-").tempdir()?;
         let pki = Pki::open(&dir.path().join("pki"))?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, free_ports(1)?[0]));
@@ -66,12 +67,12 @@ impl Server {
             Program::Kontiki { path, with_plugins } => {
                 // The peer keeps no audit log either.
                 let config = json!({"dataDir": dir.path(), "listen": address, "audit": {"logPath": ""},
-                    "scheduler": with_plugins, "controllers": with_plugins});
+                    "clusterCidr": CLUSTER_CIDR, "scheduler": with_plugins, "controllers": with_plugins});
                 let mut command = process::command(path, pinned);
                 command.args(["server", "--config", &write("config.json", &config.to_string())?]);
                 (command, None)
             }
-            Program::Upstream { path, etcd } => {
+            Program::Upstream { path, etcd, .. } => {
                 let etcd = Members::start(etcd, 1, pinned).await?;
                 let shown = pki.server("kube-apiserver", &[address.ip()], "cluster.local")?;
                 let (certificate, key) =
@@ -84,7 +85,7 @@ impl Server {
                     format!("--tls-cert-file={certificate}"),
                     format!("--tls-private-key-file={key}"),
                     format!("--client-ca-file={}", write("ca.crt", pki.ca())?),
-                    // It reads no public key from a private one in PKCS #8. No tokens are used here, so any pair will do.
+                    // It reads no public key from a private one in PKCS #8. Any pair of certificate and key will do.
                     format!("--service-account-key-file={certificate}"),
                     format!("--service-account-signing-key-file={key}"),
                 ]);
@@ -96,11 +97,41 @@ impl Server {
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let mut command = tokio::process::Command::from(command);
         let child = command.kill_on_drop(true).spawn().context("starting the API server")?;
-        let mut server = Self { target, start: Duration::ZERO, command, child, etcd, dir };
+        let mut server =
+            Self { target, start: Duration::ZERO, command, child, etcd, plugins: Vec::new(), dir };
         let connection = server.wait_for(&admin, &READY).await?;
         server.start = begin.elapsed();
         server.prepare(&connection).await?;
+        if let Program::Upstream { path, with_plugins: true, .. } = program {
+            server.start_upstream_plugins(path, &pki, pinned)?;
+        }
         Ok(server)
+    }
+
+    /// Starts kube-controller-manager and kube-scheduler, without limits on their requests.
+    fn start_upstream_plugins(&mut self, apiserver: &Path, pki: &Pki, pinned: bool) -> anyhow::Result<()> {
+        let kubeconfig = self.dir.path().join("kubeconfig");
+        let servers = [("bench".to_owned(), format!("https://{}", self.target.address))];
+        std::fs::write(&kubeconfig, pki.admin_kubeconfig(&servers)?)?;
+        let of_controllers = [
+            "--allocate-node-cidrs".to_owned(),
+            format!("--cluster-cidr={CLUSTER_CIDR}"),
+            format!("--root-ca-file={}", self.dir.path().join("ca.crt").display()),
+        ];
+        for (name, flags) in UPSTREAM_PLUGINS.into_iter().zip([&of_controllers[..], &[]]) {
+            let mut command = process::command(&apiserver.with_file_name(name), pinned);
+            command.arg("--kubeconfig").arg(&kubeconfig).args(UPSTREAM_PLUGIN_FLAGS).args(flags);
+            let log = std::fs::File::create(self.dir.path().join(format!("{name}.log")))?;
+            command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+            let child = tokio::process::Command::from(command).kill_on_drop(true).spawn();
+            self.plugins.push(child.with_context(|| format!("starting {name}"))?);
+        }
+        Ok(())
+    }
+
+    /// The directory with the cluster CA.
+    pub(crate) fn pki_dir(&self) -> PathBuf {
+        self.dir.path().join("pki")
     }
 
     /// Gives the user its rights, and the pods their account.
@@ -117,7 +148,7 @@ impl Server {
     }
 
     /// Waits until all these paths can be read.
-    pub(super) async fn wait_for(&mut self, target: &Target, paths: &[&str]) -> anyhow::Result<Connection> {
+    pub(crate) async fn wait_for(&mut self, target: &Target, paths: &[&str]) -> anyhow::Result<Connection> {
         let deadline = Instant::now() + CLUSTER_MAX;
         // One handshake, so that asking does not slow the start down.
         let mut open = None;
@@ -148,7 +179,7 @@ impl Server {
     }
 
     /// Kills the API server as a crash would, and starts it again. Ours has its store in the same process; etcd goes on.
-    pub(super) async fn restart(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn restart(&mut self) -> anyhow::Result<()> {
         tokio::time::timeout(ANSWER_MAX, self.child.kill())
             .await
             .context("the API server does not end")??;
@@ -156,21 +187,22 @@ impl Server {
         Ok(())
     }
 
-    /// API server and store.
-    pub(super) fn pids(&self) -> Vec<u32> {
-        self.child.id().into_iter().chain(self.etcd.iter().flat_map(Members::pids)).collect()
+    /// All processes, the API server first.
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        let children = [&self.child].into_iter().chain(&self.plugins);
+        children.filter_map(Child::id).chain(self.etcd.iter().flat_map(Members::pids)).collect()
     }
 
     /// Bytes of all of them together.
-    pub(super) fn memory(&self, which: fn(Memory) -> u64) -> anyhow::Result<f64> {
+    pub(crate) fn memory(&self, which: fn(Memory) -> u64) -> anyhow::Result<f64> {
         self.pids().into_iter().map(|pid| Ok(which(process::memory(pid)?) as f64)).sum()
     }
 
     /// Ends all of them, and deletes what they stored.
-    pub(super) async fn stop(mut self) -> anyhow::Result<()> {
-        tokio::time::timeout(ANSWER_MAX, self.child.kill())
-            .await
-            .context("the API server does not end")??;
+    pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
+        for child in self.plugins.iter_mut().chain([&mut self.child]) {
+            tokio::time::timeout(ANSWER_MAX, child.kill()).await.context("a server does not end")??;
+        }
         match self.etcd.take() {
             Some(etcd) => etcd.stop().await,
             None => Ok(()),
@@ -179,7 +211,8 @@ impl Server {
 }
 
 /// What kube-apiserver needs to run alone on loopback. Everything else is at its default.
-const UPSTREAM_FLAGS: [&str; 6] = [
+const UPSTREAM_FLAGS: [&str; 7] = [
+    "--enable-admission-plugins=NodeRestriction",
     "--authorization-mode=Node,RBAC",
     "--service-account-issuer=https://kubernetes.default.svc.cluster.local",
     "--service-cluster-ip-range=10.96.0.0/16",
@@ -188,3 +221,12 @@ const UPSTREAM_FLAGS: [&str; 6] = [
     // Deleting all pods takes it longer than the default minute on a slow machine.
     "--request-timeout=30m",
 ];
+
+/// The components that run beside kube-apiserver in a whole control plane.
+pub(crate) const UPSTREAM_PLUGINS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
+
+const UPSTREAM_PLUGIN_FLAGS: [&str; 4] =
+    ["--secure-port=0", "--leader-elect=false", "--kube-api-qps=5000", "--kube-api-burst=5000"];
+
+/// Has a /24 for each of 8,192 nodes.
+const CLUSTER_CIDR: &str = "10.128.0.0/11";

@@ -1,0 +1,198 @@
+//! A control plane with its simulated nodes, and what a user does to it.
+
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, bail, ensure};
+use api::{
+    Status,
+    objects::{Objects, PatchType, Target, WriteOptions},
+    status::Reason,
+};
+use bytes::Bytes;
+use serde_json::{Value, json};
+use tokio::{process::Child, time::sleep};
+
+use super::{
+    nodes,
+    rest::Rest,
+    workloads::{Kind, Workload},
+};
+use crate::{
+    limits::{CONVERGE_MAX, CONVERGE_POLL},
+    process,
+    servers::{Program, Server},
+    wire::Connection,
+};
+
+/// The processes; killed when dropped.
+pub(super) struct Cluster {
+    pub(super) nodes: usize,
+    /// Nine tenths of the nodes, and the tenth that can be lost.
+    pub(super) fleets: [Child; 2],
+    pub(super) server: Server,
+    pub(super) api: Rest,
+    serial: Cell<usize>,
+}
+
+impl Cluster {
+    /// Starts the control plane and the nodes, and waits until all are ready.
+    pub(super) async fn start(program: &Program, nodes: usize, watchers: usize) -> anyhow::Result<Self> {
+        let server = Server::start(program, false).await?;
+        let rest = matches!(program, Program::Upstream { .. });
+        let fleet = |first, count| {
+            nodes::Options {
+                server: server.target.address,
+                pki: server.pki_dir(),
+                first,
+                count,
+                watchers,
+                rest,
+            }
+            .spawn()
+        };
+        let most = nodes - nodes / 10;
+        let fleets = [fleet(0, most)?, fleet(most, nodes - most)?];
+        let api = Rest(Connection::open(&server.target).await?);
+        let cluster = Self { nodes, fleets, server, api, serial: Cell::new(0) };
+        cluster.all_nodes_ready().await?;
+        Ok(cluster)
+    }
+
+    pub(super) async fn stop(mut self) -> anyhow::Result<()> {
+        for fleet in &mut self.fleets {
+            ensure!(fleet.try_wait()?.is_none(), "simulated nodes ended by themselves");
+            fleet.kill().await?;
+        }
+        self.server.stop().await
+    }
+
+    /// Kills the server, starts it again and connects.
+    pub(super) async fn restart(&mut self) -> anyhow::Result<()> {
+        self.server.restart().await?;
+        let target = self.server.target.clone();
+        self.api = Rest(self.server.wait_for(&target, &["/readyz"]).await?);
+        Ok(())
+    }
+
+    /// CPU time of the control plane so far.
+    pub(super) fn cpu(&self) -> anyhow::Result<Duration> {
+        process::cpu_of(&self.server.pids())
+    }
+
+    /// Cores that the control plane uses, on average over the next `period`.
+    pub(super) async fn cores(&self, period: Duration) -> anyhow::Result<f64> {
+        let (before, begin) = (self.cpu()?, Instant::now());
+        sleep(period).await;
+        Ok((self.cpu()? - before).div_duration_f64(begin.elapsed()))
+    }
+
+    /// Nodes that are ready and have no taint.
+    pub(super) async fn ready_nodes(&self) -> anyhow::Result<usize> {
+        let is_ready = |node: &[u8]| {
+            let node: Value = serde_json::from_slice(node).unwrap_or_default();
+            let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+            node["spec"]["taints"][0].is_null()
+                && conditions.any(|one| one["type"] == "Ready" && one["status"] == "True")
+        };
+        let (scope, all) = (Kind::Node.target("", "").scope, Default::default());
+        let nodes = retry(|| self.api.list(&scope, &all)).await?;
+        Ok(nodes.items.iter().filter(|node| is_ready(node)).count())
+    }
+
+    pub(super) async fn all_nodes_ready(&self) -> anyhow::Result<()> {
+        until("all nodes to be ready", async || Ok(self.ready_nodes().await? == self.nodes)).await
+    }
+
+    /// A name that has not been used.
+    pub(super) fn fresh_name(&self) -> String {
+        format!("probe-{}", self.serial.replace(self.serial.get() + 1))
+    }
+
+    /// Creates a namespace, and waits until pods can be created in it.
+    pub(super) async fn create_namespace(&self, name: &str) -> anyhow::Result<()> {
+        self.create(Kind::Namespace.object("", name, json!({}))).await?;
+        let account = Kind::ServiceAccount.target(name, "default");
+        until("a service account", async || Ok(self.get(&account).await?.is_some())).await
+    }
+
+    pub(super) async fn delete_namespace(&self, name: &str) -> anyhow::Result<()> {
+        let target = Kind::Namespace.target("", name);
+        self.delete(&target).await?;
+        until("a namespace to be deleted", async || Ok(self.get(&target).await?.is_none())).await
+    }
+
+    /// Creates a workload, and waits until its pods are ready.
+    pub(super) async fn deploy(&self, workload: &Workload) -> anyhow::Result<()> {
+        for object in workload.objects() {
+            self.create(object).await?;
+        }
+        self.rolled_out(workload).await
+    }
+
+    pub(super) async fn rolled_out(&self, workload: &Workload) -> anyhow::Result<()> {
+        let target = workload.target();
+        let is_ready = async || Ok(self.get(&target).await?.is_some_and(|object| workload.is_ready(&object)));
+        until(&format!("{workload:?} to be ready"), is_ready).await
+    }
+
+    /// The patch that makes a workload replace its pods.
+    pub(super) fn new_revision(&self) -> Value {
+        json!({"spec": {"template": {"metadata": {"annotations": {"revision": self.fresh_name()}}}}})
+    }
+
+    pub(super) async fn get(&self, target: &Target) -> anyhow::Result<Option<Value>> {
+        match retry(|| self.api.get(target)).await {
+            Ok(body) => Ok(Some(serde_json::from_slice(&body)?)),
+            Err(status) if status.is(Reason::NotFound) => Ok(None),
+            Err(status) => Err(status).with_context(|| format!("reading {}", target.name)),
+        }
+    }
+
+    pub(super) async fn create(&self, (target, object): (Target, Value)) -> anyhow::Result<()> {
+        let (body, options) = (Bytes::from(object.to_string()), WriteOptions::default());
+        match retry(|| self.api.create(&target, body.clone(), &options)).await {
+            // An attempt that timed out may have been stored.
+            Err(status) if !status.is(Reason::AlreadyExists) => bail!("creating {}: {status}", target.name),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) async fn patch(&self, target: &Target, patch: &Value) -> anyhow::Result<()> {
+        let (body, options) = (Bytes::from(patch.to_string()), WriteOptions::default());
+        let patched = retry(|| self.api.patch(target, PatchType::Merge, body.clone(), &options)).await;
+        patched.map(drop).with_context(|| format!("patching {}", target.name))
+    }
+
+    pub(super) async fn delete(&self, target: &Target) -> anyhow::Result<()> {
+        let options = WriteOptions::default();
+        let deleted = retry(|| self.api.delete(target, Bytes::new(), &options)).await;
+        deleted.map(drop).with_context(|| format!("deleting {}", target.name))
+    }
+}
+
+/// Waits until a condition holds.
+pub(super) async fn until(what: &str, holds: impl AsyncFn() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+    let (begin, (mut wait, wait_max)) = (Instant::now(), CONVERGE_POLL);
+    while !holds().await? {
+        ensure!(begin.elapsed() < CONVERGE_MAX, "waited {CONVERGE_MAX:?} for {what}");
+        sleep(wait).await;
+        wait = wait.mul_f64(1.2).min(wait_max);
+    }
+    Ok(())
+}
+
+/// Repeats a call while the server is overloaded, as client-go does. The time that takes counts as latency.
+async fn retry<T, F: Future<Output = Result<T, Status>>>(call: impl Fn() -> F) -> Result<T, Status> {
+    let begin = Instant::now();
+    loop {
+        match call().await {
+            Err(status) if matches!(status.code, 429 | 500..) && begin.elapsed() < CONVERGE_MAX => {
+                sleep(CONVERGE_POLL.1).await;
+            }
+            answer => return answer,
+        }
+    }
+}

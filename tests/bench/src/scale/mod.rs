@@ -1,0 +1,133 @@
+//! What a whole control plane costs as its cluster grows, beside upstream's: the targets X1 to X6.
+//!
+//! Each size gets a fresh control plane and simulated nodes, which run the real agent. Then come the load of ClusterLoader2, small changes,
+//! Kubernetes' latency objectives, and for our server pauses, lost nodes, churn and a restart. Nodes speak gRPC to our server and REST with JSON to
+//! kube-apiserver; the load is REST for both. CPU and memory are those of the control plane with its store, never of the nodes.
+
+mod cluster;
+pub mod nodes;
+mod picture;
+mod report;
+mod rest;
+mod steps;
+mod workloads;
+
+use std::{path::PathBuf, time::Duration};
+
+use anyhow::Context;
+use clap::Args;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use self::{
+    cluster::Cluster,
+    report::Measured,
+    steps::{Effort, Steps},
+};
+use crate::{
+    machine, process,
+    servers::{Program, UPSTREAM_PLUGINS},
+    store::members,
+};
+
+/// CPU, memory and latency of a control plane with up to 5,000 nodes and 150,000 pods, beside upstream's
+#[derive(Args)]
+pub struct Options {
+    /// Sizes of our cluster in nodes, each with 30 pods [default: 100,500,1000,5000; 10 with --quick]
+    #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u16).range(10..=8000))]
+    nodes: Vec<u16>,
+    /// Largest of these sizes that the peer runs too
+    #[arg(long, default_value_t = 500)]
+    peer_nodes_max: u16,
+    /// Nodes that hold their own watches of all Services, EndpointSlices and policies; the others share one
+    #[arg(long, default_value_t = 10)]
+    watchers: usize,
+    /// Seconds of scaling and updating [default: 60; 2 with --quick]
+    #[arg(long)]
+    churn: Option<u64>,
+    /// Write cost against size to this SVG file
+    #[arg(long)]
+    picture: Option<PathBuf>,
+    /// The peer's API server, with kube-controller-manager and kube-scheduler beside it [default: kube-apiserver on PATH]
+    #[arg(long, env = "KUBE_APISERVER")]
+    peer: Option<PathBuf>,
+    /// The peer's store [default: etcd on PATH]
+    #[arg(long, env = "ETCD")]
+    peer_store: Option<PathBuf>,
+    /// Measure ours alone
+    #[arg(long)]
+    no_peer: bool,
+    /// Shorten every wait and pause; the figures mean little
+    #[arg(long)]
+    quick: bool,
+}
+
+/// Runs the program. A cluster that fails keeps the figures it had, and the others are measured all the same.
+pub async fn run(options: Options) -> anyhow::Result<()> {
+    let kontiki = process::kontiki()?;
+    machine::introduce("scale", &kontiki, false)?;
+    // Each node has a connection, and the processes that we start inherit the limit.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+    let mut programs = vec![(Program::Kontiki { path: kontiki, with_plugins: true }, u16::MAX)];
+    programs.extend(options.peer()?.map(|peer| (peer, options.peer_nodes_max)));
+    let (mut clusters, mut failure) = (Vec::new(), Ok(()));
+    for size in options.sizes() {
+        for (program, _) in programs.iter().filter(|(_, largest)| size <= *largest) {
+            let (is_ours, nodes) = (matches!(program, Program::Kontiki { .. }), size.into());
+            let mut measured = Measured { is_ours, nodes, figures: Default::default() };
+            let steps = async {
+                let cluster = Cluster::start(program, nodes, options.watchers).await?;
+                Steps::run(cluster, options.effort(), &mut measured).await
+            };
+            let outcome =
+                Box::pin(steps).await.with_context(|| format!("{} with {nodes} nodes", measured.name()));
+            failure = failure.and(outcome.inspect_err(|error| eprintln!("{error:#}")));
+            clusters.push(measured);
+        }
+    }
+    clusters.sort_by_key(|cluster| !cluster.is_ours);
+    println!("{}", report::table(&clusters));
+    if let Some(path) = &options.picture {
+        std::fs::write(path, picture::draw(&clusters)?)
+            .with_context(|| format!("writing {}", path.display()))?;
+    }
+    failure
+}
+
+impl Options {
+    fn sizes(&self) -> Vec<u16> {
+        let mut sizes = match (self.nodes.is_empty(), self.quick) {
+            (false, _) => self.nodes.clone(),
+            (true, false) => vec![100, 500, 1000, 5000],
+            (true, true) => vec![10],
+        };
+        sizes.sort_unstable();
+        sizes.dedup();
+        sizes
+    }
+
+    fn effort(&self) -> Effort {
+        let (seconds, repeats) =
+            if self.quick { ([1, 1, 1, 2, 1, 2], 10) } else { ([10, 20, 60, 60, 2, 20], 100) };
+        let [idle, latency, loss, churn, short, long] = seconds.map(Duration::from_secs);
+        let churn = self.churn.map_or(churn, Duration::from_secs);
+        Effort { idle, latency, loss, churn, repeats, pauses: [short, long] }
+    }
+
+    /// Finds upstream's components, and says which they are.
+    fn peer(&self) -> anyhow::Result<Option<Program>> {
+        let has_plugins =
+            |path: &PathBuf| UPSTREAM_PLUGINS.iter().all(|name| path.with_file_name(name).is_file());
+        let apiserver = self.peer.clone().or_else(|| process::find("kube-apiserver")).filter(has_plugins);
+        let etcd = self.peer_store.clone().or_else(|| process::find("etcd"));
+        let Some((path, etcd)) = apiserver.zip(etcd).filter(|_| !self.no_peer) else {
+            println!(
+                "  peer      none: it takes kube-apiserver, kube-controller-manager, kube-scheduler and etcd on PATH\n"
+            );
+            return Ok(None);
+        };
+        let [kubernetes, store] = [&path, &etcd].map(|program| machine::first_line(program, "--version"));
+        println!("  peer      {} on {}, without limits on its requests\n", kubernetes?, store?);
+        Ok(Some(Program::Upstream { path, etcd: members::Program::etcd(etcd)?, with_plugins: true }))
+    }
+}

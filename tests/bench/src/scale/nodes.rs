@@ -1,0 +1,108 @@
+//! A process of simulated nodes: the real agent on a fake machine, each with its own certificate and connection.
+//!
+//! It is apart from the benchmark's own process, so that its work does not count as latency, and so that nodes can be lost by a signal.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+    process::Stdio,
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::Context;
+use api::objects::Objects;
+use clap::Args;
+use client::{
+    Informers,
+    grpc::{ClientTls, Remote},
+};
+use kontiki::pki::Pki;
+use node_sim::{Machine, Watches};
+use tokio::{process::Child, task::JoinSet};
+use tokio_util::sync::CancellationToken;
+
+use super::rest::Rest;
+use crate::wire::{Connection, Target, Tls};
+
+/// Time between the starts of two nodes.
+const START_EVERY: Duration = Duration::from_millis(4);
+/// The first address of the range for benchmarks (RFC 2544).
+const ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
+const ZONES: usize = 3;
+/// The label with the number of a node.
+pub(super) const NUMBER: &str = "kontiki.io/node-number";
+
+/// Which nodes, and their server.
+#[derive(Args)]
+pub struct Options {
+    #[arg(long)]
+    pub(super) server: SocketAddr,
+    #[arg(long)]
+    pub(super) pki: PathBuf,
+    /// Number of the first node
+    #[arg(long)]
+    pub(super) first: usize,
+    #[arg(long)]
+    pub(super) count: usize,
+    /// Nodes with a lower number hold their own watches of the whole cluster
+    #[arg(long)]
+    pub(super) watchers: usize,
+    /// Speak REST and not gRPC
+    #[arg(long)]
+    pub(super) rest: bool,
+}
+
+impl Options {
+    /// Starts this program again, to run these nodes.
+    pub(super) fn spawn(&self) -> anyhow::Result<Child> {
+        let mut command = tokio::process::Command::new(std::env::current_exe()?);
+        command.arg("simulated-nodes").arg("--pki").arg(&self.pki).args(self.rest.then_some("--rest"));
+        command.args([
+            format!("--server={}", self.server),
+            format!("--first={}", self.first),
+            format!("--count={}", self.count),
+            format!("--watchers={}", self.watchers),
+        ]);
+        command.stdin(Stdio::null()).kill_on_drop(true).spawn().context("starting simulated nodes")
+    }
+
+    async fn connect(&self, pki: &Pki, node: &str) -> anyhow::Result<Arc<dyn Objects>> {
+        let issued = pki.client(&format!("system:node:{node}"), &["system:nodes"])?;
+        let tls = ClientTls { ca: pki.ca().into(), cert: issued.certificate.into(), key: issued.key.into() };
+        if !self.rest {
+            return Ok(Arc::new(Remote::connect(&[format!("https://{}", self.server)], &tls)?));
+        }
+        let target = Target { address: self.server, tls: Some(Tls::new(&tls.ca, &tls.cert, &tls.key)?) };
+        Ok(Arc::new(Rest(Connection::open(&target).await?)))
+    }
+}
+
+/// Runs the nodes until the process is killed, or one of them fails.
+pub async fn run(options: Options) -> anyhow::Result<()> {
+    kontiki::install_crypto();
+    let (pki, never) = (Pki::load(&options.pki)?, CancellationToken::new());
+    let (mut agents, mut shared) = (JoinSet::new(), None);
+    for number in options.first..options.first + options.count {
+        let name = format!("node-{number:04}");
+        let objects = options.connect(&pki, &name).await?;
+        let watches = match number < options.watchers {
+            true => Watches::Own,
+            false => {
+                let informers = shared.get_or_insert_with(|| Informers::new(objects.clone(), never.clone()));
+                Watches::Shared(informers.clone())
+            }
+        };
+        let address = Ipv4Addr::from_bits(ADDRESSES.to_bits() + u32::try_from(number)?);
+        let mut node = node_sim::Options::new(&name, address.into());
+        node.labels.insert("topology.kubernetes.io/zone".to_owned(), format!("zone-{}", number % ZONES));
+        node.labels.insert(NUMBER.to_owned(), number.to_string());
+        let (machine, never) = (Machine::new(node), never.clone());
+        agents.spawn(async move { machine.run_agent(objects, watches, never).await });
+        tokio::time::sleep(START_EVERY).await;
+    }
+    while let Some(ended) = agents.join_next().await {
+        ended??;
+    }
+    Ok(())
+}

@@ -1,0 +1,141 @@
+//! The figures of all clusters as one table, and the goals that they are held against.
+
+use std::collections::BTreeMap;
+
+use super::workloads::PODS_PER_NODE;
+use crate::{samples::number, table::Table};
+
+/// What is measured of one cluster; [`ROWS`] has the units.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Figure {
+    PodCpu,
+    PodRate,
+    DeletionCpu,
+    SmallDeployment,
+    DaemonSetUpdate,
+    Memory,
+    MemoryAfterChurn,
+    Rollouts,
+    Idle,
+    Restart,
+    Write,
+    List,
+    PodStart,
+    WriteInLoss,
+    ListInLoss,
+    PodStartInLoss,
+    NodesNotReady,
+    ShortPause,
+    LongPause,
+    TermsLost,
+}
+
+/// What our largest cluster is held against.
+#[derive(Clone, Copy)]
+enum Goal {
+    AtMost(f64),
+    /// At most this many times the figure of our smallest cluster.
+    TimesSmallest(f64),
+    /// At most this part of upstream's figure, at the largest size that both ran.
+    PartOfUpstream(f64),
+}
+
+use Goal::{AtMost, PartOfUpstream, TimesSmallest};
+
+const ROWS: &[(Figure, &str, &[Goal])] = &[
+    (Figure::PodCpu, "X1 CPU per pod until Ready, ms", &[PartOfUpstream(0.08), TimesSmallest(1.5)]),
+    (Figure::PodRate, "   pods per second", &[]),
+    (Figure::DeletionCpu, "   CPU per pod of a deleted namespace, ms", &[]),
+    (Figure::SmallDeployment, "X2 CPU of one more small Deployment, ms", &[TimesSmallest(1.5)]),
+    (Figure::DaemonSetUpdate, "X2 CPU of a DaemonSet's update per node, ms", &[TimesSmallest(1.5)]),
+    (Figure::Memory, "X3 memory, MB", &[AtMost(2500.0)]),
+    (Figure::MemoryAfterChurn, "X3 memory after churn and 10 new leaders, MB", &[AtMost(2500.0)]),
+    (Figure::Rollouts, "   rollouts during that churn", &[]),
+    (Figure::Idle, "X4 idle, cores", &[AtMost(0.25)]),
+    (Figure::Restart, "X5 restart until a new Deployment runs, s", &[AtMost(20.0)]),
+    (Figure::Write, "X6 p99 of a write, s", &[AtMost(0.1)]),
+    (Figure::List, "X6 p99 of a list of all pods, s", &[AtMost(3.0)]),
+    (Figure::PodStart, "X6 p99 of a pod's start, s", &[AtMost(0.5)]),
+    (Figure::WriteInLoss, "X6 a tenth of the nodes lost: write, s", &[AtMost(0.1)]),
+    (Figure::ListInLoss, "X6 a tenth of the nodes lost: list, s", &[AtMost(3.0)]),
+    (Figure::PodStartInLoss, "X6 a tenth of the nodes lost: start, s", &[AtMost(0.5)]),
+    (Figure::NodesNotReady, "   nodes that were not ready then", &[]),
+    (Figure::ShortPause, "   recovery from a pause of 2 s, s", &[AtMost(10.0)]),
+    (Figure::LongPause, "   recovery from a pause of 20 s, s", &[AtMost(10.0)]),
+    (Figure::TermsLost, "   terms lost in the pauses", &[AtMost(0.0)]),
+];
+
+/// The figures of one cluster.
+#[derive(Debug)]
+pub(super) struct Measured {
+    pub(super) is_ours: bool,
+    pub(super) nodes: usize,
+    pub(super) figures: BTreeMap<Figure, f64>,
+}
+
+impl Measured {
+    pub(super) fn name(&self) -> &'static str {
+        if self.is_ours { "kontiki" } else { "upstream" }
+    }
+
+    /// Keeps a figure and shows it, because a large cluster takes minutes.
+    pub(super) fn note(&mut self, figure: Figure, value: f64) {
+        let what = ROWS.iter().find(|row| row.0 == figure).map_or("", |row| row.1);
+        eprintln!("{}, {} nodes: {}: {}", self.name(), self.nodes, what.trim_start(), number(value));
+        self.figures.insert(figure, value);
+    }
+}
+
+/// A column for each cluster, then the goals. The clusters of each side come in the order of their sizes.
+pub(super) fn table(clusters: &[Measured]) -> Table {
+    let mut table = Table::new([""].into_iter().chain(clusters.iter().map(Measured::name)).chain(["goal"]));
+    for (what, per_node) in [("nodes", 1), ("pods", PODS_PER_NODE)] {
+        let sizes = clusters.iter().map(|cluster| (cluster.nodes * per_node).to_string());
+        table.row([format!("   {what}")].into_iter().chain(sizes));
+    }
+    for &(figure, what, goals) in ROWS {
+        let cells =
+            clusters.iter().map(|cluster| number(cluster.figures.get(&figure).copied().unwrap_or(f64::NAN)));
+        let verdicts: Vec<_> = goals.iter().filter_map(|&goal| verdict(clusters, figure, goal)).collect();
+        table.row([what.to_owned()].into_iter().chain(cells).chain([verdicts.join("; ")]));
+    }
+    table
+}
+
+/// Says whether a goal is met, if the clusters that it needs were measured.
+fn verdict(clusters: &[Measured], figure: Figure, goal: Goal) -> Option<String> {
+    let side = |is_ours| {
+        let side = clusters.iter().filter(|cluster| cluster.is_ours == is_ours);
+        side.filter_map(|cluster| Some((cluster.nodes, *cluster.figures.get(&figure)?)))
+            .collect::<BTreeMap<_, _>>()
+    };
+    let (ours, upstream) = (side(true), side(false));
+    let (_, &largest) = ours.last_key_value()?;
+    let (value, bound, text) = match goal {
+        AtMost(bound) => (largest, bound, String::new()),
+        TimesSmallest(bound) => {
+            let times = largest / ours.first_key_value().filter(|_| ours.len() > 1)?.1;
+            (times, bound, format!("{times:.2} times the smallest "))
+        }
+        PartOfUpstream(bound) => {
+            let part = upstream.iter().rev().find_map(|(nodes, theirs)| Some(ours.get(nodes)? / theirs))?;
+            (part, bound, format!("{part:.3} of upstream "))
+        }
+    };
+    Some(format!("{text}<= {bound} {}", if value <= bound { "met" } else { "MISSED" }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ratio_to_upstream_is_taken_at_a_size_that_both_ran() {
+        let cluster =
+            |is_ours, nodes, cpu| Measured { is_ours, nodes, figures: [(Figure::PodCpu, cpu)].into() };
+        let clusters = [cluster(true, 100, 2.0), cluster(true, 5000, 4.0), cluster(false, 100, 40.0)];
+        let verdict = |goal| verdict(&clusters, Figure::PodCpu, goal).unwrap();
+        assert_eq!(verdict(PartOfUpstream(0.08)), "0.050 of upstream <= 0.08 met");
+        assert_eq!(verdict(TimesSmallest(1.5)), "2.00 times the smallest <= 1.5 MISSED");
+    }
+}
