@@ -119,7 +119,7 @@ impl Presence {
         let options =
             ListOptions { label_selector: format!("{SERVER_LEASE}=true"), ..ListOptions::default() };
         let (leases, now) = (self.registry.list(&scope, &options).await?, Timestamp::now());
-        let renewing = leases.items.iter().filter_map(|lease| address_if_live(&lease.json, now));
+        let renewing = leases.items.iter().filter_map(|lease| address_if_live(&lease.json.bytes(), now));
         let others: Vec<SocketAddr> = renewing.filter(|address| *address != self.address).collect();
         let if_listening = |address| if_listening(self.connect, address);
         let mut addresses: Vec<SocketAddr> =

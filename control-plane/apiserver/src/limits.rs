@@ -138,8 +138,8 @@ pub const RETRY_AFTER_S: u32 = 1;
 /// Lifetime of a watch without `timeoutSeconds`, seconds; up to the double is added at random.
 pub const WATCH_TIMEOUT_S: u64 = 1800;
 
-/// How often an open watch asks again whether its user may watch.
-pub const WATCH_REVIEW_INTERVAL: Duration = Duration::from_secs(5);
+/// Time from a change of the access rules until an open watch is authorized again. Changes that come together are judged together.
+pub const WATCH_REVIEW_DELAY: Duration = Duration::from_secs(5);
 
 /// Time to connect to a node agent.
 pub const NODE_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -64,7 +64,8 @@ async fn once<const N: usize, F: Future<Output = Result<(), Status>>>(
     for (resource, objects) in resources.iter().zip(&mut objects) {
         let scope = Scope { resource: resource.clone(), namespace: String::new() };
         let listed = registry.list(&scope, &ListOptions::default()).await?;
-        *objects = listed.items.iter().filter_map(|item| serde_json::from_slice(&item.json).ok()).collect();
+        *objects =
+            listed.items.iter().filter_map(|item| serde_json::from_slice(&item.json.bytes()).ok()).collect();
         let from = WatchOptions { resource_version: listed.revision.to_string(), ..WatchOptions::default() };
         watches.push(registry.watch(&scope, &from).await?);
     }

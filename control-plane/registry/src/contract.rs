@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::Stream;
 use serde_json::Value;
 
-use crate::{AuditAnnotations, strategy::Selectable};
+use crate::{AuditAnnotations, Json, strategy::Selectable};
 
 /// Who asks, after authentication. Authorization has already happened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl Caller {
 #[derive(Clone, Debug)]
 pub struct Encoded {
     /// The object as JSON in its storage version, resource version included.
-    pub json: Bytes,
+    pub json: Json,
     /// The store's revision of its last change.
     pub revision: i64,
     /// `metadata.namespace`, or empty.
@@ -47,7 +47,7 @@ pub struct Encoded {
     /// `metadata.uid`.
     pub uid: String,
     /// `metadata.labels`, sorted by key.
-    pub labels: Vec<(String, String)>,
+    pub labels: Arc<[(String, String)]>,
     /// Selectable fields of the kind, such as `spec.nodeName`, `status.phase`.
     pub fields: Fields,
 }
@@ -56,25 +56,48 @@ pub struct Encoded {
 #[derive(Clone, Debug, Default)]
 pub struct Fields {
     selectable: Arc<[Selectable]>,
-    values: Box<[Box<str>]>,
+    /// All values, one after the other.
+    values: Box<str>,
+    /// Where each of them ends.
+    ends: Box<[u32]>,
 }
 
 impl Fields {
-    pub(crate) fn new(selectable: Arc<[Selectable]>, values: Vec<String>) -> Self {
-        Self { selectable, values: values.into_iter().map(Into::into).collect() }
+    pub(crate) fn new(selectable: Arc<[Selectable]>, values: &[String]) -> Self {
+        let mut end = 0;
+        let ends = values.iter().map(|value| {
+            end += value.len();
+            u32::try_from(end).unwrap_or(u32::MAX)
+        });
+        Self { selectable, ends: ends.collect(), values: values.concat().into() }
     }
 
     /// The value of a field, empty or its default when the object has none; `None` for fields that are not selectable.
     pub fn get(&self, name: &str) -> Option<&str> {
         let at = self.selectable.iter().position(|field| field.name == name)?;
-        self.values.get(at).map(|value| &**value)
+        let start = at.checked_sub(1).and_then(|before| self.ends.get(before)).copied().unwrap_or(0);
+        self.values.get(start as usize..*self.ends.get(at)? as usize)
     }
 }
 
 impl Encoded {
     /// The object as a tree.
     pub(crate) fn tree(&self) -> Result<Value, Status> {
-        serde_json::from_slice(&self.json).map_err(Status::internal)
+        let json = self.json.bytes();
+        serde_json::from_str(std::str::from_utf8(&json).map_err(Status::internal)?).map_err(Status::internal)
+    }
+
+    /// The same object with another text.
+    pub(crate) fn with_json(&self, json: Json) -> Self {
+        Self {
+            json,
+            revision: self.revision,
+            namespace: self.namespace.clone(),
+            name: self.name.clone(),
+            uid: self.uid.clone(),
+            labels: Arc::clone(&self.labels),
+            fields: self.fields.clone(),
+        }
     }
 }
 

@@ -52,7 +52,9 @@ mod clock;
 mod conditions;
 pub mod contract;
 mod custom;
+mod delta;
 pub mod flow_control;
+mod json;
 pub mod limits;
 pub mod offload;
 mod options;
@@ -72,6 +74,7 @@ pub use contract::{
     Caller, Deleted, Deletion, Encoded, Event, EventKind, FieldValidation, Fields, ListOptions, Listed,
     PatchBody, WatchOptions, WatchStream, WriteOptions, Written,
 };
+pub use json::Json;
 pub use options::{AdmissionPlugin, Options};
 pub use policy::type_warnings;
 pub use registry::{Registry, WeakRegistry};

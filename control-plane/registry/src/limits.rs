@@ -1,6 +1,6 @@
 //! Every bound of the registry, with unit, value and reason (invariant S8).
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 /// Bytes of one object as JSON. etcd's default request limit is 1.5 MiB; a body may be 3 MiB before decoding.
 pub const OBJECT_BYTES_MAX: usize = 1_536 * 1024;
@@ -25,13 +25,27 @@ pub const JOB_MANAGER_BYTES_MAX: usize = 63;
 /// Past changes kept per resource for watches that resume. A resource of 5,000 nodes heartbeating every 10 s
 /// makes 500 changes a second, so this is several seconds of the busiest resource and hours of most.
 pub const HISTORY_CHANGES_MAX: usize = 8_192;
-/// Bytes of superseded objects the history of one resource may keep alive.
+/// Bytes of objects that the history of one resource may keep alive.
 pub const HISTORY_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Changes that may wait in the queue of one watcher. A watcher that is further behind is cut off and resumes
 /// from its last resource version.
 pub const WATCHER_QUEUE_MAX: usize = 4_096;
-/// Watchers of one resource. 5,000 nodes with a handful each, twice over; more are told to come back.
-pub const WATCHERS_MAX: usize = 100_000;
+/// Watchers of one resource; more are told to come back. Each of 5,000 nodes watches every ConfigMap that its pods use, one by one.
+pub const WATCHERS_MAX: usize = 500_000;
+/// Watchers that are added, at least, before those that have gone are looked for.
+pub const WATCHERS_BETWEEN_SWEEPS_MIN: usize = 16;
+/// Objects of one resource from which on the cache keeps further ones as deltas. Fewer are not worth the time.
+pub const DELTA_OBJECTS_MIN: usize = 256;
+/// Bytes of objects that are kept as deltas. Smaller ones gain nothing; larger ones are rare, and would hold the cache's lock too long.
+pub const DELTA_OBJECT_BYTES: Range<usize> = 256..32 * 1024;
+/// The largest delta, in percent of its object. An object that differs more becomes a base for others.
+pub const DELTA_PERCENT_MAX: usize = 40;
+/// How much a base may differ in size from an object, as a divisor. A pending pod is no good base for a running one.
+pub const DELTA_BASE_SIZE_DIVISOR: usize = 8;
+/// Recent bases of one resource that are remembered: the states of the pods of a few workloads that roll out together.
+pub const DELTA_BASES_MAX: usize = 16;
+/// Bases that are tried for one object; each try takes a few microseconds.
+pub const DELTA_ATTEMPTS_MAX: usize = 3;
 /// Changes buffered while a cache is being filled. More, and the filling begins again.
 pub const FILL_BUFFER_MAX: usize = 65_536;
 /// Keys read from the store in one chunk while filling a cache or listing at an old revision.

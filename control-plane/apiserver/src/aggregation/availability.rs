@@ -99,7 +99,7 @@ struct Registered {
 fn registered(gateway: &Gateway) -> Option<Vec<Registered>> {
     let all = gateway.registry.cached(&api_services())?;
     let registered = all.iter().filter_map(|found| {
-        let api_service = serde_json::from_slice::<Value>(&found.json).ok()?;
+        let api_service = serde_json::from_slice::<Value>(&found.json.bytes()).ok()?;
         let text = |field: &str| api_service["spec"][field].as_str().unwrap_or_default().to_owned();
         let (key, backend) = ((text("group"), text("version")), read(&api_service)?);
         Some(Registered { api_service, revision: found.revision, key, backend })

@@ -109,7 +109,7 @@ pub fn elsewhere(registry: &Registry, path: &str) -> Option<Elsewhere> {
         return None;
     }
     let found = registry.cached(&api_services())?.get("", &format!("{version}.{group}"))?.clone();
-    let api_service = serde_json::from_slice(&found.json).ok()?;
+    let api_service = serde_json::from_slice(&found.json.bytes()).ok()?;
     Some(Elsewhere { backend: read(&api_service)?, is_available: is_available(&api_service) })
 }
 

@@ -22,7 +22,7 @@ const GROUP: &str = "system:bootstrappers";
 /// Who has this token.
 pub(super) async fn authenticate(registry: &Registry, id: &str, secret: &str) -> Result<Identity, Refusal> {
     let (secrets, name) = (GroupVersionResource::new("", "v1", "secrets"), format!("{SECRET_PREFIX}{id}"));
-    let cached = registry.cached(&secrets).and_then(|all| Some(all.get(NAMESPACE, &name)?.json.clone()));
+    let cached = registry.cached(&secrets).and_then(|all| Some(all.get(NAMESPACE, &name)?.json.bytes()));
     let stored = match cached {
         Some(json) => Some(json),
         // It may have been made a moment ago, through another server.

@@ -131,7 +131,7 @@ async fn follow(registry: &Registry, namespace: &str, fields: &str, tell: &(dyn 
                     (EventKind::Bookmark, _) | (_, None) => continue,
                     (EventKind::Deleted, Some(object)) => drop(all.remove(&object.name)),
                     (EventKind::Added | EventKind::Modified, Some(object)) => {
-                        all.insert(object.name.clone(), object.json.clone());
+                        all.insert(object.name.clone(), object.json.bytes());
                     }
                 }
                 if is_complete {

@@ -16,15 +16,13 @@ pub mod review;
 pub mod upsert;
 mod webhook;
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
-};
+use std::sync::Arc;
 
 use api::{GroupResource, Reason, Status, identity::LEFT_NAMESPACE};
 use arc_swap::ArcSwap;
 use parking_lot::RwLock;
 use registry::Registry;
+use tokio::sync::watch;
 
 use self::chain::{Chain, Step};
 use crate::{
@@ -75,7 +73,7 @@ pub struct Authorizer {
     registry: Registry,
     policy: Arc<RwLock<rbac::Policy>>,
     chain: Arc<ArcSwap<Chain>>,
-    generation: Arc<AtomicU64>,
+    changes: watch::Sender<()>,
     revocations: Revocations,
 }
 
@@ -86,7 +84,7 @@ impl Authorizer {
             registry,
             policy: Arc::default(),
             chain: Arc::default(),
-            generation: Arc::default(),
+            changes: watch::Sender::new(()),
             revocations,
         }
     }
@@ -94,7 +92,7 @@ impl Authorizer {
     /// Asks these authorizers from now on.
     pub fn consult(&self, chain: Chain) {
         self.chain.store(Arc::new(chain));
-        self.generation.fetch_add(1, Ordering::AcqRel);
+        self.changes.send_replace(());
     }
 
     /// The same roles, for the expressions of admission policies.
@@ -147,14 +145,14 @@ impl Authorizer {
         self.chain.load().0.iter().all(|step| matches!(step, Step::Node | Step::Rbac))
     }
 
-    /// A counter that moves whenever roles, bindings or the authorizers change.
-    pub fn generation(&self) -> u64 {
-        self.generation.load(Ordering::Acquire)
+    /// Tells whenever roles, bindings or the authorizers change.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
     }
 
     /// Has all open watches authorized again.
     pub fn review_streams(&self) {
-        self.generation.fetch_add(1, Ordering::AcqRel);
+        self.changes.send_replace(());
     }
 
     /// Reads the rules.
@@ -164,7 +162,7 @@ impl Authorizer {
 
     fn change(&self, apply: impl FnOnce(&mut rbac::Policy)) {
         apply(&mut self.policy.write());
-        self.generation.fetch_add(1, Ordering::AcqRel);
+        self.changes.send_replace(());
     }
 }
 

@@ -181,7 +181,7 @@ fn own_slices(registry: &Registry, name: &str, what: &Attributes) -> Decision {
 /// `spec.nodeName` of a stored object.
 fn node_of(registry: &Registry, what: &Attributes) -> Option<String> {
     let stored = registry.cached(&what.gvr())?.get(&what.namespace, &what.name).cloned()?;
-    let object: Value = serde_json::from_slice(&stored.json).ok()?;
+    let object: Value = serde_json::from_slice(&stored.json.bytes()).ok()?;
     Some(text(&object, "/spec/nodeName").to_owned())
 }
 
@@ -229,7 +229,8 @@ fn of_volume(registry: &Registry, node: &str, what: &Attributes) -> bool {
     };
     // Most volumes name no secret at all. Only those that have its name somewhere are worth decoding.
     let has_name = |volume: &Encoded| {
-        let text = std::str::from_utf8(&volume.json).unwrap_or_default();
+        let json = volume.json.bytes();
+        let text = std::str::from_utf8(&json).unwrap_or_default();
         text.contains("SecretRef") && text.contains(&what.name)
     };
     let is_its = |volume: Value| {
@@ -244,7 +245,7 @@ fn of_volume(registry: &Registry, node: &str, what: &Attributes) -> bool {
             && any_pod(registry, node, at("namespace"), "", |pod| names(pod, "persistentvolumeclaims", claim))
     };
     let mut named = volumes.iter().filter(|volume| has_name(volume));
-    named.any(|volume| serde_json::from_slice::<Value>(&volume.json).is_ok_and(&is_its))
+    named.any(|volume| serde_json::from_slice::<Value>(&volume.json.bytes()).is_ok_and(&is_its))
 }
 
 fn claim(registry: &Registry, name: &str, what: &Attributes) -> Decision {
@@ -266,7 +267,7 @@ fn volume(registry: &Registry, name: &str, what: &Attributes) -> Decision {
         return refuse("can only get individual resources of this type");
     }
     let claim = cached(registry, "persistentvolumes", "", &what.name).and_then(|volume| {
-        let volume: Value = serde_json::from_slice(&volume.json).ok()?;
+        let volume: Value = serde_json::from_slice(&volume.json.bytes()).ok()?;
         let text = |path: &str| volume.pointer(path).and_then(Value::as_str).map(str::to_owned);
         Some((text("/spec/claimRef/namespace")?, text("/spec/claimRef/name")?))
     });
@@ -277,9 +278,14 @@ fn volume(registry: &Registry, name: &str, what: &Attributes) -> Decision {
 }
 
 fn token(registry: &Registry, name: &str, what: &Attributes) -> Decision {
-    let own = |pod: &Value| text(pod, "/spec/serviceAccountName") == what.name;
+    let is_used = || {
+        let pods =
+            registry.cached(&GroupVersionResource::new("", "v1", "pods")).map(|pods| pods.on_node(name));
+        let mut own = pods.iter().flat_map(|pods| pods.in_namespace(&what.namespace));
+        own.any(|pod| field(pod, "spec.serviceAccountName") == what.name)
+    };
     match (what.verb.as_str(), what.subresource.as_str()) {
-        ("create", "token") | ("get", "") if any_pod(registry, name, &what.namespace, "", own) => allow(),
+        ("create", "token") | ("get", "") if is_used() => allow(),
         ("create", "token") | ("get", "") => refuse(no_relationship(name)),
         _ => refuse("can only create tokens for individual service accounts"),
     }
@@ -308,10 +314,11 @@ fn any_pod(
     test: impl Fn(&Value) -> bool,
 ) -> bool {
     let Some(pods) = registry.cached(&GroupVersionResource::new("", "v1", "pods")) else { return false };
-    let has_mention = |pod: &Encoded| std::str::from_utf8(&pod.json).is_ok_and(|json| json.contains(mention));
-    let mut candidates =
-        pods.in_namespace(namespace).filter(|pod| field(pod, "spec.nodeName") == node && has_mention(pod));
-    candidates.any(|pod| serde_json::from_slice(&pod.json).is_ok_and(|pod: Value| test(&pod)))
+    pods.on_node(node).in_namespace(namespace).any(|pod| {
+        let json = pod.json.bytes();
+        let json = std::str::from_utf8(&json).unwrap_or_default();
+        json.contains(mention) && serde_json::from_str(json).is_ok_and(|pod: Value| test(&pod))
+    })
 }
 
 fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {

@@ -106,11 +106,11 @@ impl Source {
         let Some(object) = &event.object else { return };
         let gone = event.kind == EventKind::Deleted;
         match self {
-            Self::Role { .. } => match decode(&object.json).filter(|_| !gone) {
+            Self::Role { .. } => match decode(&object.json.bytes()).filter(|_| !gone) {
                 Some(role) => policy.put_role(role),
                 None => policy.remove_role(&object.namespace, &object.name),
             },
-            Self::Binding { .. } => match decode(&object.json).filter(|_| !gone) {
+            Self::Binding { .. } => match decode(&object.json.bytes()).filter(|_| !gone) {
                 Some(binding) => policy.put_binding(binding),
                 None => policy.remove_binding(&object.namespace, &object.name),
             },

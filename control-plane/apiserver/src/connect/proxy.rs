@@ -83,7 +83,7 @@ async fn endpoint(context: &Context, service: &str, port_name: &str) -> Result<(
     };
     let listed = context.gateway.registry.list(&scope, &options).await?;
     for slice in &listed.items {
-        let slice: Value = serde_json::from_slice(&slice.json).map_err(Status::internal)?;
+        let slice: Value = serde_json::from_slice(&slice.json.bytes()).map_err(Status::internal)?;
         if let Some(found) = ready_endpoint(&slice, port_name) {
             return Ok(found);
         }

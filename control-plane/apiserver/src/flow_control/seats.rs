@@ -2,6 +2,7 @@
 //!
 //! Writes take no further seats for the watchers that hear of them, as they do upstream: here an event is encoded once for all of them.
 
+use api::selector::FieldSelector;
 use registry::Registry;
 
 use crate::{limits, request::Attributes};
@@ -12,6 +13,11 @@ pub(super) fn estimate(registry: &Registry, what: &Attributes) -> usize {
         return 1;
     }
     let Some(cached) = registry.cached(&what.gvr()) else { return 1 };
+    let selector = FieldSelector::parse(&what.field_selector).unwrap_or_default();
+    let cached = match selector.required("spec.nodeName") {
+        Some(node) => cached.on_node(node),
+        None => cached,
+    };
     of_list(cached.in_namespace(&what.namespace).map(|object| object.json.len()))
 }
 

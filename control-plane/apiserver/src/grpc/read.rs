@@ -67,7 +67,7 @@ fn chunks(listed: Listed, view: View) -> impl Iterator<Item = Result<wire::ListC
         remaining: remaining.and_then(|n| i64::try_from(n).ok()).unwrap_or(0),
         items: Vec::new(),
     });
-    let mut items = items.into_iter().map(move |item| view.show(&item.json)).peekable();
+    let mut items = items.into_iter().map(move |item| view.show(&item.json.bytes())).peekable();
     std::iter::from_fn(move || {
         let mut chunk = match head.take() {
             Some(head) => head,
@@ -100,12 +100,12 @@ mod tests {
     fn a_list_is_cut_into_chunks_of_bounded_size() {
         let item = |n: usize| {
             Arc::new(Encoded {
-                json: Bytes::from(vec![b'x'; n]),
+                json: vec![b'x'; n].into(),
                 revision: 1,
                 namespace: String::new(),
                 name: String::new(),
                 uid: String::new(),
-                labels: Vec::new(),
+                labels: Default::default(),
                 fields: Default::default(),
             })
         };

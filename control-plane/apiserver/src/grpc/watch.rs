@@ -197,7 +197,7 @@ fn encode(event: &Event, view: View) -> wire::WatchEvent {
     };
     wire::WatchEvent {
         r#type: kind.into(),
-        object: event.object.as_ref().map(|o| view.show(&o.json)).unwrap_or_default(),
+        object: event.object.as_ref().map(|o| view.show(&o.json.bytes())).unwrap_or_default(),
         resource_version: if event.object.is_none() { event.revision.to_string() } else { String::new() },
         initial_events_end: event.kind == EventKind::InitialEventsEnd,
     }

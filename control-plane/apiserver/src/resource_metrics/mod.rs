@@ -63,11 +63,11 @@ pub async fn many(gateway: &Gateway, what: &Attributes) -> Result<Vec<Arc<Encode
 /// The same for callers that do not speak HTTP: an object or a list.
 pub async fn read(gateway: &Gateway, what: &Attributes) -> Result<Bytes, Status> {
     if what.verb == "get" {
-        return Ok(one(gateway, what).await?.json.clone());
+        return Ok(one(gateway, what).await?.json.bytes());
     }
     let items = many(gateway, what).await?;
     let texts: Result<Vec<&RawValue>, _> =
-        items.iter().map(|item| serde_json::from_slice(&item.json)).collect();
+        items.iter().map(|item| serde_json::from_slice(&item.json.bytes())).collect();
     let kind = if what.resource == "nodes" { "NodeMetricsList" } else { "PodMetricsList" };
     let head = json!({"kind": kind, "apiVersion": API_VERSION, "metadata": {}}).to_string();
     let items = serde_json::to_string(&texts.map_err(Status::internal)?).map_err(Status::internal)?;

@@ -34,7 +34,7 @@ pub(super) async fn list(context: &Context, row: &Resource, wanted: Wanted) -> R
             namespace: String::new(),
             name: api::meta::name(&component).to_owned(),
             uid: String::new(),
-            labels: Vec::new(),
+            labels: Default::default(),
             fields: Default::default(),
         })
     };

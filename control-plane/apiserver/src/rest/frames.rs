@@ -84,12 +84,12 @@ mod tests {
 
     fn object(json: &'static str) -> Arc<Encoded> {
         Arc::new(Encoded {
-            json: Bytes::from_static(json.as_bytes()),
+            json: json.into(),
             revision: 1,
             namespace: String::new(),
             name: String::new(),
             uid: String::new(),
-            labels: Vec::new(),
+            labels: Default::default(),
             fields: Default::default(),
         })
     }

@@ -54,7 +54,7 @@ fn record(context: &Context, row: &Resource, listed: &Listed) {
     if listed.items.iter().map(|item| item.json.len()).sum::<usize>() > limits::AUDIT_EVENT_BYTES_MAX {
         return context.audit.answer_left_out();
     }
-    let decode = |item: &Arc<Encoded>| -> Option<Value> { serde_json::from_slice(&item.json).ok() };
+    let decode = |item: &Arc<Encoded>| -> Option<Value> { serde_json::from_slice(&item.json.bytes()).ok() };
     let items: Vec<Value> = listed.items.iter().filter_map(decode).collect();
     let metadata = json!({"resourceVersion": listed.revision.to_string()});
     let head =
@@ -130,7 +130,7 @@ impl Pieces {
             if self.next > 0 {
                 frame.push(b',');
             }
-            self.form.put(&mut frame, &item.json, now).expect("the registry stores objects as JSON");
+            self.form.put(&mut frame, &item.json.bytes(), now).expect("the registry stores objects as JSON");
             self.next += 1;
         }
         Some(frame.into())
@@ -177,7 +177,8 @@ fn transcoded(
             && let Some(item) = items.next()
         {
             let mut json = Vec::with_capacity(item.json.len());
-            form.put(&mut json, &item.json, jiff::Timestamp::now()).map_err(|status| status.message)?;
+            form.put(&mut json, &item.json.bytes(), jiff::Timestamp::now())
+                .map_err(|status| status.message)?;
             put(&mut frame, &json)?;
         }
         Ok((!frame.is_empty()).then(|| frame.into()))
@@ -211,7 +212,7 @@ impl Items {
     fn next_frame(&mut self) -> Result<Option<Bytes>, protobuf::EncodeError> {
         let mut frame = protobuf::wire::Writer::default();
         while let Some(item) = self.items.get(self.next).filter(|_| frame.len() < limits::LIST_FRAME_BYTES) {
-            self.encoder.item(&mut frame, &item.json)?;
+            self.encoder.item(&mut frame, &item.json.bytes())?;
             self.next += 1;
         }
         Ok(if frame.is_empty() { None } else { Some(frame.finish().into()) })
@@ -273,7 +274,7 @@ mod tests {
             namespace: String::new(),
             name: String::new(),
             uid: String::new(),
-            labels: Vec::new(),
+            labels: Default::default(),
             fields: Default::default(),
         });
         let head =

@@ -9,7 +9,7 @@ use crate::{gateway::Context, reply::Response, resource_metrics};
 /// What one node or pod uses.
 pub(super) async fn get(context: &Context, row: &Resource, wanted: Wanted) -> Result<Response, Status> {
     let found = resource_metrics::one(&context.gateway, &context.what).await?;
-    object::answer(context, row, wanted, 200, found.json.clone())
+    object::answer(context, row, wanted, 200, found.json.bytes())
 }
 
 /// What many use.

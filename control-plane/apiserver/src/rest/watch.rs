@@ -121,15 +121,13 @@ impl Review {
 
     /// Returns once the rules have changed and no longer allow it.
     pub async fn refused(self) {
-        let mut seen = self.authorizer.generation();
-        loop {
-            tokio::time::sleep(limits::WATCH_REVIEW_INTERVAL).await;
-            let now = self.authorizer.generation();
-            if now != seen {
-                seen = now;
-                if !self.authorizer.authorize(&self.who, &self.what).await.is_allowed() {
-                    return;
-                }
+        let mut changes = self.authorizer.changes();
+        // The authorizer, which sends, lives as long as this does.
+        while changes.changed().await.is_ok() {
+            tokio::time::sleep(limits::WATCH_REVIEW_DELAY).await;
+            changes.mark_unchanged();
+            if !Box::pin(self.authorizer.authorize(&self.who, &self.what)).await.is_allowed() {
+                return;
             }
         }
     }
@@ -196,11 +194,13 @@ impl Writer {
         match &event.object {
             // Nothing is to be made but a line around shared bytes.
             Some(object) if self.wanted.encoding == Encoding::Json && matches!(self.form, Form::Object) => {
-                put_line(out, kind, &object.json);
+                put_line(out, kind, &object.json.bytes());
             }
-            Some(object) if self.is_initial => out.put_slice(&self.frame(kind, &object.json, with_columns)),
+            Some(object) if self.is_initial => {
+                out.put_slice(&self.frame(kind, &object.json.bytes(), with_columns))
+            }
             Some(object) => {
-                let make = || self.frame(kind, &object.json, with_columns);
+                let make = || self.frame(kind, &object.json.bytes(), with_columns);
                 out.put_slice(&self.gateway.frames.get(object, kind, self.look(with_columns), make));
             }
             None => out.put_slice(&self.frame(kind, self.bookmark(&event).as_bytes(), with_columns)),

@@ -58,7 +58,7 @@ impl ServiceResolver for Endpoints {
         };
         let slices = registry.list(&slices, &options).await.map_err(|why| why.message)?;
         let slices: Result<Vec<Value>, _> =
-            slices.items.iter().map(|slice| serde_json::from_slice(&slice.json)).collect();
+            slices.items.iter().map(|slice| serde_json::from_slice(&slice.json.bytes())).collect();
         let slices = slices.map_err(|why| why.to_string())?;
         let mut ready = addresses(service, &found, &slices)?;
         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % ready.len();

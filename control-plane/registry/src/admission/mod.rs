@@ -63,6 +63,9 @@ pub(crate) trait Lookup: Send + Sync {
         name: &str,
     ) -> Result<Option<Arc<Encoded>>, Status>;
 
+    /// One object, as far as this server has heard of it.
+    fn cached(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Encoded>>;
+
     /// The objects of a namespace, or of all when it is empty, as far as this server has heard of them.
     fn list(&self, group: &str, plural: &str, namespace: &str) -> Vec<Arc<Encoded>>;
 

@@ -177,8 +177,8 @@ fn owned_by_node(request: &Request<'_>, node: &str, owners: &[&Value]) -> Option
     if is("blockOwnerDeletion") {
         return Some(format!("node {node:?} must not set blockOwnerDeletion on an owner reference"));
     }
-    let nodes = request.cluster.list("", "nodes", "");
-    let known = nodes.iter().find(|known| known.name == node).map_or("", |known| known.uid.as_str());
+    let known = request.cluster.cached("", "nodes", "", node);
+    let known = known.as_ref().map_or("", |known| known.uid.as_str());
     let told = text(owner, "/uid");
     (known != told).then(|| format!("node {node} UID mismatch: expected {told} got {known}"))
 }

@@ -56,7 +56,8 @@ async fn service(request: &Request<'_>, service: &Value) -> Result<Option<String
     let written: BTreeSet<String> = ips.iter().map(IpAddr::to_string).collect();
     for node in request.cluster.list("", "nodes", "") {
         // Most nodes don't have the address anywhere: these need not be parsed.
-        let json = std::str::from_utf8(&node.json).unwrap_or("");
+        let json = node.json.bytes();
+        let json = std::str::from_utf8(&json).unwrap_or("");
         if !json.split('"').any(|word| written.contains(word)) {
             continue;
         }

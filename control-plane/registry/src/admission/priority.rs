@@ -44,6 +44,11 @@ pub(super) async fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), 
 fn default_class(request: &Request<'_>) -> Result<Option<Value>, Status> {
     let mut defaults = Vec::new();
     for class in request.cluster.list(GROUP, CLASSES, "") {
+        // Every pod asks, and most classes need not be parsed.
+        if !std::str::from_utf8(&class.json.bytes()).is_ok_and(|json| json.contains("\"globalDefault\":true"))
+        {
+            continue;
+        }
         let class = class.tree()?;
         if class.get("globalDefault") == Some(&Value::Bool(true)) {
             defaults.push(class);

@@ -4,7 +4,11 @@
 //! the changes of a message are atomic with respect to one another, so no watcher misses or doubles a change
 //! (invariant S3).
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use api::{Status, schema};
 use parking_lot::Mutex;
@@ -17,10 +21,12 @@ use tokio::{
 
 use super::{
     codec,
+    compression::Compressor,
     encryption::is_sealed,
     history::{Change, History},
+    objects::Objects,
     selection::Selection,
-    snapshot::{Objects, Snapshot, key},
+    snapshot::{Snapshot, key},
     watchers::Watchers,
 };
 use crate::{catalog::StorageLocation, contract::Encoded, limits};
@@ -30,11 +36,14 @@ pub(crate) struct Cache {
     pub(crate) location: StorageLocation,
     state: Mutex<State>,
     filled: watch::Sender<bool>,
+    /// Whether anybody has asked for it to be filled.
+    pub(super) is_wanted: AtomicBool,
 }
 
 #[derive(Default)]
 struct State {
     objects: Objects,
+    compressor: Compressor,
     /// Revision of the last change applied here, or of the filling.
     revision: i64,
     /// Revision of the filling: what comes of before is part of it.
@@ -91,7 +100,12 @@ pub(crate) enum Begin {
 
 impl Cache {
     pub(super) fn new(location: StorageLocation) -> Self {
-        Self { location, state: Mutex::default(), filled: watch::Sender::new(false) }
+        Self {
+            location,
+            state: Mutex::default(),
+            filled: watch::Sender::new(false),
+            is_wanted: AtomicBool::new(false),
+        }
     }
 
     /// Whether there is something to read.
@@ -126,7 +140,7 @@ impl Cache {
 
     /// The present of one object.
     pub(crate) fn get(&self, namespace: &str, name: &str) -> Option<Arc<Encoded>> {
-        self.state.lock().objects.get(key(namespace, name).as_str()).cloned()
+        self.state.lock().objects.by_key.get(key(namespace, name).as_str()).cloned()
     }
 
     /// Keeps a snapshot for the next page.
@@ -202,6 +216,10 @@ impl Cache {
         // Only the feed applies, so nothing can slip in between decoding and the lock.
         let decoded: Vec<_> = changes.into_iter().map(|change| self.decode(change)).collect();
         let mut state = self.state.lock();
+        // A snapshot keeps all that has changed since. Nobody may come for the next page, or list again.
+        if !state.pins.is_empty() {
+            state.forget_old_pins(Instant::now());
+        }
         for change in decoded {
             state.apply(change);
         }
@@ -234,7 +252,7 @@ impl Cache {
     /// when an object is read, once for all readers.
     fn complete(&self, object: Arc<Encoded>) -> Result<Arc<Encoded>, codec::Error> {
         let Some(schema) = &self.location.declared else { return Ok(object) };
-        let stored: Value = serde_json::from_slice(&object.json)?;
+        let stored: Value = serde_json::from_slice(&object.json.bytes())?;
         let mut tree = stored.clone();
         schema::apply_defaults(schema.table(), schema.ty, &mut tree);
         if tree == stored {
@@ -272,6 +290,7 @@ impl Cache {
         }
         state.ready = true;
         state.objects = objects;
+        state.compressor = Compressor::new(&self.location);
         state.revision = revision;
         state.filled = revision;
         state.history.begin(revision);
@@ -323,13 +342,14 @@ impl State {
         if revision <= self.filled {
             return;
         }
-        if revision <= self.revision && self.objects.get(&name).is_some_and(|o| o.revision >= revision) {
+        if revision <= self.revision && self.objects.by_key.get(&name).is_some_and(|o| o.revision >= revision)
+        {
             return;
         }
         self.revision = self.revision.max(revision);
         let change = match object {
             Some(object) => {
-                let before = self.objects.insert(name, Arc::clone(&object));
+                let before = self.compressor.insert(&mut self.objects, name, &object);
                 Change { revision, object, before, deleted: false }
             }
             None => {
@@ -366,7 +386,7 @@ mod tests {
             let json = Bytes::from_static(br#"{"metadata":{"name":"a"}}"#);
             let object = is_there.then(|| codec::with_facts(json, revision, &[].into()).unwrap());
             state.apply(Decoded { name: "a".into(), revision, object });
-            state.objects.len()
+            state.objects.by_key.len()
         };
         // The watch is behind what was read.
         assert_eq!(apply(5, true), 0);

@@ -165,28 +165,21 @@ pub(crate) fn with_facts(
 ) -> Result<Arc<Encoded>, Error> {
     let facts = project::facts(&json, selectable)?;
     Ok(Arc::new(Encoded {
-        json,
+        json: json.into(),
         revision,
         namespace: facts.namespace,
         name: facts.name,
         uid: facts.uid,
-        labels: facts.labels,
-        fields: Fields::new(Arc::clone(selectable), facts.fields),
+        labels: facts.labels.into(),
+        fields: Fields::new(Arc::clone(selectable), &facts.fields),
     }))
 }
 
 /// The same object under another resource version: what a deletion event carries.
 pub(crate) fn at_revision(object: &Encoded, revision: i64) -> Arc<Encoded> {
-    let json = respliced(&object.json, revision).unwrap_or_else(|| object.json.clone());
-    Arc::new(Encoded {
-        json,
-        revision,
-        namespace: object.namespace.clone(),
-        name: object.name.clone(),
-        uid: object.uid.clone(),
-        labels: object.labels.clone(),
-        fields: object.fields.clone(),
-    })
+    let json = object.json.bytes();
+    let json = respliced(&json, revision).unwrap_or(json);
+    Arc::new(Encoded { revision, ..object.with_json(json.into()) })
 }
 
 /// The wire form begins with `apiVersion` and `kind`, so the first `"metadata":{` is the object's own, and the
@@ -238,7 +231,7 @@ mod tests {
             (encoded.namespace.as_str(), encoded.name.as_str(), encoded.uid.as_str()),
             ("d", "p", "u")
         );
-        assert_eq!(encoded.labels, [("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2".to_owned())]);
+        assert_eq!(*encoded.labels, [("a".to_owned(), "1".to_owned()), ("b".to_owned(), "2".to_owned())]);
         assert_eq!(encoded.fields.get("spec.nodeName"), Some("n1"));
         let gone = at_revision(&encoded, 9);
         let mut expected = encoded.tree().unwrap();

@@ -19,8 +19,8 @@ pub(crate) struct Change {
 
 impl Change {
     fn bytes(&self) -> usize {
-        // What the history alone keeps alive: the state before, and of a deletion the state after too.
-        self.before.as_ref().map_or(0, |b| b.json.len())
+        // What the history alone keeps alive: the state before, or the whole text of what the cache has as a delta; of a deletion both.
+        self.before.as_ref().map_or(0, |before| before.json.len()).max(self.object.json.len())
             + if self.deleted { self.object.json.len() } else { 0 }
             + 128
     }

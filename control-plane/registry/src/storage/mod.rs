@@ -13,11 +13,13 @@
 mod cache;
 pub(crate) mod codec;
 pub(crate) mod commit;
+mod compression;
 pub mod encryption;
 mod error;
 mod feed;
 mod history;
 mod horizon;
+mod objects;
 mod project;
 pub(crate) mod selection;
 mod snapshot;

@@ -1,5 +1,7 @@
 //! Reads a few fields out of JSON text without building a tree.
 
+use std::borrow::Cow;
+
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 use crate::strategy::Selectable;
@@ -29,6 +31,11 @@ struct Paths<'a> {
     labels: &'a mut Vec<(String, String)>,
 }
 
+/// A key, which is copied only if it has escapes.
+#[derive(serde::Deserialize)]
+#[serde(transparent)]
+pub(super) struct Key<'a>(#[serde(borrow)] pub(super) Cow<'a, str>);
+
 /// One level of the walk: `live` has a bit for each path that agrees with the keys so far.
 struct Level<'p, 'a> {
     paths: &'p mut Paths<'a>,
@@ -44,7 +51,7 @@ impl<'de> DeserializeSeed<'de> for Level<'_, '_> {
 }
 
 impl Level<'_, '_> {
-    fn set(&mut self, value: impl std::fmt::Display) {
+    fn set(&mut self, value: &(impl ToString + ?Sized)) {
         for at in 0..self.paths.paths.len() {
             if self.live & (1 << at) != 0 && self.paths.paths[at].key(self.depth).is_none() {
                 self.paths.values[at] = value.to_string();
@@ -68,7 +75,7 @@ impl<'de> Visitor<'de> for Level<'_, '_> {
 
     fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<(), M::Error> {
         let in_metadata = self.depth == 1 && self.live & 1 != 0;
-        while let Some(key) = map.next_key::<std::borrow::Cow<'de, str>>()? {
+        while let Some(Key(key)) = map.next_key()? {
             if in_metadata && key == "labels" {
                 let labels: Option<std::collections::BTreeMap<String, String>> = map.next_value()?;
                 *self.paths.labels = labels.unwrap_or_default().into_iter().collect();
@@ -92,19 +99,19 @@ impl<'de> Visitor<'de> for Level<'_, '_> {
         Ok(())
     }
     fn visit_bool<E>(mut self, value: bool) -> Result<(), E> {
-        self.set(value);
+        self.set(&value);
         Ok(())
     }
     fn visit_i64<E>(mut self, value: i64) -> Result<(), E> {
-        self.set(value);
+        self.set(&value);
         Ok(())
     }
     fn visit_u64<E>(mut self, value: u64) -> Result<(), E> {
-        self.set(value);
+        self.set(&value);
         Ok(())
     }
     fn visit_f64<E>(mut self, value: f64) -> Result<(), E> {
-        self.set(value);
+        self.set(&value);
         Ok(())
     }
     fn visit_unit<E>(self) -> Result<(), E> {
@@ -119,7 +126,8 @@ pub(super) fn facts(json: &[u8], selectable: &[Selectable]) -> Result<Facts, ser
     let paths: Vec<_> = METADATA.iter().chain(selectable).take(PATHS_MAX).collect();
     let live = (1u32 << paths.len()) - 1;
     let mut walk = Paths { paths, values: &mut values, labels: &mut facts.labels };
-    let mut text = serde_json::Deserializer::from_slice(json);
+    let json = std::str::from_utf8(json).map_err(<serde_json::Error as serde::de::Error>::custom)?;
+    let mut text = serde_json::Deserializer::from_str(json);
     Level { paths: &mut walk, depth: 0, live }.deserialize(&mut text)?;
     let mut values = values.into_iter();
     let mut next = || values.next().unwrap_or_default();

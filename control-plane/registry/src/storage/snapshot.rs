@@ -2,12 +2,11 @@
 
 use std::{ops::Bound, sync::Arc};
 
-use imbl::OrdMap;
-
+use super::{
+    objects::{ByKey, NODE_NAME, Objects},
+    selection::Selection,
+};
 use crate::contract::Encoded;
-
-/// Objects by `namespace/name`, or by name where there are no namespaces; the order of the store's keys.
-pub(super) type Objects = OrdMap<Arc<str>, Arc<Encoded>>;
 
 /// A consistent moment of the watch cache of one resource. Cheap to take, and to keep for a short while.
 #[derive(Clone, Debug)]
@@ -24,27 +23,52 @@ impl Snapshot {
 
     /// One object; `namespace` is empty for resources without namespaces.
     pub fn get(&self, namespace: &str, name: &str) -> Option<&Arc<Encoded>> {
-        self.objects.get(key(namespace, name).as_str())
+        self.objects.by_key.get(key(namespace, name).as_str())
     }
 
     /// How many objects there are.
     pub fn len(&self) -> usize {
-        self.objects.len()
+        self.objects.by_key.len()
     }
 
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
-        self.objects.is_empty()
+        self.objects.by_key.is_empty()
     }
 
     /// Every object, by namespace and name.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Encoded>> {
-        self.objects.values()
+        self.objects.by_key.values()
     }
 
     /// The objects of one namespace, by name.
     pub fn in_namespace<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Arc<Encoded>> + use<'a> {
         self.after(namespace, "").map(|(_, object)| object)
+    }
+
+    /// Only the objects whose selectable field `spec.nodeName` names this node. It takes no longer in a large cluster.
+    #[must_use]
+    pub fn on_node(&self, node: &str) -> Self {
+        self.only(self.objects.by_node.get(node).cloned().unwrap_or_default())
+    }
+
+    /// The part that has all that a selection matches, as far as an index tells.
+    pub(crate) fn narrowed(&self, selection: &Selection) -> Self {
+        let has_namespaces = || self.iter().next().is_some_and(|object| !object.namespace.is_empty());
+        let name = selection.required("metadata.name");
+        if let Some(name) = name.filter(|_| !selection.namespace.is_empty() || !has_namespaces()) {
+            let found = self.objects.by_key.get_key_value(key(&selection.namespace, name).as_str());
+            let found = found.map(|(key, object)| ByKey::unit(Arc::clone(key), Arc::clone(object)));
+            return self.only(found.unwrap_or_default());
+        }
+        match selection.required(NODE_NAME) {
+            Some(node) if !self.objects.by_node.is_empty() => self.on_node(node),
+            _ => self.clone(),
+        }
+    }
+
+    fn only(&self, by_key: ByKey) -> Self {
+        Self { revision: self.revision, objects: Objects { by_key, ..Objects::default() } }
     }
 
     /// The objects of one namespace (or of all, when empty) whose key is not below `start`.
@@ -68,7 +92,7 @@ impl Snapshot {
         };
         let bounds = (Bound::Included(from.as_str()), upper);
         let bounds = if empty { (Bound::Excluded("\u{10ffff}"), Bound::Unbounded) } else { bounds };
-        self.objects.range::<_, str>(bounds)
+        self.objects.by_key.range::<_, str>(bounds)
     }
 }
 

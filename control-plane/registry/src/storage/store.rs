@@ -1,6 +1,9 @@
 //! The storage handle: caches, consistent reads, filling.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use api::Status;
 use bytes::Bytes;
@@ -10,11 +13,13 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     cache::{Cache, Filling},
+    compression::Compressor,
     encryption::{Encrypted, Encryption},
     error,
     feed::{Caches, Feed, next_pause},
     horizon::Horizon,
-    snapshot::{Objects, Snapshot, key},
+    objects::Objects,
+    snapshot::{Snapshot, key},
 };
 use crate::{catalog::StorageLocation, contract::Encoded, limits};
 
@@ -59,7 +64,9 @@ impl Storage {
         tasks.spawn(async move {
             while let Some(Some(())) = shutdown.run_until_cancelled(refills.recv()).await {
                 let all: Vec<_> = refiller.caches.by_prefix.read().values().cloned().collect();
-                let empty = all.into_iter().filter(|cache| !cache.is_filled());
+                let empty = all
+                    .into_iter()
+                    .filter(|cache| !cache.is_filled() && cache.is_wanted.load(Ordering::Relaxed));
                 empty.for_each(|cache| refiller.spawn_filling(cache));
             }
         });
@@ -68,6 +75,15 @@ impl Storage {
 
     /// The cache of a place; its filling begins on first use, and anew when the place is declared anew.
     pub(crate) fn cache(&self, location: &StorageLocation) -> Arc<Cache> {
+        let cache = self.cache_as_it_is(location);
+        if !cache.is_wanted.load(Ordering::Relaxed) && !cache.is_wanted.swap(true, Ordering::Relaxed) {
+            self.spawn_filling(Arc::clone(&cache));
+        }
+        cache
+    }
+
+    /// The same without asking for it to be filled.
+    pub(crate) fn cache_as_it_is(&self, location: &StorageLocation) -> Arc<Cache> {
         let fits = |cache: &&Arc<Cache>| cache.location.declared_at >= location.declared_at;
         if let Some(cache) = self.caches.by_prefix.read().get(location.prefix.as_bytes()).filter(fits) {
             return Arc::clone(cache);
@@ -82,7 +98,6 @@ impl Storage {
         if let Some(before) = before {
             before.reset();
         }
-        self.spawn_filling(Arc::clone(&cache));
         cache
     }
 
@@ -205,6 +220,8 @@ impl Storage {
             }
             let Some(last) = found.kvs.last() else { return Ok(at) };
             from = [last.key.as_ref(), b"\0"].concat().into();
+            // A store in this process may answer at once, and requests wait for this thread.
+            tokio::task::yield_now().await;
         }
     }
 
@@ -227,10 +244,10 @@ impl Storage {
             }
             drop(reached);
             let ticket = cache.begin_filling();
-            let mut objects = Objects::new();
+            let (mut objects, mut compressor) = (Objects::default(), Compressor::new(&cache.location));
             let read = self.scan(&cache.location.prefix, "", Revision(0), |kv| {
                 if let Some(object) = cache.object(kv) {
-                    objects.insert(cache.name_of(&kv.key), object);
+                    compressor.insert(&mut objects, cache.name_of(&kv.key), &object);
                 }
                 true
             });

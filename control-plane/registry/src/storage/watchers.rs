@@ -7,24 +7,22 @@ use std::{collections::HashMap, sync::Arc};
 
 use tokio::sync::mpsc;
 
-use super::{history::Change, selection::Selection};
+use super::{history::Change, objects::NODE_NAME, selection::Selection};
 use crate::{contract::Encoded, limits};
-
-/// The field of pods that thousands of agents select by.
-const NODE_NAME: &str = "spec.nodeName";
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Bucket {
     All,
     Namespace(String),
-    Name(String),
+    /// A namespace, or none for all, and a name. Every namespace has a `kube-root-ca.crt`.
+    Name(String, String),
     Node(String),
 }
 
 impl Bucket {
     fn of(selection: &Selection) -> Self {
         if let Some(name) = selection.required("metadata.name") {
-            return Self::Name(name.to_owned());
+            return Self::Name(selection.namespace.clone(), name.to_owned());
         }
         if let Some(node) = selection.required(NODE_NAME) {
             return Self::Node(node.to_owned());
@@ -42,13 +40,16 @@ fn node(object: &Encoded) -> Option<&str> {
 pub(super) struct Watchers {
     buckets: HashMap<Bucket, Vec<mpsc::Sender<Arc<Change>>>>,
     count: usize,
+    /// How many may be added before the next sweep, which visits all.
+    until_sweep: usize,
 }
 
 impl Watchers {
     /// Adds a watcher; `None` when there are too many.
     pub(super) fn add(&mut self, selection: &Selection) -> Option<mpsc::Receiver<Arc<Change>>> {
-        if self.count >= limits::WATCHERS_MAX {
-            self.sweep();
+        match self.until_sweep.checked_sub(1) {
+            Some(left) => self.until_sweep = left,
+            None => self.sweep(),
         }
         if self.count >= limits::WATCHERS_MAX {
             return None;
@@ -56,9 +57,6 @@ impl Watchers {
         let (sender, receiver) = mpsc::channel(limits::WATCHER_QUEUE_MAX);
         self.buckets.entry(Bucket::of(selection)).or_default().push(sender);
         self.count += 1;
-        if self.count.is_power_of_two() {
-            self.sweep();
-        }
         Some(receiver)
     }
 
@@ -71,8 +69,9 @@ impl Watchers {
         self.tell_bucket(&Bucket::All, change);
         if !object.namespace.is_empty() {
             self.tell_bucket(&Bucket::Namespace(object.namespace.clone()), change);
+            self.tell_bucket(&Bucket::Name(object.namespace.clone(), object.name.clone()), change);
         }
-        self.tell_bucket(&Bucket::Name(object.name.clone()), change);
+        self.tell_bucket(&Bucket::Name(String::new(), object.name.clone()), change);
         let before = change.before.as_deref().and_then(node);
         let after = node(object);
         if let Some(node) = after {
@@ -100,6 +99,7 @@ impl Watchers {
         }
         self.buckets.retain(|_, senders| !senders.is_empty());
         self.count = self.buckets.values().map(Vec::len).sum();
+        self.until_sweep = limits::WATCHERS_BETWEEN_SWEEPS_MIN.max(self.count / 16);
     }
 
     /// Cuts everyone off: the past they rely on is gone.

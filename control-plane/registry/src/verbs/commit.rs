@@ -260,7 +260,7 @@ impl Write<'_> {
         let storage = &self.core.storage;
         let has_version = match &self.row.location {
             Some(location) if self.row.is_custom() => {
-                codec::says_version(&current.json, &location.kind.api_version())
+                codec::says_version(&current.json.bytes(), &location.kind.api_version())
             }
             _ => true,
         };

@@ -23,7 +23,7 @@ pub(super) fn is_selected_converted(row: &Resource, selection: &Selection) -> bo
 impl Core {
     /// A stored object as the verbs work on it: a built-in one as it is, a custom one in the version of `row`.
     pub(super) async fn worked_on(&self, row: &Resource, object: &Encoded) -> Result<Value, Status> {
-        let is_other = row.is_custom() && !codec::says_version(&object.json, &row.api_version());
+        let is_other = row.is_custom() && !codec::says_version(&object.json.bytes(), &row.api_version());
         match &row.conversion {
             Conversion::Webhook(_) if is_other => {
                 let served = self.served(row, vec![Arc::new(object.clone())]).await?;
@@ -79,7 +79,8 @@ impl Core {
             return Ok(objects);
         }
         let wanted = row.api_version();
-        let is_other = |object: &Encoded| !row.is_custom() || !codec::says_version(&object.json, &wanted);
+        let is_other =
+            |object: &Encoded| !row.is_custom() || !codec::says_version(&object.json.bytes(), &wanted);
         let others: Vec<usize> = (0..objects.len()).filter(|at| is_other(&objects[*at])).collect();
         if let Conversion::Webhook(webhook) = &row.conversion {
             self.converted(row, webhook, &mut objects, others).await?;
@@ -108,7 +109,7 @@ impl Core {
         let declared_at = row.location.as_ref().map_or(0, |location| location.declared_at);
         let mut missing = Vec::new();
         for at in places {
-            let wish = Wish { version: Arc::clone(&version), declared_at, json: objects[at].json.clone() };
+            let wish = Wish { version: Arc::clone(&version), declared_at, json: objects[at].json.bytes() };
             match self.conversions.get(&wish) {
                 Some(known) => objects[at] = known,
                 None => missing.push((at, wish)),
@@ -154,7 +155,7 @@ impl Core {
     ) -> Result<Vec<Arc<Encoded>>, Status> {
         let served = self.served(row, objects).await?;
         let read = |object: &Arc<Encoded>| {
-            codec::with_facts(object.json.clone(), object.revision, &row.selectable).map_err(Status::internal)
+            codec::with_facts(object.json.bytes(), object.revision, &row.selectable).map_err(Status::internal)
         };
         served.iter().map(read).collect()
     }
@@ -176,7 +177,7 @@ fn lost() -> Status {
 
 /// The same object with another text.
 fn encoded(object: &Encoded, tree: &Value) -> Result<Arc<Encoded>, Status> {
-    Ok(Arc::new(Encoded { json: codec::unstored(tree)?, ..object.clone() }))
+    Ok(Arc::new(object.with_json(codec::unstored(tree)?.into())))
 }
 
 /// As few calls as the size of a request allows.

@@ -92,6 +92,16 @@ impl Core {
         Ok(self.storage.cache(location))
     }
 
+    /// The same for a write. Events are many and seldom read, so their cache stays empty until somebody reads them.
+    pub(super) fn cache_for_write(&self, row: &Resource) -> Result<Arc<Cache>, Status> {
+        match &row.location {
+            Some(location) if row.strategy.ttl_s(&self.options).is_some() => {
+                Ok(self.storage.cache_as_it_is(location))
+            }
+            _ => self.cache(row),
+        }
+    }
+
     /// The cache of a built-in resource.
     pub(crate) fn cache_of(&self, group: &str, version: &str, plural: &str) -> Option<Arc<Cache>> {
         let row = self.catalog.load().get(&GroupVersionResource::new(group, version, plural)).cloned()?;
@@ -124,6 +134,10 @@ impl Lookup for Core {
             Some(found) => Ok(Some(found)),
             None => self.storage.read(&cache, namespace, name).await,
         }
+    }
+
+    fn cached(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Encoded>> {
+        self.cache_of(group, "v1", plural)?.get(namespace, name)
     }
 
     fn list(&self, group: &str, plural: &str, namespace: &str) -> Vec<Arc<Encoded>> {

@@ -225,7 +225,7 @@ impl attempts::Write for Removal<'_> {
         let outcome = match marked(row, wish, &old, &now) {
             Marked::Go => write.remove(&old, current.revision, fresh).await?,
             Marked::Unchanged => {
-                let json = core.show(row, Facet::Main, current.json.clone()).await?;
+                let json = core.show(row, Facet::Main, current.json.bytes()).await?;
                 return Ok(Attempt::Unchanged(Deleted::Terminating(json)));
             }
             Marked::Stay(object) => {
@@ -258,7 +258,7 @@ async fn removed(
 ) -> Result<Deleted, Status> {
     if SHOWN.contains(&(row.group.as_str(), row.plural.as_str())) {
         let last = codec::at_revision(current, revision);
-        return Ok(Deleted::Removed(core.show(row, Facet::Main, last.json.clone()).await?));
+        return Ok(Deleted::Removed(core.show(row, Facet::Main, last.json.bytes()).await?));
     }
     Ok(Deleted::Gone(Status::success(&row.group_resource(), meta::name(old), meta::uid(old))))
 }

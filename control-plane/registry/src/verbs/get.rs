@@ -22,8 +22,8 @@ pub(crate) async fn get(core: &Core, target: &Target, resource_version: &str) ->
     let found = found.ok_or_else(|| Status::not_found(&row.group_resource(), &target.name))?;
     if row.is_custom() {
         let served = core.served(&row, vec![found]).await?;
-        let json = served.first().map(|object| object.json.clone()).unwrap_or_default();
+        let json = served.first().map(|object| object.json.bytes()).unwrap_or_default();
         return core.show(&row, facet, json).await;
     }
-    core.show(&row, facet, found.json.clone()).await
+    core.show(&row, facet, found.json.bytes()).await
 }

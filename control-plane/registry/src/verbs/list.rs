@@ -68,7 +68,7 @@ async fn stored(
             }
         }
     };
-    let listed = page(&snapshot, selection, &position.start, options.limit);
+    let listed = page(&snapshot.narrowed(selection), selection, &position.start, options.limit);
     if !listed.continue_token.is_empty() {
         cache.pin(&snapshot);
     }

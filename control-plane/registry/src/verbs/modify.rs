@@ -105,7 +105,7 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
             // People try a new policy by writing what exists once more.
             write.judge(Some(&old), mutated).await?;
             warnings.extend(self.said.take());
-            let json = core.show(row, facet, current.json.clone()).await?;
+            let json = core.show(row, facet, current.json.bytes()).await?;
             return Ok(Attempt::Unchanged(Written { json, warnings, created: false }));
         }
         write.track(Some(&old), mutated.object_mut())?;
@@ -131,7 +131,7 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
                 Attempt::Done(Written { json, warnings, created: false })
             }
             Outcome::Conflict(found) => {
-                let cache = core.cache(row)?;
+                let cache = core.cache_for_write(row)?;
                 Attempt::Beaten(found.and_then(|kv| cache.object(&kv)))
             }
             Outcome::SideConflict => Attempt::Again,

@@ -85,6 +85,7 @@ impl Watcher {
         period: Duration,
     ) -> Self {
         let Subscription { snapshot, past, queue, revision } = subscription;
+        let snapshot = snapshot.map(|snapshot| snapshot.narrowed(&selection));
         let present: VecDeque<_> = snapshot
             .iter()
             .flat_map(|snapshot| snapshot.after(&selection.namespace, ""))
@@ -173,13 +174,17 @@ impl Watcher {
         self.delivered = self.delivered.max(change.revision);
         let Some(selection) = &self.converted else {
             let Some((kind, object)) = shown(&self.selection, change) else { return Ok(None) };
-            let object = self.core.served(&self.row, vec![object]).await?.pop();
+            // Conversions are boxed, or each of many thousand watches would have room for a call of a webhook.
+            let object = match self.row.is_converted() {
+                true => Box::pin(self.core.served(&self.row, vec![object])).await?.pop(),
+                false => Some(object),
+            };
             return Ok(Some(Event { kind, object, revision: change.revision }));
         };
         if self.selection.event(change).is_none() {
             return Ok(None);
         }
-        let change = self.core.served_change(&self.row, change).await?;
+        let change = Box::pin(self.core.served_change(&self.row, change)).await?;
         let event = shown(selection, &change);
         Ok(event.map(|(kind, object)| Event { kind, object: Some(object), revision: change.revision }))
     }

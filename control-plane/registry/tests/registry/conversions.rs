@@ -70,7 +70,10 @@ async fn a_list_is_converted_with_one_call_and_then_remembered() {
     for calls in [&[3][..], &[]] {
         let listed = world.registry.list(&old, &ListOptions::default()).await.unwrap();
         assert!(
-            listed.items.iter().all(|boat| boat.json.starts_with(b"{\"apiVersion\":\"example.com/v1beta1\""))
+            listed
+                .items
+                .iter()
+                .all(|boat| boat.json.bytes().starts_with(b"{\"apiVersion\":\"example.com/v1beta1\""))
         );
         assert_eq!((listed.items.len(), converter.calls()), (3, calls.to_vec()));
     }
@@ -92,6 +95,6 @@ async fn a_change_is_converted_once_for_all_who_watch() {
     sail(&world, "a").await;
     let (one, two) = tokio::join!(event(&mut one), event(&mut two));
     assert_eq!((one.kind, two.kind), (EventKind::Added, EventKind::Added));
-    assert_eq!(one.object.unwrap().json, two.object.unwrap().json);
+    assert_eq!(one.object.unwrap().json.bytes(), two.object.unwrap().json.bytes());
     assert_eq!(converter.calls(), [1]);
 }

@@ -270,7 +270,7 @@ async fn a_selector_finds_fields_that_only_a_webhook_makes() {
     assert_eq!((kind, name.as_str()), (EventKind::Added, "b"));
     let gone = event(&mut events).await;
     assert_eq!(gone.kind, EventKind::Deleted);
-    let last: Value = serde_json::from_slice(&gone.object.unwrap().json).unwrap();
+    let last: Value = serde_json::from_slice(&gone.object.unwrap().json.bytes()).unwrap();
     assert_eq!(last["host"], "callao", "the last state that was selected");
     assert_eq!(last["metadata"]["resourceVersion"], gone.revision.to_string());
 }

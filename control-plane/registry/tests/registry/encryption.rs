@@ -146,7 +146,7 @@ async fn a_secret_is_encrypted_in_the_store_and_nowhere_else() {
             ..ListOptions::default()
         };
         let listed = server.list("secrets", old).await.unwrap();
-        let listed: serde_json::Value = serde_json::from_slice(&listed.items[0].json).unwrap();
+        let listed: serde_json::Value = serde_json::from_slice(&listed.items[0].json.bytes()).unwrap();
         assert_eq!(listed["data"]["k"], created["data"]["k"]);
     }
 }

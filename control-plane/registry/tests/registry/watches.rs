@@ -28,7 +28,7 @@ async fn changes_of_matching_turn_into_added_and_deleted() {
     assert_eq!(next(&mut watch).await.0, EventKind::Modified);
     let gone = event(&mut watch).await;
     assert_eq!(gone.kind, EventKind::Deleted);
-    let object: serde_json::Value = serde_json::from_slice(&gone.object.unwrap().json).unwrap();
+    let object: serde_json::Value = serde_json::from_slice(&gone.object.unwrap().json.bytes()).unwrap();
     assert_eq!(object["metadata"]["labels"]["on"], "yes", "the last state that matched");
     assert_eq!(object["metadata"]["resourceVersion"], left["metadata"]["resourceVersion"]);
 }
@@ -43,7 +43,7 @@ async fn a_deletion_carries_the_revision_of_the_deletion() {
     world.delete("configmaps", "a", json!({})).await.unwrap();
     let gone = event(&mut watch).await;
     assert_eq!((gone.kind, gone.revision), (EventKind::Deleted, world.kv.revision().0));
-    let object: serde_json::Value = serde_json::from_slice(&gone.object.unwrap().json).unwrap();
+    let object: serde_json::Value = serde_json::from_slice(&gone.object.unwrap().json.bytes()).unwrap();
     assert_eq!(object["metadata"]["resourceVersion"], world.kv.revision().0.to_string());
 }
 

@@ -64,7 +64,7 @@ fn alive(
     let gone = |what: &str| Refusal::Unbound(format!("{resource} {namespace}/{} {what}", wanted.name));
     let object = find(registry, resource, namespace, &wanted.name)
         .ok_or_else(|| gone("has been deleted, or cannot be looked up yet"))?;
-    let decoded: Value = serde_json::from_slice(&object.json).map_err(|_| gone("cannot be read"))?;
+    let decoded: Value = serde_json::from_slice(&object.json.bytes()).map_err(|_| gone("cannot be read"))?;
     match legacy.filter(|_| resource == "secrets") {
         Some(token) if !legacy::is_held(&decoded, token) => return Err(gone("no longer holds the token")),
         None if object.uid != wanted.uid => {

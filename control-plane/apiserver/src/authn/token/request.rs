@@ -247,5 +247,5 @@ fn driver_of(registry: &Registry, pod: &Value, volume: &Value) -> Option<String>
 /// An object as the watch cache has it.
 fn stored(registry: &Registry, group: &str, resource: &str, namespace: &str, name: &str) -> Option<Value> {
     let cached = registry.cached(&GroupVersionResource::new(group, "v1", resource))?;
-    serde_json::from_slice(&cached.get(namespace, name)?.json).ok()
+    serde_json::from_slice(&cached.get(namespace, name)?.json.bytes()).ok()
 }
