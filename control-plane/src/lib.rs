@@ -12,6 +12,7 @@
 //!   ControlPlane  = store member + registry + API server + scheduler + controllers    (`kontiki server`)
 //!   agent::Agent  = CRI runtime + node agent + service proxy + cluster DNS + routes   (`kontiki agent`)
 //!   local         = several of both as processes of one machine                       (`kontiki up`, `down`, `status`)
+//!   simulated     = the node agent on machines in memory, thousands in a process      (`kontiki simulate`)
 //!   join          = both on machines that know only an address and a token           (`--join`, `kontiki token`, `leave`)
 //! ```
 //!
@@ -40,6 +41,7 @@ mod ranges;
 mod resolver;
 pub mod roles;
 mod scheduling;
+pub mod simulated;
 mod virtual_ip;
 
 pub use agent::Agent;

@@ -1,5 +1,6 @@
 //! The ranges of pods and Services, and whether they go together.
 
+use ipnet::IpNet;
 use network::{Cidrs, Family};
 
 /// Fewest bits that tell Services apart: cluster DNS has the tenth address.
@@ -12,12 +13,8 @@ pub(crate) fn check(pods: Cidrs, services: Cidrs) -> Result<(), String> {
             "the cluster CIDR {pods} and the service CIDR {services} must have the same address families, in the same order"
         ));
     }
-    let defaults = controllers::Options::default();
     for (pods, services) in pods.iter().zip(services.iter()) {
-        let of_node = match Family::of(pods.addr()) {
-            Family::V4 => defaults.node_cidr_prefix,
-            Family::V6 => defaults.node_cidr_prefix_ipv6,
-        };
+        let of_node = node_prefix(pods);
         if pods.prefix_len() > of_node {
             return Err(format!("the cluster CIDR {pods} is too small: every node gets a /{of_node} of it"));
         }
@@ -29,6 +26,15 @@ pub(crate) fn check(pods: Cidrs, services: Cidrs) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// The prefix length of what each node gets of a cluster CIDR.
+pub(crate) fn node_prefix(pods: IpNet) -> u8 {
+    let defaults = controllers::Options::default();
+    match Family::of(pods.addr()) {
+        Family::V4 => defaults.node_cidr_prefix,
+        Family::V6 => defaults.node_cidr_prefix_ipv6,
+    }
 }
 
 #[cfg(test)]

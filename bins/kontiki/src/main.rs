@@ -14,6 +14,7 @@ mod join;
 mod kubeconfig;
 mod leave;
 mod server;
+mod simulate;
 mod status;
 mod store;
 mod token;
@@ -45,6 +46,8 @@ enum Command {
     Server(Box<server::Server>),
     /// Run one node in the foreground: containers, pod network, service proxy and DNS
     Agent(Box<agent::Agent>),
+    /// Add simulated nodes to a cluster, and run them in the foreground
+    Simulate(simulate::Simulate),
     /// Make, list and revoke the tokens with which machines join a cluster
     Token(token::Token),
     /// Revoke client certificates, and list those that are revoked
@@ -93,6 +96,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Status(status) => status.run(),
         Command::Server(server) => server.run(),
         Command::Agent(agent) => agent.run(),
+        Command::Simulate(simulate) => simulate.run(),
         Command::Token(token) => token.run(),
         Command::Certificate(certificate) => certificate.run(),
         Command::Leave(leave) => leave.run(),

@@ -78,6 +78,16 @@ fn table(status: &local::Status) {
             agent.address
         );
     }
+    if let Some(simulated) = &status.simulated {
+        let state = state(simulated.pid, simulated.ready == simulated.nodes);
+        println!(
+            "{:<14}{:<10}{state:<11}{} of {} nodes are ready",
+            "simulated",
+            pid(simulated.pid),
+            simulated.ready,
+            simulated.nodes
+        );
+    }
     match status.answering.as_slice() {
         [] => println!("\nNo server answers at {}", status.url),
         names => println!("\n{} is answered by {}", status.url, names.join(", ")),

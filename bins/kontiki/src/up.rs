@@ -26,13 +26,16 @@ pub struct Up {
     /// Number of servers; 3 survive the loss of one [default: 1]
     #[arg(long, value_name = "N")]
     servers: Option<u16>,
-    /// Number of nodes; 0 starts only the control plane [default: 1]
+    /// Number of nodes; 0 starts only the control plane [default: 1, or 0 with simulated nodes]
     #[arg(long, value_name = "N")]
     agents: Option<u16>,
+    /// Number of simulated nodes, on which pods become ready but nothing runs; they need no root
+    #[arg(long, value_name = "N")]
+    simulated_nodes: Option<u32>,
     /// Give even a single node a network namespace of its own (several always have one)
     #[arg(long)]
     isolated: bool,
-    /// Addresses of pods: a range of IPv4, of IPv6, or both with a comma between them [default: 10.244.0.0/16, if it is free]
+    /// Addresses of pods: a range of IPv4, of IPv6, or both with a comma between them [default: 10.244.0.0/16 if it is free, larger for over 256 nodes]
     #[arg(long, value_name = "CIDRS")]
     cluster_cidr: Option<Cidrs>,
     /// Addresses of Services, in the same families [default: 10.96.0.0/16, if it is free, and fd00:10:96::/112]
@@ -62,6 +65,7 @@ impl Up {
             kubeconfig: self.kubeconfig,
             servers: self.servers,
             agents: self.agents,
+            simulated_nodes: self.simulated_nodes,
             isolated: self.isolated,
             ranges: local::plan::Ranges { cluster_cidr: self.cluster_cidr, service_cidr: self.service_cidr },
             images: self.images,
@@ -73,7 +77,9 @@ impl Up {
             println!("\nThe cluster is up. Next:\n");
             println!("  export KUBECONFIG={}", started.kubeconfig.display());
             println!("  kubectl get nodes");
-            if started.cluster.agents.is_empty() {
+            if started.cluster.simulated_nodes > 0 && started.cluster.agents.is_empty() {
+                println!("  kubectl create deployment web --image=nginx --replicas=100");
+            } else if started.cluster.agents.is_empty() {
                 println!("\nIt has no nodes. As root, `kontiki up --agents 1` adds one.");
             } else if Path::new(EXAMPLE).exists() {
                 println!("  kubectl apply -f {EXAMPLE}");

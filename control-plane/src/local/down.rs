@@ -25,6 +25,11 @@ pub async fn down(data_dir: &Path, delete: bool, progress: &(dyn Fn(&str) + Sync
         // What is left of a node is removed from within its namespace, which may be gone, as after a restart of the machine.
         machine::prepare(segment, &cluster)?;
     }
+    if process::running(&layout.simulated()).is_some() {
+        result.ended += 1;
+        progress("stopping the simulated nodes");
+    }
+    process::stop(&layout.simulated()).await?;
     for planned in &cluster.agents {
         let dir = layout.agent(&planned.name);
         if process::running(&dir).is_some() {

@@ -6,6 +6,7 @@
 //!   DIR/kubeconfig          for people
 //!   DIR/servers/<name>/     one server process: config.json, data/, log, pid
 //!   DIR/agents/<name>/      one agent process: config.json, data/, log, pid
+//!   DIR/simulated/          the process of all simulated nodes: config.json, log, pid
 //!   DIR/images/             archives every agent imports when it starts
 //! ```
 //!
@@ -118,6 +119,20 @@ pub struct Status {
     pub servers: Vec<ServerStatus>,
     /// Its agents.
     pub agents: Vec<AgentStatus>,
+    /// Its simulated nodes, if it has any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub simulated: Option<SimulatedStatus>,
+}
+
+/// The process of the simulated nodes.
+#[derive(Clone, Debug, Serialize)]
+pub struct SimulatedStatus {
+    /// The process, when it runs.
+    pub pid: Option<u32>,
+    /// How many nodes it has.
+    pub nodes: u32,
+    /// How many of them are ready.
+    pub ready: u32,
 }
 
 /// One server process.
@@ -186,9 +201,14 @@ pub async fn status(data_dir: &Path) -> Result<Status, Error> {
         ready: ready.contains_key(&agent.name),
     });
     let agents = agents.collect();
+    let simulated = (cluster.simulated_nodes > 0).then(|| SimulatedStatus {
+        pid: process::running(&layout.simulated()),
+        nodes: cluster.simulated_nodes,
+        ready: ready::count_simulated(&cluster, &ready),
+    });
     // A server with a shared port says that it is ready only while it listens there.
     let behind = servers.iter().take(if cluster.shared_port.is_some() { servers.len() } else { 1 });
     let answering = behind.filter(|server| server.ready).map(|server| server.name.clone()).collect();
     let (data_dir, kubeconfig) = (layout.root().to_owned(), layout.kubeconfig());
-    Ok(Status { data_dir, kubeconfig, url: cluster.api_url(), answering, servers, agents })
+    Ok(Status { data_dir, kubeconfig, url: cluster.api_url(), answering, servers, agents, simulated })
 }

@@ -6,6 +6,8 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use network::{Cidrs, Family};
 use serde::{Deserialize, Serialize};
 
+use crate::simulated::NODES_MAX;
+
 /// Format of `cluster.json`; raised when old files can no longer be read.
 pub const FORMAT: u32 = 1;
 /// Most servers of a local cluster: more members only slow the quorum down.
@@ -36,6 +38,13 @@ pub struct Cluster {
     pub servers: Vec<Server>,
     /// The agents.
     pub agents: Vec<Agent>,
+    /// How many simulated nodes it has besides.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub simulated_nodes: u32,
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 impl Cluster {
@@ -56,6 +65,27 @@ impl Cluster {
             Family::V6 => ipv6_beside(address).addr().into(),
         };
         self.service_cidr.families().into_iter().map(in_family).collect()
+    }
+
+    /// Says why it cannot have so many simulated nodes.
+    pub fn check_room_for(&self, simulated_nodes: u32) -> Result<(), String> {
+        if simulated_nodes > NODES_MAX {
+            return Err(format!(
+                "a local cluster has at most {NODES_MAX} simulated nodes, not {simulated_nodes}"
+            ));
+        }
+        let nodes = u64::from(simulated_nodes) + self.agents.len() as u64;
+        for range in self.cluster_cidr.iter() {
+            let of_node = crate::ranges::node_prefix(range);
+            let bits = node_bits(nodes);
+            if range.prefix_len() + bits > of_node {
+                let needed = of_node - bits;
+                return Err(format!(
+                    "the cluster CIDR {range} is too small for {nodes} nodes: each gets a /{of_node}, so they need a /{needed}"
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Whether pods have IPv6 addresses.
@@ -81,15 +111,30 @@ pub struct Ranges {
     pub service_cidr: Option<Cidrs>,
 }
 
+/// Bits that tell so many nodes apart.
+fn node_bits(nodes: u64) -> u8 {
+    u8::try_from(nodes.next_power_of_two().ilog2()).unwrap_or(u8::MAX)
+}
+
 impl Ranges {
-    /// Those of pods and of Services. One that is not given is chosen in the families of the other.
-    fn complete(self, routed: &[Ipv4Net]) -> Result<(Cidrs, Cidrs), String> {
+    /// With what is not given chosen so that so many nodes have room.
+    pub fn for_nodes(self, nodes: u32, routed: &[Ipv4Net]) -> Result<Self, String> {
+        // Too many are refused later, in better words than that no range is free.
+        let more_bits = node_bits(nodes.min(NODES_MAX).into()).saturating_sub(8);
+        let (pods, services) = self.complete(routed, more_bits)?;
+        Ok(Self { cluster_cidr: Some(pods), service_cidr: Some(services) })
+    }
+
+    /// Those of pods and of Services. One that is not given is chosen in the families of the other. That of pods then has
+    /// room for 256 nodes, doubled with each of `more_bits`.
+    fn complete(self, routed: &[Ipv4Net], more_bits: u8) -> Result<(Cidrs, Cidrs), String> {
         let families = self.cluster_cidr.or(self.service_cidr).map_or(vec![Family::V4], Cidrs::families);
-        let choose = |given: Option<Cidrs>, first: (u8, u8), prefix_ipv6: u8, what: &str| {
+        let choose = |given: Option<Cidrs>, first: (u8, u8), prefix: u8, prefix_ipv6: u8, what: &str| {
             if let Some(given) = given {
                 return Ok(given);
             }
-            let free = free_range(routed, first, 16).ok_or_else(|| format!("no free range for {what}"))?;
+            let free =
+                free_range(routed, first, prefix).ok_or_else(|| format!("no free range for {what}"))?;
             let [a, b, ..] = free.addr().octets();
             let in_family = |family: &Family| match family {
                 Family::V4 => Ok(IpNet::V4(free)),
@@ -100,8 +145,14 @@ impl Ranges {
             let ranges = families.iter().map(in_family).collect::<Result<Vec<_>, _>>()?;
             Cidrs::try_from(ranges.as_slice()).map_err(|why| why.to_string())
         };
-        let pods = choose(self.cluster_cidr, (10, 244), 56, "pods")?;
-        let services = choose(self.service_cidr, (10, 96), 112, "services")?;
+        let pods = choose(
+            self.cluster_cidr,
+            (10, if more_bits == 0 { 244 } else { 128 }),
+            16 - more_bits,
+            56 - more_bits,
+            "pods",
+        )?;
+        let services = choose(self.service_cidr, (10, 96), 16, 112, "services")?;
         crate::ranges::check(pods, services)?;
         Ok((pods, services))
     }
@@ -206,7 +257,7 @@ pub fn cluster(
     if agents > AGENTS_MAX {
         return Err(format!("a local cluster has at most {AGENTS_MAX} agents, not {agents}"));
     }
-    let (cluster_cidr, service_cidr) = ranges.complete(&offer.routed)?;
+    let (cluster_cidr, service_cidr) = ranges.complete(&offer.routed, 0)?;
     let isolated = agents > 1 || agents == 1 && (isolated || cluster_cidr.of(Family::V6).is_some());
     let mut ports = offer.ports.iter().copied();
     let mut port = || ports.next().ok_or("the machine has no free ports left");
@@ -256,10 +307,11 @@ pub fn cluster(
         shared_port,
         servers: planned_servers,
         agents: planned_agents,
+        simulated_nodes: 0,
     })
 }
 
-/// The preferred range, or the next one that overlaps nothing: /16 ranges step in the second byte, /24 in the
+/// The preferred range, or the next one that overlaps nothing: /16 and larger ranges step in the second byte, /24 in the
 /// third.
 fn free_range(routed: &[Ipv4Net], first: (u8, u8), prefix: u8) -> Option<Ipv4Net> {
     let candidates = (0..=255u8).map(|step| match prefix {
@@ -268,6 +320,7 @@ fn free_range(routed: &[Ipv4Net], first: (u8, u8), prefix: u8) -> Option<Ipv4Net
     });
     candidates
         .filter_map(|address| Ipv4Net::new(address.into(), prefix).ok())
+        .map(|range| range.trunc())
         .find(|range| !routed.iter().any(|other| other.contains(range) || range.contains(other)))
 }
 
@@ -283,6 +336,20 @@ mod tests {
             address: [192, 0, 2, 2].into(),
             hostname: "box".into(),
         }
+    }
+
+    #[test]
+    fn the_cluster_cidr_grows_with_the_simulated_nodes_unless_it_is_given() {
+        let planned = |ranges: Ranges, nodes: u32| {
+            cluster(1, 0, false, ranges.for_nodes(nodes, &offer().routed).unwrap(), &offer()).unwrap()
+        };
+        for (nodes, range) in [(256, "10.244.0.0/16"), (257, "10.128.0.0/15"), (5_000, "10.128.0.0/11")] {
+            let cluster = planned(Ranges::default(), nodes);
+            assert_eq!(cluster.cluster_cidr.to_string(), range);
+            cluster.check_room_for(nodes).unwrap();
+        }
+        let given = Ranges { cluster_cidr: Some("10.244.0.0/16".parse().unwrap()), service_cidr: None };
+        assert!(planned(given, 257).check_room_for(257).unwrap_err().ends_with("they need a /15"));
     }
 
     #[test]

@@ -16,6 +16,8 @@ use crate::pki::Pki;
 
 /// Longest a server may take to answer a question about itself.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+/// What it is given more for each node in a list.
+const LISTED_NODE_TIMEOUT: Duration = Duration::from_millis(5);
 
 /// What a server says of itself.
 #[derive(Clone, Copy, Debug)]
@@ -80,7 +82,8 @@ impl Probe {
         let urls: Vec<String> = cluster.servers.iter().map(Server::api_url).collect();
         let Ok(remote) = Remote::connect(&urls, &self.tls) else { return BTreeMap::new() };
         let client = client::Client::new(std::sync::Arc::new(remote));
-        let nodes = tokio::time::timeout(ANSWER_TIMEOUT, client.list::<Node>("", "")).await;
+        let patience = ANSWER_TIMEOUT + LISTED_NODE_TIMEOUT * cluster.simulated_nodes;
+        let nodes = tokio::time::timeout(patience, client.list::<Node>("", "")).await;
         let nodes = nodes.ok().and_then(Result::ok).unwrap_or_default();
         let ranges = |node: &Node| node.spec.as_ref().and_then(|spec| spec.pod_cidrs.clone());
         let ready = nodes.into_iter().filter(is_ready);
@@ -88,6 +91,13 @@ impl Probe {
             .filter_map(|node| Some((node.metadata.name.clone()?, ranges(&node).unwrap_or_default())))
             .collect()
     }
+}
+
+/// How many of the cluster's simulated nodes are among those that are ready.
+pub fn count_simulated(cluster: &Cluster, ready: &BTreeMap<String, Vec<String>>) -> u32 {
+    (1..=cluster.simulated_nodes)
+        .map(|number| u32::from(ready.contains_key(&crate::simulated::name(number))))
+        .sum()
 }
 
 fn is_ready(node: &Node) -> bool {

@@ -74,6 +74,11 @@ impl Layout {
         self.root.join("agents").join(name)
     }
 
+    /// The directory of the process that runs all simulated nodes.
+    pub fn simulated(&self) -> PathBuf {
+        self.root.join("simulated")
+    }
+
     /// Whether there is a cluster.
     pub fn exists(&self) -> bool {
         self.cluster_file().exists()

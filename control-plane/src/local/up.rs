@@ -14,7 +14,7 @@ use super::{
     Error, machine,
     plan::{self, Agent, Cluster, Server},
     process,
-    ready::Probe,
+    ready::{self, Probe},
     state::{self, Layout},
 };
 use crate::{
@@ -22,6 +22,7 @@ use crate::{
     control_plane::{self, Peer},
     disk_reserve,
     pki::Pki,
+    simulated,
 };
 
 /// How often a starting process is looked at.
@@ -30,6 +31,9 @@ const POLL: Duration = Duration::from_millis(20);
 const SERVERS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest until all nodes are ready, the import of images included.
 const NODES_TIMEOUT: Duration = Duration::from_secs(120);
+/// For each simulated node: how much longer they are given, and how much longer the pause between two lists of all nodes is.
+const SIMULATED_TIMEOUT: Duration = Duration::from_millis(100);
+const SIMULATED_POLL: Duration = Duration::from_millis(1);
 
 /// What is asked for. Numbers matter only when the directory holds no cluster yet.
 #[derive(Clone, Debug)]
@@ -42,6 +46,8 @@ pub struct Request {
     pub servers: Option<u16>,
     /// How many agents, if said.
     pub agents: Option<u16>,
+    /// How many simulated nodes, if said. A later `up` may ask for more.
+    pub simulated_nodes: Option<u32>,
     /// Give even a single agent a network namespace of its own.
     pub isolated: bool,
     /// The ranges of pods and Services, as far as they are said.
@@ -112,19 +118,29 @@ pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<St
     if !cluster.agents.is_empty() {
         progress(&format!("{} of {} nodes are ready", cluster.agents.len(), cluster.agents.len()));
     }
+    if cluster.simulated_nodes > 0 {
+        start_simulated(&layout, &cluster, &request.program, progress)?;
+        wait_for_simulated(&layout, &cluster, &probe, progress).await?;
+    }
     Ok(Started { kubeconfig, cluster, created })
 }
 
 fn create(layout: &Layout, request: &Request, progress: &dyn Fn(&str)) -> Result<Cluster, Error> {
     let servers = request.servers.unwrap_or(1);
-    let mut agents = request.agents.unwrap_or(1);
+    let simulated_nodes = request.simulated_nodes.unwrap_or(0);
+    let mut agents = request.agents.unwrap_or(u16::from(simulated_nodes == 0));
     if agents > 0 && !machine::is_root() {
         progress("not root: no containers, namespaces or service addresses; starting the control plane only");
         agents = 0;
     }
     let offer = machine::offer(servers, agents)?;
-    let cluster =
-        plan::cluster(servers, agents, request.isolated, request.ranges, &offer).map_err(Error::Refused)?;
+    let ranges = request
+        .ranges
+        .for_nodes(simulated_nodes.saturating_add(agents.into()), &offer.routed)
+        .map_err(Error::Refused)?;
+    let cluster = plan::cluster(servers, agents, request.isolated, ranges, &offer).map_err(Error::Refused)?;
+    cluster.check_room_for(simulated_nodes).map_err(Error::Refused)?;
+    let cluster = Cluster { simulated_nodes, ..cluster };
     state::make_dir(layout.root())?;
     Pki::open(&layout.pki()).map_err(pki_failed)?;
     layout.write(&cluster)?;
@@ -141,7 +157,7 @@ async fn reuse(
     for server in &before.servers {
         disk_reserve::release_if_full(&layout.server(&server.name).join("data"));
     }
-    let cluster = brought_up_to_date(&before, request, progress)?;
+    let mut cluster = brought_up_to_date(&before, request, progress)?;
     let differs = |asked: Option<u16>, has: usize| asked.is_some_and(|asked| usize::from(asked) != has);
     if differs(request.servers, cluster.servers.len()) || differs(request.agents, cluster.agents.len()) {
         return Err(Error::Refused(format!(
@@ -162,6 +178,16 @@ async fn reuse(
             cluster.service_cidr
         )));
     }
+    let simulated_nodes = request.simulated_nodes.unwrap_or(before.simulated_nodes);
+    if simulated_nodes < before.simulated_nodes {
+        let (root, has) = (layout.root().display(), before.simulated_nodes);
+        return Err(Error::Refused(format!(
+            "{root} holds a cluster with {has} simulated nodes; `up` can only add more"
+        )));
+    }
+    if simulated_nodes > 0 {
+        cluster.check_room_for(simulated_nodes).map_err(Error::Refused)?;
+    }
     progress(&format!("cluster of {}", layout.root().display()));
     if cluster != before {
         // They know each other by what was before.
@@ -171,6 +197,11 @@ async fn reuse(
         for server in &before.servers {
             process::stop(&layout.server(&server.name)).await?;
         }
+        layout.write(&cluster)?;
+    }
+    if simulated_nodes != cluster.simulated_nodes {
+        process::stop(&layout.simulated()).await?;
+        cluster.simulated_nodes = simulated_nodes;
         layout.write(&cluster)?;
     }
     Ok(cluster)
@@ -361,6 +392,29 @@ fn start_agent(
     Ok(())
 }
 
+fn start_simulated(
+    layout: &Layout,
+    cluster: &Cluster,
+    program: &Path,
+    progress: &dyn Fn(&str),
+) -> Result<(), Error> {
+    let dir = layout.simulated();
+    if process::running(&dir).is_some() {
+        return Ok(());
+    }
+    let options = simulated::Options {
+        data_dir: layout.root().to_owned(),
+        nodes: cluster.simulated_nodes,
+        // Pods that are meant to run must not land where nothing does.
+        taint: !cluster.agents.is_empty(),
+        ..simulated::Options::default()
+    };
+    let config = write_config(&dir, &options)?;
+    let pid = process::start(program, &["simulate".into(), "--config".into(), config], &dir)?;
+    progress(&format!("{} simulated nodes started (pid {pid})", options.nodes));
+    Ok(())
+}
+
 fn write_config(dir: &Path, options: &impl serde::Serialize) -> Result<String, Error> {
     let path = dir.join("config.json");
     let text = serde_json::to_vec_pretty(options).expect("options are plain data");
@@ -397,6 +451,23 @@ async fn wait_for_nodes(
         check(&missing.name, &layout.agent(&missing.name), deadline, NODES_TIMEOUT)?;
         tokio::time::sleep(POLL).await;
     }
+}
+
+async fn wait_for_simulated(
+    layout: &Layout,
+    cluster: &Cluster,
+    probe: &Probe,
+    progress: &(dyn Fn(&str) + Sync),
+) -> Result<(), Error> {
+    let nodes = cluster.simulated_nodes;
+    let patience = NODES_TIMEOUT + SIMULATED_TIMEOUT * nodes;
+    let deadline = Instant::now() + patience;
+    while ready::count_simulated(cluster, &probe.ready_nodes(cluster).await) < nodes {
+        check("the process of the simulated nodes", &layout.simulated(), deadline, patience)?;
+        tokio::time::sleep(POLL + SIMULATED_POLL * nodes).await;
+    }
+    progress(&format!("{nodes} of {nodes} simulated nodes are ready"));
+    Ok(())
 }
 
 /// Says why waiting is in vain.

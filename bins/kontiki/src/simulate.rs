@@ -1,0 +1,84 @@
+//! `kontiki simulate`
+
+use std::path::PathBuf;
+
+use clap::Args;
+use kontiki::{program, simulated};
+
+/// Add simulated nodes to a cluster, and run them in the foreground.
+///
+/// They run the real node agent, but no process runs in their containers, so thousands fit on one machine and root is not
+/// needed. Run this where the cluster's keys are. Remove them afterwards with `kubectl delete nodes -l kontiki.io/simulated`.
+#[derive(Args)]
+pub struct Simulate {
+    /// Number of nodes
+    #[arg(long, value_name = "N", required_unless_present = "config")]
+    nodes: Option<u32>,
+    /// Directory of a server, or of a cluster that `up` started
+    #[arg(long, value_name = "DIR", default_value = ".kontiki", env = "KONTIKI_DATA_DIR")]
+    data_dir: PathBuf,
+    /// URL of an API server; may be repeated [default: the servers that `up` started, or https://127.0.0.1:6443]
+    #[arg(long = "server", value_name = "URL")]
+    servers: Vec<String>,
+    /// Number of the first node; they are named sim-1, sim-2 and so on
+    #[arg(long, value_name = "N", default_value_t = defaults().first)]
+    first: u32,
+    /// How many nodes watch all Services, EndpointSlices, policies and peers themselves, as real nodes do
+    #[arg(long, value_name = "N", default_value_t = defaults().own_watches)]
+    own_watches: u32,
+    /// Number of zones; 0 for none
+    #[arg(long, value_name = "N", default_value_t = defaults().zones)]
+    zones: u32,
+    /// Label of every node; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
+    labels: Vec<(String, String)>,
+    /// Let all pods be scheduled there, not only those that tolerate the taint kontiki.io/simulated
+    #[arg(long)]
+    no_taint: bool,
+    /// Processors of each node
+    #[arg(long, value_name = "N", default_value_t = defaults().cpus)]
+    cpus: u64,
+    /// Memory of each node, in GiB
+    #[arg(long, value_name = "N", default_value_t = defaults().memory_gib)]
+    memory_gib: u32,
+    /// Pods that each node takes
+    #[arg(long, value_name = "N", default_value_t = defaults().pods_max)]
+    max_pods: u32,
+    /// Take all options from this JSON file, as `up` writes it
+    #[arg(long, value_name = "FILE", conflicts_with = "nodes")]
+    config: Option<PathBuf>,
+}
+
+impl Simulate {
+    pub fn run(self) -> anyhow::Result<()> {
+        let options = match &self.config {
+            Some(path) => program::read_config(path)?,
+            None => simulated::Options {
+                data_dir: self.data_dir,
+                servers: self.servers,
+                nodes: self.nodes.unwrap_or_default(),
+                first: self.first,
+                own_watches: self.own_watches,
+                zones: self.zones,
+                labels: self.labels.into_iter().collect(),
+                taint: !self.no_taint,
+                cpus: self.cpus,
+                memory_gib: self.memory_gib,
+                pods_max: self.max_pods,
+            },
+        };
+        // What one agent logs at INFO is too much from thousands.
+        program::start_log_at("info,kontiki_node_agent=warn,kontiki_client=warn", false);
+        program::block_on(async {
+            anyhow::Ok(simulated::run(options, program::until_asked_to_stop()?).await?)
+        })?
+    }
+}
+
+fn defaults() -> simulated::Options {
+    simulated::Options::default()
+}
+
+fn label(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned())).ok_or("write it as KEY=VALUE")
+}

@@ -1,0 +1,229 @@
+//! Many simulated nodes in one process (`kontiki simulate`), each with its own certificate and connection.
+
+use std::{
+    collections::BTreeMap,
+    net::Ipv4Addr,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use api::objects::Objects;
+use async_recursion::async_recursion as boxed;
+use client::{
+    Client, Informers,
+    grpc::{ClientTls, Remote},
+};
+use futures::{StreamExt, stream};
+use k8s_openapi::api::core::v1::{Node, Taint};
+pub use node_sim::{Event, EventKind, Machine, SIMULATED, Watches, annotations};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde::{Deserialize, Serialize};
+use tokio::{task::JoinSet, time::Instant};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use crate::{
+    local::{SERVER_PORT, plan::Server, state::Layout},
+    pki::Pki,
+};
+
+/// Most nodes of one process: twice what Kubernetes supports.
+pub const NODES_MAX: u32 = 10_000;
+/// Highest number of a node. Its address is that many after [`FIRST_ADDRESS`], in a /15.
+const NUMBER_MAX: u32 = 100_000;
+/// The range that RFC 2544 reserves for benchmarks, so no real node has these addresses.
+const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
+/// Open files that the process needs besides one connection for each node.
+const FILES_SPARE: u64 = 100;
+/// Nodes that make their first connection at the same time, so that a busy server slows the start down.
+const CONNECTING_MAX: usize = 16;
+/// Time between the starts of two nodes, which spreads the renewals of their Leases.
+const START_PAUSE: Duration = Duration::from_millis(2);
+/// How long after the last start every node should have its pod CIDR.
+const POD_CIDR_WAIT: Duration = Duration::from_secs(30);
+
+/// Which nodes to simulate, and for which cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct Options {
+    /// Directory of a server, or of a cluster that `up` started. The cluster CA in it signs the nodes' certificates.
+    pub data_dir: PathBuf,
+    /// URLs of the API servers. Default: those of the cluster that `up` started, or the server on this machine.
+    pub servers: Vec<String>,
+    /// How many nodes.
+    pub nodes: u32,
+    /// Number of the first; they are named `sim-NUMBER`. Processes that simulate the same cluster need different numbers.
+    pub first: u32,
+    /// How many of them hold their own cluster-wide watches; see [`Watches`].
+    pub own_watches: u32,
+    /// Over how many zones they are spread; 0 for no zone label.
+    pub zones: u32,
+    /// Labels of every node.
+    pub labels: BTreeMap<String, String>,
+    /// Whether only pods that tolerate the taint [`SIMULATED`] are scheduled there.
+    pub taint: bool,
+    /// Processors of each.
+    pub cpus: u64,
+    /// Memory of each, in GiB.
+    pub memory_gib: u32,
+    /// Pods that each takes.
+    pub pods_max: u32,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            data_dir: ".kontiki".into(),
+            servers: Vec::new(),
+            nodes: 1,
+            first: 1,
+            own_watches: 1,
+            zones: 3,
+            labels: BTreeMap::new(),
+            taint: true,
+            cpus: 32,
+            memory_gib: 128,
+            pods_max: node_agent::limits::PODS_MAX,
+        }
+    }
+}
+
+/// Why nodes cannot be simulated.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// Options that cannot be meant, or that this machine has no room for.
+    #[error("{0}")]
+    Options(String),
+    /// The cluster's directory.
+    #[error(transparent)]
+    Cluster(#[from] crate::local::Error),
+    /// The cluster CA.
+    #[error(
+        "cannot make certificates for the nodes; --data-dir must be the directory of a server or of `kontiki up`"
+    )]
+    Pki(#[from] crate::pki::Error),
+    /// The servers' addresses.
+    #[error("cannot connect to the servers")]
+    Connect(#[from] client::grpc::ConnectError),
+    /// The agent of a node.
+    #[error("a simulated node failed")]
+    Agent(#[from] node_sim::Error),
+}
+
+/// The name of the node with this number.
+pub fn name(number: u32) -> String {
+    format!("sim-{number}")
+}
+
+impl Options {
+    fn machine(&self, number: u32) -> Machine {
+        let address = Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number);
+        let mut options = node_sim::Options::new(name(number), address.into());
+        if let Some(zone) = number.checked_rem(self.zones) {
+            options.labels.insert("topology.kubernetes.io/zone".into(), format!("sim-zone-{zone}"));
+        }
+        options.labels.extend(self.labels.clone());
+        options.taints.extend(self.taint.then(|| Taint {
+            key: SIMULATED.into(),
+            effect: "NoSchedule".into(),
+            ..Taint::default()
+        }));
+        let memory_bytes = u64::from(self.memory_gib) << 30;
+        Machine::new(node_sim::Options { cpus: self.cpus, memory_bytes, pods_max: self.pods_max, ..options })
+    }
+}
+
+/// Runs the nodes until shutdown. Their Nodes stay in the API, as those of machines that were switched off.
+#[boxed]
+pub async fn run(options: Options, shutdown: CancellationToken) -> Result<(), Error> {
+    if !(1..=NODES_MAX).contains(&options.nodes) || options.first > NUMBER_MAX - options.nodes {
+        return Err(Error::Options(format!(
+            "a process simulates 1 to {NODES_MAX} nodes, numbered below {NUMBER_MAX}"
+        )));
+    }
+    raise_file_limit(u64::from(options.nodes) + FILES_SPARE)?;
+    let stop = shutdown.child_token();
+    let _stop = stop.clone().drop_guard();
+    shutdown.run_until_cancelled(Box::pin(simulate(&options, &stop))).await.unwrap_or(Ok(()))
+}
+
+async fn simulate(options: &Options, stop: &CancellationToken) -> Result<(), Error> {
+    let pki = Pki::load(&Layout::new(&options.data_dir).pki())?;
+    let servers =
+        if options.servers.is_empty() { servers_of(&options.data_dir)? } else { options.servers.clone() };
+    let begun = Instant::now();
+    let connecting = (0..options.nodes).map(|index| {
+        let machine = options.machine(options.first + index);
+        let objects = connect(&pki, &servers, machine.name());
+        async move {
+            let objects = objects?;
+            tokio::time::sleep_until(begun + START_PAUSE * index).await;
+            // Opens the connection. If that fails, the agent goes on trying and says why.
+            drop(Client::new(Arc::clone(&objects)).find::<Node>("", machine.name()).await);
+            Ok::<_, Error>((index, machine, objects))
+        }
+    });
+    let mut connected = stream::iter(connecting).buffered(CONNECTING_MAX).boxed();
+    let (mut agents, mut machines, mut shared) = (JoinSet::new(), Vec::new(), None);
+    while let Some(next) = connected.next().await {
+        let (index, machine, objects) = next?;
+        let watches = match index < options.own_watches {
+            true => Watches::Own,
+            false => Watches::Shared(
+                shared.get_or_insert_with(|| Informers::new(Arc::clone(&objects), stop.clone())).clone(),
+            ),
+        };
+        machines.push(machine.clone());
+        let stop = stop.clone();
+        agents.spawn(async move { machine.run_agent(objects, watches, stop).await });
+    }
+    info!(nodes = options.nodes, "simulated nodes started");
+    tokio::select! {
+        () = warn_of_missing_pod_cidrs(&machines) => Ok(()),
+        Some(ended) = agents.join_next() => Ok(ended.unwrap_or(Err(node_sim::Error::TaskEnded("agent")))?),
+    }
+}
+
+/// Never ends.
+async fn warn_of_missing_pod_cidrs(machines: &[Machine]) {
+    tokio::time::sleep(POD_CIDR_WAIT).await;
+    let nodes = machines.iter().filter(|machine| !machine.has_pod_cidr()).count();
+    if nodes > 0 {
+        warn!(
+            nodes,
+            "simulated nodes have no pod CIDR and are not ready: each needs a /24 of the cluster CIDR, which may be too small"
+        );
+    }
+    std::future::pending().await
+}
+
+fn servers_of(data_dir: &Path) -> Result<Vec<String>, Error> {
+    let layout = Layout::new(data_dir);
+    Ok(match layout.exists() {
+        true => layout.read()?.servers.iter().map(Server::api_url).collect(),
+        false => vec![format!("https://127.0.0.1:{SERVER_PORT}")],
+    })
+}
+
+fn connect(pki: &Pki, servers: &[String], node: &str) -> Result<Arc<dyn Objects>, Error> {
+    let issued = pki.client(&api::identity::node_user(node), &["system:nodes"])?;
+    let tls = ClientTls {
+        ca: pki.ca().into(),
+        cert: issued.certificate.into_bytes(),
+        key: issued.key.into_bytes(),
+    };
+    Ok(Arc::new(Remote::connect(servers, &tls)?))
+}
+
+fn raise_file_limit(needed: u64) -> Result<(), Error> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    // Whether it is enough shows below.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    match getrlimit(Resource::Nofile).current {
+        Some(limit) if limit < needed => Err(Error::Options(format!(
+            "these nodes need {needed} open files, and the limit is {limit}; raise it with `ulimit -n`"
+        ))),
+        _ => Ok(()),
+    }
+}
