@@ -5,7 +5,7 @@
 
 mod plan;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use client::{
@@ -14,12 +14,13 @@ use client::{
     events::Recorder,
     refs,
 };
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
 use serde_json::json;
 
 use self::plan::Parts;
-use crate::environment::{Environment, enqueue_changes, patch_seen};
+use crate::environment::{Environment, enqueue, patch_seen};
 
 struct Controller {
     client: Client,
@@ -27,8 +28,29 @@ struct Controller {
     nodes: Informer<Node>,
     /// Of each family.
     parts: Vec<Parts>,
-    /// Parts promised to nodes whose change the cache may not show yet, by node.
-    promised: Mutex<BTreeMap<String, Vec<String>>>,
+    taken: Arc<Taken>,
+}
+
+/// By node: the networks that it has, or those promised to it while the cache does not show them yet.
+#[derive(Default)]
+struct Taken(Mutex<BTreeMap<String, Vec<IpNet>>>);
+
+impl Taken {
+    /// Notes what the cache shows of a node, and answers the node if it needs networks.
+    fn observe(&self, nodes: &Informer<Node>, name: &str) -> Option<Arc<Node>> {
+        let mut taken = self.0.lock();
+        match nodes.find("", name) {
+            Some(node) if pod_cidr(&node).is_none() && has_agent(&node) => return Some(node),
+            Some(node) => {
+                let given = node.spec.iter().flat_map(|spec| spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()));
+                let mut given: Vec<IpNet> = given.filter_map(|cidr| cidr.parse().ok()).collect();
+                given.dedup();
+                taken.insert(name.to_owned(), given)
+            }
+            None => taken.remove(name),
+        };
+        None
+    }
 }
 
 pub(crate) fn start(env: &Environment) {
@@ -42,10 +64,18 @@ pub(crate) fn start(env: &Environment) {
             .iter()
             .map(|all| Parts::new(*all, env.options.node_prefix(*all)))
             .collect(),
-        promised: Mutex::default(),
+        taken: Arc::default(),
     };
     let queue = Queue::default();
-    enqueue_changes(&controller.nodes, &queue);
+    let (nodes, taken) = (controller.nodes.clone(), controller.taken.clone());
+    enqueue(&controller.nodes, &queue, move |change| {
+        let key = change.key();
+        if change.old.as_ref().is_some_and(|old| old.metadata.uid != change.object().metadata.uid) {
+            // Another node of the same name.
+            taken.0.lock().remove(&key.name);
+        }
+        taken.observe(&nodes, &key.name).map(|_| key).into_iter().collect()
+    });
     env.drive("nodeipam", controller, queue);
 }
 
@@ -54,11 +84,7 @@ impl Reconcile for Controller {
     type Key = ObjectKey;
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-        let Some(node) = self.nodes.get(key).filter(|n| pod_cidr(n).is_none() && has_agent(n)) else {
-            // Either the node is gone, or nobody runs it, or the cache shows its part: the promise is fulfilled.
-            self.promised.lock().remove(&key.name);
-            return Ok(After::Change);
-        };
+        let Some(node) = self.taken.observe(&self.nodes, &key.name) else { return Ok(After::Change) };
         let Some(cidrs) = self.promise(&key.name) else {
             let message = format!("Node {} status is now: CIDRNotAvailable", key.name);
             self.recorder.normal(&*node, "CIDRNotAvailable", message);
@@ -77,20 +103,13 @@ impl Reconcile for Controller {
 impl Controller {
     /// The parts for a node: those promised before, or the first of each family that is free.
     fn promise(&self, node: &str) -> Option<Vec<String>> {
-        let mut promised = self.promised.lock();
-        if let Some(cidrs) = promised.get(node) {
-            return Some(cidrs.clone());
+        let mut taken = self.taken.0.lock();
+        if taken.get(node).is_none_or(Vec::is_empty) {
+            let free = |parts: &Parts| parts.first_free(taken.values().flatten().copied());
+            let cidrs = self.parts.iter().map(free).collect::<Option<_>>()?;
+            taken.insert(node.to_owned(), cidrs);
         }
-        let nodes = self.nodes.list();
-        let specs = nodes.iter().filter_map(|node| node.spec.as_ref());
-        let given = specs.flat_map(|spec| spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()));
-        let taken: Vec<&String> = given.chain(promised.values().flatten()).collect();
-        let free = |parts: &Parts| {
-            Some(parts.first_free(taken.iter().filter_map(|cidr| cidr.parse().ok()))?.to_string())
-        };
-        let cidrs: Vec<String> = self.parts.iter().map(free).collect::<Option<_>>()?;
-        promised.insert(node.to_owned(), cidrs.clone());
-        Some(cidrs)
+        Some(taken.get(node)?.iter().map(IpNet::to_string).collect())
     }
 }
 
