@@ -6,11 +6,14 @@ use std::sync::Arc;
 
 use client::{
     Client, Error, Informer, Object, ObjectKey,
-    informer::Change,
+    informer::{Cached, Change},
     labels::{self, Labels},
     refs::{self, controller_of},
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, OwnerReference};
+use k8s_openapi::{
+    api::apps::v1::ReplicaSet,
+    apimachinery::pkg::apis::meta::v1::{LabelSelector, OwnerReference},
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -18,13 +21,20 @@ use crate::{
     pods::Pod,
 };
 
-/// Index over pods without a controller, by namespace.
-pub(crate) const ORPHANS: &str = "orphans";
+/// What can be adopted.
+pub(crate) trait Child: Object {
+    /// `metadata.labels`.
+    fn labels(&self) -> Option<&Labels> {
+        self.metadata().labels.as_ref()
+    }
+}
 
-/// Entries of [`ORPHANS`].
-pub(crate) fn orphan_namespace(pod: &Pod) -> Vec<String> {
-    let orphan = controller_of(&pod.metadata).is_none();
-    pod.metadata.namespace.iter().filter(|_| orphan).cloned().collect()
+impl Child for ReplicaSet {}
+
+impl Child for Pod {
+    fn labels(&self) -> Option<&Labels> {
+        Pod::labels(self)
+    }
 }
 
 /// Whether a workload's selector selects the labels. One that is empty or absent selects nothing.
@@ -32,20 +42,27 @@ pub(crate) fn selects(selector: Option<&LabelSelector>, labels: Option<&Labels>)
     selector.is_some_and(|s| !labels::is_empty(s) && labels::matches(s, labels))
 }
 
-/// The owner of a pod, before and after a change; of an orphan, everybody who might adopt it.
-pub(crate) fn concerned<K: Object>(
+/// The owner of a pod, before and after a change; of an orphan that is new to them, everybody who might adopt it.
+pub(crate) fn concerned<K: Cached>(
+    kind: &str,
     candidates: &Informer<K>,
     change: &Change<Pod>,
     selects: impl Fn(&K, Option<&Labels>) -> bool,
 ) -> Vec<ObjectKey> {
-    let mut keys = owners(change, K::KIND);
-    if let Some(pod) = &change.new
+    let mut keys = owners(change, kind);
+    let was_offered = |old: &Pod, new: &Pod| {
+        old.metadata.uid == new.metadata.uid
+            && controller_of(&old.metadata).is_none()
+            && old.labels() == new.labels()
+    };
+    if let Some(pod) = change.new.as_deref()
         && controller_of(&pod.metadata).is_none()
-        && pod.metadata.labels.is_some()
+        && pod.labels().is_some()
+        && !change.old.as_deref().is_some_and(|old| was_offered(old, pod))
     {
-        let candidates = candidates.in_namespace(refs::namespace(&**pod));
-        let fitting = candidates.iter().filter(|c| selects(c, pod.metadata.labels.as_ref()));
-        keys.extend(fitting.map(|c| ObjectKey::of(c.metadata())));
+        let candidates = candidates.in_namespace(refs::namespace(pod));
+        let fitting = candidates.iter().filter(|c| selects(c, pod.labels()));
+        keys.extend(fitting.map(|c| ObjectKey::of(c.meta())));
     }
     keys
 }
@@ -61,7 +78,7 @@ pub(crate) struct Claim<K> {
 }
 
 /// Sorts candidates for the owner with this UID.
-pub(crate) fn claim<K: Object>(
+pub(crate) fn claim<K: Child>(
     owner_uid: &str,
     owner_ends: bool,
     selector: &LabelSelector,
@@ -70,7 +87,7 @@ pub(crate) fn claim<K: Object>(
     let mut claim = Claim { mine: Vec::new(), adopt: Vec::new(), release: Vec::new() };
     for object in candidates {
         let meta = object.metadata();
-        let selected = labels::matches(selector, meta.labels.as_ref());
+        let selected = labels::matches(selector, object.labels());
         match controller_of(meta) {
             Some(owner) if owner.uid != owner_uid => {}
             Some(_) if selected => claim.mine.push(object),

@@ -21,6 +21,9 @@ pub const UNCOUNTED_PODS: usize = 500;
 pub const EXPECTATION_TIMEOUT: Duration = Duration::from_secs(300);
 /// How soon to look again while the cache lags behind our own writes. Usually a change comes earlier.
 pub const EXPECTATION_RECHECK: Duration = Duration::from_secs(5);
+/// How long the progress of starting and terminating pods is collected before it is reported, while more is to come.
+/// Upstream's Job controller collects for a second.
+pub const PROGRESS_DELAY: Duration = Duration::from_millis(250);
 /// Addresses in one EndpointSlice, as upstream's default.
 pub const SLICE_ENDPOINTS: usize = 100;
 /// Addresses in an Endpoints object before it is cut, as upstream.

@@ -149,9 +149,7 @@ pub(super) fn is_shared(volume: &PersistentVolume) -> bool {
 /// Whether a pod wants its volumes: it has a node and has not ended there.
 pub(super) fn wants(pod: &Pod) -> bool {
     let statuses = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
-    let runs = |state: &k8s_openapi::api::core::v1::ContainerState| {
-        state.terminated.is_none() && state.waiting.is_none()
-    };
+    let runs = |state: &pods::ContainerState| state.terminated.is_none() && state.waiting.is_none();
     let mut states = statuses.filter_map(|status| status.state.as_ref());
     let is_over = pods::is_terminal(pod) || refs::is_terminating(pod) && !states.any(runs);
     !pods::node_name(pod).is_empty() && !is_over

@@ -1,8 +1,8 @@
 //! Makes a plan true: revisions, pods, status.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
-use client::{Error, clock, driver::After};
+use client::{Error, ObjectKey, clock, driver::After, refs};
 use k8s_openapi::api::{
     apps::v1::DaemonSet,
     core::v1::{
@@ -10,15 +10,25 @@ use k8s_openapi::api::{
     },
 };
 
-use super::{Controller, plan};
-use crate::{history, podcontrol::from_template, pods::Pod};
+use super::{
+    BY_DAEMON_NODE, Controller, daemon_node, plan,
+    survey::{Examined, Survey},
+};
+use crate::{
+    claim::{claim, settle},
+    history,
+    podcontrol::from_template,
+    pods::Pod,
+};
 
 impl Controller {
-    pub(super) async fn apply(&self, set: &DaemonSet, pods: &[Arc<Pod>]) -> Result<After, Error> {
+    pub(super) async fn apply(&self, key: &ObjectKey, set: &DaemonSet) -> Result<After, Error> {
         let Some(spec) = &set.spec else { return Ok(After::Change) };
         let history = history::sync(&self.client, &self.revisions, set, &spec.template).await?;
         let hash = history::hash(&history.newest).to_owned();
-        let plan = plan::plan(set, &self.nodes.list(), pods, &hash, clock::now());
+        let Examined { nodes, pods, rest, live } = self.examine(key, set, &hash);
+        let pods = settle(&self.client, set, claim(refs::uid(set), false, &spec.selector, pods)).await?;
+        let plan = plan::plan(set, &nodes, &pods, rest, &hash, clock::now());
         if set.status.as_ref() != Some(&plan.status) {
             self.client
                 .update_status(&DaemonSet { status: Some(plan.status.clone()), ..set.clone() })
@@ -26,10 +36,27 @@ impl Controller {
         }
         self.control.delete(set, &plan.delete).await?;
         self.control.create(set, plan.create.len(), &|at| new_pod(set, &plan.create[at], &hash)).await?;
-        let label = |p: &Arc<Pod>| p.metadata.labels.as_ref()?.get(history::HASH_LABEL).cloned();
-        let live: BTreeSet<String> = pods.iter().filter_map(label).collect();
         history::prune(&self.client, &history, &live, spec.revision_history_limit).await?;
-        Ok(self.recheck(set, pods))
+        Ok(self.recheck(set, &pods))
+    }
+
+    /// The caches are read under the lock, so a change that comes later reopens its node afterwards.
+    fn examine(&self, key: &ObjectKey, set: &DaemonSet, hash: &str) -> Examined {
+        let (uid, mut surveys) = (refs::uid(set), self.surveys.lock());
+        let mut survey = surveys.remove(key).filter(|survey| survey.is_of(set, hash)).unwrap_or_else(|| {
+            let (nodes, pods) = (self.nodes.list(), self.pods.owned_by(uid));
+            let names =
+                nodes.iter().map(|node| refs::name(&**node)).chain(pods.iter().map(|pod| plan::node_of(pod)));
+            Survey::new(set, hash, names.map(str::to_owned).collect())
+        });
+        let examined = survey.examine(set, clock::now(), |node| {
+            (
+                self.nodes.find("", node),
+                self.pods.by_index(BY_DAEMON_NODE, &daemon_node(&key.namespace, uid, node)),
+            )
+        });
+        surveys.insert(key.clone(), survey);
+        examined
     }
 
     /// Ready pods become available as time passes.

@@ -5,6 +5,9 @@
 
 mod apply;
 mod plan;
+mod survey;
+
+use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use client::{
@@ -16,14 +19,21 @@ use k8s_openapi::api::{
     apps::v1::{ControllerRevision, DaemonSet},
     core::v1::Node,
 };
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use parking_lot::Mutex;
 
+use self::survey::Survey;
 use crate::{
-    claim::{ORPHANS, claim, concerned, orphan_namespace, selects, settle},
-    environment::{Environment, enqueue, enqueue_changes, owners},
+    claim::{claim, concerned, selects, settle},
+    environment::{Environment, enqueue, owners},
     limits,
+    pacing::{enqueue_pods, enqueue_workloads},
     podcontrol::PodControl,
-    pods::Pod,
+    pods::{self, Pod},
 };
+
+/// Index of the pods of DaemonSets by [`daemon_node`].
+const BY_DAEMON_NODE: &str = "daemon-node";
 
 struct Controller {
     client: Client,
@@ -32,6 +42,7 @@ struct Controller {
     nodes: Informer<Node>,
     revisions: Informer<ControllerRevision>,
     control: PodControl,
+    surveys: Arc<Mutex<BTreeMap<ObjectKey, Survey>>>,
 }
 
 pub(crate) fn start(env: &Environment) {
@@ -39,33 +50,61 @@ pub(crate) fn start(env: &Environment) {
     let controller = Controller {
         client: env.client.clone(),
         sets: env.informers.get(),
-        pods: env.informers.get(),
+        pods: pods::follow(&env.informers),
         nodes: env.informers.get(),
         revisions: env.informers.get(),
         control: PodControl { client: env.client.clone(), recorder, expectations: Default::default() },
+        surveys: Arc::default(),
     };
-    controller.pods.add_index(ORPHANS, orphan_namespace);
+    controller.pods.add_index(BY_DAEMON_NODE, |pod| {
+        let entry = |uid: &str| daemon_node(refs::namespace(pod), uid, plan::node_of(pod));
+        owner(pod).map(|owner| entry(&owner.uid)).into_iter().collect()
+    });
     let queue = Queue::default();
-    enqueue_changes(&controller.sets, &queue);
-    enqueue(&controller.pods, &queue, {
-        let sets = controller.sets.clone();
-        move |change| concerned(&sets, change, |set, l| selects(set.spec.as_ref().map(|s| &s.selector), l))
+    enqueue_workloads(&controller.sets, &queue);
+    enqueue_pods(&controller.pods, &queue, {
+        let (sets, surveys) = (controller.sets.clone(), controller.surveys.clone());
+        move |change| {
+            for pod in [&change.old, &change.new].into_iter().flatten() {
+                if let Some(owner) = owner(pod)
+                    && let Some(survey) =
+                        surveys.lock().get_mut(&ObjectKey::new(refs::namespace(&**pod), &owner.name))
+                {
+                    survey.reopen(plan::node_of(pod));
+                }
+            }
+            concerned("DaemonSet", &sets, change, |set, l| selects(set.spec.as_ref().map(|s| &s.selector), l))
+        }
     });
     enqueue(&controller.revisions, &queue, |change| owners(change, "DaemonSet"));
     enqueue(&controller.nodes, &queue, {
-        let sets = controller.sets.clone();
+        let surveys = controller.surveys.clone();
         move |change| {
             // Heartbeats change nothing that a DaemonSet looks at.
-            let facts = |node: &Node| {
-                (node.metadata.labels.clone(), node.spec.as_ref().and_then(|s| s.taints.clone()))
-            };
-            match (&change.old, &change.new) {
-                (Some(old), Some(new)) if facts(old) == facts(new) => Vec::new(),
-                _ => sets.list().iter().map(|s| ObjectKey::of(&s.metadata)).collect(),
+            let [old, new] = [&change.old, &change.new].map(|node| {
+                let node = node.as_deref()?;
+                Some((&node.metadata.labels, node.spec.as_ref().and_then(|s| s.taints.as_ref())))
+            });
+            if old == new {
+                return Vec::new();
             }
+            // A DaemonSet without a survey has yet to look at all nodes.
+            let mut surveys = surveys.lock();
+            surveys.values_mut().for_each(|survey| survey.reopen(refs::name(&**change.object())));
+            surveys.keys().cloned().collect()
         }
     });
     env.drive("daemonset", controller, queue);
+}
+
+/// The DaemonSet that controls a pod.
+fn owner(pod: &Pod) -> Option<&OwnerReference> {
+    refs::controller_of(&pod.metadata).filter(|owner| owner.kind == "DaemonSet")
+}
+
+/// Names the pods of one DaemonSet on one node.
+fn daemon_node(namespace: &str, uid: &str, node: &str) -> String {
+    [namespace, uid, node].join("/")
 }
 
 #[async_trait]
@@ -75,21 +114,24 @@ impl Reconcile for Controller {
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(set) = self.sets.get(key) else {
             self.control.expectations.forget(key);
+            self.surveys.lock().remove(key);
             return Ok(After::Change);
         };
         let Some(spec) = set.spec.as_ref().filter(|s| !labels::is_empty(&s.selector)) else {
             return Ok(After::Change);
         };
-        let mut candidates = self.pods.owned_by(refs::uid(&*set));
-        candidates.extend(self.pods.by_index(ORPHANS, &key.namespace));
-        let claim = claim(refs::uid(&*set), refs::is_terminating(&*set), &spec.selector, candidates);
-        let pods = settle(&self.client, &*set, claim).await?;
         if refs::is_terminating(&*set) {
+            return Ok(After::Change);
+        }
+        let orphans = pods::orphans(&self.pods, &key.namespace, spec.selector.match_labels.as_ref());
+        let claim = claim(refs::uid(&*set), false, &spec.selector, orphans);
+        if !settle(&self.client, &*set, claim).await?.is_empty() {
+            // The cache does not show the adopted pods yet. Their change brings the next pass.
             return Ok(After::Change);
         }
         if !self.control.expectations.satisfied(key, &self.pods) {
             return Ok(After::Delay(limits::EXPECTATION_RECHECK));
         }
-        self.apply(&set, &pods).await
+        self.apply(key, &set).await
     }
 }

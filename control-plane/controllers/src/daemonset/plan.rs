@@ -37,6 +37,33 @@ pub(super) struct Plan {
     pub(super) status: DaemonSetStatus,
 }
 
+/// Nodes that are left out of a plan: each fits and has one pod, which is available.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Settled {
+    pub(super) nodes: usize,
+    /// Those whose pod is of the present revision.
+    pub(super) updated: usize,
+}
+
+/// What a node allows a pod of the set.
+pub(super) struct Fit {
+    may_stay: bool,
+    pub(super) may_run: bool,
+}
+
+/// `tolerations` are those of [`tolerations`].
+pub(super) fn fits(set: &DaemonSet, tolerations: &[Toleration], node: &Node) -> Fit {
+    let selected =
+        set.spec.as_ref().and_then(|s| s.template.spec.as_ref()).is_none_or(|s| fit::selects(s, node));
+    let may_stay = selected && fit::tolerates_all(tolerations, node, &["NoExecute"]);
+    Fit { may_stay, may_run: may_stay && fit::tolerates_all(tolerations, node, &["NoSchedule"]) }
+}
+
+/// The hash of a pod's revision, or empty.
+pub(super) fn hash_of(pod: &Pod) -> &str {
+    pod.labels().and_then(|labels| labels.get(history::HASH_LABEL)).map_or("", String::as_str)
+}
+
 /// All tolerations of a pod of this set.
 pub(super) fn tolerations(set: &DaemonSet) -> Vec<Toleration> {
     let spec = set.spec.as_ref().and_then(|s| s.template.spec.as_ref());
@@ -71,7 +98,7 @@ pub(super) fn node_of(pod: &Pod) -> &str {
 }
 
 /// The bounds of an update: how many nodes may miss their pod, and how many may have two.
-fn update_bounds(set: &DaemonSet, desired: usize) -> Option<(usize, usize)> {
+pub(super) fn update_bounds(set: &DaemonSet, desired: usize) -> Option<(usize, usize)> {
     let strategy = set.spec.as_ref().and_then(|s| s.update_strategy.as_ref());
     if strategy.and_then(|s| s.type_.as_deref()) == Some("OnDelete") {
         return None;
@@ -95,6 +122,7 @@ pub(super) fn plan(
     set: &DaemonSet,
     nodes: &[Arc<Node>],
     all: &[Arc<Pod>],
+    rest: Settled,
     hash: &str,
     now: Timestamp,
 ) -> Plan {
@@ -103,18 +131,13 @@ pub(super) fn plan(
     for pod in all.iter().filter(|p| !refs::is_terminating(&***p) || !pods::is_terminal(p)) {
         by_node.entry(node_of(pod)).or_default().push(pod.clone());
     }
-    let (mut plan, mut counts) = (Plan::default(), Counts::default());
+    let (mut plan, mut counts) = (Plan::default(), Counts::of(rest));
     let mut rollout = Vec::new();
     let tolerations = tolerations(set);
-    let is_new = |p: &Pod| {
-        p.metadata.labels.as_ref().and_then(|l| l.get(history::HASH_LABEL)).is_some_and(|h| h == hash)
-    };
+    let is_new = |p: &Pod| hash_of(p) == hash;
     for node in nodes {
         let own = by_node.remove(refs::name(&**node)).unwrap_or_default();
-        let selected =
-            set.spec.as_ref().and_then(|s| s.template.spec.as_ref()).is_none_or(|s| fit::selects(s, node));
-        let may_stay = selected && fit::tolerates_all(&tolerations, node, &["NoExecute"]);
-        let may_run = may_stay && fit::tolerates_all(&tolerations, node, &["NoSchedule", "NoExecute"]);
+        let Fit { may_stay, may_run } = fits(set, &tolerations, node);
         let (ended, mut own): (Vec<_>, Vec<_>) = own.into_iter().partition(|p| pods::is_terminal(p));
         // Ended pods are deleted, and replaced once they are gone.
         let replaced_later = !ended.is_empty();
@@ -186,7 +209,6 @@ fn update(
     }
 }
 
-#[derive(Default)]
 struct Counts {
     desired: usize,
     current: usize,
@@ -197,6 +219,10 @@ struct Counts {
 }
 
 impl Counts {
+    fn of(Settled { nodes, updated }: Settled) -> Self {
+        Self { desired: nodes, current: nodes, misscheduled: 0, ready: nodes, available: nodes, updated }
+    }
+
     fn note(
         &mut self,
         may_run: bool,
@@ -271,7 +297,7 @@ mod tests {
     }
 
     fn check(strategy: Value, nodes: &[Arc<Node>], pods: &[Arc<Pod>]) -> (Vec<String>, Vec<String>) {
-        let plan = plan(&set(strategy), nodes, pods, "new", Timestamp::UNIX_EPOCH);
+        let plan = plan(&set(strategy), nodes, pods, Settled::default(), "new", Timestamp::UNIX_EPOCH);
         (plan.create, plan.delete.iter().map(|p| p.metadata.name.clone().unwrap()).collect())
     }
 

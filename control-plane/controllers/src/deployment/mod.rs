@@ -34,14 +34,20 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use crate::{
     claim::{claim, settle},
     environment::{Environment, enqueue, enqueue_changes, owners},
+    label_index,
+    pacing::enqueue_pods,
+    packed::{self, Packed},
     pods::{self, Pod},
 };
+
+/// Index of ReplicaSets without a controller by their labels.
+const ORPHANS: &str = "orphans";
 
 struct Controller {
     client: Client,
     recorder: Recorder,
-    deployments: Informer<Deployment>,
-    sets: Informer<ReplicaSet>,
+    deployments: Informer<Packed<Deployment>>,
+    sets: Informer<Packed<ReplicaSet>>,
     pods: Informer<Pod>,
 }
 
@@ -49,17 +55,22 @@ pub(crate) fn start(env: &Environment) {
     let controller = Controller {
         client: env.client.clone(),
         recorder: env.recorder("deployment-controller"),
-        deployments: env.informers.get(),
-        sets: env.informers.get(),
-        pods: env.informers.get(),
+        deployments: packed::follow(&env.informers),
+        sets: packed::follow(&env.informers),
+        pods: pods::follow(&env.informers),
     };
+    controller.sets.add_index(ORPHANS, |set| {
+        let entries =
+            |set: ReplicaSet| label_index::entries(refs::namespace(&set), set.metadata.labels.as_ref());
+        orphan(set).map(entries).unwrap_or_default()
+    });
     let queue = Queue::default();
     enqueue_changes(&controller.deployments, &queue);
     enqueue(&controller.sets, &queue, {
         let deployments = controller.deployments.clone();
         move |change| concerned(&deployments, change)
     });
-    enqueue(&controller.pods, &queue, {
+    enqueue_pods(&controller.pods, &queue, {
         let sets = controller.sets.clone();
         move |change| ended_pod(&sets, change)
     });
@@ -67,23 +78,26 @@ pub(crate) fn start(env: &Environment) {
 }
 
 /// Owners of the ReplicaSet, or the Deployments that might adopt it.
-fn concerned(deployments: &Informer<Deployment>, change: &Change<ReplicaSet>) -> Vec<ObjectKey> {
+fn concerned(
+    deployments: &Informer<Packed<Deployment>>,
+    change: &Change<Packed<ReplicaSet>>,
+) -> Vec<ObjectKey> {
     let mut keys = owners(change, "Deployment");
-    if let Some(set) = &change.new
-        && refs::controller_of(&set.metadata).is_none()
-    {
-        let fits = |d: &Arc<Deployment>| {
-            let selector = d.spec.as_ref().map(|s| &s.selector).filter(|s| !labels::is_empty(s));
-            selector.is_some_and(|s| labels::matches(s, set.metadata.labels.as_ref()))
-        };
-        let candidates = deployments.in_namespace(refs::namespace(&**set));
-        keys.extend(candidates.iter().filter(|d| fits(d)).map(|d| ObjectKey::of(&d.metadata)));
+    if let Some(set) = change.new.as_deref().and_then(orphan) {
+        let candidates = deployments.in_namespace(refs::namespace(&set));
+        let fitting = candidates.iter().filter(|d| d.may_select(set.metadata.labels.as_ref()));
+        keys.extend(fitting.map(|d| ObjectKey::of(&d.metadata)));
     }
     keys
 }
 
+/// The ReplicaSet, if it has no controller.
+fn orphan(set: &Packed<ReplicaSet>) -> Option<ReplicaSet> {
+    refs::controller_of(&set.metadata).is_none().then(|| set.unpack().ok())?
+}
+
 /// The Deployment of a pod that ended: a Recreate rollout may be waiting for it.
-fn ended_pod(sets: &Informer<ReplicaSet>, change: &Change<Pod>) -> Vec<ObjectKey> {
+fn ended_pod(sets: &Informer<Packed<ReplicaSet>>, change: &Change<Pod>) -> Vec<ObjectKey> {
     if change.new.as_ref().is_some_and(|pod| !pods::is_terminal(pod)) {
         return Vec::new();
     }
@@ -102,22 +116,31 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(deployment) = self.deployments.get(key) else { return Ok(After::Change) };
+        let deployment = deployment.unpack()?;
         let Some(spec) = &deployment.spec else { return Ok(After::Change) };
         if labels::is_empty(&spec.selector) {
             let message = "This deployment is selecting all pods. A non-empty selector is required.";
-            self.recorder.warning(&*deployment, "SelectingAll", message);
+            self.recorder.warning(&deployment, "SelectingAll", message);
             return Ok(After::Change);
         }
-        let (uid, ends) = (refs::uid(&*deployment), refs::is_terminating(&*deployment));
-        let candidates = self.sets.in_namespace(&key.namespace);
+        let (uid, ends) = (refs::uid(&deployment), refs::is_terminating(&deployment));
+        let required = spec.selector.match_labels.as_ref();
+        // Orphans first, so that one that is adopted meanwhile is not missed.
+        let mut candidates = label_index::labeled(&self.sets, ORPHANS, &key.namespace, required);
+        let owned = self.sets.owned_by(uid);
+        candidates.retain(|orphan| owned.iter().all(|set| set.metadata.name != orphan.metadata.name));
+        candidates
+            .extend(owned.into_iter().filter(|set| set.metadata.namespace == deployment.metadata.namespace));
+        let candidates = candidates.iter().map(|set| set.unpack().map(Arc::new)).collect::<Result<_, _>>()?;
         let claim = claim(uid, ends, &spec.selector, candidates);
-        let sets = settle(&self.client, &*deployment, claim).await?;
+        let sets = settle(&self.client, &deployment, claim).await?;
         let running: Vec<String> = sets
             .iter()
+            .filter(|_| rolling::is_recreate(&deployment))
             .filter(|set| self.pods.owned_by(refs::uid(&***set)).iter().any(|p| !pods::is_terminal(p)))
             .map(|set| refs::uid(&**set).to_owned())
             .collect();
-        let sets = sets.iter().map(|set| (**set).clone()).collect();
+        let sets = sets.into_iter().map(Arc::unwrap_or_clone).collect();
         let observed = plan::Observed { deployment: &deployment, sets, running, now: clock::now() };
         self.apply(&deployment, plan::plan(observed)).await
     }

@@ -16,7 +16,7 @@ pub(super) struct Observed<'a> {
     pub(super) deployment: &'a Deployment,
     /// The ReplicaSets it controls.
     pub(super) sets: Vec<ReplicaSet>,
-    /// UIDs of those that still have pods which have not ended.
+    /// UIDs of those that still have pods which have not ended. Only the strategy Recreate needs them.
     pub(super) running: Vec<String>,
     pub(super) now: Timestamp,
 }

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue, clock,
     driver::{After, Reconcile},
-    informer::Change,
+    informer::{Cached, Change},
     labels, refs,
 };
 use k8s_openapi::api::{
@@ -20,15 +20,18 @@ use k8s_openapi::api::{
 
 use crate::{
     environment::{Environment, enqueue, enqueue_changes},
-    pods::Pod,
+    label_index::{self, BY_SELECTOR},
+    pacing::enqueue_pods,
+    packed::{self, Packed},
+    pods::{self, Pod},
 };
 
 struct Controller {
     client: Client,
     budgets: Informer<PodDisruptionBudget>,
     pods: Informer<Pod>,
-    deployments: Informer<Deployment>,
-    replica_sets: Informer<ReplicaSet>,
+    deployments: Informer<Packed<Deployment>>,
+    replica_sets: Informer<Packed<ReplicaSet>>,
     stateful_sets: Informer<StatefulSet>,
 }
 
@@ -36,21 +39,24 @@ pub(crate) fn start(env: &Environment) {
     let controller = Controller {
         client: env.client.clone(),
         budgets: env.informers.get(),
-        pods: env.informers.get(),
-        deployments: env.informers.get(),
-        replica_sets: env.informers.get(),
+        pods: pods::follow(&env.informers),
+        deployments: packed::follow(&env.informers),
+        replica_sets: packed::follow(&env.informers),
         stateful_sets: env.informers.get(),
     };
+    controller.budgets.add_index(BY_SELECTOR, |budget| {
+        label_index::selector_entry(refs::namespace(budget), required_labels(budget))
+    });
     let queue = Queue::default();
     enqueue_changes(&controller.budgets, &queue);
-    enqueue(&controller.pods, &queue, {
+    enqueue_pods(&controller.pods, &queue, {
         let budgets = controller.budgets.clone();
         move |change| concerned(&budgets, change)
     });
     // A change of size changes what a percentage means.
     enqueue(&controller.deployments, &queue, {
         let budgets = controller.budgets.clone();
-        move |change| resized(&budgets, change, |d: &Deployment| d.spec.as_ref().and_then(|s| s.replicas))
+        move |change| resized(&budgets, change, |d: &Packed<Deployment>| d.replicas)
     });
     enqueue(&controller.stateful_sets, &queue, {
         let budgets = controller.budgets.clone();
@@ -61,14 +67,15 @@ pub(crate) fn start(env: &Environment) {
 
 /// Budgets that select the pod before or after the change.
 fn concerned(budgets: &Informer<PodDisruptionBudget>, change: &Change<Pod>) -> Vec<ObjectKey> {
-    let fits = |budget: &Arc<PodDisruptionBudget>| {
-        [change.old.as_ref(), change.new.as_ref()].into_iter().flatten().any(|pod| selects(budget, pod))
-    };
-    let all = budgets.in_namespace(refs::namespace(&**change.object()));
-    all.iter().filter(|b| fits(b)).map(|b| ObjectKey::of(&b.metadata)).collect()
+    let mut keys = Vec::new();
+    for pod in [&change.old, &change.new].into_iter().flatten() {
+        let candidates = label_index::selecting(budgets, refs::namespace(&**pod), pod.labels());
+        keys.extend(candidates.iter().filter(|b| selects(b, pod)).map(|b| ObjectKey::of(&b.metadata)));
+    }
+    keys
 }
 
-fn resized<K: client::Object>(
+fn resized<K: Cached>(
     budgets: &Informer<PodDisruptionBudget>,
     change: &Change<K>,
     size: fn(&K) -> Option<i32>,
@@ -77,14 +84,18 @@ fn resized<K: client::Object>(
     if of(&change.old) == of(&change.new) {
         return Vec::new();
     }
-    let all = budgets.in_namespace(refs::namespace(&**change.object()));
+    let all = budgets.in_namespace(&change.key().namespace);
     all.iter().map(|b| ObjectKey::of(&b.metadata)).collect()
+}
+
+fn required_labels(budget: &PodDisruptionBudget) -> Option<&labels::Labels> {
+    budget.spec.as_ref()?.selector.as_ref()?.match_labels.as_ref()
 }
 
 /// A budget without a selector selects nothing, one with an empty selector everything.
 fn selects(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
     let selector = budget.spec.as_ref().and_then(|s| s.selector.as_ref());
-    selector.is_some_and(|s| labels::matches(s, pod.metadata.labels.as_ref()))
+    selector.is_some_and(|s| labels::matches(s, pod.labels()))
 }
 
 #[async_trait]
@@ -93,7 +104,7 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(budget) = self.budgets.get(key) else { return Ok(After::Change) };
-        let pods = self.pods.in_namespace(&key.namespace);
+        let pods = pods::labeled(&self.pods, &key.namespace, required_labels(&budget));
         let selected: Vec<Arc<Pod>> = pods.into_iter().filter(|p| selects(&budget, p)).collect();
         let wanted = self.wanted(&selected);
         let (status, recheck) = plan::plan(&budget, &selected, wanted, clock::now());
@@ -124,12 +135,12 @@ impl Controller {
                 let set = self.replica_sets.find(namespace, name)?;
                 match refs::controller_of(&set.metadata).filter(|o| o.kind == "Deployment") {
                     Some(owner) => self.size_of(namespace, "Deployment", &owner.name),
-                    None => of(refs::uid(&*set), set.spec.as_ref()?.replicas),
+                    None => of(set.metadata.uid.as_deref()?, set.replicas),
                 }
             }
             "Deployment" => {
                 let deployment = self.deployments.find(namespace, name)?;
-                of(refs::uid(&*deployment), deployment.spec.as_ref()?.replicas)
+                of(deployment.metadata.uid.as_deref()?, deployment.replicas)
             }
             "StatefulSet" => {
                 let set = self.stateful_sets.find(namespace, name)?;

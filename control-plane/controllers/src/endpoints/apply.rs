@@ -8,8 +8,15 @@ use k8s_openapi::api::{
     discovery::v1::EndpointSlice,
 };
 
-use super::{Controller, hints::Topology, legacy, slices};
-use crate::{podcontrol::why, pods::Pod};
+use super::{
+    Controller,
+    hints::{self, Topology},
+    legacy, slices,
+};
+use crate::{
+    podcontrol::why,
+    pods::{Pod, node_name},
+};
 
 impl Controller {
     pub(super) async fn apply_slices(
@@ -18,7 +25,12 @@ impl Controller {
         service: &Service,
         pods: &[Arc<Pod>],
     ) -> Result<(), Error> {
-        let topology = Topology::of(&self.nodes.list());
+        let nodes = if hints::is_automatic(service) {
+            self.nodes.list()
+        } else {
+            pods.iter().filter_map(|pod| self.nodes.find("", node_name(pod))).collect()
+        };
+        let topology = Topology::of(&nodes);
         let plan = slices::plan(service, pods, &self.managed_slices(service), &topology);
         if plan.left_out > 0 {
             let message =

@@ -30,10 +30,14 @@ pub(crate) use self::{
 };
 use crate::{
     environment::{Environment, enqueue, enqueue_changes, owners},
-    limits,
+    label_index::{self, BY_SELECTOR},
+    limits, pacing,
     pods::{self, Pod},
     written::Written,
 };
+
+/// Index of the Services whose hints depend on all nodes, under the empty value.
+const AUTOMATIC: &str = "automatic-hints";
 
 struct Controller {
     client: Client,
@@ -43,7 +47,7 @@ struct Controller {
     nodes: Informer<Node>,
     slices: Informer<EndpointSlice>,
     endpoints: Informer<Endpoints>,
-    written: Written,
+    written: Arc<Written>,
 }
 
 pub(crate) fn start(env: &Environment) {
@@ -51,56 +55,84 @@ pub(crate) fn start(env: &Environment) {
         client: env.client.clone(),
         recorder: env.recorder("endpoint-slice-controller"),
         services: env.informers.get(),
-        pods: env.informers.get(),
+        pods: pods::follow(&env.informers),
         nodes: env.informers.get(),
         slices: env.informers.get(),
         endpoints: env.informers.get(),
-        written: Written::default(),
+        written: Arc::default(),
     };
+    controller.services.add_index(BY_SELECTOR, |service| match selector(service) {
+        Some(selector) => label_index::selector_entry(refs::namespace(service), Some(selector)),
+        None => Vec::new(),
+    });
+    controller
+        .services
+        .add_index(AUTOMATIC, |service| hints::is_automatic(service).then(String::new).into_iter().collect());
     let queue = Queue::default();
     enqueue_changes(&controller.services, &queue);
-    enqueue(&controller.slices, &queue, |change| owners(change, "Service"));
-    enqueue(&controller.endpoints, &queue, |change| vec![change.key()]);
-    enqueue(&controller.pods, &queue, {
+    // What is written is nearly always our own, and needs a pass at once only if one was waiting to see it.
+    controller.slices.on_change({
+        let (queue, written) = (queue.clone(), controller.written.clone());
+        move |change| {
+            for key in owners(change, "Service") {
+                let delay = pacing::delay(!written.is_awaited(&key));
+                queue.add_after(key, delay);
+            }
+        }
+    });
+    controller.endpoints.on_change({
+        let queue = queue.clone();
+        move |change| queue.add_after(change.key(), pacing::delay(change.new.is_some()))
+    });
+    pacing::enqueue_pods(&controller.pods, &queue, {
         let services = controller.services.clone();
         move |change| concerned(&services, change)
     });
     enqueue(&controller.nodes, &queue, {
-        let services = controller.services.clone();
-        move |change| moved(&services, change)
+        let (services, pods) = (controller.services.clone(), controller.pods.clone());
+        move |change| moved(&services, &pods, change)
     });
     env.drive("endpoints", controller, queue);
 }
 
+fn selector(service: &Service) -> Option<&labels::Labels> {
+    service.spec.as_ref()?.selector.as_ref().filter(|selector| !selector.is_empty())
+}
+
+/// Services that select the pod.
+fn selecting(services: &Informer<Service>, pod: &Pod) -> Vec<ObjectKey> {
+    let mut found = label_index::selecting(services, refs::namespace(pod), pod.labels());
+    found.retain(|service| labels::matches_map(selector(service), pod.labels()));
+    found.iter().map(|service| ObjectKey::of(&service.metadata)).collect()
+}
+
 /// Services that select the pod before or after the change, if it matters to them.
 fn concerned(services: &Informer<Service>, change: &Change<Pod>) -> Vec<ObjectKey> {
-    if let (Some(old), Some(new)) = (&change.old, &change.new)
-        && facts(old) == facts(new)
-    {
+    // A pod without an address is nobody's endpoint.
+    let has_address =
+        |pod: &&Pod| ["IPv4", "IPv6"].iter().any(|family| backends::address(pod, family).is_some());
+    let [old, new] = [&change.old, &change.new].map(|pod| pod.as_deref().filter(has_address));
+    if old.map(facts) == new.map(facts) {
         return Vec::new();
     }
-    let selects = |service: &Arc<Service>| {
-        let selector = service.spec.as_ref().and_then(|s| s.selector.as_ref()).filter(|s| !s.is_empty());
-        let states = [change.old.as_ref(), change.new.as_ref()];
-        let fits = |pod: &Arc<Pod>| labels::matches_map(selector, pod.metadata.labels.as_ref());
-        selector.is_some() && states.into_iter().flatten().any(fits)
-    };
-    let all = services.in_namespace(refs::namespace(&**change.object()));
-    all.iter().filter(|s| selects(s)).map(|s| ObjectKey::of(&s.metadata)).collect()
+    [old, new].into_iter().flatten().flat_map(|pod| selecting(services, pod)).collect()
 }
 
 /// Services whose endpoints get another zone or other hints by the change of a node.
-fn moved(services: &Informer<Service>, change: &Change<Node>) -> Vec<ObjectKey> {
+fn moved(services: &Informer<Service>, pods: &Informer<Pod>, change: &Change<Node>) -> Vec<ObjectKey> {
     let [old, new] =
         [&change.old, &change.new].map(|node| node.as_deref().map(hints::facts).unwrap_or_default());
     if old == new {
         return Vec::new();
     }
+    let automatic = services.by_index(AUTOMATIC, "");
+    let mut keys: Vec<ObjectKey> = automatic.iter().map(|service| ObjectKey::of(&service.metadata)).collect();
     // A node that comes or goes has no pods, or they change too.
-    let is_relabeled = change.old.is_some() && change.new.is_some() && old.0 != new.0;
-    let concerned =
-        services.list().into_iter().filter(|service| is_relabeled || hints::is_automatic(service));
-    concerned.map(|service| ObjectKey::of(&service.metadata)).collect()
+    if change.old.is_some() && change.new.is_some() && old.0 != new.0 {
+        let there = pods.by_index(pods::BY_NODE, refs::name(&**change.object()));
+        keys.extend(there.iter().flat_map(|pod| selecting(services, pod)));
+    }
+    keys
 }
 
 /// What a Service sees of a pod.
@@ -108,7 +140,7 @@ fn facts(pod: &Pod) -> impl PartialEq + '_ {
     let status = pod.status.as_ref();
     (
         &pod.metadata.uid,
-        &pod.metadata.labels,
+        pod.labels(),
         pod.metadata.deletion_timestamp.is_some(),
         pods::node_name(pod),
         (pods::phase(pod), pods::is_ready(pod)),
@@ -122,11 +154,12 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(service) = self.services.get(key) else {
+            self.written.forget(key);
             self.remove_endpoints(key).await?;
             return Ok(After::Change);
         };
         let spec = service.spec.as_ref();
-        let Some(selector) = spec.and_then(|s| s.selector.as_ref()).filter(|s| !s.is_empty()) else {
+        let Some(selector) = selector(&service) else {
             return Ok(After::Change);
         };
         if refs::is_terminating(&*service) || spec.and_then(|s| s.type_.as_deref()) == Some("ExternalName") {
@@ -135,11 +168,7 @@ impl Reconcile for Controller {
         if !self.written.is_seen(key, self.slices.revision()) {
             return Ok(After::Delay(limits::EXPECTATION_RECHECK));
         }
-        let pods = self.pods.in_namespace(&key.namespace);
-        let selected: Vec<Arc<Pod>> = pods
-            .into_iter()
-            .filter(|p| labels::matches_map(Some(selector), p.metadata.labels.as_ref()))
-            .collect();
+        let selected = pods::labeled(&self.pods, &key.namespace, Some(selector));
         self.apply_slices(key, &service, &selected).await?;
         self.apply_endpoints(key, &service, &selected).await?;
         Ok(After::Change)

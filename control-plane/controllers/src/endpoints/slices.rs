@@ -297,7 +297,10 @@ mod tests {
         *ports = vec![ports[0].clone(); limits::SERVICE_PORTS / 4];
         let numbered = |i: usize| {
             let mut pod = (*pod(i, true)).clone();
-            pod.spec.as_mut().unwrap().containers[0].ports.as_mut().unwrap()[0].container_port += i as i32;
+            let spec = pod.spec.as_mut().unwrap();
+            let mut containers = spec.containers.to_vec();
+            containers[0].ports.as_mut().unwrap()[0].container_port += i as i32;
+            spec.containers = containers.into();
             Arc::new(pod)
         };
         let alike: Vec<_> = (0..10).map(|i| pod(i, true)).collect();

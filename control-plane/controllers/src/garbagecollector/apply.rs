@@ -21,8 +21,7 @@ use super::{Controller, Item, plan};
 use crate::{bare::BareObject, limits};
 
 impl Controller {
-    pub(super) async fn apply(&self, item: &Item, object: &BareObject) -> Result<After, Error> {
-        let meta = &object.metadata;
+    pub(super) async fn apply(&self, item: &Item, meta: &ObjectMeta) -> Result<After, Error> {
         if plan::orphans_dependents(meta) {
             return self.orphan(item, meta).await;
         }
@@ -48,7 +47,8 @@ impl Controller {
                 }
             }
         }
-        let has_dependents = !self.graph.dependents(meta.uid.as_deref().unwrap_or("")).is_empty();
+        let has_dependents = owners.iter().any(|(_, state)| *state == plan::Owner::Waiting)
+            && !self.graph.dependents(meta.uid.as_deref().unwrap_or("")).is_empty();
         match plan::judge(meta, &owners, has_dependents) {
             plan::Verdict::Keep => {}
             plan::Verdict::Unlink(uids) => self.unlink(item, meta, &uids).await?,
@@ -83,9 +83,9 @@ impl Controller {
             return Ok(Some(plan::Owner::Solid));
         }
         let item = Item { resource: kind.resource, key: client::ObjectKey::new(namespace, &owner.name) };
-        let cached = self.graph.get(&item).filter(|o| o.metadata.uid.as_ref() == Some(&owner.uid));
+        let cached = self.graph.get(&item).filter(|o| o.bare().uid.as_ref() == Some(&owner.uid));
         if let Some(cached) = cached {
-            return Ok(Some(present(&cached.metadata)));
+            return Ok(Some(present(cached.bare())));
         }
         match self.client.objects().get(&target(&item)).await {
             Ok(body) => {
@@ -127,9 +127,9 @@ impl Controller {
         let mut blocked = false;
         for dependent in self.graph.dependents(uid) {
             let Some(object) = self.graph.get(&dependent) else { continue };
-            blocked |= plan::blocks(&object.metadata, uid) && !self.graph.waits_for(&dependent, uid);
-            if object.metadata.deletion_timestamp.is_none() {
-                Box::pin(self.apply(&dependent, &object)).await?;
+            blocked |= plan::blocks(object.bare(), uid) && !self.graph.waits_for(&dependent, uid);
+            if object.bare().deletion_timestamp.is_none() {
+                Box::pin(self.apply(&dependent, object.bare())).await?;
             }
         }
         if !blocked {
@@ -144,7 +144,7 @@ impl Controller {
         let uid = meta.uid.clone().unwrap_or_default();
         for dependent in self.graph.dependents(&uid) {
             if let Some(object) = self.graph.get(&dependent) {
-                self.unlink(&dependent, &object.metadata, std::slice::from_ref(&uid)).await?;
+                self.unlink(&dependent, object.bare(), std::slice::from_ref(&uid)).await?;
             }
         }
         self.remove_finalizer(item, meta, plan::ORPHAN).await?;

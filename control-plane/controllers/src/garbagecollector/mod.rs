@@ -16,16 +16,15 @@ use std::{
 use api::GroupVersionResource;
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, Informers, ObjectKey, Queue,
+    Client, Error, Informers, ObjectKey, Queue,
     driver::{After, Reconcile},
     events::Recorder,
-    informer::Change,
 };
-use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::{api::core::v1::Namespace, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use parking_lot::RwLock;
 
 use crate::{
-    bare::{self, BareObject},
+    bare::{self, Bare, BareCache},
     environment::Environment,
     kinds::{Kind, Kinds},
     limits,
@@ -42,7 +41,7 @@ struct Item {
 #[derive(Clone)]
 struct Graph {
     informers: Informers,
-    followed: Arc<RwLock<BTreeMap<GroupVersionResource, Informer<BareObject>>>>,
+    followed: Arc<RwLock<BTreeMap<GroupVersionResource, Arc<dyn BareCache>>>>,
 }
 
 struct Controller {
@@ -83,26 +82,34 @@ impl Graph {
         followed.insert(kind.resource.clone(), informer.clone());
         drop(followed);
         let (graph, queue, resource) = (self.clone(), queue.clone(), kind.resource.clone());
-        informer.on_change(move |change| graph.note(&resource, change, &queue));
+        informer.subscribe(Box::new(move |old, new| graph.note(&resource, old, new, &queue)));
     }
 
     /// Puts what a change concerns into the queue: the object itself if it has owners or ends, its dependents
     /// if it is gone or ends, and its owners that may wait for it.
-    fn note(&self, resource: &GroupVersionResource, change: &Change<BareObject>, queue: &Queue<Item>) {
-        if let Some(new) = &change.new
-            && plan::needs_attention(&new.metadata)
-        {
-            queue.add(Item { resource: resource.clone(), key: change.key() });
+    fn note(
+        &self,
+        resource: &GroupVersionResource,
+        old: Option<&ObjectMeta>,
+        new: Option<&ObjectMeta>,
+        queue: &Queue<Item>,
+    ) {
+        // Most changes are statuses of pods and renewals of Leases.
+        if old.map(plan::ownership) == new.map(plan::ownership) {
+            return;
         }
-        let meta = &change.object().metadata;
-        let ends = meta.deletion_timestamp.is_some();
-        if change.new.is_none() || ends {
+        if let Some(new) = new
+            && plan::needs_attention(new)
+        {
+            queue.add(Item { resource: resource.clone(), key: ObjectKey::of(new) });
+        }
+        let replaced = old.filter(|old| new.is_none_or(|new| new.uid != old.uid));
+        for meta in replaced.into_iter().chain(new.filter(|new| new.deletion_timestamp.is_some())) {
             for dependent in self.dependents(meta.uid.as_deref().unwrap_or("")) {
                 queue.add(dependent);
             }
         }
-        let (old, new) = (change.old.as_ref(), change.new.as_ref());
-        for owner in plan::freed_owners(old.map(|o| &o.metadata), new.map(|o| &o.metadata)) {
+        for owner in plan::freed_owners(old, new) {
             if let Some(item) = self.find_uid(owner) {
                 queue.add(item);
             }
@@ -114,14 +121,14 @@ impl Graph {
     fn waits_for(&self, dependent: &Item, owner_uid: &str) -> bool {
         let (mut open, mut seen) = (vec![dependent.clone()], BTreeSet::new());
         while let Some(item) = open.pop() {
-            let waits = |o: &Arc<BareObject>| plan::waits_for_dependents(&o.metadata);
+            let waits = |o: &Arc<dyn Bare>| plan::waits_for_dependents(o.bare());
             let Some(object) = self.get(&item).filter(waits) else { continue };
-            let uid = object.metadata.uid.as_deref().unwrap_or("");
+            let uid = object.bare().uid.as_deref().unwrap_or("");
             if uid == owner_uid {
                 return true;
             }
             if seen.len() < limits::CIRCLE_OBJECTS && seen.insert(item) {
-                let blocks = |i: &Item| self.get(i).is_some_and(|o| plan::blocks(&o.metadata, uid));
+                let blocks = |i: &Item| self.get(i).is_some_and(|o| plan::blocks(o.bare(), uid));
                 open.extend(self.dependents(uid).into_iter().filter(blocks));
             }
         }
@@ -131,16 +138,15 @@ impl Graph {
     /// Whether an owner that a reference does not find in its own namespace is in another one.
     fn is_elsewhere(&self, kind: &Kind, name: &str, uid: &str) -> bool {
         let followed = self.followed.read();
-        let namespaces = followed.get(&client::typed::resource_of::<Namespace>()).map(Informer::list);
+        let namespaces = followed.get(&client::typed::resource_of::<Namespace>()).map(|all| all.keys_in(""));
         let Some(informer) = followed.get(&kind.resource).filter(|_| kind.namespaced) else { return false };
         namespaces.into_iter().flatten().any(|namespace| {
-            let namespace = namespace.metadata.name.as_deref().unwrap_or("");
-            informer.find(namespace, name).is_some_and(|o| o.metadata.uid.as_deref() == Some(uid))
+            informer.object(&namespace.name, name).is_some_and(|o| o.bare().uid.as_deref() == Some(uid))
         })
     }
 
-    fn get(&self, item: &Item) -> Option<Arc<BareObject>> {
-        self.followed.read().get(&item.resource)?.get(&item.key)
+    fn get(&self, item: &Item) -> Option<Arc<dyn Bare>> {
+        self.followed.read().get(&item.resource)?.object(&item.key.namespace, &item.key.name)
     }
 
     /// Everything that names this UID among its owners.
@@ -150,9 +156,7 @@ impl Graph {
         }
         let followed = self.followed.read();
         let items = followed.iter().flat_map(|(resource, informer)| {
-            let item =
-                |o: Arc<BareObject>| Item { resource: resource.clone(), key: ObjectKey::of(&o.metadata) };
-            informer.owned_by(uid).into_iter().map(item)
+            informer.dependents(uid).into_iter().map(|key| Item { resource: resource.clone(), key })
         });
         items.collect()
     }
@@ -164,7 +168,9 @@ impl Graph {
         followed.iter().filter(|(resource, _)| resource.group == group).find_map(|(resource, informer)| {
             let places = [ObjectKey::new(owner.namespace, owner.name), ObjectKey::new("", owner.name)];
             let fits = |key: &ObjectKey| {
-                informer.get(key).is_some_and(|o| o.metadata.uid.as_deref() == Some(owner.uid))
+                informer
+                    .object(&key.namespace, &key.name)
+                    .is_some_and(|o| o.bare().uid.as_deref() == Some(owner.uid))
             };
             places.into_iter().find(fits).map(|key| Item { resource: resource.clone(), key })
         })
@@ -177,7 +183,7 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, item: &Item) -> Result<After, Error> {
         match self.graph.get(item) {
-            Some(object) => self.apply(item, &object).await,
+            Some(object) => self.apply(item, object.bare()).await,
             None => Ok(After::Change),
         }
     }

@@ -51,6 +51,11 @@ pub(super) fn orphans_dependents(meta: &ObjectMeta) -> bool {
     meta.deletion_timestamp.is_some() && has_finalizer(meta, ORPHAN)
 }
 
+/// All that the collector reads of an object.
+pub(super) fn ownership(meta: &ObjectMeta) -> impl PartialEq + '_ {
+    (&meta.uid, &meta.owner_references, &meta.finalizers, meta.deletion_timestamp.is_some())
+}
+
 pub(super) fn needs_attention(meta: &ObjectMeta) -> bool {
     meta.owner_references.iter().flatten().next().is_some()
         || waits_for_dependents(meta)

@@ -119,15 +119,25 @@ impl Controller {
             }
             None => present.is_none() && job_of_orphan(pod).as_ref() == Some(key),
         };
-        let pods = self.pods.in_namespace(&key.namespace).into_iter();
-        let abandoned: Vec<Arc<Pod>> = pods.filter(|p| tracking::is_tracked(p) && is_abandoned(p)).collect();
+        let pods = self.pods.by_index(TRACKED, &key.to_string()).into_iter();
+        let abandoned: Vec<Arc<Pod>> = pods.filter(|p| is_abandoned(p)).collect();
         self.release(key, &abandoned).await
     }
 }
 
+/// Index of the pods that a Job holds by its finalizer, by the Job's namespace and name.
+pub(super) const TRACKED: &str = "tracked";
+
+/// Entries of [`TRACKED`].
+pub(super) fn tracking_job(pod: &Pod) -> Vec<String> {
+    let owner = refs::controller_of(&pod.metadata).filter(|o| o.kind == "Job" && tracking::is_tracked(pod));
+    let job = owner.map(|owner| ObjectKey::new(refs::namespace(pod), &owner.name));
+    job.or_else(|| job_of_orphan(pod)).iter().map(ObjectKey::to_string).collect()
+}
+
 /// The Job that a pod without an owner was made for, if that Job still holds it.
 pub(super) fn job_of_orphan(pod: &Pod) -> Option<ObjectKey> {
-    let name = pod.metadata.labels.as_ref().and_then(|l| NAME_LABELS.iter().find_map(|key| l.get(*key)))?;
+    let name = pod.labels().and_then(|l| NAME_LABELS.iter().find_map(|key| l.get(*key)))?;
     let orphan = refs::controller_of(&pod.metadata).is_none() && tracking::is_tracked(pod);
     orphan.then(|| ObjectKey::new(refs::namespace(pod), name))
 }

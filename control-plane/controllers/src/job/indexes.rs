@@ -8,7 +8,7 @@ pub(super) const INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
 /// The index of a pod.
 pub(super) fn index(pod: &Pod) -> Option<i32> {
-    pod.metadata.annotations.as_ref()?.get(INDEX)?.parse().ok().filter(|index| *index >= 0)
+    pod.annotation(INDEX)?.parse().ok().filter(|index| *index >= 0)
 }
 
 /// A set of indexes, kept as ranges, because a Job may have millions.

@@ -35,11 +35,12 @@ use client::{
 use k8s_openapi::api::batch::v1::Job;
 
 use crate::{
-    claim::{ORPHANS, claim, concerned, orphan_namespace, selects, settle_holding},
-    environment::{Environment, enqueue, enqueue_changes},
+    claim::{claim, concerned, selects, settle_holding},
+    environment::{Environment, enqueue_changes},
     limits,
+    pacing::enqueue_pods,
     podcontrol::PodControl,
-    pods::Pod,
+    pods::{self, Pod},
     written::Written,
 };
 
@@ -65,21 +66,21 @@ pub(crate) fn start(env: &Environment) {
         client: env.client.clone(),
         recorder,
         jobs: env.informers.get(),
-        pods: env.informers.get(),
+        pods: pods::follow(&env.informers),
         control,
         written: Written::default(),
         released: Written::default(),
     };
-    controller.pods.add_index(ORPHANS, orphan_namespace);
+    controller.pods.add_index(apply::TRACKED, apply::tracking_job);
     let queue = Queue::default();
     enqueue_changes(&controller.jobs, &queue);
-    enqueue(&controller.pods, &queue, {
+    enqueue_pods(&controller.pods, &queue, {
         let jobs = controller.jobs.clone();
         move |change| {
             let selects = |job: &Job, labels: Option<&labels::Labels>| {
                 selects(job.spec.as_ref().and_then(|s| s.selector.as_ref()), labels)
             };
-            let mut keys = concerned(&jobs, change, selects);
+            let mut keys = concerned("Job", &jobs, change, selects);
             keys.extend(change.new.as_ref().and_then(|pod| apply::job_of_orphan(pod)));
             keys
         }
@@ -114,7 +115,7 @@ impl Reconcile for Controller {
         let uid = refs::uid(&*job);
         let mut pods = self.pods.owned_by(uid);
         if plan::is_ours(&job) {
-            pods.extend(self.pods.by_index(ORPHANS, &key.namespace));
+            pods.extend(pods::orphans(&self.pods, &key.namespace, selector.match_labels.as_ref()));
             let claim = claim(uid, refs::is_terminating(&*job), selector, pods);
             pods = settle_holding(&self.client, &*job, claim, Some(tracking::FINALIZER)).await?;
         }

@@ -51,7 +51,7 @@ pub(super) fn has_failed(spec: &JobSpec, pod: &Pod) -> bool {
 
 /// The number in an annotation that counts failures.
 pub(super) fn failures(pod: &Pod, annotation: &str) -> i32 {
-    let text = pod.metadata.annotations.as_ref().and_then(|a| a.get(annotation));
+    let text = pod.annotation(annotation);
     text.and_then(|t| t.parse().ok()).filter(|n| *n >= 0).unwrap_or(0)
 }
 

@@ -40,6 +40,8 @@ use crate::{
 
 /// Name of the index of slices by namespace and Service.
 const OF_SERVICE: &str = "service";
+/// Name of the index of Services that are reached from outside, under the empty value.
+const EXPOSED: &str = "exposed";
 
 struct Controller {
     client: Client,
@@ -58,6 +60,8 @@ struct Controller {
 }
 
 pub(crate) fn start(env: &Environment) {
+    let services = env.informers.get::<Service>();
+    services.add_index(EXPOSED, |service| is_exposed(service).then(String::new).into_iter().collect());
     ingress::start(env);
     gateway::start(env);
     claims::start(env);
@@ -65,7 +69,7 @@ pub(crate) fn start(env: &Environment) {
     let controller = Controller {
         client: env.client.clone(),
         recorder: env.recorder("service-controller"),
-        services: env.informers.get(),
+        services,
         nodes: env.informers.get(),
         slices: env.informers.get(),
         pools: config_map(env, pools::NAMESPACE, pools::NAME),
@@ -80,7 +84,7 @@ pub(crate) fn start(env: &Environment) {
     let queue = Queue::default();
     let services = controller.services.clone();
     let balanced = move || {
-        let all = services.list().into_iter().filter(|service| plan::is_ours(service, has_cloud));
+        let all = exposed(&services).into_iter().filter(|service| plan::is_ours(service, has_cloud));
         all.map(|service| ObjectKey::of(&service.metadata)).collect::<Vec<_>>()
     };
     // An address that one Service gives back is there for another.
@@ -98,10 +102,25 @@ pub(crate) fn start(env: &Environment) {
         let offered = |node: &Option<Arc<Node>>| node.as_ref().map(|node| plan::offered(node));
         if offered(&change.old) == offered(&change.new) { Vec::new() } else { balanced() }
     });
-    enqueue(&controller.slices, &queue, |change| {
-        [&change.old, &change.new].into_iter().flatten().filter_map(|slice| service_of(slice)).collect()
+    let services = controller.services.clone();
+    enqueue(&controller.slices, &queue, move |change| {
+        let keys = [&change.old, &change.new].into_iter().flatten().filter_map(|slice| service_of(slice));
+        keys.filter(|key| services.get(key).is_some_and(|service| plan::is_ours(&service, has_cloud)))
+            .collect()
     });
     env.drive("loadbalancer", controller, queue);
+}
+
+/// The Services that are reached from outside.
+fn exposed(services: &Informer<Service>) -> Vec<Arc<Service>> {
+    services.by_index(EXPOSED, "")
+}
+
+fn is_exposed(service: &Service) -> bool {
+    service.spec.as_ref().is_some_and(|spec| {
+        spec.type_.as_deref() == Some("LoadBalancer")
+            || spec.external_ips.as_ref().is_some_and(|all| !all.is_empty())
+    })
 }
 
 /// Follows one ConfigMap.

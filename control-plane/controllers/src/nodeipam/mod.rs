@@ -42,7 +42,10 @@ impl Taken {
         match nodes.find("", name) {
             Some(node) if pod_cidr(&node).is_none() && has_agent(&node) => return Some(node),
             Some(node) => {
-                let given = node.spec.iter().flat_map(|spec| spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()));
+                let given = node
+                    .spec
+                    .iter()
+                    .flat_map(|spec| spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()));
                 let mut given: Vec<IpNet> = given.filter_map(|cidr| cidr.parse().ok()).collect();
                 given.dedup();
                 taken.insert(name.to_owned(), given)

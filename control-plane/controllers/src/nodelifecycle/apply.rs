@@ -6,10 +6,10 @@ use client::{Error, clock, events::EventType, refs, typed::Deletion};
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use serde_json::json;
 
-use super::{BY_NODE, Controller, evict, health, health::Liveness, taints, taints::Eviction};
+use super::{Controller, evict, health, health::Liveness, taints, taints::Eviction};
 use crate::{
     environment::patch_seen,
-    pods::{self, Pod},
+    pods::{self, BY_NODE, Pod},
 };
 
 impl Controller {

@@ -48,15 +48,8 @@ use crate::{
     pods::{self, Pod},
 };
 
-/// Index over pods by the node they are bound to.
-pub(crate) const BY_NODE: &str = "node";
 /// Where nodes renew their Leases.
 const LEASES: &str = "kube-node-lease";
-
-/// Entries of [`BY_NODE`].
-pub(crate) fn node_of(pod: &Pod) -> Vec<String> {
-    Some(pods::node_name(pod).to_owned()).filter(|n| !n.is_empty()).into_iter().collect()
-}
 
 struct Controller {
     client: Client,
@@ -73,10 +66,9 @@ pub(crate) fn start(env: &Environment) {
         recorder: env.recorder("node-controller"),
         nodes: env.informers.get(),
         leases: env.informers.get(),
-        pods: env.informers.get(),
+        pods: pods::follow(&env.informers),
         verdicts: Verdicts::default(),
     };
-    controller.pods.add_index(BY_NODE, node_of);
     let (queue, news) = (Queue::default(), Arc::new(Notify::new()));
     enqueue_changes(&controller.nodes, &queue);
     enqueue(&controller.pods, &queue, concerned);

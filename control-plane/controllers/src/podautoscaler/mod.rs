@@ -170,7 +170,7 @@ impl Controller {
             }
         };
         let selects = |selector: &LabelSelector, pod: &Pod| {
-            let labels = pod.metadata.labels.as_ref();
+            let labels = pod.labels();
             selector.matches_with(|key| labels.and_then(|labels| labels.get(key)).map(String::as_str))
         };
         let mut pods = self.pods.in_namespace(&key.namespace);

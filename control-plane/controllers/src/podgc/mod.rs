@@ -17,6 +17,9 @@ use crate::{
     pods::{self, Pod},
 };
 
+/// Index of the pods that have ended or are being deleted, under the empty value.
+const INACTIVE: &str = "inactive";
+
 struct Controller {
     client: Client,
     recorder: Recorder,
@@ -32,10 +35,13 @@ pub(crate) fn start(env: &Environment) {
         client: env.client.clone(),
         recorder: env.recorder("pod-garbage-collector"),
         nodes: env.informers.get(),
-        pods: env.informers.get(),
+        pods: pods::follow(&env.informers),
         terminated_max: env.options.terminated_pods_max,
         missing: Mutex::default(),
     });
+    controller
+        .pods
+        .add_index(INACTIVE, |pod| (!pods::is_active(pod)).then(String::new).into_iter().collect());
     env.every(limits::POD_GC_PERIOD, move || {
         let controller = controller.clone();
         async move { controller.pass().await }
@@ -50,7 +56,10 @@ impl Controller {
             Some(found) if plan::is_out_of_service(&found) => plan::Host::OutOfService,
             _ => plan::Host::There,
         };
-        for (pod, why) in plan::plan(&self.pods.list(), state, self.terminated_max) {
+        let mut candidates = self.pods.by_index(INACTIVE, "");
+        let stranded = gone.iter().flat_map(|node| self.pods.by_index(pods::BY_NODE, node));
+        candidates.extend(stranded.filter(|pod| pods::is_active(pod)));
+        for (pod, why) in plan::plan(&candidates, state, self.terminated_max) {
             if let Err(error) = self.remove(&pod, why).await {
                 warn!(
                     controller = "podgc",
@@ -66,13 +75,7 @@ impl Controller {
     async fn gone_nodes(&self) -> Vec<String> {
         let suspects: Vec<String> = {
             let mut missing = self.missing.lock();
-            let named: std::collections::BTreeSet<String> = self
-                .pods
-                .list()
-                .iter()
-                .map(|p| pods::node_name(p).to_owned())
-                .filter(|n| !n.is_empty())
-                .collect();
+            let named = self.pods.index_values(pods::BY_NODE);
             missing.retain(|node, _| named.contains(node) && self.nodes.find("", node).is_none());
             for node in named {
                 if self.nodes.find("", &node).is_none() {

@@ -1,14 +1,16 @@
 //! A pod as the controllers keep it: the fields that one of them reads, under the names that the API has.
 //!
 //! A whole pod of k8s-openapi takes some 12 KB, because each container and each volume has room for all that it could be. Who needs
-//! another field adds it here.
+//! another field adds it here. What the pods of one workload have in common, they hold once.
 
+use std::{ops::Deref, sync::Arc};
+
+use client::{labels::Labels, refs};
 use k8s_openapi::{
     Metadata, Resource,
     api::core::v1::{
-        self, ContainerPort, ContainerState, EphemeralVolumeSource, NodeAffinity,
-        PersistentVolumeClaimVolumeSource, PodCondition, PodIP, PodResourceClaim, PodResourceClaimStatus,
-        ResourceRequirements, Toleration,
+        self, ContainerPort, EphemeralVolumeSource, NodeAffinity, PersistentVolumeClaimVolumeSource,
+        PodCondition, PodIP, PodResourceClaim, PodResourceClaimStatus, ResourceRequirements, Toleration,
     },
     apimachinery::pkg::{
         api::resource::Quantity,
@@ -17,14 +19,34 @@ use k8s_openapi::{
 };
 use serde::{Deserialize, Serialize, Serializer, ser::Error as _};
 
+/// Conditions that every pod has and that only the failure policy of a Job can ask for.
+const ROUTINE_CONDITIONS: [&str; 4] =
+    ["PodScheduled", "PodReadyToStartContainers", "Initialized", "ContainersReady"];
+
 /// A pod that exists. It can be read, patched and deleted; a new one is a [`v1::Pod`].
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
+#[serde(from = "Written")]
 pub(crate) struct Pod {
+    /// Without labels and annotations: see [`Pod::labels`] and [`Pod::annotation`].
     pub(crate) metadata: ObjectMeta,
+    labels: Option<Arc<Labels>>,
+    annotations: Option<List<(String, String)>>,
     pub(crate) spec: Option<PodSpec>,
     pub(crate) status: Option<PodStatus>,
 }
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Written {
+    metadata: ObjectMeta,
+    spec: Option<PodSpec>,
+    status: Option<PodStatus>,
+}
+
+/// A list that pods can share.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct List<T>(Arc<[T]>);
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -32,12 +54,14 @@ pub(crate) struct PodSpec {
     pub(crate) node_name: Option<String>,
     pub(crate) hostname: Option<String>,
     pub(crate) subdomain: Option<String>,
+    /// Only while the pod has no node.
     pub(crate) affinity: Option<Affinity>,
-    pub(crate) tolerations: Option<Vec<Toleration>>,
-    pub(crate) containers: Vec<Container>,
-    pub(crate) init_containers: Option<Vec<Container>>,
+    pub(crate) tolerations: Option<List<Toleration>>,
+    pub(crate) containers: List<Container>,
+    pub(crate) init_containers: Option<List<Container>>,
     pub(crate) resources: Option<Requests>,
     pub(crate) resource_claims: Option<Vec<PodResourceClaim>>,
+    /// Only those that have a claim.
     pub(crate) volumes: Option<Vec<Volume>>,
 }
 
@@ -75,14 +99,14 @@ pub(crate) struct PodStatus {
     pub(crate) phase: Option<String>,
     pub(crate) reason: Option<String>,
     pub(crate) start_time: Option<Time>,
-    /// Whole, because they are written back.
+    /// Each is whole, because they are written back. Only pods of Jobs have [`ROUTINE_CONDITIONS`].
     pub(crate) conditions: Option<Vec<PodCondition>>,
     #[serde(rename = "podIP")]
     pub(crate) pod_ip: Option<String>,
     #[serde(rename = "podIPs")]
     pub(crate) pod_ips: Option<Vec<PodIP>>,
-    pub(crate) container_statuses: Option<Vec<ContainerStatus>>,
-    pub(crate) init_container_statuses: Option<Vec<ContainerStatus>>,
+    pub(crate) container_statuses: Option<List<ContainerStatus>>,
+    pub(crate) init_container_statuses: Option<List<ContainerStatus>>,
     pub(crate) resource_claim_statuses: Option<Vec<PodResourceClaimStatus>>,
 }
 
@@ -92,6 +116,99 @@ pub(crate) struct ContainerStatus {
     pub(crate) name: String,
     pub(crate) restart_count: i32,
     pub(crate) state: Option<ContainerState>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub(crate) struct ContainerState {
+    pub(crate) waiting: Option<Waiting>,
+    pub(crate) terminated: Option<Terminated>,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+pub(crate) struct Waiting {}
+
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Terminated {
+    pub(crate) exit_code: i32,
+    pub(crate) finished_at: Option<Time>,
+}
+
+impl Pod {
+    /// `metadata.labels`.
+    pub(crate) fn labels(&self) -> Option<&Labels> {
+        self.labels.as_deref()
+    }
+
+    /// One of `metadata.annotations`.
+    pub(crate) fn annotation(&self, key: &str) -> Option<&String> {
+        self.annotations.iter().flatten().find(|(name, _)| name == key).map(|(_, value)| value)
+    }
+
+    /// Uses the other pod's copy of what is equal.
+    pub(super) fn share(&mut self, other: &Self) {
+        share(&mut self.labels, &other.labels);
+        share(&mut self.annotations, &other.annotations);
+        if let (Some(own), Some(other)) = (&mut self.spec, &other.spec) {
+            share(&mut own.tolerations, &other.tolerations);
+            share(&mut own.containers, &other.containers);
+            share(&mut own.init_containers, &other.init_containers);
+        }
+        if let (Some(own), Some(other)) = (&mut self.status, &other.status) {
+            share(&mut own.container_statuses, &other.container_statuses);
+        }
+    }
+}
+
+fn share<T: Clone + PartialEq>(own: &mut T, other: &T) {
+    if own == other {
+        own.clone_from(other);
+    }
+}
+
+impl From<Written> for Pod {
+    fn from(Written { mut metadata, mut spec, mut status }: Written) -> Self {
+        let labels = metadata.labels.take().map(Arc::new);
+        let annotations = metadata.annotations.take().map(|all| List(all.into_iter().collect()));
+        metadata.generate_name = None;
+        if let Some(spec) = &mut spec {
+            if spec.node_name.as_ref().is_some_and(|name| !name.is_empty()) {
+                spec.affinity = None;
+            }
+            if let Some(volumes) = &mut spec.volumes {
+                volumes.retain(|one| one.persistent_volume_claim.is_some() || one.ephemeral.is_some());
+            }
+        }
+        let is_of_job = refs::controller_of(&metadata).is_some_and(|owner| owner.kind == "Job");
+        if let Some(conditions) = status.as_mut().and_then(|status| status.conditions.as_mut()) {
+            conditions.retain(|one| is_of_job || !ROUTINE_CONDITIONS.contains(&one.type_.as_str()));
+        }
+        Self { metadata, labels, annotations, spec, status }
+    }
+}
+
+impl<T> Deref for List<T> {
+    type Target = [T];
+
+    fn deref(&self) -> &[T] {
+        &self.0
+    }
+}
+
+impl<T> From<Vec<T>> for List<T> {
+    fn from(items: Vec<T>) -> Self {
+        Self(items.into())
+    }
+}
+
+impl<'a, T> IntoIterator for &'a List<T> {
+    type Item = &'a T;
+    type IntoIter = std::slice::Iter<'a, T>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.0.iter()
+    }
 }
 
 impl Requests {

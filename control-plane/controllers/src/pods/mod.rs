@@ -1,6 +1,7 @@
 //! What a pod's state means to the controllers.
 
 mod cached;
+mod indexes;
 
 use api::objects::PatchType;
 use client::{Client, Error, ObjectKey, clock::whole_seconds, refs, volumes::ephemeral_claim};
@@ -8,7 +9,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
 use serde_json::json;
 
-pub(crate) use self::cached::{Container, ContainerStatus, Pod, Requests, Volume};
+pub(crate) use self::{
+    cached::{Container, ContainerState, ContainerStatus, Pod, Requests, Volume},
+    indexes::{BY_NODE, IN_TRANSITION, follow, labeled, orphans},
+};
 
 pub(crate) fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|s| s.phase.as_deref()).unwrap_or("")
@@ -104,11 +108,12 @@ pub(crate) async fn write_state(client: &Client, pod: &Pod) -> Result<(), Error>
         "metadata": {"uid": pod.metadata.uid, "resourceVersion": pod.metadata.resource_version},
         "status": {
             "phase": status.and_then(|status| status.phase.as_ref()),
-            "conditions": status.and_then(|status| status.conditions.as_ref()),
+            "conditions": status.and_then(|status| status.conditions.as_deref()).unwrap_or_default(),
         },
     });
     let (namespace, name) = (refs::namespace(pod), refs::name(pod));
-    client.patch::<Pod>(namespace, name, "status", PatchType::Merge, &patch).await.map(drop)
+    // Conditions are merged by their type, so those that are not cached stay.
+    client.patch::<Pod>(namespace, name, "status", PatchType::Strategic, &patch).await.map(drop)
 }
 
 #[cfg(test)]
@@ -136,5 +141,30 @@ mod tests {
         let status = stored.status.unwrap();
         assert_eq!((status.phase.as_deref(), status.host_ip.as_deref()), (Some("Running"), Some("10.0.0.1")));
         assert_eq!(status.conditions.unwrap()[0].reason.as_deref(), Some("Why"));
+    }
+
+    #[tokio::test]
+    async fn siblings_hold_what_they_have_in_common_once() {
+        let objects = Arc::new(client::fake::Objects::new());
+        let client = Client::new(objects.clone());
+        let create = async |name: &str, app: &str| {
+            let pod = json!({"metadata": {"namespace": "ns", "name": name, "labels": {"app": app}},
+                "spec": {"containers": [{"name": "c"}]}});
+            client.create::<KubePod>(&serde_json::from_value(pod).unwrap()).await.unwrap();
+        };
+        create("db-1", "db").await;
+        create("web-2", "web").await;
+        create("web-3", "web").await;
+        let pods = follow(&client::Informers::new(objects, tokio_util::sync::CancellationToken::new()));
+        let mut changes = pods.changes();
+        pods.wait_synced().await;
+        create("web-1", "web").await;
+        while changes.next().await.name != "web-1" {}
+
+        let web = labeled(&pods, "ns", Some(&[("app".to_owned(), "web".to_owned())].into()));
+        assert_eq!(web.len(), 3);
+        assert!(web.iter().all(|pod| std::ptr::eq(pod.labels().unwrap(), web[0].labels().unwrap())));
+        let containers = |pod: &Arc<Pod>| pod.spec.as_ref().unwrap().containers.as_ptr();
+        assert!(pods.list().iter().all(|pod| containers(pod) == containers(&web[0])));
     }
 }

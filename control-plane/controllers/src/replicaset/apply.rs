@@ -22,7 +22,7 @@ impl<S: Replicated> Controller<S> {
     /// `view` is `set` as a ReplicaSet.
     pub(super) async fn apply(&self, set: &S, view: &ReplicaSet, pods: &[Arc<Pod>]) -> Result<After, Error> {
         let now = clock::now();
-        let managed = match plan(view, pods, &self.neighbours(set), now) {
+        let managed = match plan(view, pods, || self.neighbours(set), now) {
             Action::Keep => Ok(()),
             Action::Create(count) => self.create(set, view, count).await.map_err(|e| ("FailedCreate", e)),
             Action::Delete(doomed) => {
@@ -50,7 +50,7 @@ impl<S: Replicated> Controller<S> {
             Some(owner) => self.sets.owned_by(&owner.uid),
             None => Vec::new(),
         };
-        let uids = related.iter().map(|s| refs::uid(&**s)).chain([refs::uid(set)]);
+        let uids = related.iter().filter_map(|s| s.metadata.uid.as_deref()).chain([refs::uid(set)]);
         for uid in uids.collect::<std::collections::BTreeSet<_>>() {
             for pod in self.pods.owned_by(uid).iter().filter(|p| pods::is_active(p)) {
                 *nodes.entry(pods::node_name(pod).to_owned()).or_insert(0) += 1;

@@ -3,10 +3,6 @@
 
 use std::borrow::Cow;
 
-use client::{
-    Object,
-    labels::{Labels, matches_map},
-};
 use k8s_openapi::{
     api::{
         apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetSpec, ReplicaSetStatus},
@@ -18,10 +14,10 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::LabelSelector,
 };
 
-use crate::claim;
+use crate::packed::Workload;
 
 /// A kind that keeps a number of equal pods.
-pub(super) trait Replicated: Object {
+pub(super) trait Replicated: Workload {
     /// Name in logs.
     const NAME: &'static str;
     /// Who reports its events.
@@ -29,9 +25,6 @@ pub(super) trait Replicated: Object {
 
     /// As a ReplicaSet.
     fn view(&self) -> Cow<'_, ReplicaSet>;
-
-    /// Whether its selector selects pods with these labels.
-    fn selects(&self, labels: Option<&Labels>) -> bool;
 
     /// The object with this status; `None` if it has it already.
     fn changed(&self, status: ReplicaSetStatus) -> Option<Self>;
@@ -43,10 +36,6 @@ impl Replicated for ReplicaSet {
 
     fn view(&self) -> Cow<'_, ReplicaSet> {
         Cow::Borrowed(self)
-    }
-
-    fn selects(&self, labels: Option<&Labels>) -> bool {
-        claim::selects(self.spec.as_ref().map(|s| &s.selector), labels)
     }
 
     fn changed(&self, status: ReplicaSetStatus) -> Option<Self> {
@@ -65,11 +54,6 @@ impl Replicated for ReplicationController {
             spec: self.spec.as_ref().map(spec),
             status: self.status.as_ref().map(status),
         })
-    }
-
-    fn selects(&self, labels: Option<&Labels>) -> bool {
-        let selector = self.spec.as_ref().and_then(|s| s.selector.as_ref());
-        selector.is_some_and(|s| !s.is_empty() && matches_map(Some(s), labels))
     }
 
     fn changed(&self, status: ReplicaSetStatus) -> Option<Self> {

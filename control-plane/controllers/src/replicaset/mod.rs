@@ -18,16 +18,18 @@ use k8s_openapi::api::{apps::v1::ReplicaSet, core::v1::ReplicationController};
 
 use self::kind::Replicated;
 use crate::{
-    claim::{ORPHANS, claim, concerned, orphan_namespace, settle},
-    environment::{Environment, enqueue, enqueue_changes},
+    claim::{claim, concerned, settle},
+    environment::Environment,
     limits,
+    pacing::{enqueue_pods, enqueue_workloads},
+    packed::{self, Packed},
     podcontrol::PodControl,
     pods::{self, Pod},
 };
 
 struct Controller<S> {
     client: Client,
-    sets: Informer<S>,
+    sets: Informer<Packed<S>>,
     pods: Informer<Pod>,
     control: PodControl,
 }
@@ -39,13 +41,12 @@ pub(crate) fn start(env: &Environment) {
 
 fn start_one<S: Replicated>(env: &Environment) {
     let recorder = env.recorder(S::COMPONENT);
-    let (sets, pods) = (env.informers.get::<S>(), env.informers.get::<Pod>());
-    pods.add_index(ORPHANS, orphan_namespace);
+    let (sets, pods) = (packed::follow::<S>(&env.informers), pods::follow(&env.informers));
     let queue = Queue::default();
-    enqueue_changes(&sets, &queue);
-    enqueue(&pods, &queue, {
+    enqueue_workloads(&sets, &queue);
+    enqueue_pods(&pods, &queue, {
         let sets = sets.clone();
-        move |change| concerned(&sets, change, S::selects)
+        move |change| concerned(S::KIND, &sets, change, Packed::may_select)
     });
     let control = PodControl { client: env.client.clone(), recorder, expectations: Default::default() };
     env.drive(S::NAME, Controller { client: env.client.clone(), sets, pods, control }, queue);
@@ -60,17 +61,20 @@ impl<S: Replicated> Reconcile for Controller<S> {
             self.control.expectations.forget(key);
             return Ok(After::Change);
         };
+        let set = set.unpack()?;
         let view = set.view();
         let Some(spec) = view.spec.as_ref().filter(|s| !labels::is_empty(&s.selector)) else {
             return Ok(After::Change);
         };
-        let mut candidates = self.pods.owned_by(refs::uid(&*set));
-        let orphans = self.pods.by_index(ORPHANS, &key.namespace);
+        // Before the pods are read: they must be at least as new as the cache that satisfies.
+        let is_current = self.control.expectations.satisfied(key, &self.pods);
+        let mut candidates = self.pods.owned_by(refs::uid(&set));
+        let orphans = pods::orphans(&self.pods, &key.namespace, spec.selector.match_labels.as_ref());
         candidates.extend(orphans.into_iter().filter(|p| pods::is_active(p)));
-        let ends = refs::is_terminating(&*set);
-        let claim = claim(refs::uid(&*set), ends, &spec.selector, candidates);
-        let pods = settle(&self.client, &*set, claim).await?;
-        if !ends && !self.control.expectations.satisfied(key, &self.pods) {
+        let ends = refs::is_terminating(&set);
+        let claim = claim(refs::uid(&set), ends, &spec.selector, candidates);
+        let pods = settle(&self.client, &set, claim).await?;
+        if !ends && !is_current {
             return Ok(After::Delay(limits::EXPECTATION_RECHECK));
         }
         self.apply(&set, &view, &pods).await

@@ -28,7 +28,7 @@ pub(super) enum Action {
 pub(super) fn plan(
     set: &ReplicaSet,
     pods: &[Arc<Pod>],
-    neighbours: &HashMap<String, usize>,
+    neighbours: impl FnOnce() -> HashMap<String, usize>,
     now: Timestamp,
 ) -> Action {
     if set.metadata.deletion_timestamp.is_some() {
@@ -43,7 +43,7 @@ pub(super) fn plan(
     if surplus == 0 {
         Action::Keep
     } else {
-        Action::Delete(rank::first_to_go(active, neighbours, surplus, now))
+        Action::Delete(rank::first_to_go(active, &neighbours(), surplus, now))
     }
 }
 
@@ -62,9 +62,7 @@ pub(super) fn status(set: &ReplicaSet, pods: &[Arc<Pod>], now: Timestamp) -> Rep
     let count = |test: &dyn Fn(&Pod) -> bool| number(active.iter().filter(|p| test(p)).count());
     ReplicaSetStatus {
         replicas: number(active.len()),
-        fully_labeled_replicas: Some(count(&|p| {
-            labels::matches_map(template_labels, p.metadata.labels.as_ref())
-        })),
+        fully_labeled_replicas: Some(count(&|p| labels::matches_map(template_labels, p.labels()))),
         ready_replicas: Some(count(&pods::is_ready)),
         available_replicas: Some(count(&|p| pods::is_available(p, min_ready, now))),
         terminating_replicas: Some(number(pods.iter().filter(|p| pods::is_terminating(p)).count())),
@@ -132,7 +130,7 @@ mod tests {
             pod("b", None, json!({})),
             pod("c", None, json!({"/status/phase": "Failed"})),
         ];
-        let plan = |n| plan(&set(n, 0), &pods, &HashMap::new(), now());
+        let plan = |n| plan(&set(n, 0), &pods, HashMap::new, now());
         assert_eq!(plan(2), Action::Keep);
         assert_eq!(plan(5), Action::Create(3));
         assert_eq!(plan(100_000), Action::Create(limits::BURST_PODS));

@@ -49,7 +49,7 @@ fn phase_rank(pod: &Pod) -> u8 {
 }
 
 fn deletion_cost(pod: &Pod) -> i32 {
-    let cost = pod.metadata.annotations.as_ref().and_then(|a| a.get(DELETION_COST));
+    let cost = pod.annotation(DELETION_COST);
     cost.and_then(|c| c.parse().ok()).unwrap_or(0)
 }
 

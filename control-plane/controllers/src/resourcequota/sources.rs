@@ -37,7 +37,7 @@ use serde_json::Value;
 
 use super::Item;
 use crate::{
-    bare::{self, BareObject},
+    bare::{self, BareCache},
     kinds::{Kind, Kinds},
 };
 
@@ -133,23 +133,23 @@ impl<K: Resource + 'static> Source for Informer<Priced<K>> {
 /// Objects that cost no more than their number.
 struct Counted {
     resource: GroupResource,
-    informer: Informer<BareObject>,
+    informer: Arc<dyn BareCache>,
 }
 
 #[async_trait]
 impl Source for Counted {
     fn revision(&self) -> u64 {
-        self.informer.revision()
+        self.informer.seen_revision()
     }
 
     fn measure(&self, quota: &Quota, namespace: &str, now: Timestamp) -> Measured {
-        let count = self.informer.in_namespace(namespace).len();
+        let count = self.informer.keys_in(namespace).len();
         let one = Cost::of(&self.resource, &Value::Null);
         of_costs(quota, &self.resource, std::iter::repeat_n(&one, count), now)
     }
 
     async fn wait_synced(&self) {
-        self.informer.wait_synced().await;
+        self.informer.synced().await;
     }
 }
 
@@ -241,11 +241,11 @@ impl Sources {
         drop(followed);
         self.measure_first(&resource);
         let sources = self.clone();
-        informer.on_change(move |change| {
-            if change.new.is_none() {
-                sources.replenish(&resource, &change.key().namespace);
+        informer.subscribe(Box::new(move |old, new| {
+            if let (Some(old), None) = (old, new) {
+                sources.replenish(&resource, old.namespace.as_deref().unwrap_or(""));
             }
-        });
+        }));
     }
 
     /// Something became less.

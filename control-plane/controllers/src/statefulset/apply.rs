@@ -42,7 +42,7 @@ impl Controller {
             let template = self.template(&history, revision).unwrap_or_else(|| spec.template.clone());
             self.create(set, &template, *ordinal, revision).await?;
         }
-        let label = |p: &Arc<Pod>| p.metadata.labels.as_ref()?.get(history::HASH_LABEL).cloned();
+        let label = |p: &Arc<Pod>| p.labels()?.get(history::HASH_LABEL).cloned();
         let mut live: BTreeSet<String> = all.iter().filter_map(label).collect();
         live.extend(plan.status.current_revision.clone());
         history::prune(&self.client, &history, &live, spec.revision_history_limit).await?;

@@ -21,11 +21,12 @@ use k8s_openapi::api::{
 };
 
 use crate::{
-    claim::{ORPHANS, claim, concerned, orphan_namespace, selects, settle},
+    claim::{claim, concerned, selects, settle},
     environment::{Environment, enqueue, enqueue_changes, owners},
     expect::Expectations,
     limits,
-    pods::Pod,
+    pacing::enqueue_pods,
+    pods::{self, Pod},
 };
 
 struct Controller {
@@ -43,17 +44,20 @@ pub(crate) fn start(env: &Environment) {
         client: env.client.clone(),
         recorder: env.recorder("statefulset-controller"),
         sets: env.informers.get(),
-        pods: env.informers.get(),
+        pods: pods::follow(&env.informers),
         revisions: env.informers.get(),
         claims: env.informers.get(),
         expectations: Expectations::default(),
     };
-    controller.pods.add_index(ORPHANS, orphan_namespace);
     let queue = Queue::default();
     enqueue_changes(&controller.sets, &queue);
-    enqueue(&controller.pods, &queue, {
+    enqueue_pods(&controller.pods, &queue, {
         let sets = controller.sets.clone();
-        move |change| concerned(&sets, change, |set, l| selects(set.spec.as_ref().map(|s| &s.selector), l))
+        move |change| {
+            concerned("StatefulSet", &sets, change, |set, l| {
+                selects(set.spec.as_ref().map(|s| &s.selector), l)
+            })
+        }
     });
     enqueue(&controller.revisions, &queue, |change| owners(change, "StatefulSet"));
     env.drive("statefulset", controller, queue);
@@ -71,9 +75,11 @@ impl Reconcile for Controller {
         let Some(spec) = set.spec.as_ref().filter(|s| !labels::is_empty(&s.selector)) else {
             return Ok(After::Change);
         };
+        // Before the pods are read: they must be at least as new as the cache that satisfies.
+        let is_current = self.expectations.satisfied(key, &self.pods);
         let mut candidates = self.pods.owned_by(refs::uid(&*set));
         // Only pods with a name of ours can be adopted.
-        let orphans = self.pods.by_index(ORPHANS, &key.namespace);
+        let orphans = pods::orphans(&self.pods, &key.namespace, spec.selector.match_labels.as_ref());
         candidates
             .extend(orphans.into_iter().filter(|p| plan::ordinal(&key.name, refs::name(&**p)).is_some()));
         let claim = claim(refs::uid(&*set), refs::is_terminating(&*set), &spec.selector, candidates);
@@ -81,7 +87,7 @@ impl Reconcile for Controller {
         if refs::is_terminating(&*set) {
             return Ok(After::Change);
         }
-        if !self.expectations.satisfied(key, &self.pods) {
+        if !is_current {
             return Ok(After::Delay(limits::EXPECTATION_RECHECK));
         }
         self.apply(&set, &pods).await

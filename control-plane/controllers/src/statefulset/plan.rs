@@ -49,7 +49,7 @@ pub(super) fn is_wanted(set: &StatefulSet, pod: &str) -> bool {
 }
 
 fn revision(pod: &Pod) -> &str {
-    pod.metadata.labels.as_ref().and_then(|l| l.get(history::HASH_LABEL)).map_or("", String::as_str)
+    pod.labels().and_then(|l| l.get(history::HASH_LABEL)).map_or("", String::as_str)
 }
 
 fn is_running_and_ready(pod: &Pod) -> bool {

@@ -1,15 +1,23 @@
 //! Where the pods of Services are found.
 
-use client::typed::Deletion;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use client::{Informers, typed::Deletion};
 use k8s_openapi::api::{
-    apps::v1::Deployment,
+    apps::v1::{Deployment, ReplicaSet},
     core::v1::{Endpoints, Node, Service},
     discovery::v1::EndpointSlice,
     networking::v1::{Ingress, IngressClass},
 };
 use serde_json::json;
 
-use super::{Cluster, web};
+use super::{Cluster, keep, web};
 
 #[tokio::test(start_paused = true)]
 async fn a_service_follows_its_pods() {
@@ -44,6 +52,38 @@ async fn a_service_follows_its_pods() {
             c.client.list::<EndpointSlice>("ns", "").await.unwrap().is_empty().then_some(())
         })
         .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pods_that_start_together_are_reported_together_and_the_last_at_once() {
+    let cluster = Cluster::start().await;
+    cluster
+        .create::<Service>(json!({
+            "metadata": {"name": "web", "namespace": "ns"},
+            "spec": {"clusterIP": "10.96.0.9", "selector": {"app": "web"}, "ports": [{"port": 80}]}
+        }))
+        .await;
+    cluster.create::<Deployment>(web(40)).await;
+    let pods = cluster.wait("the pods", async |c| Some(c.pods().await).filter(|pods| pods.len() == 40)).await;
+    for pod in pods {
+        keep(&cluster.client, pod).await;
+    }
+    let informers = Informers::new(Arc::new(cluster.objects.clone()), cluster.shutdown.clone());
+    let (sets, endpoints) = (informers.get::<ReplicaSet>(), informers.get::<Endpoints>());
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let writes = Arc::new(AtomicUsize::new(0));
+    let (of_sets, of_endpoints) = (writes.clone(), writes.clone());
+    sets.on_change(move |_| _ = of_sets.fetch_add(1, Ordering::Relaxed));
+    endpoints.on_change(move |_| _ = of_endpoints.fetch_add(1, Ordering::Relaxed));
+
+    for pod in cluster.pods().await {
+        keep(&cluster.client, pod).await;
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    assert_eq!(sets.list()[0].status.as_ref().unwrap().ready_replicas, Some(40));
+    let subsets = endpoints.find("ns", "web").unwrap().subsets.clone().unwrap();
+    assert_eq!(subsets[0].addresses.as_ref().unwrap().len(), 40);
+    assert!(writes.load(Ordering::Relaxed) <= 10, "{writes:?} writes");
 }
 
 #[tokio::test(start_paused = true)]

@@ -21,7 +21,7 @@ use client::{
     refs,
 };
 use k8s_openapi::api::{
-    core::v1::{ConfigMap, Node, Pod, Service},
+    core::v1::{ConfigMap, Node, Service},
     networking::v1::{Ingress, IngressClass},
 };
 use parking_lot::Mutex;
@@ -30,12 +30,16 @@ use serde_json::json;
 
 use self::ports::Ports;
 use super::{
-    config_map,
+    config_map, exposed,
     gateway::{Followed, follow},
-    plan,
+    is_exposed, plan,
     pools::{self, Pools},
 };
-use crate::{environment::Environment, limits};
+use crate::{
+    environment::Environment,
+    limits,
+    pods::{self, Pod},
+};
 
 /// Name of the index of pods by the ports that they have on their node.
 const HOST_PORT: &str = "host-port";
@@ -71,7 +75,7 @@ pub(super) fn start(env: &Environment) {
         pools: config_map(env, pools::NAMESPACE, pools::NAME),
         services: env.informers.get(),
         nodes: env.informers.get(),
-        pods: env.informers.get(),
+        pods: pods::follow(&env.informers),
         ingresses: follow(env, &queue),
         classes: follow(env, &queue),
         gateway_api: Followed::new(env, &queue),
@@ -135,8 +139,7 @@ impl Controller {
     /// The next table.
     fn plan(&self, map: Option<&ConfigMap>) -> Table {
         let before = traffic_claims::parse(text(map, traffic_claims::CLAIMS));
-        let mut services = self.services.list();
-        services.retain(|service| is_exposed(service));
+        let mut services = exposed(&self.services);
         services.sort_by_cached_key(|service| plan::age(service));
         let mut table = self.plan_services(&services, &before, text(map, traffic_claims::INGRESS_NAMESPACES));
 
@@ -153,7 +156,8 @@ impl Controller {
 
     fn plan_services(&self, services: &[Arc<Service>], known: &Table, ingress_namespaces: &str) -> Table {
         let pools = Pools::read(self.pools.find(pools::NAMESPACE, pools::NAME).as_deref());
-        let of_nodes: BTreeSet<IpAddr> = self.nodes.list().iter().flat_map(|node| addresses(node)).collect();
+        let nodes = if services.is_empty() { Vec::new() } else { self.nodes.list() };
+        let of_nodes: BTreeSet<IpAddr> = nodes.iter().flat_map(|node| addresses(node)).collect();
         let has_pod = |claim: &str, namespace: &str| {
             self.pods.by_index(HOST_PORT, claim).iter().any(|pod| refs::namespace(&**pod) != namespace)
         };
@@ -183,13 +187,6 @@ impl Controller {
         }
         ports.made
     }
-}
-
-fn is_exposed(service: &Service) -> bool {
-    service.spec.as_ref().is_some_and(|spec| {
-        spec.type_.as_deref() == Some("LoadBalancer")
-            || spec.external_ips.as_ref().is_some_and(|all| !all.is_empty())
-    })
 }
 
 fn addresses(node: &Node) -> Vec<IpAddr> {

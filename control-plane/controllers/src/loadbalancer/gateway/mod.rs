@@ -100,7 +100,7 @@ impl Reconcile for Controller {
             })
             .await?;
         let summary = |kind, metadata| statuses.summaries.get(&Owner { kind, key: routes::key(metadata) });
-        let nodes = self.nodes.list();
+        let nodes = if objects.gateways.is_empty() { Vec::new() } else { self.nodes.list() };
         let of_nodes = ingress::addresses(&nodes);
         // An object that cannot be written does not hold up the others.
         let mut written = Vec::new();

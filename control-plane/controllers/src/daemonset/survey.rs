@@ -1,0 +1,185 @@
+//! Which nodes a pass of a DaemonSet has to look at. Pure.
+//!
+//! Most nodes are *settled*: they have their one pod, and it is available. They are only counted, until the node or one
+//! of its pods changes. So a step of an update costs the same in a cluster of any size.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use client::{labels, refs};
+use jiff::Timestamp;
+use k8s_openapi::api::{apps::v1::DaemonSet, core::v1::Node};
+
+use super::plan::{self, Settled};
+use crate::{
+    limits,
+    pods::{self, Pod},
+};
+
+/// The nodes of one DaemonSet, for one generation of it.
+pub(super) struct Survey {
+    /// UID and generation of the DaemonSet, and the hash of its revision.
+    basis: (String, Option<i64>, String),
+    /// Settled nodes by the hash of their pod's revision.
+    settled: BTreeMap<String, BTreeSet<String>>,
+    /// Nodes that are looked at in the next pass.
+    open: BTreeSet<String>,
+}
+
+/// What a pass plans with.
+#[derive(Default)]
+pub(super) struct Examined {
+    /// By name.
+    pub(super) nodes: Vec<Arc<Node>>,
+    /// The pods of these nodes, and those of nodes that are gone.
+    pub(super) pods: Vec<Arc<Pod>>,
+    /// All other nodes.
+    pub(super) rest: Settled,
+    /// The revisions that some pod has.
+    pub(super) live: BTreeSet<String>,
+}
+
+/// A node, if it exists, and the DaemonSet's pods there.
+pub(super) type Observed = (Option<Arc<Node>>, Vec<Arc<Pod>>);
+
+impl Survey {
+    /// Knows nothing yet of these nodes.
+    pub(super) fn new(set: &DaemonSet, hash: &str, nodes: BTreeSet<String>) -> Self {
+        Self { basis: basis(set, hash), settled: BTreeMap::new(), open: nodes }
+    }
+
+    /// Whether it was made for the DaemonSet as it is now.
+    pub(super) fn is_of(&self, set: &DaemonSet, hash: &str) -> bool {
+        self.basis == basis(set, hash)
+    }
+
+    /// The node or one of its pods has changed.
+    pub(super) fn reopen(&mut self, node: &str) {
+        self.settled.retain(|_, nodes| {
+            nodes.remove(node);
+            !nodes.is_empty()
+        });
+        self.open.insert(node.to_owned());
+    }
+
+    /// Looks at the open nodes, and at as many of the outdated ones as an update may take next. Whatever a plan may act on
+    /// stays open, so it is read again after the writes.
+    pub(super) fn examine(
+        &mut self,
+        set: &DaemonSet,
+        now: Timestamp,
+        observe: impl Fn(&str) -> Observed,
+    ) -> Examined {
+        let (tolerations, mut open) = (plan::tolerations(set), BTreeMap::new());
+        for name in std::mem::take(&mut self.open) {
+            let (node, own) = observe(&name);
+            let may_run = node.as_ref().is_some_and(|node| plan::fits(set, &tolerations, node).may_run);
+            match own.as_slice() {
+                [] if !may_run => {}
+                [pod] if may_run && serves(set, pod, now) => {
+                    self.settled.entry(plan::hash_of(pod).to_owned()).or_default().insert(name);
+                }
+                _ => drop(open.insert(name, (node, own))),
+            }
+        }
+        let nodes = open.len() + self.settled.values().map(BTreeSet::len).sum::<usize>();
+        let next = plan::update_bounds(set, nodes).map_or(0, |(unavailable, surge)| unavailable.max(surge));
+        let outdated =
+            self.settled.iter().filter(|(hash, _)| **hash != self.basis.2).flat_map(|(_, nodes)| nodes);
+        let outdated: Vec<String> = outdated.take(next.min(limits::BURST_PODS)).cloned().collect();
+        for name in outdated {
+            self.reopen(&name);
+            let observed = observe(&name);
+            open.insert(name, observed);
+        }
+
+        let mut examined = Examined::default();
+        for (name, (node, own)) in open {
+            self.open.insert(name);
+            examined.nodes.extend(node);
+            examined.pods.extend(own);
+        }
+        examined.rest.nodes = self.settled.values().map(BTreeSet::len).sum();
+        examined.rest.updated = self.settled.get(&self.basis.2).map_or(0, BTreeSet::len);
+        let of_open = examined.pods.iter().map(|pod| plan::hash_of(pod).to_owned());
+        examined.live = self.settled.keys().cloned().chain(of_open).collect();
+        examined
+    }
+}
+
+fn basis(set: &DaemonSet, hash: &str) -> (String, Option<i64>, String) {
+    (refs::uid(set).to_owned(), set.metadata.generation, hash.to_owned())
+}
+
+/// Whether the pod is available and will stay with the DaemonSet.
+fn serves(set: &DaemonSet, pod: &Pod, now: Timestamp) -> bool {
+    set.spec.as_ref().is_some_and(|spec| {
+        pods::is_active(pod)
+            && pods::is_available(pod, spec.min_ready_seconds.unwrap_or(0), now)
+            && labels::matches(&spec.selector, pod.labels())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use serde_json::json;
+
+    use super::*;
+
+    fn pod(node: &str, hash: &str, ready: &str) -> Arc<Pod> {
+        let pod = json!({
+            "metadata": {"name": format!("{node}-{hash}"), "labels": {"controller-revision-hash": hash}},
+            "spec": {"nodeName": node},
+            "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": ready}]}
+        });
+        Arc::new(serde_json::from_value(pod).unwrap())
+    }
+
+    #[test]
+    fn an_update_is_planned_as_from_all_nodes_but_looks_at_a_few() {
+        for (unavailable, surge) in [(1, 0), (3, 0), (0, 2)] {
+            let set: DaemonSet = serde_json::from_value(json!({"spec": {"selector": {}, "template": {},
+                "updateStrategy": {"rollingUpdate": {"maxUnavailable": unavailable, "maxSurge": surge}}}}))
+            .unwrap();
+            let mut all: BTreeMap<String, Observed> = BTreeMap::new();
+            for name in (10..60).map(|number| format!("n{number}")) {
+                let node = serde_json::from_value(json!({"metadata": {"name": name}})).unwrap();
+                all.insert(name.clone(), (Some(Arc::new(node)), vec![pod(&name, "old", "True")]));
+            }
+            let (mut survey, now) = (Survey::new(&set, "new", all.keys().cloned().collect()), Timestamp::MAX);
+            let mut status = None;
+            for step in 0..200 {
+                let looks = Cell::new(0);
+                let examined = survey.examine(&set, now, |name| {
+                    looks.set(looks.get() + 1);
+                    all[name].clone()
+                });
+                assert!(step == 0 || looks.get() <= 12, "{} nodes in step {step}", looks.get());
+                let plan = plan::plan(&set, &examined.nodes, &examined.pods, examined.rest, "new", now);
+                let nodes: Vec<_> = all.values().filter_map(|(node, _)| node.clone()).collect();
+                let every: Vec<_> = all.values().flat_map(|(_, own)| own.clone()).collect();
+                let whole = plan::plan(&set, &nodes, &every, Settled::default(), "new", now);
+                assert_eq!((&plan.create, &plan.delete), (&whole.create, &whole.delete), "step {step}");
+                assert_eq!(plan.status, whole.status, "step {step}");
+
+                for (name, (_, own)) in &mut all {
+                    let before = own.clone();
+                    own.retain(|pod| !plan.delete.contains(pod));
+                    own.iter_mut()
+                        .filter(|one| !pods::is_ready(one))
+                        .for_each(|one| *one = pod(name, "new", "True"));
+                    own.extend(plan.create.contains(name).then(|| pod(name, "new", "False")));
+                    if *own != before {
+                        survey.reopen(name);
+                    }
+                }
+                status = Some(plan.status);
+            }
+            assert_eq!(status.unwrap().updated_number_scheduled, Some(50));
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! The cache of pods, and the indexes over it that several controllers read.
+
+use std::sync::Arc;
+
+use client::{Informer, Informers, labels::Labels, refs};
+
+use super::{Pod, is_active, is_ready, is_terminal, node_name};
+use crate::label_index;
+
+/// Index of pods by the name of their node.
+pub(crate) const BY_NODE: &str = "node";
+/// Index of pods that are starting or terminating, by the UID of their controller.
+pub(crate) const IN_TRANSITION: &str = "in-transition";
+/// Index of all pods by their labels.
+const BY_LABEL: &str = "label";
+/// Index of pods without a controller by their labels.
+const ORPHANS: &str = "orphans";
+
+/// All pods.
+pub(crate) fn follow(informers: &Informers) -> Informer<Pod> {
+    let pods = informers.get::<Pod>();
+    pods.share_with(Pod::share);
+    pods.add_index(BY_NODE, |pod| match node_name(pod) {
+        "" => Vec::new(),
+        node => vec![node.to_owned()],
+    });
+    pods.add_index(IN_TRANSITION, |pod| {
+        let is_settled = is_terminal(pod) || is_active(pod) && is_ready(pod);
+        let owner = refs::controller_of(&pod.metadata).filter(|_| !is_settled);
+        owner.map(|owner| owner.uid.clone()).into_iter().collect()
+    });
+    pods.add_index(BY_LABEL, |pod| label_index::entries(refs::namespace(pod), pod.labels()));
+    pods.add_index(ORPHANS, |pod| match refs::controller_of(&pod.metadata) {
+        Some(_) => Vec::new(),
+        None => label_index::entries(refs::namespace(pod), pod.labels()),
+    });
+    pods
+}
+
+/// The pods of a namespace that have the required labels, by name.
+pub(crate) fn labeled(pods: &Informer<Pod>, namespace: &str, required: Option<&Labels>) -> Vec<Arc<Pod>> {
+    matching(pods, BY_LABEL, namespace, required)
+}
+
+/// Those of them that have no controller.
+pub(crate) fn orphans(pods: &Informer<Pod>, namespace: &str, required: Option<&Labels>) -> Vec<Arc<Pod>> {
+    matching(pods, ORPHANS, namespace, required)
+}
+
+fn matching(
+    pods: &Informer<Pod>,
+    index: &'static str,
+    namespace: &str,
+    required: Option<&Labels>,
+) -> Vec<Arc<Pod>> {
+    let mut found = label_index::labeled(pods, index, namespace, required);
+    found.retain(|pod| client::labels::matches_map(required, pod.labels()));
+    found
+}
