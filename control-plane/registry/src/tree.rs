@@ -7,7 +7,11 @@ use serde_json::{Map, Value};
 pub(crate) fn object_at<'a>(root: &'a mut Value, path: &[&str]) -> Option<&'a mut Map<String, Value>> {
     let mut at = root.as_object_mut()?;
     for part in path {
-        let next = at.entry(*part).or_insert_with(|| Value::Object(Map::new()));
+        // An entry would allocate its key, which is nearly always there.
+        if !at.contains_key(*part) {
+            at.insert((*part).to_owned(), Value::Null);
+        }
+        let next = at.get_mut(*part)?;
         if next.is_null() {
             *next = Value::Object(Map::new());
         }
@@ -47,14 +51,15 @@ pub(crate) fn take(root: &mut Value, path: &[&str]) -> Option<Value> {
 
 /// Makes the value at `path` what it is in `from`, or absent.
 pub(crate) fn copy(from: &Value, to: &mut Value, path: &[&str]) {
-    let mut at = Some(from);
-    for part in path {
-        at = at.and_then(|value| value.get(*part));
-    }
-    match at {
+    match find(from, path) {
+        same if same == find(to, path) => {}
         Some(value) => set(to, path, value.clone()),
         None => _ = take(to, path),
     }
+}
+
+fn find<'a>(root: &'a Value, path: &[&str]) -> Option<&'a Value> {
+    path.iter().try_fold(root, |value, part| value.get(*part))
 }
 
 /// The items of a list below an object, to be changed.

@@ -111,9 +111,14 @@ pub fn body(bytes: &Bytes) -> Result<Value, Status> {
             format!("Request entity too large: limit is {limit}"),
         ));
     }
-    let api::schema::Tree(value) =
-        serde_json::from_slice(bytes).map_err(|e| Status::bad_request(format!("json parse error: {e}")))?;
+    let value = tree(bytes)?;
     if value.is_object() { Ok(value) } else { Err(Status::bad_request("the body is not an object")) }
+}
+
+/// Any JSON from outside.
+pub fn tree(bytes: &[u8]) -> Result<Value, Status> {
+    let parsed = api::schema::parse_json(bytes);
+    parsed.map(|parsed| parsed.value).map_err(|e| Status::bad_request(format!("json parse error: {e}")))
 }
 
 /// `DeleteOptions`, or null.

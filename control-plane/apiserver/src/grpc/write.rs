@@ -103,11 +103,7 @@ pub async fn patch(call: &Call, request: wire::PatchRequest) -> Result<Bytes, St
 
 fn read_patch(kind: wire::patch_request::Type, force: bool, body: &Bytes) -> Result<PatchBody, Status> {
     use wire::patch_request::Type;
-    let value = || {
-        serde_json::from_slice(body)
-            .map(|api::schema::Tree(value)| value)
-            .map_err(|e| Status::bad_request(format!("json parse error: {e}")))
-    };
+    let value = || convert::tree(body);
     if body.len() > limits::BODY_BYTES_MAX {
         convert::body(body)?;
     }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{
+use api::{pointer::Pointer as _, 
     Status, meta,
     quantity::Quantity,
     quota::{Amounts, Basis, Half, pod_total},
@@ -75,7 +75,7 @@ pub(super) fn check(request: &Request<'_>, object: &Value) -> Result<(), Status>
 }
 
 fn items_of<'a>(range: &'a Value, kind: &'static str) -> impl Iterator<Item = &'a Value> {
-    items(range.pointer("/spec/limits")).filter(move |limit| text(limit, "/type") == kind)
+    items(range.at("/spec/limits")).filter(move |limit| text(limit, "/type") == kind)
 }
 
 fn set_defaults(range: &Value, pod: &mut Value) {
@@ -118,10 +118,10 @@ fn add_missing(container: &mut Value, field: &str, defaults: &Map<String, Value>
 
 fn pod_faults(range: &Value, pod: &Value) -> Vec<String> {
     let mut faults = Faults::default();
-    for limit in items(range.pointer("/spec/limits")) {
+    for limit in items(range.at("/spec/limits")) {
         match text(limit, "/type") {
             kind @ "Container" => {
-                for container in LISTS.iter().flat_map(|(list, _)| items(pod.pointer(list))) {
+                for container in LISTS.iter().flat_map(|(list, _)| items(pod.at(list))) {
                     let of = |half: Half| half.of(container.get("resources"));
                     faults.check(kind, limit, &of(Half::Requests), &of(Half::Limits));
                 }
@@ -138,7 +138,7 @@ fn pod_faults(range: &Value, pod: &Value) -> Vec<String> {
 
 fn claim_faults(range: &Value, claim: &Value) -> Vec<String> {
     const KIND: &str = "PersistentVolumeClaim";
-    let requests = Amounts::read(claim.pointer("/spec/resources/requests"));
+    let requests = Amounts::read(claim.at("/spec/resources/requests"));
     let mut faults = Faults::default();
     for limit in items_of(range, KIND) {
         for (name, least) in Amounts::read(limit.get("min")).iter() {

@@ -85,7 +85,7 @@ impl Constraints {
     }
 
     /// What the rules say, without the labels.
-    fn named(&self, asked: Asked<'_>, resources: &[GroupVersionResource]) -> Option<usize> {
+    pub(super) fn named(&self, asked: Asked<'_>, resources: &[GroupVersionResource]) -> Option<usize> {
         if self.first(&self.excluded, asked, resources).is_some() {
             return None;
         }

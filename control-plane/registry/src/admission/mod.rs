@@ -40,7 +40,7 @@ use std::sync::{
 use api::{GroupVersionKind, Status};
 use async_trait::async_trait;
 use parking_lot::Mutex;
-use serde_json::Value;
+use serde_json::{Value, value::RawValue};
 
 use crate::{
     AdmissionPlugin, Options, Resource,
@@ -48,7 +48,10 @@ use crate::{
     outbound::{Authorization, Webhooks},
 };
 
-use self::webhooks::{Half, Mutation};
+use self::{
+    matching::Constraints,
+    webhooks::{Half, Mutation, Subject},
+};
 
 /// What plugins can learn of the cluster: other objects, of built-in resources only, and the names and versions of those that they judge.
 #[async_trait]
@@ -228,6 +231,8 @@ pub(crate) struct Mutated {
     object: Value,
     /// Whether the other half has nothing more to say.
     is_judged: bool,
+    /// The text of its `managedFields`, if they are kept apart; see [`is_inspected`].
+    pub(crate) managed_fields: Option<Box<RawValue>>,
 }
 
 impl Mutated {
@@ -244,7 +249,7 @@ impl Mutated {
 
 /// An object that went through the whole chain.
 #[derive(Debug)]
-pub(crate) struct Admitted(Value);
+pub(crate) struct Admitted(Value, Option<Box<RawValue>>);
 
 impl Admitted {
     /// The object.
@@ -252,20 +257,46 @@ impl Admitted {
         &self.0
     }
 
+    /// The text of its `managedFields`, if they are kept apart.
+    pub(crate) fn managed_fields(&self) -> Option<&RawValue> {
+        self.1.as_deref()
+    }
+
     /// The same object in the version in which it is stored.
     pub(crate) async fn in_version<F: Future<Output = Result<Value, Status>>>(
         self,
         convert: impl FnOnce(Value) -> F,
     ) -> Result<Self, Status> {
-        Ok(Self(convert(self.0).await?))
+        Ok(Self(convert(self.0).await?, self.1))
     }
+}
+
+/// Whether the rules of any webhook or policy name the request. These see whole objects; nobody else here looks at `managedFields`.
+pub(crate) async fn is_inspected(request: &Request<'_>) -> Result<bool, Status> {
+    if request.is_judged || webhooks::is_exempt(request.row) {
+        return Ok(false);
+    }
+    let mut subject = None;
+    let mut names =
+        |constraints: &Constraints| subject.get_or_insert_with(|| Subject::of(request)).is_named(constraints);
+    for half in [Half::Mutating, Half::Validating] {
+        if request.cluster.webhooks(half).await?.iter().any(|webhook| names(&webhook.constraints)) {
+            return Ok(true);
+        }
+    }
+    for kind in [policies::Kind::Mutating, policies::Kind::Validating] {
+        if request.cluster.policies(kind).await?.iter().any(|policy| names(&policy.constraints)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The mutating half, in upstream's order. If a webhook changes something, everybody looks at it once more: a container that it adds gets its
 /// token and its limits like the others.
 pub(crate) async fn mutate(request: &Request<'_>, mut object: Value) -> Result<Mutated, Status> {
     if request.is_judged {
-        return Ok(Mutated { object, is_judged: true });
+        return Ok(Mutated { object, is_judged: true, managed_fields: None });
     }
     namespace::exists(request).await?;
     let mut webhooks = Mutation::begin(request).await?;
@@ -289,16 +320,16 @@ pub(crate) async fn mutate(request: &Request<'_>, mut object: Value) -> Result<M
         webhooks.round(request, &mut object).await?;
         let is_changed_first = has_changed && std::mem::take(&mut is_first);
         if !(webhooks.again() || is_changed_first) {
-            return Ok(Mutated { object, is_judged: false });
+            return Ok(Mutated { object, is_judged: false, managed_fields: None });
         }
     }
 }
 
 /// The validating half.
 pub(crate) async fn validate(request: &Request<'_>, mutated: Mutated) -> Result<Admitted, Status> {
-    let Mutated { object, is_judged } = mutated;
+    let Mutated { object, is_judged, managed_fields } = mutated;
     if is_judged {
-        return Ok(Admitted(object));
+        return Ok(Admitted(object, managed_fields));
     }
     node_restriction::check(request, Some(&object))?;
     node_restriction::check_registration(request).await?;
@@ -316,7 +347,7 @@ pub(crate) async fn validate(request: &Request<'_>, mutated: Mutated) -> Result<
     certificates::check(request, &object)?;
     certificates::check_revocation(request)?;
     webhooks::validate(request, &object).await?;
-    Ok(Admitted(object))
+    Ok(Admitted(object, managed_fields))
 }
 
 /// The chain of a deletion.
@@ -353,5 +384,5 @@ async fn configured(request: &Request<'_>, mut object: Value) -> Result<Value, S
 
 /// An object that stays for a while after its deletion was admitted.
 pub(crate) fn terminating(object: Value) -> Mutated {
-    Mutated { object, is_judged: true }
+    Mutated { object, is_judged: true, managed_fields: None }
 }

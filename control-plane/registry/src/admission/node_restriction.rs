@@ -4,7 +4,7 @@
 //! as it would be stored, whatever verb it came by. The rules are those of k8s.io/kubernetes plugin/pkg/admission/noderestriction
 //! (v1.36). Unlike there, a mirror pod may do without an owner, and a node chooses neither its pod CIDR nor its finalizers.
 
-use api::{
+use api::{pointer::Pointer as _, 
     Status,
     certificates::SigningRequest,
     identity::{self, CERTIFIED_ADDRESSES, JOIN_KEY, LEAVING, RESERVED},
@@ -152,7 +152,7 @@ fn mirror_pod(request: &Request<'_>, node: &str, pod: &Value) -> Option<String> 
     if text(pod, "/spec/nodeName") != node {
         return Some(format!("node {node:?} can only create pods with spec.nodeName set to itself"));
     }
-    let owners: Vec<&Value> = items(pod.pointer("/metadata/ownerReferences")).collect();
+    let owners: Vec<&Value> = items(pod.at("/metadata/ownerReferences")).collect();
     if let Some(why) = owned_by_node(request, node, &owners) {
         return Some(why);
     }
@@ -184,7 +184,7 @@ fn owned_by_node(request: &Request<'_>, node: &str, owners: &[&Value]) -> Option
 }
 
 fn pod_status(node: &str, old: &Value, new: &Value) -> Option<String> {
-    let differs = |pointer: &str| !same(old.pointer(pointer), new.pointer(pointer));
+    let differs = |pointer: &str| !same(old.at(pointer), new.at(pointer));
     if differs("/metadata/labels") {
         // By its labels a pod belongs to services.
         return Some(format!("node {node:?} cannot update labels through pod status"));
@@ -203,8 +203,8 @@ fn own_node(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<St
     }
     let new = new?;
     let changed =
-        |pointer: &str| !same(request.old.and_then(|old| old.pointer(pointer)), new.pointer(pointer));
-    if !new.pointer("/spec/configSource").is_none_or(Value::is_null) && changed("/spec/configSource") {
+        |pointer: &str| !same(request.old.and_then(|old| old.at(pointer)), new.at(pointer));
+    if !new.at("/spec/configSource").is_none_or(Value::is_null) && changed("/spec/configSource") {
         return Some(format!(
             "node {node:?} is not allowed to update configSource to a new non-nil configSource"
         ));
@@ -239,8 +239,8 @@ fn own_node(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<St
 fn adds_taints_at_registration(old: &Value, new: &Value) -> bool {
     meta::annotation(old, RESERVED).is_some()
         && meta::annotation(new, RESERVED).is_none()
-        && items(old.pointer("/spec/taints"))
-            .all(|taint| items(new.pointer("/spec/taints")).any(|kept| kept == taint))
+        && items(old.at("/spec/taints"))
+            .all(|taint| items(new.at("/spec/taints")).any(|kept| kept == taint))
 }
 
 /// What the control plane has recorded about a node's identity, and the node has changed.
@@ -259,7 +259,7 @@ fn forbidden_annotation(old: Option<&Value>, new: &Value) -> Option<&'static str
 
 /// The part that the node grows beyond its share. A Node that is full could no longer be tainted, or annotated for removal.
 fn overgrown(old: Option<&Value>, new: &Value) -> Option<&'static str> {
-    let bytes = |node: &Value, pointer: &str| node.pointer(pointer).map_or(0, |part| part.to_string().len());
+    let bytes = |node: &Value, pointer: &str| node.at(pointer).map_or(0, |part| part.to_string().len());
     let shares = [
         ("annotations", "/metadata/annotations", limits::OWN_NODE_ANNOTATION_BYTES_MAX),
         ("Node", "", limits::OWN_NODE_BYTES_MAX),
@@ -272,7 +272,7 @@ fn overgrown(old: Option<&Value>, new: &Value) -> Option<&'static str> {
 
 /// Labels that differ and that a node must not touch, sorted.
 fn forbidden_labels<'a>(old: Option<&'a Value>, new: &'a Value) -> Vec<&'a str> {
-    let labels = |object: &'a Value| object.pointer("/metadata/labels");
+    let labels = |object: &'a Value| object.at("/metadata/labels");
     let (old, new) = (old.and_then(labels), labels(new));
     let value = |of: Option<&'a Value>, key: &str| of.and_then(|labels| labels.get(key));
     let keys = entries(old).chain(entries(new)).map(|(key, _)| key.as_str());

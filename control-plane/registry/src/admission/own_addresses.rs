@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use api::{Status, traffic_claims::EXTERNAL_PORTS_MAX};
+use api::{pointer::Pointer as _, Status, traffic_claims::EXTERNAL_PORTS_MAX};
 use serde_json::Value;
 
 use super::{Operation, Request};
@@ -31,12 +31,12 @@ pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), S
 }
 
 async fn service(request: &Request<'_>, service: &Value) -> Result<Option<String>, Status> {
-    let kept = |field: &str| request.old.is_some_and(|old| same(old.pointer(field), service.pointer(field)));
+    let kept = |field: &str| request.old.is_some_and(|old| same(old.at(field), service.at(field)));
     let (ips, ports) = taken_by_service(service);
     if ips.is_empty() || kept("/spec/externalIPs") && kept("/spec/ports") {
         return Ok(None);
     }
-    if ips.len().saturating_mul(items(service.pointer("/spec/ports")).count()) > EXTERNAL_PORTS_MAX {
+    if ips.len().saturating_mul(items(service.at("/spec/ports")).count()) > EXTERNAL_PORTS_MAX {
         request.warnings.say(format!(
             "spec.externalIPs: none is served, since there are more than {EXTERNAL_PORTS_MAX} pairs of an address and a port"
         ));
@@ -72,8 +72,8 @@ async fn service(request: &Request<'_>, service: &Value) -> Result<Option<String
 
 /// The addresses and the TCP ports that a Service wants the traffic of. They are kept apart, since pairs would be millions.
 fn taken_by_service(service: &Value) -> (BTreeSet<IpAddr>, BTreeSet<u64>) {
-    let ips = items(service.pointer("/spec/externalIPs")).filter_map(|ip| ip.as_str()?.parse().ok());
-    let ports = items(service.pointer("/spec/ports")).filter(|port| is_tcp(port));
+    let ips = items(service.at("/spec/externalIPs")).filter_map(|ip| ip.as_str()?.parse().ok());
+    let ports = items(service.at("/spec/ports")).filter(|port| is_tcp(port));
     (ips.collect(), ports.filter_map(|port| port.get("port")?.as_u64()).collect())
 }
 
@@ -100,11 +100,11 @@ async fn pod(request: &Request<'_>, pod: &Value) -> Result<Option<String>, Statu
 
 /// The TCP ports of the node that are led to a pod. In the node's own network nothing is led anywhere.
 fn taken_by_pod(pod: &Value) -> Vec<u64> {
-    if pod.pointer("/spec/hostNetwork") == Some(&Value::Bool(true)) {
+    if pod.at("/spec/hostNetwork") == Some(&Value::Bool(true)) {
         return Vec::new();
     }
     let containers =
-        ["/spec/initContainers", "/spec/containers"].into_iter().flat_map(|list| items(pod.pointer(list)));
+        ["/spec/initContainers", "/spec/containers"].into_iter().flat_map(|list| items(pod.at(list)));
     let ports = containers.flat_map(|container| items(container.get("ports"))).filter(|port| is_tcp(port));
     ports.filter_map(|port| port.get("hostPort")?.as_u64()).filter(|port| *port != 0).collect()
 }
@@ -127,11 +127,11 @@ async fn servers(request: &Request<'_>) -> Result<Vec<(IpAddr, u64)>, Status> {
 
 /// Where a node's agent answers.
 fn agent_port(node: &Value) -> Option<u64> {
-    node.pointer("/status/daemonEndpoints/kubeletEndpoint/Port")?.as_u64()
+    node.at("/status/daemonEndpoints/kubeletEndpoint/Port")?.as_u64()
 }
 
 fn addresses(node: &Value) -> impl Iterator<Item = IpAddr> {
-    items(node.pointer("/status/addresses")).filter_map(|address| text(address, "/address").parse().ok())
+    items(node.at("/status/addresses")).filter_map(|address| text(address, "/address").parse().ok())
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Priority: the class of a pod becomes a number, and one class at most is everybody's default.
 
-use api::{Status, meta};
+use api::{pointer::Pointer as _, Status, meta};
 use serde_json::Value;
 
 use super::{Operation, Request};
@@ -21,7 +21,7 @@ pub(super) async fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), 
         && let Some(old) = request.old
     {
         for field in DECIDED {
-            if pod.pointer(&format!("/spec/{field}")).is_none_or(Value::is_null) {
+            if pod.at(&format!("/spec/{field}")).is_none_or(Value::is_null) {
                 copy(old, pod, &["spec", field]);
             }
         }
@@ -68,7 +68,7 @@ fn resolve(class: Option<&Value>, pod: &mut Value) -> Result<(), String> {
     let policy = if policy.is_empty() { PREEMPTS } else { policy };
     let from = "from the given PriorityClass name";
     if let Some(given) =
-        pod.pointer("/spec/priority").and_then(Value::as_i64).filter(|given| *given != priority)
+        pod.at("/spec/priority").and_then(Value::as_i64).filter(|given| *given != priority)
     {
         return Err(format!(
             "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller computed {priority} {from}"

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{Status, status::Cause};
+use api::{pointer::Pointer as _, Status, status::Cause};
 use expressions::{Authorizer, Check};
 use serde_json::Value;
 
@@ -50,13 +50,13 @@ pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Stat
 /// The path of the first request for admin access.
 fn admin_request(spec: &Value) -> Option<String> {
     let at =
-        items(spec.pointer("/devices/requests")).position(|one| one["exactly"]["adminAccess"] == true)?;
+        items(spec.at("/devices/requests")).position(|one| one["exactly"]["adminAccess"] == true)?;
     Some(format!("spec.devices.requests[{at}].adminAccess"))
 }
 
 /// The path of the first device that is allocated with admin access.
 fn admin_result(claim: &Value) -> Option<String> {
-    let at = items(claim.pointer("/status/allocation/devices/results"))
+    let at = items(claim.at("/status/allocation/devices/results"))
         .position(|one| one["adminAccess"] == true)?;
     Some(format!("status.allocation.devices.results[{at}].adminAccess"))
 }
@@ -75,7 +75,7 @@ fn status_rights(request: &Request<'_>, old: &Value, new: &Value) -> Vec<Cause> 
                 .any(|verb| authorizer.authorize(&check, &format!("{prefix}{verb}")).allowed)
     };
     let mut causes = Vec::new();
-    let is_kept = |field: &str| same(old.pointer(field), new.pointer(field));
+    let is_kept = |field: &str| same(old.at(field), new.at(field));
     if !(is_kept("/status/allocation") && is_kept("/status/reservedFor") || may("binding", "", "", "")) {
         let why = "changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\", verb=\"update\" permission";
         causes.push(Cause::forbidden("status", why));
@@ -104,7 +104,7 @@ fn status_rights(request: &Request<'_>, old: &Value, new: &Value) -> Vec<Cause> 
 
 /// The node of a claim whose devices only one node reaches.
 fn allocated_node(claim: &Value) -> Option<&str> {
-    let [term] = claim.pointer("/status/allocation/nodeSelector/nodeSelectorTerms")?.as_array()?.as_slice()
+    let [term] = claim.at("/status/allocation/nodeSelector/nodeSelectorTerms")?.as_array()?.as_slice()
     else {
         return None;
     };
@@ -115,7 +115,7 @@ fn allocated_node(claim: &Value) -> Option<&str> {
 }
 
 fn changed_drivers<'a>(old: &'a Value, new: &'a Value) -> BTreeSet<&'a str> {
-    let devices = |claim: &'a Value| items(claim.pointer("/status/devices"));
+    let devices = |claim: &'a Value| items(claim.at("/status/devices"));
     let only_in = |one: &'a Value, other: &'a Value| {
         devices(one).filter(move |device| !devices(other).any(|known| known == *device))
     };

@@ -1,6 +1,6 @@
 //! RuntimeClass: what a way of running costs, and which nodes have it.
 
-use api::{Status, quota::Amounts};
+use api::{pointer::Pointer as _, Status, quota::Amounts};
 use serde_json::Value;
 
 use super::{Operation, Request};
@@ -30,7 +30,7 @@ pub(super) async fn check(request: &Request<'_>, pod: &Value) -> Result<(), Stat
         return Ok(());
     }
     let class = class(request, pod).await?;
-    let (of_class, of_pod) = (class.as_ref().and_then(fixed), pod.pointer("/spec/overhead"));
+    let (of_class, of_pod) = (class.as_ref().and_then(fixed), pod.at("/spec/overhead"));
     if Amounts::read(of_class) == Amounts::read(of_pod) {
         return Ok(());
     }
@@ -52,18 +52,18 @@ async fn class(request: &Request<'_>, pod: &Value) -> Result<Option<Value>, Stat
 }
 
 fn fixed(class: &Value) -> Option<&Value> {
-    class.pointer("/overhead/podFixed").filter(|fixed| !fixed.is_null())
+    class.at("/overhead/podFixed").filter(|fixed| !fixed.is_null())
 }
 
 fn complete(class: &Value, pod: &mut Value) -> Result<(), String> {
     if let Some(fixed) = fixed(class) {
-        let given = Amounts::read(pod.pointer("/spec/overhead"));
+        let given = Amounts::read(pod.at("/spec/overhead"));
         if !given.is_empty() && given != Amounts::read(Some(fixed)) {
             return Err(NOT_ITS_OWN.to_owned());
         }
         set(pod, &["spec", "overhead"], fixed.clone());
     }
-    let selector = class.pointer("/scheduling/nodeSelector");
+    let selector = class.at("/scheduling/nodeSelector");
     for (key, wanted) in entries(selector) {
         let Some(own) = object_at(pod, &["spec", "nodeSelector"]) else { break };
         if let Some(other) = own.get(key).filter(|other| *other != wanted) {
@@ -74,8 +74,8 @@ fn complete(class: &Value, pod: &mut Value) -> Result<(), String> {
         }
         own.insert(key.clone(), wanted.clone());
     }
-    let of_class = items(class.pointer("/scheduling/tolerations"));
-    let all: Vec<&Value> = items(pod.pointer("/spec/tolerations")).chain(of_class).collect();
+    let of_class = items(class.at("/scheduling/tolerations"));
+    let all: Vec<&Value> = items(pod.at("/spec/tolerations")).chain(of_class).collect();
     if !all.is_empty() && class.get("scheduling").is_some_and(Value::is_object) {
         let merged = merged(&all);
         set(pod, &["spec", "tolerations"], merged);

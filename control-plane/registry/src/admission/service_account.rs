@@ -1,6 +1,6 @@
 //! ServiceAccount: every pod runs as an account and is given its token.
 
-use api::Status;
+use api::{pointer::Pointer as _, Status};
 use serde_json::{Value, json};
 
 use super::Request;
@@ -31,7 +31,7 @@ pub(super) async fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), 
     if mounts_token(pod, &account) {
         mount_token(pod);
     }
-    if items(pod.pointer("/spec/imagePullSecrets")).next().is_none()
+    if items(pod.at("/spec/imagePullSecrets")).next().is_none()
         && let Some(secrets) =
             account.get("imagePullSecrets").filter(|s| s.as_array().is_some_and(|s| !s.is_empty()))
     {
@@ -50,7 +50,7 @@ fn check_mirror(request: &Request<'_>, pod: &Value) -> Result<(), Status> {
     if names("secrets") {
         return Err(request.forbid("a mirror pod may not reference secrets"));
     }
-    let projected = items(pod.pointer("/spec/volumes")).flat_map(|v| items(v.pointer("/projected/sources")));
+    let projected = items(pod.at("/spec/volumes")).flat_map(|v| items(v.at("/projected/sources")));
     if projected.into_iter().any(|source| source.get("serviceAccountToken").is_some_and(|t| !t.is_null())) {
         return Err(request.forbid("a mirror pod may not use ServiceAccountToken volume projections"));
     }
@@ -78,13 +78,13 @@ async fn account(request: &Request<'_>, name: &str) -> Result<Value, Status> {
 
 fn mounts_token(pod: &Value, account: &Value) -> bool {
     let says = |value: Option<&Value>| value.and_then(Value::as_bool);
-    says(pod.pointer("/spec/automountServiceAccountToken"))
+    says(pod.at("/spec/automountServiceAccountToken"))
         .or_else(|| says(account.get("automountServiceAccountToken")))
         .unwrap_or(true)
 }
 
 fn mount_token(pod: &mut Value) {
-    let existing = items(pod.pointer("/spec/volumes"))
+    let existing = items(pod.at("/spec/volumes"))
         .filter_map(|volume| volume.get("name")?.as_str())
         .find(|name| name.starts_with(VOLUME_PREFIX))
         .map(str::to_owned);

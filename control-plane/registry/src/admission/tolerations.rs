@@ -1,5 +1,6 @@
 //! DefaultTolerationSeconds: a pod stays five minutes on a node that is not ready, unless it says otherwise.
 
+use api::pointer::Pointer as _;
 use serde_json::{Value, json};
 
 use super::{Operation, Request};
@@ -16,7 +17,7 @@ pub(super) fn apply(request: &Request<'_>, pod: &mut Value) {
         return;
     }
     for key in KEYS {
-        let tolerates = items(pod.pointer("/spec/tolerations")).any(|toleration| {
+        let tolerates = items(pod.at("/spec/tolerations")).any(|toleration| {
             (text(toleration, "/key").is_empty() || text(toleration, "/key") == key)
                 && matches!(text(toleration, "/effect"), "" | "NoExecute")
         });

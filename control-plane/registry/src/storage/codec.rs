@@ -14,7 +14,7 @@ use std::sync::Arc;
 use api::Status;
 use bytes::Bytes;
 use serde::ser::{Serialize, SerializeMap, Serializer};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, value::RawValue};
 
 use super::{encryption::is_sealed, project};
 use crate::{
@@ -26,6 +26,7 @@ use crate::{
 const MAGIC: &[u8; 4] = b"KTJ1";
 const HEADER: usize = 8;
 const RESOURCE_VERSION: &str = "resourceVersion";
+const MANAGED_FIELDS: &str = "managedFields";
 const SPLICE_AFTER: &[u8] = b"\"metadata\":{";
 
 /// A stored value that we did not write.
@@ -45,13 +46,21 @@ pub(crate) enum Error {
     Complete(String),
 }
 
-/// Metadata without the resource version.
-struct Metadata<'a>(&'a Map<String, Value>);
+/// Metadata without the resource version, and `managedFields` if they were kept apart.
+struct Metadata<'a>(&'a Map<String, Value>, Option<&'a RawValue>);
 
 impl Serialize for Metadata<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(None)?;
-        for (key, value) in self.0.iter().filter(|(key, _)| *key != RESOURCE_VERSION) {
+        let is_kept = |key: &str| key != RESOURCE_VERSION && (self.1.is_none() || key != MANAGED_FIELDS);
+        let mut entries = self.0.iter().filter(|(key, _)| is_kept(key)).peekable();
+        while let Some((key, value)) = entries.next_if(|(key, _)| key.as_str() < MANAGED_FIELDS) {
+            map.serialize_entry(key, value)?;
+        }
+        if let Some(text) = self.1 {
+            map.serialize_entry(MANAGED_FIELDS, text)?;
+        }
+        for (key, value) in entries {
             map.serialize_entry(key, value)?;
         }
         map.end()
@@ -60,8 +69,13 @@ impl Serialize for Metadata<'_> {
 
 /// Encodes an object for the store.
 pub(crate) fn encode(object: &Value) -> Result<Bytes, Status> {
+    encode_with(object, None)
+}
+
+/// The same for one whose `managedFields` may have been kept apart.
+pub(crate) fn encode_with(object: &Value, managed_fields: Option<&RawValue>) -> Result<Bytes, Status> {
     let fields = object.as_object().ok_or_else(|| Status::internal("an object must be a JSON object"))?;
-    let mut out = Vec::with_capacity(1024);
+    let mut out = Vec::with_capacity(1024 + 3 * managed_fields.map_or(0, |text| text.get().len()).min(2048));
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&[0; 4]);
     let mut splice = 0;
@@ -75,7 +89,7 @@ pub(crate) fn encode(object: &Value) -> Result<Bytes, Status> {
         separator(&mut out);
         out.extend_from_slice(b"\"metadata\":");
         splice = out.len() + 1 - HEADER;
-        serde_json::to_writer(&mut out, &Metadata(metadata)).map_err(Status::internal)?;
+        serde_json::to_writer(&mut out, &Metadata(metadata, managed_fields)).map_err(Status::internal)?;
     }
     for (key, value) in
         fields.iter().filter(|(key, _)| !matches!(key.as_str(), "apiVersion" | "kind" | "metadata"))

@@ -76,7 +76,7 @@ impl Commit for Live<'_> {
         lease: i64,
         side: Side,
     ) -> Result<Outcome, Status> {
-        let stored = codec::encode(object.object())?;
+        let stored = codec::encode_with(object.object(), object.managed_fields())?;
         let put = Op::Put {
             key: key.clone(),
             value: stored.clone(),
@@ -135,7 +135,7 @@ impl Commit for Dry<'_> {
         _: i64,
         side: Side,
     ) -> Result<Outcome, Status> {
-        let stored = codec::encode(object.object())?;
+        let stored = codec::encode_with(object.object(), object.managed_fields())?;
         self.look(key, expected, side, stored).await
     }
 

@@ -34,7 +34,7 @@ struct Paths<'a> {
 /// A key, which is copied only if it has escapes.
 #[derive(serde::Deserialize)]
 #[serde(transparent)]
-pub(super) struct Key<'a>(#[serde(borrow)] pub(super) Cow<'a, str>);
+struct Key<'a>(#[serde(borrow)] Cow<'a, str>);
 
 /// One level of the walk: `live` has a bit for each path that agrees with the keys so far.
 struct Level<'p, 'a> {

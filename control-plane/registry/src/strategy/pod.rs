@@ -1,6 +1,6 @@
 //! Pods: quality of service, what may change, graceful deletion.
 
-use api::status::Cause;
+use api::{pointer::Pointer as _, status::Cause};
 use serde_json::{Value, json};
 
 use super::{
@@ -48,7 +48,7 @@ impl Strategy for Pod {
         let class = qos_class(object);
         set(object, &["status"], json!({"phase": "Pending", "qosClass": class}));
         annotations::copy_to_fields(object);
-        let labels = object.pointer("/metadata/labels").cloned().unwrap_or_default();
+        let labels = object.at("/metadata/labels").cloned().unwrap_or_default();
         if let Some(spec) = object.get_mut("spec") {
             label_keys::apply(spec, &labels);
             if items(spec.get("schedulingGates")).next().is_some() {
@@ -61,7 +61,7 @@ impl Strategy for Pod {
 
     fn prepare_status(&self, _: Context<'_>, old: &Value, new: &mut Value) {
         copy(old, new, &["metadata", "ownerReferences"]);
-        if let Some(class) = old.pointer("/status/qosClass") {
+        if let Some(class) = old.at("/status/qosClass") {
             set(new, &["status", "qosClass"], class.clone());
         }
     }
@@ -72,7 +72,7 @@ impl Strategy for Pod {
 
     fn validate_create(&self, object: &Value, causes: &mut Vec<Cause>) {
         annotations::agree_with_fields("spec", object, causes);
-        let has = |field: &str| items(object.pointer(&format!("/spec/{field}"))).next().is_some();
+        let has = |field: &str| items(object.at(&format!("/spec/{field}"))).next().is_some();
         if has("ephemeralContainers") {
             causes.push(Cause::forbidden("spec.ephemeralContainers", "cannot be set on create"));
         }
@@ -106,7 +106,7 @@ impl Strategy for Pod {
     }
 
     fn grace(&self, object: &Value, asked: Option<i64>) -> Grace {
-        let own = object.pointer("/spec/terminationGracePeriodSeconds").and_then(Value::as_i64).unwrap_or(30);
+        let own = object.at("/spec/terminationGracePeriodSeconds").and_then(Value::as_i64).unwrap_or(30);
         let period = asked.unwrap_or(own);
         let finished = matches!(text(object, "/status/phase"), "Failed" | "Succeeded");
         // Nobody runs it, so nobody would confirm.
@@ -128,11 +128,11 @@ pub(crate) fn qos_class(pod: &Value) -> &'static str {
     // What the pod says of itself counts instead of what its containers say.
     let own = pod.get("spec").filter(|spec| spec.get("resources").is_some());
     let lists = ["/spec/containers", "/spec/initContainers"];
-    let containers = lists.iter().filter(|_| own.is_none()).flat_map(|list| items(pod.pointer(list)));
+    let containers = lists.iter().filter(|_| own.is_none()).flat_map(|list| items(pod.at(list)));
     for container in own.into_iter().chain(containers) {
         for resource in ["cpu", "memory"] {
             let amount = |kind: &str| {
-                let value = container.pointer("/resources")?.get(kind)?.get(resource)?;
+                let value = container.at("/resources")?.get(kind)?.get(resource)?;
                 quantity(value).filter(|q| !q.is_zero())
             };
             let (limit, request) = (amount("limits"), amount("requests"));
@@ -154,7 +154,7 @@ fn validate_spec_change(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     }
     let mut allowed = after.clone();
     for list in ["/containers", "/initContainers"] {
-        let images: Vec<_> = items(before.pointer(list)).map(|c| c.get("image").cloned()).collect();
+        let images: Vec<_> = items(before.at(list)).map(|c| c.get("image").cloned()).collect();
         for (container, image) in items_mut(&mut allowed, list).zip(images) {
             if let Some(image) = image {
                 set(container, &["image"], image);
@@ -173,7 +173,7 @@ fn validate_spec_change(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         copy(before, &mut allowed, &["affinity", "nodeAffinity"]);
         if before.get("affinity").is_none()
             && same(allowed.get("affinity"), None)
-            && after.pointer("/affinity/nodeAffinity").is_some()
+            && after.at("/affinity/nodeAffinity").is_some()
         {
             take(&mut allowed, &["affinity"]);
         }
@@ -205,13 +205,13 @@ fn narrowed(before: &Value, after: &Value, causes: &mut Vec<Cause>) {
         "/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms";
     let path = format!("spec{}", TERMS.replace('/', "."));
     let (old, new): (Vec<&Value>, Vec<&Value>) =
-        (items(before.pointer(TERMS)).collect(), items(after.pointer(TERMS)).collect());
+        (items(before.at(TERMS)).collect(), items(after.at(TERMS)).collect());
     if old.is_empty() {
         return;
     }
     if old.len() != new.len() {
         let why = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
-        return causes.push(Cause::invalid(path, after.pointer(TERMS).unwrap_or(&Value::Null), why));
+        return causes.push(Cause::invalid(path, after.at(TERMS).unwrap_or(&Value::Null), why));
     }
     for (at, (old, new)) in old.into_iter().zip(new).enumerate() {
         let list = |term, field: &str| items(Value::get(term, field)).collect::<Vec<_>>();
@@ -240,7 +240,7 @@ fn validate_resize(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     validate_amounts("spec", &old["spec"], &new["spec"], causes);
     for list in ["initContainers", "containers"] {
         let pointer = format!("/spec/{list}");
-        for (at, (old, new)) in items(old.pointer(&pointer)).zip(items(new.pointer(&pointer))).enumerate() {
+        for (at, (old, new)) in items(old.at(&pointer)).zip(items(new.at(&pointer))).enumerate() {
             validate_amounts(&format!("spec.{list}[{at}]"), old, new, causes);
         }
     }
@@ -268,7 +268,7 @@ fn same_containers(old: &Value, new: &Value, causes: &mut Vec<Cause>) -> bool {
 fn validate_amounts(path: &str, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     for half in ["requests", "limits"] {
         let pointer = format!("/resources/{half}");
-        let (old, new) = (old.pointer(&pointer), new.pointer(&pointer));
+        let (old, new) = (old.at(&pointer), new.at(&pointer));
         if !entries(old).all(|(name, _)| new.is_some_and(|new| new.get(name).is_some())) {
             let why = format!("resource {half} cannot be removed");
             causes.push(Cause::forbidden(format!("{path}.resources.{half}"), &why));

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use api::{GroupVersionKind, quantity::Quantity, status::Cause};
+use api::{pointer::Pointer as _, GroupVersionKind, quantity::Quantity, status::Cause};
 use serde_json::Value;
 
 use super::NameRule;
@@ -215,7 +215,7 @@ pub(crate) fn qualified_name_faults(key: &str) -> Vec<String> {
 
 /// Everything about metadata that holds for every kind. `is_kube`: finalizers must name their domain, but for a few old ones.
 pub(crate) fn metadata(rule: NameRule, is_kube: bool, object: &Value, causes: &mut Vec<Cause>) {
-    let at = |field: &str| object.pointer(&format!("/metadata/{field}"));
+    let at = |field: &str| object.at(&format!("/metadata/{field}"));
     let name = text(object, "/metadata/name");
     let prefix = text(object, "/metadata/generateName");
     for fault in if prefix.is_empty() { Vec::new() } else { prefix_faults(rule, prefix) } {
@@ -304,7 +304,7 @@ fn owners(list: Option<&Value>, causes: &mut Vec<Cause>) {
 
 /// A change of a field that never changes.
 pub(crate) fn immutable(path: &str, pointer: &str, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
-    let (before, after) = (old.pointer(pointer), new.pointer(pointer));
+    let (before, after) = (old.at(pointer), new.at(pointer));
     if !same(before, after) {
         causes.push(Cause::invalid(path, after.unwrap_or(&Value::Null), IMMUTABLE));
     }
@@ -510,7 +510,7 @@ pub(crate) fn items(list: Option<&Value>) -> impl Iterator<Item = &Value> {
 
 /// A text field, or empty.
 pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or("")
+    object.at(pointer).and_then(Value::as_str).unwrap_or("")
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use api::quantity::Quantity;
+use api::{pointer::Pointer as _, quantity::Quantity};
 use serde_json::Value;
 
 use super::{
@@ -66,10 +66,10 @@ pub(super) fn of_pod(at: &str, pod: &Value) -> Vec<String> {
     labels_of_nodes(at, pod, &mut said);
     said.extend(of_annotations(at, pod, &OLD_ANNOTATIONS));
     pod_rules::annotations::warnings(at, pod, &mut said);
-    for (index, volume) in items(pod.pointer("/spec/volumes")).enumerate() {
+    for (index, volume) in items(pod.at("/spec/volumes")).enumerate() {
         let old = OLD_VOLUMES.iter().filter(|(kind, _)| volume.get(kind).is_some());
         said.extend(old.map(|(kind, why)| format!("{at}spec.volumes[{index}].{kind}: {why}")));
-        if let Some(claim) = volume.pointer("/ephemeral/volumeClaimTemplate/spec") {
+        if let Some(claim) = volume.at("/ephemeral/volumeClaimTemplate/spec") {
             of_claim(
                 &format!("{at}spec.volumes[{index}].ephemeral.volumeClaimTemplate.spec"),
                 claim,
@@ -80,21 +80,21 @@ pub(super) fn of_pod(at: &str, pod: &Value) -> Vec<String> {
     }
     duplicates(pod, "hostAliases", "ip", at, &mut said);
     duplicates(pod, "imagePullSecrets", "name", at, &mut said);
-    for (index, secret) in items(pod.pointer("/spec/imagePullSecrets")).enumerate() {
+    for (index, secret) in items(pod.at("/spec/imagePullSecrets")).enumerate() {
         if text(secret, "/name").is_empty() {
             said.push(format!(r#"{at}spec.imagePullSecrets[{index}].name: invalid empty name """#));
         }
     }
-    fractions(&format!("{at}spec.overhead"), pod.pointer("/spec/overhead"), &mut said);
+    fractions(&format!("{at}spec.overhead"), pod.at("/spec/overhead"), &mut said);
     for (path, container) in containers(at, pod) {
         for kind in ["limits", "requests"] {
-            let amounts = container.pointer(&format!("/resources/{kind}"));
+            let amounts = container.at(&format!("/resources/{kind}"));
             fractions(&format!("{path}.resources.{kind}"), amounts, &mut said);
         }
         variables(&path, container, &mut said);
     }
     ports(at, pod, &mut said);
-    if pod.pointer("/spec/terminationGracePeriodSeconds").and_then(Value::as_i64).is_some_and(|s| s < 0) {
+    if pod.at("/spec/terminationGracePeriodSeconds").and_then(Value::as_i64).is_some_and(|s| s < 0) {
         let why = "must be >= 0; negative values are invalid and will be treated as 1";
         said.push(format!("{at}spec.terminationGracePeriodSeconds: {why}"));
     }
@@ -139,7 +139,7 @@ pub(super) fn of_volume(volume: &Value) -> Vec<String> {
     if spec["persistentVolumeReclaimPolicy"] == "Recycle" {
         said.push("spec.persistentVolumeReclaimPolicy: The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning.".to_owned());
     }
-    for (index, term) in items(spec.pointer("/nodeAffinity/required/nodeSelectorTerms")).enumerate() {
+    for (index, term) in items(spec.at("/nodeAffinity/required/nodeSelectorTerms")).enumerate() {
         expressions(&format!("spec.nodeAffinity.required.nodeSelectorTerms[{index}]"), term, &mut said);
     }
     let old = OLD_VOLUMES.iter().filter(|(kind, _)| spec.get(kind).is_some());
@@ -154,7 +154,7 @@ fn overlaps(volume: &Value, said: &mut Vec<String>) {
     let own = (!is_projected).then_some(volume);
     // Paths end with a slash here, so those below a path follow it directly.
     let mut seen: BTreeMap<String, String> = BTreeMap::new();
-    for source in own.into_iter().chain(items(volume.pointer("/projected/sources"))) {
+    for source in own.into_iter().chain(items(volume.at("/projected/sources"))) {
         if source.as_object().is_some_and(serde_json::Map::is_empty) {
             said.push(format!("volume {name:?} (Projected) has no sources provided"));
         }
@@ -200,22 +200,22 @@ fn old_label(name: &str) -> Option<&'static str> {
 }
 
 fn labels_of_nodes(at: &str, pod: &Value, said: &mut Vec<String>) {
-    for (name, _) in entries(pod.pointer("/spec/nodeSelector")) {
+    for (name, _) in entries(pod.at("/spec/nodeSelector")) {
         said.extend(old_label(name).map(|why| format!("{at}spec.nodeSelector[{name}]: {why}")));
     }
     let affinity = format!("{at}spec.affinity.nodeAffinity");
     let pointer =
         "/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms";
-    for (index, term) in items(pod.pointer(pointer)).enumerate() {
+    for (index, term) in items(pod.at(pointer)).enumerate() {
         let path =
             format!("{affinity}.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[{index}]");
         expressions(&path, term, said);
     }
     let pointer = "/spec/affinity/nodeAffinity/preferredDuringSchedulingIgnoredDuringExecution";
-    for (index, term) in items(pod.pointer(pointer)).enumerate() {
+    for (index, term) in items(pod.at(pointer)).enumerate() {
         let path = format!("{affinity}.preferredDuringSchedulingIgnoredDuringExecution[{index}].preference");
         expressions(&path, term.get("preference").unwrap_or(&Value::Null), said);
-        for (index, expression) in items(term.pointer("/preference/matchExpressions")).enumerate() {
+        for (index, expression) in items(term.at("/preference/matchExpressions")).enumerate() {
             for (at, value) in items(expression.get("values")).enumerate() {
                 let (path, shown) =
                     (format!("{path}.matchExpressions[{index}].values[{at}]"), text(value, ""));
@@ -225,7 +225,7 @@ fn labels_of_nodes(at: &str, pod: &Value, said: &mut Vec<String>) {
             }
         }
     }
-    for (index, constraint) in items(pod.pointer("/spec/topologySpreadConstraints")).enumerate() {
+    for (index, constraint) in items(pod.at("/spec/topologySpreadConstraints")).enumerate() {
         let path = format!("{at}spec.topologySpreadConstraints[{index}]");
         let key = text(constraint, "/topologyKey");
         said.extend(old_label(key).map(|why| format!("{path}.topologyKey: {key} is {why}")));
@@ -247,7 +247,7 @@ fn expressions(path: &str, term: &Value, said: &mut Vec<String>) {
 /// Items of a list that have the same key: a patch would take them for one.
 fn duplicates(pod: &Value, list: &str, key: &str, at: &str, said: &mut Vec<String>) {
     let mut seen = HashSet::new();
-    for (index, item) in items(pod.pointer(&format!("/spec/{list}"))).enumerate() {
+    for (index, item) in items(pod.at(&format!("/spec/{list}"))).enumerate() {
         let value = item.get(key).and_then(Value::as_str).unwrap_or_default();
         if !seen.insert(value) {
             said.push(format!("{at}spec.{list}[{index}].{key}: duplicate {key} {value:?}"));
@@ -346,7 +346,7 @@ fn affinity(at: &str, pod: &Value, said: &mut Vec<String>) {
             ("requiredDuringSchedulingIgnoredDuringExecution", ""),
             ("preferredDuringSchedulingIgnoredDuringExecution", "podAffinityTerm"),
         ] {
-            let terms = items(pod.pointer(&format!("/spec/affinity/{kind}/{how}")));
+            let terms = items(pod.at(&format!("/spec/affinity/{kind}/{how}")));
             for (index, term) in terms.enumerate() {
                 let path = format!("{at}spec.affinity.{kind}.{how}[{index}]");
                 match inner {

@@ -1,6 +1,6 @@
 //! The kinds that own a pod template: one strategy, a table of their differences.
 
-use api::{selector::LabelSelector, status::Cause};
+use api::{pointer::Pointer as _, selector::LabelSelector, status::Cause};
 use serde_json::{Value, json};
 
 use super::{
@@ -77,7 +77,7 @@ impl Strategy for Workload {
             pod_spec::template_defaults(template);
         }
         if self.selector == Selector::Map {
-            let labels = object.pointer("/spec/template/metadata/labels").cloned();
+            let labels = object.at("/spec/template/metadata/labels").cloned();
             if let Some(labels) = labels.filter(|l| l.as_object().is_some_and(|l| !l.is_empty())) {
                 set_default(object, &["spec", "selector"], labels.clone());
                 set_default(object, &["metadata", "labels"], labels);
@@ -116,7 +116,7 @@ impl Strategy for Workload {
             }
             Kind::DaemonSet => {
                 // The server's count, whatever the writer says.
-                let is_changed = old.pointer("/spec/template") != new.pointer("/spec/template");
+                let is_changed = old.at("/spec/template") != new.at("/spec/template");
                 set_template_generation(new, template_generation(old).max(1) + i64::from(is_changed));
             }
             Kind::ReplicationController | Kind::ReplicaSet | Kind::Deployment | Kind::StatefulSet => {}
@@ -133,7 +133,7 @@ impl Strategy for Workload {
         let mut said = warnings_of_template(old, new, "spec.template.");
         match self.kind {
             Kind::StatefulSet => {
-                for (at, claim) in items(new.pointer("/spec/volumeClaimTemplates")).enumerate() {
+                for (at, claim) in items(new.at("/spec/volumeClaimTemplates")).enumerate() {
                     warnings::of_claim(
                         &format!("spec.volumeClaimTemplates[{at}]"),
                         &claim["spec"],
@@ -153,16 +153,16 @@ impl Strategy for Workload {
     }
 
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
-        non_negative("spec.replicas", object.pointer("/spec/replicas"), causes);
-        non_negative("spec.minReadySeconds", object.pointer("/spec/minReadySeconds"), causes);
+        non_negative("spec.replicas", object.at("/spec/replicas"), causes);
+        non_negative("spec.minReadySeconds", object.at("/spec/minReadySeconds"), causes);
         if self.kind != Kind::StatefulSet {
-            non_negative("spec.revisionHistoryLimit", object.pointer("/spec/revisionHistoryLimit"), causes);
+            non_negative("spec.revisionHistoryLimit", object.at("/spec/revisionHistoryLimit"), causes);
         }
         self.validate_selector(object, causes);
         match self.kind {
             // Its pods get the volumes and the names that the controller makes for them.
             Kind::StatefulSet => template(self.kind, "spec.template", Some(&completed(object)), causes),
-            _ => template(self.kind, "spec.template", object.pointer("/spec/template"), causes),
+            _ => template(self.kind, "spec.template", object.at("/spec/template"), causes),
         }
         match self.kind {
             Kind::Deployment => deployment(object, causes),
@@ -178,7 +178,7 @@ impl Strategy for Workload {
 
     fn validate_create(&self, object: &Value, causes: &mut Vec<Cause>) {
         // They never change, so what is there already is left alone.
-        for (at, claim) in items(object.pointer("/spec/volumeClaimTemplates")).enumerate() {
+        for (at, claim) in items(object.at("/spec/volumeClaimTemplates")).enumerate() {
             let path = format!("spec.volumeClaimTemplates[{at}].spec");
             claim_spec::validate(&path, claim.get("spec"), causes);
         }
@@ -216,8 +216,8 @@ impl Workload {
     fn validate_selector(&self, object: &Value, causes: &mut Vec<Cause>) {
         const LABELS: &str = "spec.template.metadata.labels";
         const DIFFERENT: &str = "`selector` does not match template `labels`";
-        let labels = object.pointer("/spec/template/metadata/labels").unwrap_or(&Value::Null);
-        let Some(selector) = object.pointer("/spec/selector").filter(|selector| selector.is_object()) else {
+        let labels = object.at("/spec/template/metadata/labels").unwrap_or(&Value::Null);
+        let Some(selector) = object.at("/spec/selector").filter(|selector| selector.is_object()) else {
             if self.kind != Kind::DaemonSet {
                 causes.push(Cause::required("spec.selector", ""));
             }
@@ -261,8 +261,8 @@ impl Workload {
 
 /// The template of a StatefulSet with volumes for its claims, and without what the controller sets.
 fn completed(object: &Value) -> Value {
-    let mut template = object.pointer("/spec/template").cloned().unwrap_or_default();
-    let claims: std::collections::BTreeSet<&str> = items(object.pointer("/spec/volumeClaimTemplates"))
+    let mut template = object.at("/spec/template").cloned().unwrap_or_default();
+    let claims: std::collections::BTreeSet<&str> = items(object.at("/spec/volumeClaimTemplates"))
         .map(|claim| text(claim, "/metadata/name"))
         .collect();
     if !template.get("spec").is_some_and(Value::is_object) {
@@ -270,7 +270,7 @@ fn completed(object: &Value) -> Value {
     }
     take(&mut template, &["spec", "hostname"]);
     take(&mut template, &["spec", "subdomain"]);
-    let own = items(template.pointer("/spec/volumes")).filter(|own| !claims.contains(text(own, "/name")));
+    let own = items(template.at("/spec/volumes")).filter(|own| !claims.contains(text(own, "/name")));
     let volume = |name: &&str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
     // Behind its own volumes, whose places faults name.
     let volumes: Vec<Value> = own.cloned().chain(claims.iter().map(volume)).collect();
@@ -290,12 +290,12 @@ fn set_template_generation(object: &mut Value, count: i64) {
 }
 
 fn has_labels(object: &Value) -> bool {
-    rules::entries(object.pointer("/metadata/labels")).next().is_some()
+    rules::entries(object.at("/metadata/labels")).next().is_some()
 }
 
 /// Gives an object the labels of its template.
 fn copy_labels(object: &mut Value) {
-    if let Some(labels) = object.pointer("/spec/template/metadata/labels").cloned() {
+    if let Some(labels) = object.at("/spec/template/metadata/labels").cloned() {
         set(object, &["metadata", "labels"], labels);
     }
 }
@@ -318,7 +318,7 @@ fn stateful_set_defaults(object: &mut Value) {
     // Who names the type gets no parameters that were not asked for.
     let kind = text(object, "/spec/updateStrategy/type");
     if kind.is_empty()
-        || kind == "RollingUpdate" && object.pointer("/spec/updateStrategy/rollingUpdate").is_some()
+        || kind == "RollingUpdate" && object.at("/spec/updateStrategy/rollingUpdate").is_some()
     {
         set_default(object, &["spec", "updateStrategy", "type"], "RollingUpdate");
         set_default(object, &["spec", "updateStrategy", "rollingUpdate", "partition"], 0);
@@ -356,21 +356,21 @@ pub(super) fn template(kind: Kind, path: &str, template: Option<&Value>, causes:
         Kind::StatefulSet => "StatefulSet",
         Kind::DaemonSet => "DaemonSet",
     };
-    let policy = template.pointer("/spec/restartPolicy");
+    let policy = template.at("/spec/restartPolicy");
     one_of(&format!("{path}.spec.restartPolicy"), policy, &["Always"], causes);
-    if template.pointer("/spec/activeDeadlineSeconds").is_some() {
+    if template.at("/spec/activeDeadlineSeconds").is_some() {
         let why = format!("activeDeadlineSeconds in {name} is not Supported");
         causes.push(Cause::forbidden(format!("{path}.spec.activeDeadlineSeconds"), &why));
     }
 }
 
 fn strategy_type(object: &Value, field: &str, words: &[&str], causes: &mut Vec<Cause>) {
-    one_of(&format!("spec.{field}.type"), object.pointer(&format!("/spec/{field}/type")), words, causes);
+    one_of(&format!("spec.{field}.type"), object.at(&format!("/spec/{field}/type")), words, causes);
 }
 
 fn deployment(object: &Value, causes: &mut Vec<Cause>) {
     strategy_type(object, "strategy", &["Recreate", "RollingUpdate"], causes);
-    let rolling = object.pointer("/spec/strategy/rollingUpdate");
+    let rolling = object.at("/spec/strategy/rollingUpdate");
     if text(object, "/spec/strategy/type") == "Recreate" {
         if rolling.is_some() {
             let why = "may not be specified when strategy `type` is 'Recreate'";
@@ -392,8 +392,8 @@ fn deployment(object: &Value, causes: &mut Vec<Cause>) {
             why,
         ));
     }
-    let deadline = object.pointer("/spec/progressDeadlineSeconds").and_then(Value::as_i64).unwrap_or(600);
-    if deadline <= object.pointer("/spec/minReadySeconds").and_then(Value::as_i64).unwrap_or(0) {
+    let deadline = object.at("/spec/progressDeadlineSeconds").and_then(Value::as_i64).unwrap_or(600);
+    if deadline <= object.at("/spec/minReadySeconds").and_then(Value::as_i64).unwrap_or(0) {
         causes.push(Cause::invalid(
             "spec.progressDeadlineSeconds",
             &deadline.into(),
@@ -441,7 +441,7 @@ fn daemon_set(object: &Value, causes: &mut Vec<Cause>) {
     if text(object, "/spec/updateStrategy/type") != "RollingUpdate" {
         return;
     }
-    let at = |field: &str| object.pointer(&format!("/spec/updateStrategy/rollingUpdate/{field}"));
+    let at = |field: &str| object.at(&format!("/spec/updateStrategy/rollingUpdate/{field}"));
     let (unavailable, surge) = (at("maxUnavailable"), at("maxSurge"));
     for (field, value) in [("maxUnavailable", unavailable), ("maxSurge", surge)] {
         int_or_percent(&format!("{PATH}.{field}"), value, causes);
@@ -461,12 +461,12 @@ fn daemon_set(object: &Value, causes: &mut Vec<Cause>) {
 
 fn stateful_set(object: &Value, causes: &mut Vec<Cause>) {
     const ROLLING: &str = "spec.updateStrategy.rollingUpdate";
-    let policy = object.pointer("/spec/podManagementPolicy").unwrap_or(&Value::Null);
+    let policy = object.at("/spec/podManagementPolicy").unwrap_or(&Value::Null);
     if !matches!(policy.as_str(), Some("OrderedReady" | "Parallel")) {
         let why = "must be 'OrderedReady' or 'Parallel'";
         causes.push(Cause::invalid("spec.podManagementPolicy", policy, why));
     }
-    let rolling = object.pointer("/spec/updateStrategy/rollingUpdate");
+    let rolling = object.at("/spec/updateStrategy/rollingUpdate");
     match text(object, "/spec/updateStrategy/type") {
         "RollingUpdate" => {
             non_negative(&format!("{ROLLING}.partition"), rolling.and_then(|r| r.get("partition")), causes);
@@ -485,7 +485,7 @@ fn stateful_set(object: &Value, causes: &mut Vec<Cause>) {
             }
         }
         _ => {
-            let shown = object.pointer("/spec/updateStrategy").unwrap_or(&Value::Null);
+            let shown = object.at("/spec/updateStrategy").unwrap_or(&Value::Null);
             causes.push(Cause::invalid(
                 "spec.updateStrategy",
                 shown,
@@ -495,12 +495,12 @@ fn stateful_set(object: &Value, causes: &mut Vec<Cause>) {
     }
     for field in ["whenDeleted", "whenScaled"] {
         let path = format!("spec.persistentVolumeClaimRetentionPolicy.{field}");
-        let value = object.pointer(&format!("/{}", path.replace('.', "/")));
+        let value = object.at(&format!("/{}", path.replace('.', "/")));
         if value.is_some_and(|value| !matches!(value.as_str(), Some("Retain" | "Delete"))) {
             causes.push(Cause::not_supported(path, value.unwrap_or(&Value::Null), &["Retain", "Delete"]));
         }
     }
-    non_negative("spec.ordinals.start", object.pointer("/spec/ordinals/start"), causes);
+    non_negative("spec.ordinals.start", object.at("/spec/ordinals/start"), causes);
 }
 
 fn stateful_set_change(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
@@ -529,7 +529,7 @@ pub(super) fn warnings_of_template(old: Option<&Value>, new: &Value, at: &str) -
         return Vec::new();
     }
     let pointer = format!("/{}", at.trim_end_matches('.').replace('.', "/"));
-    new.pointer(&pointer).map(|template| warnings::of_pod(at, template)).unwrap_or_default()
+    new.at(&pointer).map(|template| warnings::of_pod(at, template)).unwrap_or_default()
 }
 
 /// The name of a new workload becomes a part of the names of its pods.

@@ -3,7 +3,7 @@
 //! Invariant N2: a pod runs on one node at most. Its UID is made by the server and never used again, it is bound once,
 //! and no update changes its node. Whoever is to run elsewhere is another pod.
 
-use api::{Status, meta, objects::Target, status::Cause};
+use api::{pointer::Pointer as _, Status, meta, objects::Target, status::Cause};
 use serde_json::{Value, json};
 
 use super::{
@@ -95,17 +95,17 @@ fn bound(old: &Value, body: &Value) -> Result<Value, Status> {
     if !node.is_empty() {
         return Err(conflict(&format!("pod {name} is already assigned to node {node:?}")));
     }
-    if items(old.pointer("/spec/schedulingGates")).next().is_some() {
+    if items(old.at("/spec/schedulingGates")).next().is_some() {
         return Err(conflict(&format!("pod {name} has non-empty .spec.schedulingGates")));
     }
     let mut new = old.clone();
     set(&mut new, &["spec", "nodeName"], text(body, "/target/name"));
     // It waits for no other node any more.
     take(&mut new, &["status", "nominatedNodeName"]);
-    for (key, value) in entries(body.pointer("/metadata/annotations")) {
+    for (key, value) in entries(body.at("/metadata/annotations")) {
         set(&mut new, &["metadata", "annotations", key], value.clone());
     }
-    for (key, value) in entries(body.pointer("/metadata/labels")) {
+    for (key, value) in entries(body.at("/metadata/labels")) {
         set(&mut new, &["metadata", "labels", key], value.clone());
     }
     pod::set_condition(&mut new, "PodScheduled", "True", &clock::now(), json!({}));

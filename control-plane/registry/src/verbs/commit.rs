@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{Status, apply, meta, objects::Target, quota::Charge, status::Cause};
+use api::{pointer::Pointer as _, Status, apply, meta, objects::Target, quota::Charge, status::Cause};
 use bytes::Bytes;
 use serde_json::Value;
 
@@ -13,8 +13,9 @@ use crate::{
     catalog::{Schema, conversion},
     contract::{Caller, Encoded, WriteOptions},
     offload,
-    storage::{Outcome, Side, codec},
+    storage::{ManagedFields, Outcome, Side, codec},
     strategy::{self, Context, fields, rules},
+    tree::take,
 };
 
 /// Who owns fields when nobody says who writes.
@@ -120,14 +121,30 @@ impl Write<'_> {
         }
     }
 
-    /// Records who wrote which fields.
-    pub(super) fn track(&self, old: Option<&Value>, object: &mut Value) -> Result<(), Status> {
+    /// Whether this write can keep `managedFields` apart from the object, as text: nobody will look at them.
+    pub(super) async fn can_split(&self, operation: Operation) -> Result<bool, Status> {
+        // Webhooks convert whole custom resources, and NodeRestriction weighs whole Nodes.
+        let is_seen = self.row.is_custom() || self.row.group.is_empty() && self.row.plural == "nodes";
+        Ok(!is_seen && !admission::is_inspected(&self.request(operation, None)).await?)
+    }
+
+    /// Records who wrote which fields: in `apart`, if `managedFields` are kept there, and else in the object.
+    pub(super) fn track(
+        &self,
+        old: Option<&Value>,
+        object: &mut Value,
+        apart: Option<&mut ManagedFields>,
+    ) -> Result<(), Status> {
         if self.applied {
             return Ok(());
         }
         let Some(schema) = self.stored_schema() else { return Ok(()) };
         let api_version = self.row.api_version();
-        apply::track(schema.table(), schema.ty, old, object, &self.manager(&api_version))
+        let manager = self.manager(&api_version);
+        let Some(text) = apart else { return apply::track(schema.table(), schema.ty, old, object, &manager) };
+        take(object, &["metadata", "managedFields"]);
+        *text = apply::track_text(schema.table(), schema.ty, old, object, text.as_deref(), &manager)?;
+        Ok(())
     }
 
     /// Who writes, for the record.
@@ -300,7 +317,7 @@ impl Core {
 /// The name for an error: what was asked for, when there is no name yet.
 fn shown_name(object: &Value) -> &str {
     match meta::name(object) {
-        "" => object.pointer("/metadata/generateName").and_then(Value::as_str).unwrap_or(""),
+        "" => object.at("/metadata/generateName").and_then(Value::as_str).unwrap_or(""),
         name => name,
     }
 }

@@ -1,6 +1,6 @@
 //! Create: POST of an object, and the creating half of PUT and apply.
 
-use api::{Reason, Status, meta, objects::Target};
+use api::{pointer::Pointer as _, Reason, Status, meta, objects::Target};
 use serde_json::Value;
 
 use super::{
@@ -76,7 +76,7 @@ pub(super) async fn create_object(
         take(&mut object, &["status"]);
     }
     let prefix = match meta::name(&object) {
-        "" => object.pointer("/metadata/generateName").and_then(Value::as_str).map(str::to_owned),
+        "" => object.at("/metadata/generateName").and_then(Value::as_str).map(str::to_owned),
         _ => None,
     };
     let prefix = prefix.filter(|prefix| !prefix.is_empty());
@@ -104,8 +104,10 @@ pub(super) async fn create_object(
             warnings: &said,
         };
         // What the cluster adds is not the writer's: an apply that leaves it out would take it away.
-        write.track(None, &mut draft)?;
+        let mut apart = (!applied && write.can_split(Operation::Create).await?).then_some(None);
+        write.track(None, &mut draft, apart.as_mut())?;
         let mut mutated = write.mutate(Operation::Create, None, draft).await?;
+        mutated.managed_fields = apart.flatten();
         if let Some(prefix) = prefix.as_ref().filter(|_| meta::name(mutated.object()).is_empty()) {
             set(mutated.object_mut(), &["metadata", "name"], generated(prefix));
         }

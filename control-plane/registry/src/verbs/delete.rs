@@ -1,6 +1,6 @@
 //! Delete: preconditions, propagation, grace, finalizers, and then the object.
 
-use api::{Status, meta, objects::Target, status::Cause};
+use api::{pointer::Pointer as _, Status, meta, objects::Target, status::Cause};
 use async_trait::async_trait;
 use serde_json::{Value, json};
 
@@ -308,7 +308,7 @@ fn marked(row: &Resource, wish: &Wish, old: &Value, now: &str) -> Marked {
 
 /// A second deletion may shorten the grace period of the first, never prolong it.
 fn shorten(object: &mut Value, old: &Value, grace_s: i64, asked: bool) {
-    let before_s = old.pointer("/metadata/deletionGracePeriodSeconds").and_then(Value::as_i64).unwrap_or(0);
+    let before_s = old.at("/metadata/deletionGracePeriodSeconds").and_then(Value::as_i64).unwrap_or(0);
     if !asked || grace_s >= before_s {
         return;
     }

@@ -1,15 +1,20 @@
 //! What part of an object a request reads and writes: all of it, or what a subresource stands for.
 
-use api::{GroupVersionKind, Status, status::Cause};
+use api::{pointer::Pointer as _, GroupVersionKind, Status, status::Cause};
 use serde_json::Value;
 
 use super::scale;
 use crate::{
     Resource,
     catalog::{Schema, conversion, decode},
-    strategy::rules::{items, text},
-    tree::{copy, items_mut},
+    strategy::rules::{entries, items, text},
+    tree::{copy, items_mut, set, take},
 };
+
+/// Metadata by which a body says which object it means.
+const CLAIMS: [&str; 2] = ["uid", "resourceVersion"];
+/// Metadata that a writer of the status may change.
+const WRITTEN_WITH_STATUS: [&str; 5] = ["labels", "annotations", "finalizers", "ownerReferences", "managedFields"];
 
 /// A part of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +90,7 @@ impl Facet {
                 }
                 Ok(new)
             }
-            Self::Status => Ok(with_metadata(old, &body, &[&["status"]])),
+            Self::Status => Ok(with_status(old, body)),
             Self::Finalize => Ok(with_metadata(old, &body, &[&["spec", "finalizers"]])),
             Self::Approval => Ok(with_metadata(old, &body, &[&["status", "conditions"]])),
             Self::EphemeralContainers => with_ephemeral(row, old, &body),
@@ -101,23 +106,33 @@ pub(super) fn with_claims(old: &Value, body: &Value, paths: &[&[&str]]) -> Value
     for path in paths {
         copy(body, &mut new, path);
     }
-    for claim in ["uid", "resourceVersion"] {
-        if body.pointer(&format!("/metadata/{claim}")).is_some() {
-            copy(body, &mut new, &["metadata", claim]);
-        }
+    copy_given(body, &mut new, &CLAIMS);
+    new
+}
+
+/// The commonest write. Neither the old status nor the new one is copied.
+fn with_status(old: &Value, mut body: Value) -> Value {
+    let kept = entries(Some(old)).filter(|(key, _)| *key != "status");
+    let mut new = Value::Object(kept.map(|(key, value)| (key.clone(), value.clone())).collect());
+    if let Some(status) = take(&mut body, &["status"]) {
+        set(&mut new, &["status"], status);
     }
+    copy_given(&body, &mut new, &CLAIMS);
+    copy_given(&body, &mut new, &WRITTEN_WITH_STATUS);
     new
 }
 
 fn with_metadata(old: &Value, body: &Value, paths: &[&[&str]]) -> Value {
     let mut new = with_claims(old, body, paths);
-    // A writer of the status that sends no metadata does not mean to remove it.
-    for field in ["labels", "annotations", "finalizers", "ownerReferences", "managedFields"] {
-        if body.pointer(&format!("/metadata/{field}")).is_some() {
-            copy(body, &mut new, &["metadata", field]);
-        }
-    }
+    copy_given(body, &mut new, &WRITTEN_WITH_STATUS);
     new
+}
+
+/// Copies fields of the metadata. A writer of a subresource that leaves one out does not mean to remove it.
+fn copy_given(body: &Value, new: &mut Value, fields: &[&str]) {
+    for &field in fields.iter().filter(|field| body["metadata"].get(**field).is_some()) {
+        copy(body, new, &["metadata", field]);
+    }
 }
 
 /// Ephemeral containers are added, never changed or removed.
@@ -125,9 +140,9 @@ fn with_ephemeral(row: &Resource, old: &Value, body: &Value) -> Result<Value, St
     let mut new = with_claims(old, body, &[&["spec", "ephemeralContainers"]]);
     row.strategy.defaults(&mut new);
     let pointer = "/spec/ephemeralContainers";
-    for container in items(old.pointer(pointer)) {
+    for container in items(old.at(pointer)) {
         let name = text(container, "/name");
-        if items(new.pointer(pointer)).any(|other| other == container) {
+        if items(new.at(pointer)).any(|other| other == container) {
             continue;
         }
         let why = format!("existing ephemeral containers {name:?} may not be removed or changed");
@@ -141,13 +156,13 @@ fn resized(old: &Value, body: &Value) -> Value {
     let mut new = with_claims(old, body, &[&["spec", "resources"]]);
     for list in ["/spec/containers", "/spec/initContainers"] {
         let names =
-            |pod: &Value| items(pod.pointer(list)).map(|c| c.get("name").cloned()).collect::<Vec<_>>();
+            |pod: &Value| items(pod.at(list)).map(|c| c.get("name").cloned()).collect::<Vec<_>>();
         if names(old) != names(body) {
             // Validation refuses it.
             copy(body, &mut new, &["spec", list.trim_start_matches("/spec/")]);
             continue;
         }
-        for (container, wanted) in items_mut(&mut new, list).zip(items(body.pointer(list))) {
+        for (container, wanted) in items_mut(&mut new, list).zip(items(body.at(list))) {
             copy(wanted, container, &["resources"]);
             copy(wanted, container, &["resizePolicy"]);
         }

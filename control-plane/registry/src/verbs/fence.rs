@@ -1,6 +1,6 @@
 //! Writers that must still lead (invariant C4).
 
-use api::{
+use api::{pointer::Pointer as _, 
     Status,
     known_bugs::{self, Bug},
     objects::Fence,
@@ -8,7 +8,7 @@ use api::{
 use store_client::{Compare, Revision};
 
 use super::Core;
-use crate::{storage::Side, strategy::rules::text};
+use crate::{storage::{Side, split}, strategy::rules::text};
 
 /// What must hold in the transaction of a fenced write: the lease is as it was when the fence was checked. A
 /// renewal in between makes the write try again; a new leader makes it fail.
@@ -25,9 +25,9 @@ pub(super) async fn side(core: &Core, fence: Option<&Fence>, fresh: bool) -> Res
         None => core.storage.read(&cache, &fence.namespace, &fence.name).await?,
     };
     let found = found.ok_or_else(lost)?;
-    let lease = found.tree()?;
+    let (lease, _) = split(&found.json.bytes())?;
     let transitions =
-        lease.pointer("/spec/leaseTransitions").and_then(serde_json::Value::as_i64).unwrap_or(0);
+        lease.at("/spec/leaseTransitions").and_then(serde_json::Value::as_i64).unwrap_or(0);
     if text(&lease, "/spec/holderIdentity") != fence.holder || transitions != fence.transitions {
         return Err(lost());
     }

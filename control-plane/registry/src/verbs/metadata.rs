@@ -1,6 +1,6 @@
 //! Metadata that the server owns.
 
-use api::{
+use api::{pointer::Pointer as _, 
     Status,
     meta::{finalizers, generation, name, namespace, resource_version, uid},
     objects::Target,
@@ -111,7 +111,7 @@ pub(super) fn carry_over(row: &Resource, old: &Value, new: &mut Value) -> Result
     for field in SERVER_OWNED.into_iter().chain(["name", "namespace", "resourceVersion"]) {
         copy(old, new, &["metadata", field]);
     }
-    if new.pointer("/metadata/generateName").is_none() {
+    if new.at("/metadata/generateName").is_none() {
         copy(old, new, &["metadata", "generateName"]);
     }
     Ok(())

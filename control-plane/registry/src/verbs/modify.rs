@@ -3,7 +3,7 @@
 //! Each attempt goes the way of every write: change, mutating admission, what the kind computes, validation, ownership of fields, validating
 //! admission, and the transaction.
 
-use api::{Status, meta, objects::Target};
+use api::{pointer::Pointer as _, Status, meta, objects::Target};
 use async_trait::async_trait;
 use serde_json::Value;
 
@@ -19,7 +19,7 @@ use crate::{
     admission::{Operation, Warnings},
     clock,
     contract::{Caller, Encoded, WriteOptions, Written},
-    storage::{Outcome, codec},
+    storage::{ManagedFields, Outcome, codec, split},
     strategy::rules::items,
     tree::{set, take},
 };
@@ -64,16 +64,26 @@ impl Core {
 struct Change<'a, F> {
     of: Modify<'a>,
     propose: F,
+    reads_managed_fields: bool,
     said: Warnings,
 }
 
 impl Modify<'_> {
-    /// Runs `propose` on the current object until the result could be written. `Ok(None)`: there is no object.
+    /// Runs `propose` on the current object, which may lack its `managedFields`, until the result could be written. `Ok(None)`: there is no object.
     pub(super) async fn run(
         &self,
         propose: impl FnMut(&Value) -> Result<Proposal, Status> + Send,
     ) -> Result<Option<Written>, Status> {
-        let mut change = Change { of: *self, propose, said: Warnings::default() };
+        self.run_reading(false, propose).await
+    }
+
+    /// The same for a change that may depend on `managedFields`.
+    pub(super) async fn run_reading(
+        &self,
+        reads_managed_fields: bool,
+        propose: impl FnMut(&Value) -> Result<Proposal, Status> + Send,
+    ) -> Result<Option<Written>, Status> {
+        let mut change = Change { of: *self, propose, reads_managed_fields, said: Warnings::default() };
         until_written(self.core, self.row, self.target, &mut change).await
     }
 }
@@ -88,11 +98,18 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
 
     async fn attempt(&mut self, current: &Encoded, fresh: bool) -> Result<Attempt<Written>, Status> {
         let Modify { core, caller, row, target, options, facet } = self.of;
-        let old = core.worked_on(row, current).await?;
-        let now = clock::now();
+        let (now, said) = (clock::now(), &self.said);
+        let write = Write { core, caller, row, target, options, facet, now: &now, applied: false, warnings: said };
+        let (mut old, mut apart) = if !self.reads_managed_fields && write.can_split(Operation::Update).await? {
+            split(&current.json.bytes()).map(|(tree, text)| (tree, Some(text)))?
+        } else {
+            (core.worked_on(row, current).await?, None)
+        };
         let Proposal { object: mut new, mut warnings, applied } = (self.propose)(&old)?;
-        let write =
-            Write { core, caller, row, target, options, facet, now: &now, applied, warnings: &self.said };
+        if apart.as_ref().is_some_and(|text| rewrites_managed_fields(&mut new, text)) {
+            (old, apart) = (current.tree()?, None);
+        }
+        let write = Write { applied, ..write };
         metadata::carry_over(row, &old, &mut new)?;
         let mut mutated = write.mutate(Operation::Update, Some(&old), new).await?;
         write.prepare(&old, mutated.object_mut());
@@ -108,7 +125,8 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
             let json = core.show(row, facet, current.json.bytes()).await?;
             return Ok(Attempt::Unchanged(Written { json, warnings, created: false }));
         }
-        write.track(Some(&old), mutated.object_mut())?;
+        write.track(Some(&old), mutated.object_mut(), apart.as_mut())?;
+        mutated.managed_fields = apart.flatten();
         if facet == Facet::Main {
             warnings.extend(row.strategy.warnings(Some(&old), mutated.object()));
         }
@@ -117,7 +135,7 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
             let last = write.judge(Some(&old), mutated).await?;
             match write.remove(&old, current.revision, fresh).await? {
                 Outcome::Done { revision, .. } => {
-                    Outcome::Done { revision, stored: codec::encode(last.object())? }
+                    Outcome::Done { revision, stored: codec::encode_with(last.object(), last.managed_fields())? }
                 }
                 other => other,
             }
@@ -139,18 +157,28 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
     }
 }
 
+/// Whether a writer sends other `managedFields` than are stored. If it sends back what it has read, they are taken out.
+fn rewrites_managed_fields(new: &mut Value, stored: &ManagedFields) -> bool {
+    let Some(sent) = new.at("/metadata/managedFields") else { return false };
+    let is_same = serde_json::to_string(sent).ok().as_deref() == stored.as_ref().map(|text| text.get());
+    if is_same {
+        take(new, &["metadata", "managedFields"]);
+    }
+    !is_same
+}
+
 /// Whether a terminating object has nothing left to wait for.
 pub(super) fn is_finished(row: &Resource, object: &Value) -> bool {
     meta::is_terminating(object)
         && meta::finalizers(object).next().is_none()
-        && object.pointer("/metadata/deletionGracePeriodSeconds").and_then(Value::as_i64).unwrap_or(0) == 0
+        && object.at("/metadata/deletionGracePeriodSeconds").and_then(Value::as_i64).unwrap_or(0) == 0
         && !row.strategy.is_held(object)
 }
 
 /// Whether a write would change nothing but the record of who wrote when.
 fn is_unchanged(old: &Value, new: &mut Value, applied: bool) -> bool {
     let record = take(new, &["metadata", "managedFields"]);
-    let before = old.pointer("/metadata/managedFields");
+    let before = old.at("/metadata/managedFields");
     let same_record = match (&record, before) {
         (None, _) => true,
         (Some(record), Some(before)) if applied => is_same_record(record, before),

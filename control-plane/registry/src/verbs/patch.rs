@@ -1,5 +1,7 @@
 //! Patch: the four formats, on an object or on a subresource. An apply may create.
 
+use std::borrow::Cow;
+
 use api::{
     GroupVersionKind, Status, apply,
     objects::Target,
@@ -58,7 +60,8 @@ pub(crate) async fn patch(
         }
     }
     let modify = Modify { core, caller, row: &row, target, options, facet };
-    let written = modify.run(|old| patcher.change(old, &body)).await?;
+    let reads_managed_fields = matches!(body, PatchBody::Json(_) | PatchBody::Apply { .. });
+    let written = modify.run_reading(reads_managed_fields, |old| patcher.change(old, &body)).await?;
     if let Some(written) = written {
         return Ok(written);
     }
@@ -91,12 +94,15 @@ struct Patcher<'a> {
 impl Patcher<'_> {
     /// What the patch makes of the stored object.
     fn change(&self, old: &Value, body: &PatchBody) -> Result<Proposal, Status> {
-        let mut served = old.clone();
-        conversion::to_served(self.row, &mut served);
-        let mut view = self.facet.view(self.row, served);
+        let mut view = Cow::Borrowed(old);
+        if self.row.is_converted() || self.facet == Facet::Scale {
+            let mut served = old.clone();
+            conversion::to_served(self.row, &mut served);
+            view = Cow::Owned(self.facet.view(self.row, served));
+        }
         if let (PatchBody::Json(_), Some(schema)) = (body, &self.schema) {
             // Its operations name fields that must be there, and clients count on those that are never left out, such as an empty `status`.
-            schema::apply_defaults(schema.table(), schema.ty, &mut view);
+            schema::apply_defaults(schema.table(), schema.ty, view.to_mut());
         }
         let mut patched = self.patched(&view, body)?;
         let applied = matches!(body, PatchBody::Apply { .. });

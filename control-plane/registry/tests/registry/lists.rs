@@ -128,3 +128,28 @@ async fn a_revision_from_the_future_times_out() {
     let status = world.list("configmaps", options).await.unwrap_err();
     assert_eq!((status.reason, status.code), (Some(Reason::Timeout), 504));
 }
+
+#[tokio::test]
+async fn lists_by_node_and_by_name_follow_bindings_and_deletions_in_a_large_cache() {
+    let world = world().await;
+    let count = registry::limits::DELTA_OBJECTS_MIN + 20;
+    let mut last = json!(null);
+    for n in 0..count {
+        last = world.create("pods", pod(&format!("p{n:03}"))).await.unwrap();
+    }
+    assert_eq!(world.get("pods", last["metadata"]["name"].as_str().unwrap()).await.unwrap(), last);
+    for (name, node) in [("p001", "n1"), ("p002", "n2"), ("p270", "n1"), ("p271", "n1")] {
+        let binding = json!({"metadata": {"name": name}, "target": {"kind": "Node", "name": node}});
+        world.create_at(&crate::support::at("pods", name).subresource("binding"), binding).await.unwrap();
+    }
+    world.delete("pods", "p270", json!({"gracePeriodSeconds": 0})).await.unwrap();
+    let list = |fields: &str| world.list("pods", ListOptions { field_selector: fields.into(), ..Default::default() });
+    assert_eq!(names(&list("spec.nodeName=n1").await.unwrap()), ["p001", "p271"]);
+    assert_eq!(list("spec.nodeName=").await.unwrap().items.len(), count - 4);
+    assert_eq!(names(&list("metadata.name=p002").await.unwrap()), ["p002"]);
+    assert!(list("metadata.name=p002,spec.nodeName=n1").await.unwrap().items.is_empty());
+    let mut everywhere = crate::support::scope("pods");
+    everywhere.namespace.clear();
+    let named = ListOptions { field_selector: "metadata.name=p002".into(), ..Default::default() };
+    assert_eq!(names(&world.registry.list(&everywhere, &named).await.unwrap()), ["p002"]);
+}

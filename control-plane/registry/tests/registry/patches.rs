@@ -295,3 +295,24 @@ async fn what_the_cluster_adds_to_a_new_object_is_not_its_writers() {
     let after = apply_at(&world, &at("pods", "a"), "kubectl", pod("a")).await.unwrap();
     assert_eq!(after["spec"], before["spec"]);
 }
+
+#[tokio::test]
+async fn managed_fields_are_kept_replaced_and_reset_by_updates() {
+    let world = world().await;
+    let managers = |object: &Value| -> Vec<Value> {
+        let entries = object["metadata"]["managedFields"].as_array().unwrap();
+        entries.iter().map(|entry| entry["manager"].clone()).collect()
+    };
+    let mut object = world.create("configmaps", crate::support::config_map("a", json!({}))).await.unwrap();
+    assert_eq!(world.update("configmaps", object.clone()).await.unwrap(), object, "nothing is written");
+    object["metadata"]["managedFields"][0]["manager"] = json!("earlier");
+    let mut object = world.update("configmaps", object).await.unwrap();
+    assert_eq!(managers(&object), ["earlier"]);
+    object["data"]["more"] = json!("x");
+    let object = world.update("configmaps", object).await.unwrap();
+    assert_eq!(managers(&object), ["earlier", "test"]);
+    let patch = |patch: Value| async { world.patch(&at("configmaps", "a"), PatchBody::Merge(patch)).await.unwrap() };
+    assert_eq!(managers(&patch(json!({"data": {"third": "x"}})).await), ["earlier", "test"]);
+    let reset = patch(json!({"metadata": {"managedFields": [{}]}})).await;
+    assert!(reset["metadata"]["managedFields"].is_null());
+}

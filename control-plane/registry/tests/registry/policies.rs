@@ -196,3 +196,14 @@ async fn a_policy_annotates_the_audit_record() {
         "validationActions": ["Audit"]}]);
     assert_eq!(failure, expected);
 }
+
+#[tokio::test]
+async fn a_policy_sees_managed_fields() {
+    let world = world().await;
+    let rule = "has(object.metadata.managedFields) && (oldObject == null || has(oldObject.metadata.managedFields))";
+    let spec = json!({"validations": [{"expression": rule}]});
+    bind(&world, "validating", "whole", spec, json!({"validationActions": ["Deny"]})).await;
+    let mut object = world.create("configmaps", config_map("a", json!({}))).await.unwrap();
+    object["data"]["k"] = json!("other");
+    world.update("configmaps", object).await.unwrap();
+}

@@ -25,9 +25,9 @@ pub async fn answer(
         serviceaccount: Reference { name: name.into(), uid: meta::uid(&account).into() },
         ..Kubernetes::default()
     };
-    bind(registry, &mut about, name, spec.get("boundObjectRef")).await?;
+    let pod = bind(registry, &mut about, name, spec.get("boundObjectRef")).await?;
     if let Some(node) = who.node() {
-        let refused = refusal_of_node(gateway, who, node, &about, &spec).await?;
+        let refused = refusal_of_node(gateway, who, node, &about, pod.as_ref(), &spec).await;
         if let Some(why) = refused {
             let accounts = api::GroupResource { group: String::new(), resource: "serviceaccounts".into() };
             return Err(Status::forbidden(&accounts, name, &why));
@@ -129,13 +129,14 @@ async fn read(registry: &Registry, resource: &str, namespace: &str, name: &str) 
     serde_json::from_slice(&json).map_err(Status::internal)
 }
 
+/// Names in `about` what the token is bound to. Answers the pod, if it is one.
 async fn bind(
     registry: &Registry,
     about: &mut Kubernetes,
     account: &str,
     bound: Option<&Value>,
-) -> Result<(), Status> {
-    let Some(bound) = bound.filter(|b| !b.is_null()) else { return Ok(()) };
+) -> Result<Option<Value>, Status> {
+    let Some(bound) = bound.filter(|b| !b.is_null()) else { return Ok(None) };
     let text = |field: &str| bound.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
     let (kind, name, uid) = (text("kind"), text("name"), text("uid"));
     let resource = match kind.as_str() {
@@ -156,7 +157,7 @@ async fn bind(
     let reference = Reference { name: name.clone(), uid: meta::uid(&object).into() };
     if resource == "secrets" {
         about.secret = Some(reference);
-        return Ok(());
+        return Ok(None);
     }
     let runs_as = object.pointer("/spec/serviceAccountName").and_then(Value::as_str).unwrap_or_default();
     if runs_as != account {
@@ -167,11 +168,16 @@ async fn bind(
     about.pod = Some(reference);
     let node = object.pointer("/spec/nodeName").and_then(Value::as_str).unwrap_or_default();
     if !node.is_empty() {
-        let uid =
-            read(registry, "nodes", "", node).await.map(|n| meta::uid(&n).to_owned()).unwrap_or_default();
+        // Reading the pod has brought all caches up to date.
+        let nodes = registry.cached(&GroupVersionResource::new("", "v1", "nodes"));
+        let uid = match nodes {
+            Some(nodes) => nodes.get("", node).map(|node| node.uid.clone()),
+            None => read(registry, "nodes", "", node).await.ok().map(|node| meta::uid(&node).to_owned()),
+        };
+        let uid = uid.unwrap_or_default();
         about.node = Some(Reference { name: node.into(), uid });
     }
-    Ok(())
+    Ok(Some(object))
 }
 
 /// Why a node does not get this token: it gets tokens only for pods that run on it, and only for audiences that these pods ask for.
@@ -180,23 +186,23 @@ async fn refusal_of_node(
     who: &Identity,
     node: &str,
     about: &Kubernetes,
+    pod: Option<&Value>,
     spec: &Value,
-) -> Result<Option<String>, Status> {
+) -> Option<String> {
     let text = |pointer: &str| spec.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
-    let Some(bound) = &about.pod else { return Ok(Some("node requested token not bound to a pod".into())) };
+    let Some(pod) = pod else { return Some("node requested token not bound to a pod".into()) };
     if text("/boundObjectRef/uid").is_empty() {
-        return Ok(Some("node requested token with a pod binding without a uid".into()));
+        return Some("node requested token with a pod binding without a uid".into());
     }
     if about.node.as_ref().is_none_or(|runs_on| runs_on.name != node) {
-        return Ok(Some("node requested token bound to a pod scheduled on a different node".into()));
+        return Some("node requested token bound to a pod scheduled on a different node".into());
     }
     if spec.pointer("/audiences/1").is_some() {
-        return Ok(Some("node may only request 0 or 1 audiences".into()));
+        return Some("node may only request 0 or 1 audiences".into());
     }
     let audience = text("/audiences/0");
-    let pod = read(&gateway.registry, "pods", &about.namespace, &bound.name).await?;
-    if asks_for(&gateway.registry, &pod, audience) {
-        return Ok(None);
+    if asks_for(&gateway.registry, pod, audience) {
+        return None;
     }
     let permission = Attributes {
         verb: "request-serviceaccounts-token-audience".into(),
@@ -207,12 +213,12 @@ async fn refusal_of_node(
         ..Attributes::default()
     };
     if !audience.is_empty() && gateway.authorizer.authorize(who, &permission).await.is_allowed() {
-        return Ok(None);
+        return None;
     }
-    Ok(Some(format!(
+    Some(format!(
         "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for this audience",
         who.caller.user
-    )))
+    ))
 }
 
 /// Whether a volume of the pod needs a token for the audience: a projected token, or a CSI driver that is given tokens.

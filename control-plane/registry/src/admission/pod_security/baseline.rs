@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use api::pointer::Pointer as _;
 use serde_json::Value;
 
 use super::pod::{Finding, Pod, flag, named, object, plural, quoted};
@@ -101,7 +102,7 @@ pub(super) fn capabilities(pod: Pod<'_>, _: u64) -> Option<Finding> {
 pub(super) fn adding(pod: Pod<'_>, allowed: &[&str]) -> Option<(String, String)> {
     let mut added = BTreeSet::new();
     let containers = pod.containers_that(|container| {
-        let before = items(container.pointer("/securityContext/capabilities/add")).filter_map(Value::as_str);
+        let before = items(container.at("/securityContext/capabilities/add")).filter_map(Value::as_str);
         let forbidden: Vec<&str> = before.filter(|capability| !allowed.contains(capability)).collect();
         added.extend(forbidden.iter().copied());
         !forbidden.is_empty()
@@ -154,7 +155,7 @@ pub(super) fn hosts_of_probes(pod: Pod<'_>, _: u64) -> Option<Finding> {
         ["/livenessProbe", "/readinessProbe", "/startupProbe", "/lifecycle/postStart", "/lifecycle/preStop"];
     let mut hosts = BTreeSet::new();
     let containers = pod.containers_that(|container| {
-        let handlers = HANDLERS.iter().filter_map(|pointer| container.pointer(pointer));
+        let handlers = HANDLERS.iter().filter_map(|pointer| container.at(pointer));
         let given = handlers.flat_map(|h| [text(h, "/httpGet/host"), text(h, "/tcpSocket/host")]);
         let given: Vec<&str> = given.filter(|host| !host.is_empty()).collect();
         hosts.extend(given.iter().copied());
@@ -170,7 +171,7 @@ pub(super) fn hosts_of_probes(pod: Pod<'_>, _: u64) -> Option<Finding> {
 
 pub(super) fn privileged(pod: Pod<'_>, _: u64) -> Option<Finding> {
     let containers = pod.containers_that(|container| {
-        container.pointer("/securityContext/privileged") == Some(&Value::Bool(true))
+        container.at("/securityContext/privileged") == Some(&Value::Bool(true))
     });
     (!containers.is_empty()).then(|| {
         let who = named("container", &containers);
@@ -181,7 +182,7 @@ pub(super) fn privileged(pod: Pod<'_>, _: u64) -> Option<Finding> {
 pub(super) fn proc_mount(pod: Pod<'_>, _: u64) -> Option<Finding> {
     let mut kinds = BTreeSet::new();
     let containers = pod.containers_that(|container| {
-        let kind = container.pointer("/securityContext/procMount").and_then(Value::as_str);
+        let kind = container.at("/securityContext/procMount").and_then(Value::as_str);
         let kind = kind.filter(|kind| *kind != "Default");
         kinds.extend(kind);
         kind.is_some()
@@ -249,14 +250,14 @@ pub(super) fn seccomp(pod: Pod<'_>, _: u64) -> Option<Finding> {
 }
 
 pub(super) fn sysctls(pod: Pod<'_>, minor: u64) -> Option<Finding> {
-    let names = items(pod.spec.pointer("/securityContext/sysctls")).map(|sysctl| text(sysctl, "/name"));
+    let names = items(pod.spec.at("/securityContext/sysctls")).map(|sysctl| text(sysctl, "/name"));
     let forbidden: Vec<&str> = names.filter(|name| !is_allowed(&SYSCTLS, name, minor)).collect();
     (!forbidden.is_empty()).then(|| Finding::new("forbidden sysctls", forbidden.join(", ")))
 }
 
 pub(super) fn host_process(pod: Pod<'_>, _: u64) -> Option<Finding> {
     let setters =
-        pod.setters(|context| context.pointer("/windowsOptions/hostProcess") == Some(&Value::Bool(true)));
+        pod.setters(|context| context.at("/windowsOptions/hostProcess") == Some(&Value::Bool(true)));
     (!setters.is_empty()).then(|| {
         let who = setters.join(" and ");
         Finding::new(

@@ -15,7 +15,7 @@ mod namespace;
 mod pod;
 mod restricted;
 
-use api::Status;
+use api::{pointer::Pointer as _, Status};
 pub use configuration::{PodSecurityConfiguration, PodSecurityDefaults, PodSecurityExemptions};
 use controls::Verdict;
 use level::Policy;
@@ -123,7 +123,7 @@ fn has_exempt_class(request: &Request<'_>, spec: &Value) -> bool {
 /// Whether an update makes a pod run something else. Nothing that the standards speak of can change without that.
 fn runs_another(old: &Value, new: &Value) -> bool {
     let images = |pod: &Value, list: &str| -> Vec<(String, String)> {
-        let containers = items(pod.pointer(list));
+        let containers = items(pod.at(list));
         containers.map(|c| (text(c, "/name").to_owned(), text(c, "/image").to_owned())).collect()
     };
     let differ = |list: &str| images(old, list) != images(new, list);

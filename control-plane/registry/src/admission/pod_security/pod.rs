@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use api::pointer::Pointer as _;
 use serde_json::Value;
 
 use crate::strategy::rules::{items, text};
@@ -30,7 +31,7 @@ impl<'a> Pod<'a> {
     /// The pod that objects of this resource are or make.
     pub(super) fn of(group: &str, plural: &str, object: &'a Value) -> Option<Self> {
         let (_, _, pointer) = TEMPLATES.iter().find(|(of, name, _)| (*of, *name) == (group, plural))?;
-        let pod = object.pointer(pointer)?;
+        let pod = object.at(pointer)?;
         Some(Self { metadata: pod.get("metadata"), spec: pod.get("spec").filter(|spec| spec.is_object())? })
     }
 

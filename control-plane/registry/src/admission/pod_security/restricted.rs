@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use api::pointer::Pointer as _;
 use serde_json::Value;
 
 use super::{
@@ -49,7 +50,7 @@ const RESTRICTED_VOLUMES: [&str; 21] = [
 
 pub(super) fn privilege_escalation(pod: Pod<'_>, _: u64) -> Option<Finding> {
     let containers = pod.containers_that(|container| {
-        container.pointer("/securityContext/allowPrivilegeEscalation") != Some(&Value::Bool(false))
+        container.at("/securityContext/allowPrivilegeEscalation") != Some(&Value::Bool(false))
     });
     (!containers.is_empty()).then(|| {
         let who = named("container", &containers);
@@ -60,7 +61,7 @@ pub(super) fn privilege_escalation(pod: Pod<'_>, _: u64) -> Option<Finding> {
 
 pub(super) fn capabilities(pod: Pod<'_>, _: u64) -> Option<Finding> {
     let keeping = pod.containers_that(|container| {
-        items(container.pointer("/securityContext/capabilities/drop")).all(|dropped| dropped != "ALL")
+        items(container.at("/securityContext/capabilities/drop")).all(|dropped| dropped != "ALL")
     });
     let mut faults = Vec::new();
     if !keeping.is_empty() {
@@ -117,7 +118,7 @@ pub(super) fn seccomp_set(pod: Pod<'_>, minor: u64) -> Option<Finding> {
     if let Some(finding) = seccomp(pod, minor) {
         return Some(finding);
     }
-    let has = |of: &Value| of.pointer("/securityContext/seccompProfile").is_some_and(Value::is_object);
+    let has = |of: &Value| of.at("/securityContext/seccompProfile").is_some_and(Value::is_object);
     if has(pod.spec) {
         return None;
     }

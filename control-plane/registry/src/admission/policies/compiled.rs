@@ -34,7 +34,7 @@ impl Kind {
 #[derive(Debug)]
 pub(crate) struct Policy {
     pub(super) name: String,
-    pub(super) constraints: Constraints,
+    pub(in crate::admission) constraints: Constraints,
     /// Whether a request passes when the policy cannot be evaluated.
     pub(super) ignores_failure: bool,
     pub(super) parameters: Option<GroupVersionKind>,

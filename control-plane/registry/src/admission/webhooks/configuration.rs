@@ -31,7 +31,7 @@ pub(crate) struct Webhook {
     pub(super) name: String,
     /// The name of the configuration that it is in.
     pub(super) configuration: String,
-    pub(super) constraints: Constraints,
+    pub(in crate::admission) constraints: Constraints,
     pub(super) conditions: Conditions,
     /// Its `clientConfig`.
     pub(super) client: Value,

@@ -84,6 +84,13 @@ impl<'a> Subject<'a> {
         if self.request.is_resource("namespaces") { self.name(object) } else { self.request.namespace }
     }
 
+    /// Whether rules name the request, whatever the labels of its object.
+    pub(in crate::admission) fn is_named(&self, constraints: &Constraints) -> bool {
+        let Request { operation, subresource, name, .. } = *self.request;
+        let asked = Asked { operation, subresource, namespace: self.namespace(None), name };
+        constraints.named(asked, &self.resources).is_some()
+    }
+
     /// Under which name the request is meant, if it is.
     pub(in crate::admission) async fn meant(
         &self,

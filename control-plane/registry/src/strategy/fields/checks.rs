@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::status::Cause;
+use api::{pointer::Pointer as _, status::Cause};
 use serde_json::Value;
 
 use crate::strategy::{
@@ -69,7 +69,7 @@ pub(super) fn bytes_max<const MAX: usize>(path: &str, value: &Value, causes: &mu
 pub(super) fn unique_by(pointer: &str, path: &str, list: &Value, causes: &mut Vec<Cause>) {
     let mut seen = BTreeSet::new();
     for (at, item) in items(Some(list)).enumerate() {
-        let value = item.pointer(pointer).unwrap_or(&Value::Null);
+        let value = item.at(pointer).unwrap_or(&Value::Null);
         if !seen.insert(value.to_string()) {
             causes.push(Cause::duplicate(format!("{path}[{at}]{}", pointer.replace('/', ".")), value));
         }
@@ -182,7 +182,7 @@ pub(super) fn subset(path: &str, subset: &Value, causes: &mut Vec<Cause>) {
     if subset.get("addresses").is_none() && subset.get("notReadyAddresses").is_none() {
         causes.push(Cause::required(path, "must specify `addresses` or `notReadyAddresses`"));
     }
-    let has_several = subset.pointer("/ports/1").is_some();
+    let has_several = subset.at("/ports/1").is_some();
     for (at, port) in items(subset.get("ports")).enumerate() {
         if has_several && text(port, "/name").is_empty() {
             causes.push(Cause::required(format!("{path}.ports[{at}].name"), ""));

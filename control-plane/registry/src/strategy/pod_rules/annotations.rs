@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{meta::annotation, status::Cause};
+use api::{pointer::Pointer as _, meta::annotation, status::Cause};
 use serde_json::{Value, json};
 
 use super::{
@@ -42,7 +42,7 @@ pub(super) fn validate(path: &str, pod: &Value, causes: &mut Vec<Cause>) {
         let all = containers("", &pod["spec"]).map(|(_, container)| text(container, "/name"));
         all.collect::<BTreeSet<_>>()
     });
-    for (key, shown) in entries(pod.pointer("/metadata/annotations")) {
+    for (key, shown) in entries(pod.at("/metadata/annotations")) {
         let value = text(shown, "");
         let invalid = |why: &str| Cause::invalid(format!("{path}[{key}]"), shown, why);
         if key == MIRROR && text(pod, "/spec/nodeName").is_empty() {
@@ -76,7 +76,7 @@ pub(super) fn validate(path: &str, pod: &Value, causes: &mut Vec<Cause>) {
 
 /// Where both an annotation and a field name a profile, they name the same. `path` is that of the spec.
 pub(in crate::strategy) fn agree_with_fields(path: &str, pod: &Value, causes: &mut Vec<Cause>) {
-    if pod.pointer("/metadata/annotations").is_none() {
+    if pod.at("/metadata/annotations").is_none() {
         return;
     }
     let spec = &pod["spec"];
@@ -93,27 +93,27 @@ pub(in crate::strategy) fn agree_with_fields(path: &str, pod: &Value, causes: &m
             causes.push(Cause::forbidden(format!("{path}.securityContext.{field}.{part}"), &why));
         }
     };
-    compare(path, "seccompProfile", spec.pointer("/securityContext/seccompProfile"), POD_SECCOMP);
+    compare(path, "seccompProfile", spec.at("/securityContext/seccompProfile"), POD_SECCOMP);
     let mut names = BTreeSet::new();
     for (path, container) in containers(path, spec) {
         let name = text(container, "/name");
         if !names.insert(name) {
             continue;
         }
-        let given = container.pointer("/securityContext/seccompProfile");
+        let given = container.at("/securityContext/seccompProfile");
         compare(&path, "seccompProfile", given, &format!("{SECCOMP}{name}"));
         let given =
-            [container, spec].into_iter().find_map(|of| of.pointer("/securityContext/appArmorProfile"));
+            [container, spec].into_iter().find_map(|of| of.at("/securityContext/appArmorProfile"));
         compare(&path, "appArmorProfile", given, &format!("{APP_ARMOR}{name}"));
     }
 }
 
 /// Copies the AppArmor annotations of a new pod into the fields, which is where nodes look.
 pub(in crate::strategy) fn copy_to_fields(pod: &mut Value) {
-    let mut named: serde_json::Map<String, Value> = entries(pod.pointer("/metadata/annotations"))
+    let mut named: serde_json::Map<String, Value> = entries(pod.at("/metadata/annotations"))
         .filter_map(|(key, value)| Some((key.strip_prefix(APP_ARMOR)?.to_owned(), profile(text(value, ""))?)))
         .filter(|(_, profile)| profile["localhostProfile"] != "")
-        .filter(|(_, profile)| pod.pointer("/spec/securityContext/appArmorProfile") != Some(profile))
+        .filter(|(_, profile)| pod.at("/spec/securityContext/appArmorProfile") != Some(profile))
         .collect();
     if named.is_empty() || text(pod, "/spec/os/name") == "windows" {
         return;
@@ -150,16 +150,16 @@ pub(in crate::strategy) fn validate_change(old: &Value, new: &Value, causes: &mu
 pub(in crate::strategy) fn warnings(at: &str, pod: &Value, said: &mut Vec<String>) {
     const NO_EFFECT: &str = r#"non-functional in v1.27+; use the "seccompProfile" field instead"#;
     const DEPRECATED: &str = r#"deprecated since v1.30; use the "appArmorProfile" field instead"#;
-    if pod.pointer("/metadata/annotations").is_none() {
+    if pod.at("/metadata/annotations").is_none() {
         return;
     }
     let spec = &pod["spec"];
     let mut warn = |key: &str, why: &str| said.push(format!("{at}metadata.annotations[{key}]: {why}"));
-    let lacks_seccomp = |of: &Value| of.pointer("/securityContext/seccompProfile").is_none();
+    let lacks_seccomp = |of: &Value| of.at("/securityContext/seccompProfile").is_none();
     if lacks_seccomp(spec) && annotation(pod, POD_SECCOMP).is_some() {
         warn(POD_SECCOMP, NO_EFFECT);
     }
-    let shared = spec.pointer("/securityContext/appArmorProfile");
+    let shared = spec.at("/securityContext/appArmorProfile");
     for (_, container) in containers("", spec) {
         let [seccomp, app_armor] =
             [SECCOMP, APP_ARMOR].map(|key| format!("{key}{}", text(container, "/name")));
@@ -167,7 +167,7 @@ pub(in crate::strategy) fn warnings(at: &str, pod: &Value, said: &mut Vec<String
             warn(&seccomp, NO_EFFECT);
         }
         if let Some(value) = annotation(pod, &app_armor)
-            && (at.is_empty() || container.pointer("/securityContext/appArmorProfile").is_none())
+            && (at.is_empty() || container.at("/securityContext/appArmorProfile").is_none())
             && (shared.is_none() || shared != profile(value).as_ref())
         {
             warn(&app_armor, DEPRECATED);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::status::Cause;
+use api::{pointer::Pointer as _, status::Cause};
 use serde_json::Value;
 
 use super::{
@@ -188,7 +188,7 @@ fn propagation(path: &str, container: &Value, mount: &Value, causes: &mut Vec<Ca
     let at = format!("{path}.mountPropagation");
     let wanted = text(mount, "/mountPropagation");
     one_of(&at, mount.get("mountPropagation"), &["Bidirectional", "HostToContainer", "None"], causes);
-    let is_privileged = container.pointer("/securityContext/privileged") == Some(&Value::Bool(true));
+    let is_privileged = container.at("/securityContext/privileged") == Some(&Value::Bool(true));
     if wanted == "Bidirectional" && !is_privileged {
         let why = "Bidirectional mount propagation is available only to privileged containers";
         causes.push(Cause::forbidden(at, why));

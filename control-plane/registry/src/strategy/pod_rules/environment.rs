@@ -1,6 +1,6 @@
 //! Variables of containers, and the fields of their own that pods may read.
 
-use api::status::Cause;
+use api::{pointer::Pointer as _, status::Cause};
 use serde_json::Value;
 
 use super::{
@@ -134,7 +134,7 @@ fn file_key(path: &str, of: &Value, causes: &mut Vec<Cause>) {
 pub(super) fn file_volumes(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     for (path, container) in pod.containers(path) {
         for (at, variable) in items(container.get("env")).enumerate() {
-            let Some(name) = variable.pointer("/valueFrom/fileKeyRef/volumeName") else { continue };
+            let Some(name) = variable.at("/valueFrom/fileKeyRef/volumeName") else { continue };
             let path = format!("{path}.env[{at}].valueFrom.fileKeyRef.volumeName");
             match items(pod.spec.get("volumes")).find(|volume| volume.get("name") == Some(name)) {
                 None => causes.push(Cause::not_found(path, name)),

@@ -14,7 +14,7 @@ mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::status::Cause;
+use api::{pointer::Pointer as _, status::Cause};
 use serde_json::Value;
 
 use super::rules::{self, dns_label, dns_subdomain, items, text};
@@ -42,7 +42,7 @@ impl<'a> Pod<'a> {
     }
 
     fn is(&self, pointer: &str) -> bool {
-        self.spec.pointer(pointer) == Some(&Value::Bool(true))
+        self.spec.at(pointer) == Some(&Value::Bool(true))
     }
 
     /// Whether users in the pod are those of the node.
@@ -74,7 +74,7 @@ pub(super) fn validate_pod(object: &Value, causes: &mut Vec<Cause>) {
     let Some(spec) = check("spec", object.get("spec"), metadata, true, causes) else { return };
     if text(spec, "/serviceAccountName").is_empty() {
         for (at, volume) in items(spec.get("volumes")).enumerate() {
-            for (index, source) in items(volume.pointer("/projected/sources")).enumerate() {
+            for (index, source) in items(volume.at("/projected/sources")).enumerate() {
                 if source.get("serviceAccountToken").is_some() {
                     let path = format!("spec.volumes[{at}].projected.sources[{index}].serviceAccountToken");
                     let why = "must not be specified when serviceAccountName is not set";
@@ -94,12 +94,12 @@ pub(super) fn validate_pod(object: &Value, causes: &mut Vec<Cause>) {
 /// Checks a template.
 pub(super) fn validate_template(path: &str, template: &Value, causes: &mut Vec<Cause>) {
     let [at_annotations, at_spec] = ["annotations", "spec"].map(|field| format!("{path}.{field}"));
-    rules::labels(&format!("{path}.labels"), template.pointer("/metadata/labels"), causes);
-    rules::annotations(&at_annotations, template.pointer("/metadata/annotations"), causes);
+    rules::labels(&format!("{path}.labels"), template.at("/metadata/labels"), causes);
+    rules::annotations(&at_annotations, template.at("/metadata/annotations"), causes);
     annotations::validate(&at_annotations, template, causes);
     check(&at_spec, template.get("spec"), None, false, causes);
     annotations::agree_with_fields(&at_spec, template, causes);
-    if items(template.pointer("/spec/ephemeralContainers")).next().is_some() {
+    if items(template.at("/spec/ephemeralContainers")).next().is_some() {
         let why = "ephemeral containers not allowed in pod template";
         causes.push(Cause::forbidden(format!("{at_spec}.ephemeralContainers"), why));
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::status::Cause;
+use api::{pointer::Pointer as _, status::Cause};
 use serde_json::Value;
 
 use super::rules::{self, items, one_of, text};
@@ -150,8 +150,8 @@ fn repeated_keys(path: &str, term: &Value, causes: &mut Vec<Cause>) {
     let keys: BTreeMap<&str, usize> =
         items(term.get("matchLabelKeys")).enumerate().map(|(at, key)| (text(key, ""), at)).collect();
     let mut seen: BTreeSet<&str> =
-        rules::entries(term.pointer("/labelSelector/matchLabels")).map(|(key, _)| key.as_str()).collect();
-    for key in items(term.pointer("/labelSelector/matchExpressions")).map(|one| text(one, "/key")) {
+        rules::entries(term.at("/labelSelector/matchLabels")).map(|(key, _)| key.as_str()).collect();
+    for key in items(term.at("/labelSelector/matchExpressions")).map(|one| text(one, "/key")) {
         if let (false, Some(at)) = (seen.insert(key), keys.get(key)) {
             let why = "exists in both matchLabelKeys and labelSelector";
             causes.push(Cause::invalid(format!("{path}[{at}]"), &key.into(), why));

@@ -1,6 +1,6 @@
 //! Users, groups and profiles: what a pod may be told about its processes.
 
-use api::status::Cause;
+use api::{pointer::Pointer as _, status::Cause};
 use serde_json::Value;
 
 use super::{
@@ -76,7 +76,7 @@ pub(super) fn of_container(path: &str, container: &Value, pod: &Pod<'_>, causes:
         if is_privileged {
             refuse("`privileged` to true");
         }
-        if items(context.pointer("/capabilities/add")).any(|capability| capability == "CAP_SYS_ADMIN") {
+        if items(context.at("/capabilities/add")).any(|capability| capability == "CAP_SYS_ADMIN") {
             refuse("`capabilities.Add` CAP_SYS_ADMIN");
         }
     }

@@ -1,6 +1,6 @@
 //! The operating system that a pod is for, and the fields that belong to the other one.
 
-use api::status::Cause;
+use api::{pointer::Pointer as _, status::Cause};
 use serde_json::Value;
 
 use super::{Pod, rules::one_of};
@@ -39,7 +39,7 @@ pub(super) fn validate(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
         _ => {
             return one_of(
                 &format!("{path}.os"),
-                pod.spec.pointer("/os/name"),
+                pod.spec.at("/os/name"),
                 &["linux", "windows"],
                 causes,
             );
@@ -58,7 +58,7 @@ pub(super) fn validate(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
 /// Either all containers are processes of a Windows host, in its network, or none is.
 fn host_process(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     let flag =
-        |of: &Value| of.pointer("/securityContext/windowsOptions/hostProcess").and_then(Value::as_bool);
+        |of: &Value| of.at("/securityContext/windowsOptions/hostProcess").and_then(Value::as_bool);
     let (shared, mut all, mut any) = (flag(pod.spec), true, false);
     for (path, container) in pod.containers(path) {
         if let (Some(shared), Some(own)) = (shared, flag(container))
