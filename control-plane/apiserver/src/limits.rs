@@ -45,6 +45,9 @@ pub const GRPC_BATCH_PARALLEL: usize = 64;
 /// Messages waiting for a gRPC watch stream; behind it the watches wait, and the watch cache cuts the slow ones.
 pub const GRPC_WATCH_QUEUE: usize = 64;
 
+/// Bytes of objects in one message of a gRPC watch stream. Each stream keeps a buffer of the size of its largest message.
+pub const GRPC_WATCH_MESSAGE_BYTES: usize = 32 * 1024;
+
 /// Watches multiplexed on one gRPC stream: a plugin watches a few dozen kinds.
 pub const GRPC_WATCHES_MAX: usize = 512;
 

@@ -4,13 +4,14 @@
 //! fills, the tasks wait, and the watch cache cuts whoever falls behind its own bound. Dropping the stream ends
 //! all of its watches.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc};
 
 use api::Status;
+use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use proto::objects as wire;
 use registry::{Event, EventKind, WatchOptions, WatchStream};
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Streaming;
@@ -18,7 +19,27 @@ use tonic::Streaming;
 use super::{Call, convert, pod_addresses::View};
 use crate::{audit, limits, request::Attributes, rest::Review};
 
-type Answers = mpsc::Sender<Result<wire::WatchResponse, tonic::Status>>;
+type Answers = mpsc::Sender<Answer>;
+
+/// A message that waits for the client. Its objects are shared with the cache: their text is made when the client takes it.
+enum Answer {
+    Events { id: u64, events: Vec<Event>, view: View },
+    End { id: u64, status: Bytes },
+}
+
+impl Answer {
+    fn encode(self) -> wire::WatchResponse {
+        match self {
+            Self::Events { id, events, view } => {
+                let events = events.iter().map(|event| encode(event, view)).collect();
+                wire::WatchResponse { watch_id: id, events, ended: false, status: Bytes::new() }
+            }
+            Self::End { id, status } => {
+                wire::WatchResponse { watch_id: id, events: Vec::new(), ended: true, status }
+            }
+        }
+    }
+}
 
 /// Serves the requests of one client.
 pub fn multiplex(
@@ -40,7 +61,7 @@ pub fn multiplex(
 
 /// The answers, which end all watches when dropped.
 struct Held {
-    stream: ReceiverStream<Result<wire::WatchResponse, tonic::Status>>,
+    stream: ReceiverStream<Answer>,
     _guard: DropGuard,
 }
 
@@ -51,7 +72,7 @@ impl Stream for Held {
         mut self: std::pin::Pin<&mut Self>,
         context: &mut std::task::Context<'_>,
     ) -> std::task::Poll<Option<Self::Item>> {
-        self.stream.poll_next_unpin(context)
+        self.stream.poll_next_unpin(context).map(|answer| answer.map(|answer| Ok(answer.encode())))
     }
 }
 
@@ -61,6 +82,7 @@ async fn serve(
     answers: Answers,
     ended: CancellationToken,
 ) {
+    let (call, began) = (Arc::new(call), Instant::now());
     let mut open: HashMap<u64, CancellationToken> = HashMap::new();
     let (finished, mut done) = mpsc::channel::<u64>(limits::GRPC_WATCHES_MAX);
     loop {
@@ -84,8 +106,9 @@ async fn serve(
                 open.insert(id, stop.clone());
                 let (call, answers, finished) = (call.clone(), answers.clone(), finished.clone());
                 let tasks = call.gateway.tasks.clone();
+                let start = Box::new(start);
                 tasks.spawn(async move {
-                    one(call, id, start, answers, stop).await;
+                    one(&call, id, start, began, &answers, &stop).await;
                     let _ = finished.send(id).await;
                 });
             }
@@ -109,30 +132,38 @@ async fn serve(
 /// Ends a watch in the client's eyes. The client may be gone; then nobody is to be told.
 async fn send_end(answers: &Answers, id: u64, status: Option<&Status>) {
     let status = status.map(|s| convert::json(s).into()).unwrap_or_default();
-    let end = wire::WatchResponse { watch_id: id, events: Vec::new(), ended: true, status };
-    let _ = answers.send(Ok(end)).await;
+    let _ = answers.send(Answer::End { id, status }).await;
 }
 
-async fn one(call: Call, id: u64, start: wire::WatchStart, answers: Answers, stop: CancellationToken) {
+/// A large cluster has hundreds of thousands of these, so what only the beginning needs is boxed.
+async fn one(
+    call: &Call,
+    id: u64,
+    start: Box<wire::WatchStart>,
+    began: Instant,
+    answers: &Answers,
+    stop: &CancellationToken,
+) {
     // The record of the watch ends with this function.
-    let (events, view, review, _record) = match open(&call, start).await {
+    let (events, view, review, _record) = match Box::pin(open(call, *start, began)).await {
         Ok(opened) => opened,
-        Err(status) => return send_end(&answers, id, Some(&status)).await,
+        Err(status) => return send_end(answers, id, Some(&status)).await,
     };
     call.gateway.metrics.watches.inc();
     let end = tokio::select! {
         () = stop.cancelled() => None,
         () = review.refused() => Some(Status::failure(api::Reason::Forbidden, "the right to watch was taken away")),
-        failure = forward(id, events, view, &answers) => failure,
+        failure = forward(id, events, view, answers) => failure,
     };
     call.gateway.metrics.watches.dec();
-    send_end(&answers, id, end.as_ref()).await;
+    send_end(answers, id, end.as_ref()).await;
 }
 
 async fn open(
     call: &Call,
     start: wire::WatchStart,
-) -> Result<(WatchStream, View, Review, Option<audit::Open>), Status> {
+    stream_began: Instant,
+) -> Result<(WatchStream, View, Box<Review>, Option<Box<audit::Open>>), Status> {
     let asked = convert::scope(start.resource, start.namespace)?;
     let what = Attributes::of_many("watch", &asked, &start.field_selector, &start.label_selector);
     let options = WatchOptions {
@@ -143,11 +174,17 @@ async fn open(
         send_initial_events: start.send_initial_events,
         // A new leader learns by it that its informers are current.
         starts_with_bookmark: true,
+        bookmarks_since: Some(stream_began),
     };
     let (view, scope) = View::of(&what)?;
     let watch = call.gateway.registry.watch(&scope, &options);
     let (events, record) = call.begin_lasting(&what, watch).await?;
-    Ok((events, view, Review::new(call.gateway.authorizer.clone(), call.who.clone(), what), record))
+    Ok((
+        events,
+        view,
+        Box::new(Review::new(call.gateway.authorizer.clone(), call.who.clone(), what)),
+        record.map(Box::new),
+    ))
 }
 
 /// Forwards events, several in one message when they are ready together, until the watch ends by itself.
@@ -160,19 +197,19 @@ async fn forward(id: u64, events: WatchStream, view: View, answers: &Answers) ->
         for event in batch {
             match event {
                 Ok(event) => {
-                    let event = encode(&event, view);
-                    if size > 0 && size + event.object.len() > limits::GRPC_CHUNK_BYTES {
-                        send(answers, id, std::mem::take(&mut events)).await?;
+                    let bytes = event.object.as_ref().map_or(0, |object| object.json.len());
+                    if size > 0 && size + bytes > limits::GRPC_WATCH_MESSAGE_BYTES {
+                        send(answers, id, std::mem::take(&mut events), view).await?;
                         size = 0;
                     }
-                    size += event.object.len();
+                    size += bytes;
                     events.push(event);
                 }
                 Err(status) => failure = Some(status),
             }
         }
         if !events.is_empty() {
-            send(answers, id, events).await?;
+            send(answers, id, events, view).await?;
         }
         if failure.is_some() {
             return failure;
@@ -182,9 +219,8 @@ async fn forward(id: u64, events: WatchStream, view: View, answers: &Answers) ->
 }
 
 /// `None` when the client is gone.
-async fn send(answers: &Answers, id: u64, events: Vec<wire::WatchEvent>) -> Option<()> {
-    let message = wire::WatchResponse { watch_id: id, events, ended: false, status: bytes::Bytes::new() };
-    answers.send(Ok(message)).await.ok()
+async fn send(answers: &Answers, id: u64, events: Vec<Event>, view: View) -> Option<()> {
+    answers.send(Answer::Events { id, events, view }).await.ok()
 }
 
 fn encode(event: &Event, view: View) -> wire::WatchEvent {

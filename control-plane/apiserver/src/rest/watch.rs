@@ -120,7 +120,7 @@ impl Review {
     }
 
     /// Returns once the rules have changed and no longer allow it.
-    pub async fn refused(self) {
+    pub async fn refused(&self) {
         let mut changes = self.authorizer.changes();
         // The authorizer, which sends, lives as long as this does.
         while changes.changed().await.is_ok() {

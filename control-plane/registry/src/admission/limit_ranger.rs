@@ -4,8 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use api::{pointer::Pointer as _, 
+use api::{
     Status, meta,
+    pointer::Pointer as _,
     quantity::Quantity,
     quota::{Amounts, Basis, Half, pod_total},
 };

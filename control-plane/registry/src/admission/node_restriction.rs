@@ -4,11 +4,12 @@
 //! as it would be stored, whatever verb it came by. The rules are those of k8s.io/kubernetes plugin/pkg/admission/noderestriction
 //! (v1.36). Unlike there, a mirror pod may do without an owner, and a node chooses neither its pod CIDR nor its finalizers.
 
-use api::{pointer::Pointer as _, 
+use api::{
     Status,
     certificates::SigningRequest,
     identity::{self, CERTIFIED_ADDRESSES, JOIN_KEY, LEAVING, RESERVED},
     meta,
+    pointer::Pointer as _,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use expressions::{Authorizer, Check};
@@ -202,8 +203,7 @@ fn own_node(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<St
         return Some(format!("node {node:?} is not allowed to modify node {name:?}"));
     }
     let new = new?;
-    let changed =
-        |pointer: &str| !same(request.old.and_then(|old| old.at(pointer)), new.at(pointer));
+    let changed = |pointer: &str| !same(request.old.and_then(|old| old.at(pointer)), new.at(pointer));
     if !new.at("/spec/configSource").is_none_or(Value::is_null) && changed("/spec/configSource") {
         return Some(format!(
             "node {node:?} is not allowed to update configSource to a new non-nil configSource"
@@ -239,8 +239,7 @@ fn own_node(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<St
 fn adds_taints_at_registration(old: &Value, new: &Value) -> bool {
     meta::annotation(old, RESERVED).is_some()
         && meta::annotation(new, RESERVED).is_none()
-        && items(old.at("/spec/taints"))
-            .all(|taint| items(new.at("/spec/taints")).any(|kept| kept == taint))
+        && items(old.at("/spec/taints")).all(|taint| items(new.at("/spec/taints")).any(|kept| kept == taint))
 }
 
 /// What the control plane has recorded about a node's identity, and the node has changed.

@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use api::{pointer::Pointer as _, Status, traffic_claims::EXTERNAL_PORTS_MAX};
+use api::{Status, pointer::Pointer as _, traffic_claims::EXTERNAL_PORTS_MAX};
 use serde_json::Value;
 
 use super::{Operation, Request};

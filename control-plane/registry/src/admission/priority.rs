@@ -1,6 +1,6 @@
 //! Priority: the class of a pod becomes a number, and one class at most is everybody's default.
 
-use api::{pointer::Pointer as _, Status, meta};
+use api::{Status, meta, pointer::Pointer as _};
 use serde_json::Value;
 
 use super::{Operation, Request};
@@ -67,9 +67,7 @@ fn resolve(class: Option<&Value>, pod: &mut Value) -> Result<(), String> {
     let policy = class.map_or("", |class| text(class, "/preemptionPolicy"));
     let policy = if policy.is_empty() { PREEMPTS } else { policy };
     let from = "from the given PriorityClass name";
-    if let Some(given) =
-        pod.at("/spec/priority").and_then(Value::as_i64).filter(|given| *given != priority)
-    {
+    if let Some(given) = pod.at("/spec/priority").and_then(Value::as_i64).filter(|given| *given != priority) {
         return Err(format!(
             "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller computed {priority} {from}"
         ));

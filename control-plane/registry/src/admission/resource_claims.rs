@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{pointer::Pointer as _, Status, status::Cause};
+use api::{Status, pointer::Pointer as _, status::Cause};
 use expressions::{Authorizer, Check};
 use serde_json::Value;
 
@@ -49,15 +49,14 @@ pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Stat
 
 /// The path of the first request for admin access.
 fn admin_request(spec: &Value) -> Option<String> {
-    let at =
-        items(spec.at("/devices/requests")).position(|one| one["exactly"]["adminAccess"] == true)?;
+    let at = items(spec.at("/devices/requests")).position(|one| one["exactly"]["adminAccess"] == true)?;
     Some(format!("spec.devices.requests[{at}].adminAccess"))
 }
 
 /// The path of the first device that is allocated with admin access.
 fn admin_result(claim: &Value) -> Option<String> {
-    let at = items(claim.at("/status/allocation/devices/results"))
-        .position(|one| one["adminAccess"] == true)?;
+    let at =
+        items(claim.at("/status/allocation/devices/results")).position(|one| one["adminAccess"] == true)?;
     Some(format!("status.allocation.devices.results[{at}].adminAccess"))
 }
 
@@ -104,8 +103,7 @@ fn status_rights(request: &Request<'_>, old: &Value, new: &Value) -> Vec<Cause> 
 
 /// The node of a claim whose devices only one node reaches.
 fn allocated_node(claim: &Value) -> Option<&str> {
-    let [term] = claim.at("/status/allocation/nodeSelector/nodeSelectorTerms")?.as_array()?.as_slice()
-    else {
+    let [term] = claim.at("/status/allocation/nodeSelector/nodeSelectorTerms")?.as_array()?.as_slice() else {
         return None;
     };
     let field = items(term.get("matchFields"))

@@ -1,6 +1,6 @@
 //! RuntimeClass: what a way of running costs, and which nodes have it.
 
-use api::{pointer::Pointer as _, Status, quota::Amounts};
+use api::{Status, pointer::Pointer as _, quota::Amounts};
 use serde_json::Value;
 
 use super::{Operation, Request};

@@ -1,6 +1,6 @@
 //! ServiceAccount: every pod runs as an account and is given its token.
 
-use api::{pointer::Pointer as _, Status};
+use api::{Status, pointer::Pointer as _};
 use serde_json::{Value, json};
 
 use super::Request;

@@ -43,7 +43,9 @@ impl<'de> Visitor<'de> for Level<'_> {
         let mut fields = Map::new();
         while let Some(key) = map.next_key::<String>()? {
             let value = match (self.is_metadata, key.as_str()) {
-                (false, "metadata") => map.next_value_seed(Level { is_metadata: true, found: &mut *self.found })?,
+                (false, "metadata") => {
+                    map.next_value_seed(Level { is_metadata: true, found: &mut *self.found })?
+                }
                 (true, "managedFields") => {
                     *self.found = map.next_value()?;
                     continue;

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use api::{pointer::Pointer as _, GroupVersionKind, quantity::Quantity, status::Cause};
+use api::{GroupVersionKind, pointer::Pointer as _, quantity::Quantity, status::Cause};
 use serde_json::Value;
 
 use super::NameRule;

@@ -262,9 +262,8 @@ impl Workload {
 /// The template of a StatefulSet with volumes for its claims, and without what the controller sets.
 fn completed(object: &Value) -> Value {
     let mut template = object.at("/spec/template").cloned().unwrap_or_default();
-    let claims: std::collections::BTreeSet<&str> = items(object.at("/spec/volumeClaimTemplates"))
-        .map(|claim| text(claim, "/metadata/name"))
-        .collect();
+    let claims: std::collections::BTreeSet<&str> =
+        items(object.at("/spec/volumeClaimTemplates")).map(|claim| text(claim, "/metadata/name")).collect();
     if !template.get("spec").is_some_and(Value::is_object) {
         return template;
     }
@@ -317,8 +316,7 @@ fn stateful_set_defaults(object: &mut Value) {
     set_default(object, &["spec", "podManagementPolicy"], "OrderedReady");
     // Who names the type gets no parameters that were not asked for.
     let kind = text(object, "/spec/updateStrategy/type");
-    if kind.is_empty()
-        || kind == "RollingUpdate" && object.at("/spec/updateStrategy/rollingUpdate").is_some()
+    if kind.is_empty() || kind == "RollingUpdate" && object.at("/spec/updateStrategy/rollingUpdate").is_some()
     {
         set_default(object, &["spec", "updateStrategy", "type"], "RollingUpdate");
         set_default(object, &["spec", "updateStrategy", "rollingUpdate", "partition"], 0);

@@ -3,7 +3,7 @@
 //! Invariant N2: a pod runs on one node at most. Its UID is made by the server and never used again, it is bound once,
 //! and no update changes its node. Whoever is to run elsewhere is another pod.
 
-use api::{pointer::Pointer as _, Status, meta, objects::Target, status::Cause};
+use api::{Status, meta, objects::Target, pointer::Pointer as _, status::Cause};
 use serde_json::{Value, json};
 
 use super::{

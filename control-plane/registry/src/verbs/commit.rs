@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{pointer::Pointer as _, Status, apply, meta, objects::Target, quota::Charge, status::Cause};
+use api::{Status, apply, meta, objects::Target, pointer::Pointer as _, quota::Charge, status::Cause};
 use bytes::Bytes;
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! Create: POST of an object, and the creating half of PUT and apply.
 
-use api::{pointer::Pointer as _, Reason, Status, meta, objects::Target};
+use api::{Reason, Status, meta, objects::Target, pointer::Pointer as _};
 use serde_json::Value;
 
 use super::{

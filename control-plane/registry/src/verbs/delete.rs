@@ -1,6 +1,6 @@
 //! Delete: preconditions, propagation, grace, finalizers, and then the object.
 
-use api::{pointer::Pointer as _, Status, meta, objects::Target, status::Cause};
+use api::{Status, meta, objects::Target, pointer::Pointer as _, status::Cause};
 use async_trait::async_trait;
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! What part of an object a request reads and writes: all of it, or what a subresource stands for.
 
-use api::{pointer::Pointer as _, GroupVersionKind, Status, status::Cause};
+use api::{GroupVersionKind, Status, pointer::Pointer as _, status::Cause};
 use serde_json::Value;
 
 use super::scale;
@@ -14,7 +14,8 @@ use crate::{
 /// Metadata by which a body says which object it means.
 const CLAIMS: [&str; 2] = ["uid", "resourceVersion"];
 /// Metadata that a writer of the status may change.
-const WRITTEN_WITH_STATUS: [&str; 5] = ["labels", "annotations", "finalizers", "ownerReferences", "managedFields"];
+const WRITTEN_WITH_STATUS: [&str; 5] =
+    ["labels", "annotations", "finalizers", "ownerReferences", "managedFields"];
 
 /// A part of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,8 +156,7 @@ fn with_ephemeral(row: &Resource, old: &Value, body: &Value) -> Result<Value, St
 fn resized(old: &Value, body: &Value) -> Value {
     let mut new = with_claims(old, body, &[&["spec", "resources"]]);
     for list in ["/spec/containers", "/spec/initContainers"] {
-        let names =
-            |pod: &Value| items(pod.at(list)).map(|c| c.get("name").cloned()).collect::<Vec<_>>();
+        let names = |pod: &Value| items(pod.at(list)).map(|c| c.get("name").cloned()).collect::<Vec<_>>();
         if names(old) != names(body) {
             // Validation refuses it.
             copy(body, &mut new, &["spec", list.trim_start_matches("/spec/")]);

@@ -1,14 +1,18 @@
 //! Writers that must still lead (invariant C4).
 
-use api::{pointer::Pointer as _, 
+use api::{
     Status,
     known_bugs::{self, Bug},
     objects::Fence,
+    pointer::Pointer as _,
 };
 use store_client::{Compare, Revision};
 
 use super::Core;
-use crate::{storage::{Side, split}, strategy::rules::text};
+use crate::{
+    storage::{Side, split},
+    strategy::rules::text,
+};
 
 /// What must hold in the transaction of a fenced write: the lease is as it was when the fence was checked. A
 /// renewal in between makes the write try again; a new leader makes it fail.
@@ -26,8 +30,7 @@ pub(super) async fn side(core: &Core, fence: Option<&Fence>, fresh: bool) -> Res
     };
     let found = found.ok_or_else(lost)?;
     let (lease, _) = split(&found.json.bytes())?;
-    let transitions =
-        lease.at("/spec/leaseTransitions").and_then(serde_json::Value::as_i64).unwrap_or(0);
+    let transitions = lease.at("/spec/leaseTransitions").and_then(serde_json::Value::as_i64).unwrap_or(0);
     if text(&lease, "/spec/holderIdentity") != fence.holder || transitions != fence.transitions {
         return Err(lost());
     }

@@ -1,9 +1,10 @@
 //! Metadata that the server owns.
 
-use api::{pointer::Pointer as _, 
+use api::{
     Status,
     meta::{finalizers, generation, name, namespace, resource_version, uid},
     objects::Target,
+    pointer::Pointer as _,
     status::Cause,
 };
 use serde_json::Value;

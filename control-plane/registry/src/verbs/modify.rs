@@ -3,7 +3,7 @@
 //! Each attempt goes the way of every write: change, mutating admission, what the kind computes, validation, ownership of fields, validating
 //! admission, and the transaction.
 
-use api::{pointer::Pointer as _, Status, meta, objects::Target};
+use api::{Status, meta, objects::Target, pointer::Pointer as _};
 use async_trait::async_trait;
 use serde_json::Value;
 
@@ -99,8 +99,10 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
     async fn attempt(&mut self, current: &Encoded, fresh: bool) -> Result<Attempt<Written>, Status> {
         let Modify { core, caller, row, target, options, facet } = self.of;
         let (now, said) = (clock::now(), &self.said);
-        let write = Write { core, caller, row, target, options, facet, now: &now, applied: false, warnings: said };
-        let (mut old, mut apart) = if !self.reads_managed_fields && write.can_split(Operation::Update).await? {
+        let write =
+            Write { core, caller, row, target, options, facet, now: &now, applied: false, warnings: said };
+        let (mut old, mut apart) = if !self.reads_managed_fields && write.can_split(Operation::Update).await?
+        {
             split(&current.json.bytes()).map(|(tree, text)| (tree, Some(text)))?
         } else {
             (core.worked_on(row, current).await?, None)
@@ -134,9 +136,10 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
             // The last finalizer went: so does the object, and the writer sees its last state.
             let last = write.judge(Some(&old), mutated).await?;
             match write.remove(&old, current.revision, fresh).await? {
-                Outcome::Done { revision, .. } => {
-                    Outcome::Done { revision, stored: codec::encode_with(last.object(), last.managed_fields())? }
-                }
+                Outcome::Done { revision, .. } => Outcome::Done {
+                    revision,
+                    stored: codec::encode_with(last.object(), last.managed_fields())?,
+                },
                 other => other,
             }
         } else {

@@ -93,8 +93,10 @@ impl Watcher {
             .map(|(_, object)| Arc::clone(object))
             .collect();
         let bookmarks = options.bookmarks.then(|| {
-            let mut interval = tokio::time::interval_at(Instant::now() + period, period);
-            interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let since = options.bookmarks_since.unwrap_or_else(Instant::now);
+            let periods = u32::try_from(since.elapsed().as_millis() / period.as_millis() + 1).unwrap_or(1);
+            let mut interval = tokio::time::interval_at(since + period * periods, period);
+            interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
             interval
         });
         let tells_end = options.send_initial_events && options.bookmarks;

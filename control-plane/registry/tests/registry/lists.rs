@@ -143,7 +143,9 @@ async fn lists_by_node_and_by_name_follow_bindings_and_deletions_in_a_large_cach
         world.create_at(&crate::support::at("pods", name).subresource("binding"), binding).await.unwrap();
     }
     world.delete("pods", "p270", json!({"gracePeriodSeconds": 0})).await.unwrap();
-    let list = |fields: &str| world.list("pods", ListOptions { field_selector: fields.into(), ..Default::default() });
+    let list = |fields: &str| {
+        world.list("pods", ListOptions { field_selector: fields.into(), ..Default::default() })
+    };
     assert_eq!(names(&list("spec.nodeName=n1").await.unwrap()), ["p001", "p271"]);
     assert_eq!(list("spec.nodeName=").await.unwrap().items.len(), count - 4);
     assert_eq!(names(&list("metadata.name=p002").await.unwrap()), ["p002"]);

@@ -311,7 +311,8 @@ async fn managed_fields_are_kept_replaced_and_reset_by_updates() {
     object["data"]["more"] = json!("x");
     let object = world.update("configmaps", object).await.unwrap();
     assert_eq!(managers(&object), ["earlier", "test"]);
-    let patch = |patch: Value| async { world.patch(&at("configmaps", "a"), PatchBody::Merge(patch)).await.unwrap() };
+    let patch =
+        |patch: Value| async { world.patch(&at("configmaps", "a"), PatchBody::Merge(patch)).await.unwrap() };
     assert_eq!(managers(&patch(json!({"data": {"third": "x"}})).await), ["earlier", "test"]);
     let reset = patch(json!({"metadata": {"managedFields": [{}]}})).await;
     assert!(reset["metadata"]["managedFields"].is_null());

@@ -200,7 +200,8 @@ async fn a_policy_annotates_the_audit_record() {
 #[tokio::test]
 async fn a_policy_sees_managed_fields() {
     let world = world().await;
-    let rule = "has(object.metadata.managedFields) && (oldObject == null || has(oldObject.metadata.managedFields))";
+    let rule =
+        "has(object.metadata.managedFields) && (oldObject == null || has(oldObject.metadata.managedFields))";
     let spec = json!({"validations": [{"expression": rule}]});
     bind(&world, "validating", "whole", spec, json!({"validationActions": ["Deny"]})).await;
     let mut object = world.create("configmaps", config_map("a", json!({}))).await.unwrap();

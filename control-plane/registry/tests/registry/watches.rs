@@ -158,3 +158,14 @@ async fn a_watcher_that_does_not_keep_up_is_cut_off() {
     assert!(count >= registry::limits::WATCHER_QUEUE_MAX);
     assert!(watch.next().await.is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn watches_of_one_connection_get_their_bookmarks_together() {
+    let (world, period) = (world().await, registry::limits::BOOKMARK_PERIOD);
+    let since = tokio::time::Instant::now();
+    tokio::time::sleep(period + period / 2).await;
+    let options = WatchOptions { bookmarks: true, bookmarks_since: Some(since), ..Default::default() };
+    let mut watch = world.watch("configmaps", options).await.unwrap();
+    assert_eq!(next(&mut watch).await.0, EventKind::Bookmark);
+    assert_eq!(since.elapsed().as_secs(), 2 * period.as_secs());
+}

@@ -170,9 +170,8 @@ pub(super) fn hosts_of_probes(pod: Pod<'_>, _: u64) -> Option<Finding> {
 }
 
 pub(super) fn privileged(pod: Pod<'_>, _: u64) -> Option<Finding> {
-    let containers = pod.containers_that(|container| {
-        container.at("/securityContext/privileged") == Some(&Value::Bool(true))
-    });
+    let containers = pod
+        .containers_that(|container| container.at("/securityContext/privileged") == Some(&Value::Bool(true)));
     (!containers.is_empty()).then(|| {
         let who = named("container", &containers);
         Finding::new("privileged", format!("{who} must not set securityContext.privileged=true"))

@@ -15,7 +15,7 @@ mod namespace;
 mod pod;
 mod restricted;
 
-use api::{pointer::Pointer as _, Status};
+use api::{Status, pointer::Pointer as _};
 pub use configuration::{PodSecurityConfiguration, PodSecurityDefaults, PodSecurityExemptions};
 use controls::Verdict;
 use level::Policy;

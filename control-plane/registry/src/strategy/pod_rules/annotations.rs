@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{pointer::Pointer as _, meta::annotation, status::Cause};
+use api::{meta::annotation, pointer::Pointer as _, status::Cause};
 use serde_json::{Value, json};
 
 use super::{
@@ -102,8 +102,7 @@ pub(in crate::strategy) fn agree_with_fields(path: &str, pod: &Value, causes: &m
         }
         let given = container.at("/securityContext/seccompProfile");
         compare(&path, "seccompProfile", given, &format!("{SECCOMP}{name}"));
-        let given =
-            [container, spec].into_iter().find_map(|of| of.at("/securityContext/appArmorProfile"));
+        let given = [container, spec].into_iter().find_map(|of| of.at("/securityContext/appArmorProfile"));
         compare(&path, "appArmorProfile", given, &format!("{APP_ARMOR}{name}"));
     }
 }

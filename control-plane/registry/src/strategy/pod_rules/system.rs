@@ -37,12 +37,7 @@ pub(super) fn validate(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
         "linux" => (&[], &["windowsOptions"], "windows options cannot be set for a linux pod"),
         "windows" => (&LINUX_SPEC, &LINUX_CONTEXT, "cannot be set for a windows pod"),
         _ => {
-            return one_of(
-                &format!("{path}.os"),
-                pod.spec.at("/os/name"),
-                &["linux", "windows"],
-                causes,
-            );
+            return one_of(&format!("{path}.os"), pod.spec.at("/os/name"), &["linux", "windows"], causes);
         }
     };
     let mut forbid = |path: &str, of: &Value, fields: &[&str]| {
@@ -57,8 +52,7 @@ pub(super) fn validate(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
 
 /// Either all containers are processes of a Windows host, in its network, or none is.
 fn host_process(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
-    let flag =
-        |of: &Value| of.at("/securityContext/windowsOptions/hostProcess").and_then(Value::as_bool);
+    let flag = |of: &Value| of.at("/securityContext/windowsOptions/hostProcess").and_then(Value::as_bool);
     let (shared, mut all, mut any) = (flag(pod.spec), true, false);
     for (path, container) in pod.containers(path) {
         if let (Some(shared), Some(own)) = (shared, flag(container))
