@@ -7,6 +7,7 @@ use api::{
     objects::{Fence, Objects},
 };
 use async_trait::async_trait;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::{Client, Informers, election};
@@ -36,14 +37,16 @@ pub struct Context {
     pub identity: String,
     /// What the process offers to the plugin's election.
     pub election: election::Resources,
+    /// Wakes its waiters when a leader can write again after a time in which it could not.
+    pub recovered: Arc<Notify>,
 }
 
 impl Context {
     /// With informers of its own and no leadership.
     pub fn new(objects: Arc<dyn Objects>, identity: &str, shutdown: CancellationToken) -> Self {
         let informers = Informers::new(objects.clone(), shutdown.clone());
-        let election = election::Resources::default();
-        Self { objects, informers, shutdown, fence: None, identity: identity.to_owned(), election }
+        let (election, recovered) = (election::Resources::default(), Arc::default());
+        Self { objects, informers, shutdown, fence: None, identity: identity.to_owned(), election, recovered }
     }
 
     /// The same for one term of leadership, which was won at `revision`.

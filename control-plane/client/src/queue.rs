@@ -132,6 +132,14 @@ impl<K: Key> Queue<K> {
         self.add_after(key, delay);
     }
 
+    /// Hands out at once every key that waits after a failure, because the cause may be gone.
+    pub fn retry_now(&self) {
+        let state = &mut *self.shared.state.lock();
+        let failed: Vec<K> = state.failures.keys().cloned().collect();
+        failed.into_iter().for_each(|key| state.add(key));
+        self.shared.changed.notify_one();
+    }
+
     /// Ends the key's back-off.
     pub fn forget(&self, key: &K) {
         self.shared.state.lock().failures.remove(key);
@@ -362,5 +370,15 @@ mod tests {
         }
         assert_eq!(order[..6], [1_000, 7, 1_001, 199, 1_002, 198]);
         assert_eq!(order.len(), 203, "each key is handed out once");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_back_off_can_be_cut_short() {
+        let (queue, began) = (Queue::new(Backoff { first: Duration::from_secs(60), max: Duration::MAX }), Instant::now());
+        queue.retry(1);
+        queue.add_after(2, Duration::from_secs(30));
+        queue.retry_now();
+        assert_eq!((queue.next().await, began.elapsed().as_secs()), (Some(1), 0));
+        assert_eq!((queue.next().await, began.elapsed().as_secs()), (Some(2), 30));
     }
 }

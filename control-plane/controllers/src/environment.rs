@@ -11,6 +11,7 @@ use client::{
 use futures::FutureExt as _;
 use jiff::Timestamp;
 use serde_json::Value;
+use tokio::sync::Notify;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::Options;
@@ -23,6 +24,8 @@ pub(crate) struct Environment {
     pub(crate) options: Arc<Options>,
     pub(crate) shutdown: CancellationToken,
     pub(crate) tasks: TaskTracker,
+    /// See [`client::Context::recovered`].
+    pub(crate) recovered: Arc<Notify>,
 }
 
 impl Environment {
@@ -35,6 +38,14 @@ impl Environment {
 
     /// Starts a controller once every informer asked for before this call is there.
     pub(crate) fn drive<R: Reconcile>(&self, name: &'static str, controller: R, queue: Queue<R::Key>) {
+        // An outage lets back-offs grow to a minute, which must not outlast it.
+        let (recovered, failed) = (self.recovered.clone(), queue.clone());
+        self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(async move {
+            loop {
+                recovered.notified().await;
+                failed.retry_now();
+            }
+        }).map(|_: Option<()>| ()));
         let (synced, shutdown, workers) =
             (self.informers.wait_synced(), self.shutdown.clone(), self.options.workers);
         self.tasks.spawn(async move {

@@ -56,6 +56,7 @@ pub(crate) async fn lead(options: Arc<Options>, context: Context) {
         options,
         shutdown: context.shutdown.clone(),
         tasks: tasks.clone(),
+        recovered: context.recovered.clone(),
     };
     start(&env);
     context.shutdown.cancelled().await;

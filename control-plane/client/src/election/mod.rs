@@ -29,7 +29,7 @@ use k8s_openapi::{
     api::coordination::v1::{Lease, LeaseSpec},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use tokio::{runtime::Handle, task::JoinSet, time::Instant};
+use tokio::{runtime::Handle, sync::Notify, task::JoinSet, time::Instant};
 use tracing::{debug, info, warn};
 
 pub use self::liveness::{Connect, Liveness};
@@ -135,7 +135,7 @@ impl Elector {
             let context = self.context.for_term(fence.clone(), refs::revision(&lease.metadata), term.clone());
             let mut renewals = JoinSet::new();
             let runtime = self.context.election.runtime.clone().unwrap_or_else(Handle::current);
-            renewals.spawn_on(self.lock.clone().hold(lease, fence.clone()).boxed(), &runtime);
+            renewals.spawn_on(self.lock.clone().hold(lease, fence.clone(), context.recovered.clone()).boxed(), &runtime);
             let mut work = Box::pin(lead(context));
             let ended = tokio::select! {
                 biased;
@@ -278,16 +278,21 @@ impl Lock {
     }
 
     /// Renews until the Lease is known to be no longer ours.
-    async fn hold(self, mut lease: Lease, fence: Fence) {
-        let (mut renewed, mut pause) = (Instant::now(), self.options.retry);
+    async fn hold(self, mut lease: Lease, fence: Fence, recovered: Arc<Notify>) {
+        let (mut renewed, mut has_failed) = (Instant::now(), false);
         loop {
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(if has_failed { self.options.retry / 2 } else { self.options.retry }).await;
             if known_bugs::is_on(Bug::K1) && renewed.elapsed() > self.options.retry + Duration::from_secs(1) {
                 return;
             }
-            pause = self.options.retry / 2;
+            let had_failed = std::mem::replace(&mut has_failed, true);
             match tokio::time::timeout(self.call_timeout(), self.renew(&lease, &fence)).await {
-                Ok(Ok(Some(newer))) => (lease, renewed, pause) = (newer, Instant::now(), self.options.retry),
+                Ok(Ok(Some(newer))) => {
+                    (lease, renewed, has_failed) = (newer, Instant::now(), false);
+                    if had_failed {
+                        recovered.notify_waiters();
+                    }
+                }
                 Ok(Ok(None)) => return,
                 Ok(Err(error)) => debug!(lease = fence.name, error = chain(&error), "cannot renew"),
                 Err(_) => debug!(lease = fence.name, "a renewal took too long"),

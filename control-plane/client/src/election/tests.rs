@@ -109,10 +109,12 @@ async fn a_graceful_end_hands_over_and_fences_the_former_leader() {
 #[tokio::test(start_paused = true)]
 async fn a_lone_leader_keeps_its_term_however_long_it_cannot_renew() {
     let mut rig = Rig::new();
-    rig.candidate(1);
+    let (context, _) = rig.candidate(1);
     let term = rig.term_within(MINUTE).await.unwrap();
     rig.objects.fail_writes(200, api::Status::unavailable("no"));
-    assert!(rig.term_within(10 * MINUTE).await.is_none());
+    assert!(timeout(3 * MINUTE, context.recovered.notified()).await.is_err());
+    timeout(MINUTE, context.recovered.notified()).await.unwrap();
+    assert!(rig.term_within(MINUTE).await.is_none());
     rig.client.clone().fenced(Some(term.fence)).create(&named("one")).await.unwrap();
 }
 

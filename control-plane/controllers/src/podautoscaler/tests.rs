@@ -49,6 +49,7 @@ impl Cluster {
             options: Arc::new(Options::default()),
             shutdown,
             tasks: Default::default(),
+            recovered: Arc::default(),
         });
         cluster
     }
