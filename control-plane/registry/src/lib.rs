@@ -33,7 +33,7 @@
 //! - C4: a fenced write carries the revision of the lease that was checked.
 //! - C5: lists that multiply have limits, and heavy requests leave the threads that serve, see [`offload`].
 //! - S3: a cache applies changes and registers watchers under one lock; a watcher that falls behind its bound
-//!   is cut off and told so.
+//!   is cut off, and resumes.
 //! - S4: a read without a resource version is not older than any write acknowledged before it.
 //! - S8: the bounds are in [`limits`].
 //!

@@ -161,12 +161,8 @@ impl Watcher {
                         return Some(event);
                     }
                 }
-                None => {
-                    return Some(Err(Status::expired(format!(
-                        "too old resource version: {} (cut off)",
-                        self.delivered
-                    ))));
-                }
+                // It was cut off. Its client resumes, and is told then if the history is gone too: a 410 now would make it list everything.
+                None => return None,
             }
         }
     }

@@ -136,7 +136,7 @@ async fn a_watch_by_node_hears_of_pods_that_come_to_the_node_and_only_of_those()
 }
 
 #[tokio::test]
-async fn a_watcher_that_does_not_keep_up_is_cut_off() {
+async fn a_watcher_that_does_not_keep_up_is_cut_off_and_resumes() {
     let world = world().await;
     let mut watch = world.watch("configmaps", WatchOptions::default()).await.unwrap();
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
@@ -146,17 +146,13 @@ async fn a_watcher_that_does_not_keep_up_is_cut_off() {
     }
     // The cache has seen everything; the reader has read nothing.
     world.get("configmaps", "a").await.unwrap();
-    let mut count = 0;
-    let end = loop {
-        match tokio::time::timeout(Duration::from_secs(30), watch.next()).await.expect("an end in time") {
-            Some(Ok(_)) => count += 1,
-            Some(Err(status)) => break status,
-            None => panic!("the stream must say why it ends"),
-        }
-    };
-    assert_eq!(end.reason, Some(Reason::Expired));
-    assert!(count >= registry::limits::WATCHER_QUEUE_MAX);
-    assert!(watch.next().await.is_none());
+    let (mut count, mut last) = (0, 0);
+    while let Some(event) = tokio::time::timeout(Duration::from_secs(30), watch.next()).await.expect("an end in time") {
+        (count, last) = (count + 1, event.unwrap().revision);
+    }
+    assert_eq!(count, registry::limits::WATCHER_QUEUE_MAX);
+    let options = WatchOptions { resource_version: last.to_string(), ..WatchOptions::default() };
+    assert_eq!(next(&mut world.watch("configmaps", options).await.unwrap()).await.2, last + 1);
 }
 
 #[tokio::test(start_paused = true)]
