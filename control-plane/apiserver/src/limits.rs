@@ -63,8 +63,9 @@ pub const HEADER_TIMEOUT: Duration = Duration::from_secs(32);
 /// Time for a TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Connections to the shared port that may wait to be accepted by one server.
-pub const SHARED_PORT_BACKLOG: u32 = 1024;
+/// Connections that may wait to be accepted: every node of the largest cluster, after a pause or a failover. Beyond it the kernel drops
+/// them, and their clients time out and come again. The kernel lowers it to `net.core.somaxconn`.
+pub const LISTEN_BACKLOG: u32 = 8_192;
 
 /// How often a server on the shared port checks that it is ready. Each check is one round between the members of the store.
 pub const SHARED_PORT_CHECK: Duration = Duration::from_millis(500);

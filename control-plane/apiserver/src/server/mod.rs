@@ -114,7 +114,7 @@ impl Server {
         let mut server = Self::without_listener(options, registry)?;
         let options = server.handle.options.clone();
         let listen = |source| Error::Listen { address: options.bind, source };
-        let listener = TcpListener::bind(options.bind).await.map_err(listen)?;
+        let listener = shared_port::listen(options.bind, false).map_err(listen)?;
         server.address = listener.local_addr().map_err(listen)?;
         server.listener = Some(listener);
         let share = |address| SharedPort::bind(address).map_err(|source| Error::Listen { address, source });

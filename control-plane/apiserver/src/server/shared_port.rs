@@ -31,7 +31,7 @@ impl SharedPort {
             gateway.shared_port.iter().for_each(|open: &AtomicBool| open.store(is_open, Ordering::Relaxed))
         };
         while shutdown.run_until_cancelled(until_ready(gateway)).await.is_some() {
-            match socket(address).and_then(|socket| socket.listen(limits::SHARED_PORT_BACKLOG)) {
+            match listen(address, true) {
                 Ok(listener) => {
                     tracing::info!(%address, "the API server listens on the shared port");
                     say(true);
@@ -52,12 +52,13 @@ impl SharedPort {
     }
 }
 
-fn socket(address: SocketAddr) -> io::Result<TcpSocket> {
+/// Listens with a backlog for a large cluster.
+pub(super) fn listen(address: SocketAddr, is_shared: bool) -> io::Result<tokio::net::TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
-    socket.set_reuseport(true)?;
+    socket.set_reuseport(is_shared)?;
     socket.bind(address)?;
-    Ok(socket)
+    socket.listen(limits::LISTEN_BACKLOG)
 }
 
 async fn until_ready(gateway: &Gateway) {
