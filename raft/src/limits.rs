@@ -207,3 +207,7 @@ pub const SPANS_REMEMBERED: usize = 256;
 
 /// Other members with metrics. Callers that are no members, or not yet known as such, may be among them.
 pub(crate) const PEERS_COUNTED_MAX: usize = 64;
+
+/// How long the disk of the only voter may finish nothing before that member refuses requests. Until then a
+/// stall costs latency. As long as a proposal waits by default.
+pub(crate) const LONE_DISK_STALL_MAX: Duration = Duration::from_secs(10);

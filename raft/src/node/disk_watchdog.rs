@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::adapter::group::Group;
+use crate::limits;
 use crate::log::{Backlog, Log};
 
 /// Decides from the progress of the log's writer whether the disk hangs.
@@ -21,15 +22,16 @@ struct Watchdog {
 }
 
 impl Watchdog {
-    /// Whether the disk hangs.
-    fn observe(&mut self, now: Instant, backlog: Backlog) -> bool {
+    /// Whether the disk hangs. The only voter waits longer, because nobody serves if it steps aside.
+    fn observe(&mut self, now: Instant, backlog: Backlog, is_alone: bool) -> bool {
         if backlog.queued == backlog.finished {
             self.stalled_since = None;
         } else if self.stalled_since.is_none() || backlog.finished != self.finished {
             self.stalled_since = Some(now);
         }
         self.finished = backlog.finished;
-        self.stalled_since.is_some_and(|since| now.duration_since(since) >= self.stall_max)
+        let stall_max = if is_alone { self.stall_max.max(limits::LONE_DISK_STALL_MAX) } else { self.stall_max };
+        self.stalled_since.is_some_and(|since| now.duration_since(since) >= stall_max)
     }
 }
 
@@ -42,8 +44,9 @@ pub(super) async fn watch(group: Arc<Group>, log: Log, stall_max: Duration, inte
     loop {
         let now = ticks.tick().await;
         // The only voter has nobody to hand over to. While it waits for space it can still answer reads.
-        let waits_alone = *log.full().borrow() && group.reads.index_as_only_voter().is_some();
-        let hangs = watchdog.observe(now, log.backlog()) && !waits_alone;
+        let is_alone = group.reads.index_as_only_voter().is_some();
+        let waits_alone = *log.full().borrow() && is_alone;
+        let hangs = watchdog.observe(now, log.backlog(), is_alone) && !waits_alone;
         let before = std::mem::replace(&mut hanging, hangs);
         match (before, hanging) {
             (false, true) => {
@@ -73,7 +76,7 @@ mod tests {
         let mut watchdog =
             Watchdog { stall_max: Duration::from_millis(1000), finished: 0, stalled_since: None };
         let mut observe = |at_ms, queued, finished| {
-            watchdog.observe(start + Duration::from_millis(at_ms), Backlog { queued, finished })
+            watchdog.observe(start + Duration::from_millis(at_ms), Backlog { queued, finished }, false)
         };
         assert!(!observe(0, 0, 0));
         assert!(!observe(5000, 1, 0), "it has just been asked");
@@ -85,5 +88,13 @@ mod tests {
         assert!(!observe(60_100, 10, 2), "it works again");
         assert!(!observe(60_200, 10, 10));
         assert!(!observe(90_000, 10, 10), "nothing is owed");
+    }
+
+    #[test]
+    fn the_only_voter_serves_through_a_stall_of_some_seconds() {
+        let start = Instant::now();
+        let mut watchdog = Watchdog { stall_max: Duration::from_secs(1), finished: 0, stalled_since: None };
+        let mut observe = |at_s| watchdog.observe(start + Duration::from_secs(at_s), Backlog { queued: 1, finished: 0 }, true);
+        assert_eq!([0, 5, 60].map(&mut observe), [false, false, true]);
     }
 }
