@@ -1,9 +1,13 @@
-//! The leader of three servers is killed in the middle of a rolling update.
+//! Leaders are killed and paused.
 
-use std::time::Instant;
+use std::{
+    process::Command,
+    time::{Duration, Instant},
+};
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use harness::{Cluster, Need, missing, wait_for};
+use jiff::Timestamp;
 
 const HELLO: &str = include_str!("../../../examples/hello.yaml");
 
@@ -51,6 +55,95 @@ fn a_killed_leader_stops_no_rollout_and_no_container() -> anyhow::Result<()> {
     let same = now["containerID"] == container["containerID"] && now["restartCount"] == 0;
     ensure!(same, "{now}\n{}", last_words(&cluster));
     Ok(())
+}
+
+#[test]
+fn a_paused_server_keeps_its_terms_and_a_killed_one_is_replaced_within_two_seconds() -> anyhow::Result<()> {
+    if missing(&[Need::Root, Need::Kubectl]) {
+        return Ok(());
+    }
+    let cluster = Cluster::up(3, 0)?;
+    let before = wait_for("both Leases are held", || LEASES.iter().map(|lease| term(&cluster, lease)).collect::<anyhow::Result<Vec<_>>>())?;
+    // Long enough for the store to elect another leader.
+    pause(&cluster, &before[0].server, Duration::from_secs(3))?;
+    expect_same_terms(&cluster, &before)?;
+
+    // On a busy machine one takeover may be late, but none may wait for the Lease to expire.
+    let mut delays = Vec::new();
+    while delays.last().is_none_or(|delay| *delay > Duration::from_secs(2)) {
+        ensure!(delays.len() < 3, "takeovers took {delays:?}");
+        cluster.again()?;
+        let old = wait_for("the Lease is held", || term(&cluster, LEASES[0]))?;
+        cluster.kill(&old.server)?;
+        let killed = Timestamp::now();
+        let new = wait_for("another server leads", || {
+            let new = term(&cluster, LEASES[0])?;
+            ensure!(new.server != old.server, "{new:?}");
+            Ok(new)
+        })?;
+        let delay = Duration::try_from(new.acquired.duration_since(killed)).unwrap_or_default();
+        ensure!(delay < Duration::from_secs(7), "the takeover took {delay:?}");
+        delays.push(delay);
+    }
+    eprintln!("takeovers took {delays:?}");
+    let began = Instant::now();
+    expect_controllers_work(&cluster, "after-kill")?;
+    ensure!(began.elapsed() < Duration::from_secs(20), "the new leader waited for a periodic bookmark");
+    Ok(())
+}
+
+#[test]
+fn a_lone_server_keeps_its_terms_through_a_pause_longer_than_its_leases() -> anyhow::Result<()> {
+    if missing(&[Need::Root, Need::Kubectl]) {
+        return Ok(());
+    }
+    let cluster = Cluster::up(1, 0)?;
+    let before = wait_for("both Leases are held", || LEASES.iter().map(|lease| term(&cluster, lease)).collect::<anyhow::Result<Vec<_>>>())?;
+    pause(&cluster, "server-1", Duration::from_secs(12))?;
+    expect_same_terms(&cluster, &before)
+}
+
+const LEASES: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
+
+#[derive(Debug)]
+struct Term {
+    server: String,
+    acquired: Timestamp,
+    renewed: Timestamp,
+}
+
+fn term(cluster: &Cluster, lease: &str) -> anyhow::Result<Term> {
+    let lease = cluster.get(&["-n", "kube-system", "lease", lease])?;
+    let field = |name: &str| lease["spec"][name].as_str().with_context(|| format!("no {name}: {lease}"));
+    let (server, _) = field("holderIdentity")?.split_once('_').context("nobody holds the Lease")?;
+    Ok(Term { server: server.to_owned(), acquired: field("acquireTime")?.parse()?, renewed: field("renewTime")?.parse()? })
+}
+
+fn pause(cluster: &Cluster, server: &str, time: Duration) -> anyhow::Result<()> {
+    let pid = std::fs::read_to_string(cluster.data_dir().join("servers").join(server).join("pid"))?;
+    ensure!(Command::new("kill").args(["-STOP", pid.trim()]).status()?.success());
+    std::thread::sleep(time);
+    ensure!(Command::new("kill").args(["-CONT", pid.trim()]).status()?.success());
+    Ok(())
+}
+
+fn expect_same_terms(cluster: &Cluster, before: &[Term]) -> anyhow::Result<()> {
+    let resumed = Timestamp::now();
+    for (lease, before) in LEASES.iter().zip(before) {
+        let after = wait_for("the Lease is renewed", || {
+            let after = term(cluster, lease)?;
+            ensure!(after.renewed > resumed, "{after:?}");
+            Ok(after)
+        })?;
+        ensure!(after.acquired == before.acquired, "{lease}: {before:?} became {after:?}");
+    }
+    expect_controllers_work(cluster, "after-pause")
+}
+
+fn expect_controllers_work(cluster: &Cluster, namespace: &str) -> anyhow::Result<()> {
+    let manifest = format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: {namespace}}}}}");
+    wait_for("the namespace is created", || cluster.kubectl_with(&["apply", "-f", "-"], &format!("---\n{manifest}")))?;
+    wait_for("it gets its service account", || cluster.get(&["-n", namespace, "serviceaccount", "default"])).map(drop)
 }
 
 /// What the witness said before it ended, and now.
