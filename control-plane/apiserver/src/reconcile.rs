@@ -67,7 +67,8 @@ async fn once<const N: usize, F: Future<Output = Result<(), Status>>>(
         *objects =
             listed.items.iter().filter_map(|item| serde_json::from_slice(&item.json.bytes()).ok()).collect();
         let from = WatchOptions { resource_version: listed.revision.to_string(), ..WatchOptions::default() };
-        watches.push(registry.watch(&scope, &from).await?);
+        // The end of a watch counts as a change: nothing more would be heard of its resource.
+        watches.push(registry.watch(&scope, &from).await?.map(drop).chain(stream::iter([()])));
     }
     let mut changes = stream::select_all(watches);
     let acted = act(objects).await;

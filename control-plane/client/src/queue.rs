@@ -374,7 +374,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_long_back_off_can_be_cut_short() {
-        let (queue, began) = (Queue::new(Backoff { first: Duration::from_secs(60), max: Duration::MAX }), Instant::now());
+        let (queue, began) =
+            (Queue::new(Backoff { first: Duration::from_secs(60), max: Duration::MAX }), Instant::now());
         queue.retry(1);
         queue.add_after(2, Duration::from_secs(30));
         queue.retry_now();

@@ -40,12 +40,17 @@ impl Environment {
     pub(crate) fn drive<R: Reconcile>(&self, name: &'static str, controller: R, queue: Queue<R::Key>) {
         // An outage lets back-offs grow to a minute, which must not outlast it.
         let (recovered, failed) = (self.recovered.clone(), queue.clone());
-        self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(async move {
-            loop {
-                recovered.notified().await;
-                failed.retry_now();
-            }
-        }).map(|_: Option<()>| ()));
+        self.tasks.spawn(
+            self.shutdown
+                .clone()
+                .run_until_cancelled_owned(async move {
+                    loop {
+                        recovered.notified().await;
+                        failed.retry_now();
+                    }
+                })
+                .map(|_: Option<()>| ()),
+        );
         let (synced, shutdown, workers) =
             (self.informers.wait_synced(), self.shutdown.clone(), self.options.workers);
         self.tasks.spawn(async move {

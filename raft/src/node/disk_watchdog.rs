@@ -30,7 +30,8 @@ impl Watchdog {
             self.stalled_since = Some(now);
         }
         self.finished = backlog.finished;
-        let stall_max = if is_alone { self.stall_max.max(limits::LONE_DISK_STALL_MAX) } else { self.stall_max };
+        let stall_max =
+            if is_alone { self.stall_max.max(limits::LONE_DISK_STALL_MAX) } else { self.stall_max };
         self.stalled_since.is_some_and(|since| now.duration_since(since) >= stall_max)
     }
 }
@@ -94,7 +95,9 @@ mod tests {
     fn the_only_voter_serves_through_a_stall_of_some_seconds() {
         let start = Instant::now();
         let mut watchdog = Watchdog { stall_max: Duration::from_secs(1), finished: 0, stalled_since: None };
-        let mut observe = |at_s| watchdog.observe(start + Duration::from_secs(at_s), Backlog { queued: 1, finished: 0 }, true);
+        let mut observe = |at_s| {
+            watchdog.observe(start + Duration::from_secs(at_s), Backlog { queued: 1, finished: 0 }, true)
+        };
         assert_eq!([0, 5, 60].map(&mut observe), [false, false, true]);
     }
 }

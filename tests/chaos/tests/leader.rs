@@ -63,7 +63,9 @@ fn a_paused_server_keeps_its_terms_and_a_killed_one_is_replaced_within_two_secon
         return Ok(());
     }
     let cluster = Cluster::up(3, 0)?;
-    let before = wait_for("both Leases are held", || LEASES.iter().map(|lease| term(&cluster, lease)).collect::<anyhow::Result<Vec<_>>>())?;
+    let before = wait_for("both Leases are held", || {
+        LEASES.iter().map(|lease| term(&cluster, lease)).collect::<anyhow::Result<Vec<_>>>()
+    })?;
     // Long enough for the store to elect another leader.
     pause(&cluster, &before[0].server, Duration::from_secs(3))?;
     expect_same_terms(&cluster, &before)?;
@@ -98,7 +100,9 @@ fn a_lone_server_keeps_its_terms_through_a_pause_longer_than_its_leases() -> any
         return Ok(());
     }
     let cluster = Cluster::up(1, 0)?;
-    let before = wait_for("both Leases are held", || LEASES.iter().map(|lease| term(&cluster, lease)).collect::<anyhow::Result<Vec<_>>>())?;
+    let before = wait_for("both Leases are held", || {
+        LEASES.iter().map(|lease| term(&cluster, lease)).collect::<anyhow::Result<Vec<_>>>()
+    })?;
     pause(&cluster, "server-1", Duration::from_secs(12))?;
     expect_same_terms(&cluster, &before)
 }
@@ -116,7 +120,11 @@ fn term(cluster: &Cluster, lease: &str) -> anyhow::Result<Term> {
     let lease = cluster.get(&["-n", "kube-system", "lease", lease])?;
     let field = |name: &str| lease["spec"][name].as_str().with_context(|| format!("no {name}: {lease}"));
     let (server, _) = field("holderIdentity")?.split_once('_').context("nobody holds the Lease")?;
-    Ok(Term { server: server.to_owned(), acquired: field("acquireTime")?.parse()?, renewed: field("renewTime")?.parse()? })
+    Ok(Term {
+        server: server.to_owned(),
+        acquired: field("acquireTime")?.parse()?,
+        renewed: field("renewTime")?.parse()?,
+    })
 }
 
 fn pause(cluster: &Cluster, server: &str, time: Duration) -> anyhow::Result<()> {
@@ -142,8 +150,11 @@ fn expect_same_terms(cluster: &Cluster, before: &[Term]) -> anyhow::Result<()> {
 
 fn expect_controllers_work(cluster: &Cluster, namespace: &str) -> anyhow::Result<()> {
     let manifest = format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: {namespace}}}}}");
-    wait_for("the namespace is created", || cluster.kubectl_with(&["apply", "-f", "-"], &format!("---\n{manifest}")))?;
-    wait_for("it gets its service account", || cluster.get(&["-n", namespace, "serviceaccount", "default"])).map(drop)
+    wait_for("the namespace is created", || {
+        cluster.kubectl_with(&["apply", "-f", "-"], &format!("---\n{manifest}"))
+    })?;
+    wait_for("it gets its service account", || cluster.get(&["-n", namespace, "serviceaccount", "default"]))
+        .map(drop)
 }
 
 /// What the witness said before it ended, and now.

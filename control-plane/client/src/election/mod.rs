@@ -135,7 +135,10 @@ impl Elector {
             let context = self.context.for_term(fence.clone(), refs::revision(&lease.metadata), term.clone());
             let mut renewals = JoinSet::new();
             let runtime = self.context.election.runtime.clone().unwrap_or_else(Handle::current);
-            renewals.spawn_on(self.lock.clone().hold(lease, fence.clone(), context.recovered.clone()).boxed(), &runtime);
+            renewals.spawn_on(
+                self.lock.clone().hold(lease, fence.clone(), context.recovered.clone()).boxed(),
+                &runtime,
+            );
             let mut work = Box::pin(lead(context));
             let ended = tokio::select! {
                 biased;

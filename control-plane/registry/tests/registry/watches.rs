@@ -147,7 +147,9 @@ async fn a_watcher_that_does_not_keep_up_is_cut_off_and_resumes() {
     // The cache has seen everything; the reader has read nothing.
     world.get("configmaps", "a").await.unwrap();
     let (mut count, mut last) = (0, 0);
-    while let Some(event) = tokio::time::timeout(Duration::from_secs(30), watch.next()).await.expect("an end in time") {
+    while let Some(event) =
+        tokio::time::timeout(Duration::from_secs(30), watch.next()).await.expect("an end in time")
+    {
         (count, last) = (count + 1, event.unwrap().revision);
     }
     assert_eq!(count, registry::limits::WATCHER_QUEUE_MAX);
