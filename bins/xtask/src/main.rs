@@ -31,6 +31,7 @@ enum Task {
     /// Derive the committed schema table from the published definitions.
     Schema(schema::Options),
     /// Simulate whole clusters of the store, each from a seed and with its own faults: --seeds N --seed S --bug M4.
+    /// `simulate cluster` does the same with servers, nodes and workloads.
     Simulate(program::Options),
     /// Go on with what `verify` tries with a few seeds, for a given time.
     Soak(soak::Options),
@@ -45,7 +46,7 @@ fn main() -> anyhow::Result<()> {
         Task::Faults(options) => options.run(&program::FAULTS),
         Task::Fuzz(options) => fuzz::run(&options),
         Task::Schema(options) => schema::run(&options),
-        Task::Simulate(options) => options.run(&program::SIMULATE),
+        Task::Simulate(options) => options.simulate(),
         Task::Soak(options) => soak::run(&options),
         Task::Verify(options) => verify::run(&options),
     }

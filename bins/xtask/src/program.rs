@@ -27,8 +27,20 @@ pub const FAULTS: Program =
 pub const ETCD: Program = Program { package: "etcd-tests", name: "kontiki-etcd", starts: &[] };
 /// Clusters in one process, one seed each.
 pub const SIMULATE: Program = Program { package: "simulation-tests", name: "kontiki-simulate", starts: &[] };
+/// The same with servers, nodes and workloads.
+pub const SIMULATE_CLUSTER: Program =
+    Program { package: "cluster-simulation", name: "kontiki-simulate-cluster", starts: &[] };
 
 impl Options {
+    /// Runs the simulation of the whole cluster if the first argument is `cluster`, and otherwise that of the store.
+    pub fn simulate(mut self) -> anyhow::Result<()> {
+        if self.arguments.first().is_none_or(|first| first != "cluster") {
+            return self.run(&SIMULATE);
+        }
+        self.arguments.remove(0);
+        self.run(&SIMULATE_CLUSTER)
+    }
+
     /// Runs a program with what it is told.
     pub fn run(&self, program: &Program) -> anyhow::Result<()> {
         run(program, &self.arguments.iter().map(String::as_str).collect::<Vec<_>>())

@@ -6,7 +6,7 @@ use anyhow::ensure;
 
 use crate::cargo::passes_with;
 use crate::machine::{has, is_root};
-use crate::program::{self, ETCD, FAULTS, SIMULATE};
+use crate::program::{self, ETCD, FAULTS, SIMULATE, SIMULATE_CLUSTER};
 
 /// Options of the task.
 #[derive(clap::Args)]
@@ -32,10 +32,16 @@ struct Part {
 
 const PARTS: &[Part] = &[
     Part {
-        name: "simulated clusters",
+        name: "simulated stores",
         minutes: 5,
         lacks: || None,
         run: |seed| program::run(&SIMULATE, &["--seeds", "1000", "--seed", seed]),
+    },
+    Part {
+        name: "simulated clusters",
+        minutes: 5,
+        lacks: || None,
+        run: |seed| program::run(&SIMULATE_CLUSTER, &["--seeds", "500", "--seed", seed]),
     },
     Part {
         name: "faults in real processes",

@@ -24,6 +24,7 @@ pub struct World {
 #[derive(Default)]
 struct Host {
     process: Option<Process>,
+    starts: u64,
     is_paused: bool,
     ahead_ms: i64,
     memory_bytes: i64,
@@ -56,6 +57,7 @@ impl World {
     /// Starts a task on a host, and a process for it if none runs.
     pub fn spawn(&mut self, id: HostId, task: impl FnOnce() -> BoxFuture<'static, ()>) {
         self.on(id, |host, now_ms, _| {
+            host.starts += u64::from(host.process.is_none());
             host.process.get_or_insert_with(|| Process::new(now_ms)).handle().spawn(task());
         });
     }
@@ -98,6 +100,11 @@ impl World {
     /// Whether a host has a process that is not paused.
     pub fn is_running(&self, id: HostId) -> bool {
         self.hosts[id.0].process.is_some() && !self.hosts[id.0].is_paused
+    }
+
+    /// How many processes a host has had.
+    pub fn starts(&self, id: HostId) -> u64 {
+        self.hosts[id.0].starts
     }
 
     /// The tasks that are alive on a host.

@@ -1,0 +1,184 @@
+//! What a seed means: which scenario, and which faults when. Pure.
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+
+use crate::limits::{FAULTS_MS, NODES};
+
+/// How many servers the cluster of a batch has.
+pub fn servers(batch: u64) -> usize {
+    if batch % 8 == 7 { 1 } else { 3 }
+}
+
+#[derive(Debug)]
+pub struct Plan {
+    pub scenario: Option<Scenario>,
+    /// In the order of their times.
+    pub strikes: Vec<Strike>,
+}
+
+/// One fault in a healthy cluster, with a promise that holds only if nothing else goes wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scenario {
+    /// The leader of the controllers is paused, and keeps its term.
+    SlowLeader,
+    /// It is killed, and replaced at once.
+    KilledLeader,
+    /// Term follows term, and memory stays as it is.
+    ManyTerms,
+    /// A server is cut from its peers: its watches end, and its nodes start pods.
+    CutServer,
+    /// A node loses power, and leaves the endpoints.
+    DeadNode,
+    /// A node loses 5 % of its packets, and stays ready.
+    LossyNode,
+    /// Most nodes fall silent, and are not all evicted.
+    SilentNodes,
+}
+
+/// The scenarios take turns, so that a few seeds have them all.
+const SCENARIOS: [Option<Scenario>; 16] = [
+    Some(Scenario::SlowLeader),
+    Some(Scenario::ManyTerms),
+    Some(Scenario::CutServer),
+    Some(Scenario::SilentNodes),
+    None,
+    None,
+    Some(Scenario::DeadNode),
+    Some(Scenario::KilledLeader),
+    Some(Scenario::LossyNode),
+    None,
+    Some(Scenario::CutServer),
+    None,
+    Some(Scenario::KilledLeader),
+    None,
+    None,
+    None,
+];
+
+#[derive(Clone, Copy, Debug)]
+pub struct Strike {
+    /// From the beginning of the faults.
+    pub at_ms: u64,
+    pub for_ms: u64,
+    pub fault: Fault,
+}
+
+/// A host, chosen when the fault strikes.
+#[derive(Clone, Copy, Debug)]
+pub enum Who {
+    Server(usize),
+    StoreLeader,
+    Node(usize),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Fault {
+    /// The process ends. A server's disk keeps all that was written, a node's containers run on.
+    Kill(Who),
+    /// The machine vanishes: what was not synced is lost, containers end, nobody is told.
+    PowerOff(Who),
+    /// All servers lose power.
+    Blackout,
+    Pause(Who),
+    /// Its links are cut: to the servers alone or to all hosts, in one direction or both.
+    Cut(Who, Reach, Direction),
+    /// The link to one server is cut.
+    CutLink(Who, usize, Direction),
+    /// All its packets are late by so many milliseconds.
+    Delay(Who, u64),
+    /// It loses so many percent of its packets.
+    Lose(Who, u32),
+    /// A write to its log takes so many milliseconds.
+    SlowDisk(Who, u64),
+    HungDisk(Who),
+    /// Its wall clock jumps by so many milliseconds, and back at the end.
+    Clock(Who, i64),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Reach {
+    Servers,
+    All,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    In,
+    Out,
+    Both,
+}
+
+impl Fault {
+    /// Under which name it is counted.
+    pub fn name(self) -> String {
+        let (what, who) = match self {
+            Self::Blackout => return "fault: all servers lose power".to_owned(),
+            Self::Kill(who) => ("is killed", who),
+            Self::PowerOff(who) => ("loses power", who),
+            Self::Pause(who) => ("is paused", who),
+            Self::Cut(who, _, Direction::In | Direction::Out) => ("is cut off one way", who),
+            Self::Cut(who, Reach::Servers, Direction::Both) => ("is cut from the servers", who),
+            Self::Cut(who, Reach::All, Direction::Both) => ("is cut from all", who),
+            Self::CutLink(who, ..) => ("is cut from one server", who),
+            Self::Delay(who, _) => ("has slow links", who),
+            Self::Lose(who, _) => ("loses packets", who),
+            Self::SlowDisk(who, _) => ("has a slow disk", who),
+            Self::HungDisk(who) => ("has a hung disk", who),
+            Self::Clock(who, _) => ("has a wrong clock", who),
+        };
+        format!("fault: a {} {what}", if matches!(who, Who::Node(_)) { "node" } else { "server" })
+    }
+}
+
+pub fn plan(seed: u64, servers: usize) -> Plan {
+    let chance = &mut StdRng::seed_from_u64(seed);
+    let scenario = match SCENARIOS[seed as usize % SCENARIOS.len()] {
+        Some(Scenario::CutServer | Scenario::KilledLeader) if servers == 1 => Some(Scenario::SlowLeader),
+        scenario => scenario,
+    };
+    let count = if scenario.is_some() { chance.random_range(1..=4) } else { chance.random_range(3..=9) };
+    let mut strikes: Vec<_> = (0..count).map(|_| strike(chance, servers)).collect();
+    strikes.sort_by_key(|strike| strike.at_ms);
+    Plan { scenario, strikes }
+}
+
+fn strike(chance: &mut StdRng, servers: usize) -> Strike {
+    let other = chance.random_range(0..servers);
+    let server = if chance.random_ratio(1, 3) {
+        Who::StoreLeader
+    } else {
+        Who::Server(chance.random_range(0..servers))
+    };
+    let node = Who::Node(chance.random_range(0..NODES));
+    let anyone = if chance.random_ratio(2, 3) { server } else { node };
+    let direction = *[Direction::In, Direction::Out, Direction::Both, Direction::Both]
+        .choose(chance)
+        .expect("there are four");
+    let jump_ms =
+        *[-3_600_000, -60_000, -5_000, 5_000, 60_000, 3_600_000].choose(chance).expect("there are six");
+    let fault = match chance.random_range(0..24) {
+        0..=2 => Fault::Kill(server),
+        3..=4 => Fault::Kill(node),
+        5 => Fault::PowerOff(server),
+        6..=7 => Fault::PowerOff(node),
+        8 => Fault::Blackout,
+        9..=11 => Fault::Pause(anyone),
+        12..=14 => Fault::Cut(anyone, Reach::Servers, direction),
+        15..=16 => Fault::Cut(anyone, Reach::All, direction),
+        17 => Fault::CutLink(anyone, other, direction),
+        18 => Fault::Delay(anyone, chance.random_range(20..600)),
+        19 => Fault::Lose(anyone, chance.random_range(2..30)),
+        20 => Fault::SlowDisk(server, chance.random_range(20..1500)),
+        21 => Fault::HungDisk(server),
+        _ => Fault::Clock(anyone, jump_ms),
+    };
+    let for_ms = match chance.random_range(0..24) {
+        0..=9 => chance.random_range(100..3_000),
+        10..=22 => chance.random_range(3_000..16_000),
+        // Long enough for a node's pods to be evicted.
+        _ => chance.random_range(45_000..80_000),
+    };
+    Strike { at_ms: chance.random_range(0..FAULTS_MS), for_ms, fault }
+}
