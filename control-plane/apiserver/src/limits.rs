@@ -42,10 +42,7 @@ pub const GRPC_BATCH_WRITES_MAX: usize = 1024;
 /// Writes of one batch that are under way at the same time: enough to share a group commit.
 pub const GRPC_BATCH_PARALLEL: usize = 64;
 
-/// Messages waiting for a gRPC watch stream; behind it the watches wait, and the watch cache cuts the slow ones.
-pub const GRPC_WATCH_QUEUE: usize = 64;
-
-/// Bytes of objects in one message of a gRPC watch stream. Each stream keeps a buffer of the size of its largest message.
+/// Bytes of objects after which a message of a gRPC watch stream is sent. Each stream keeps a buffer of the size of its largest message.
 pub const GRPC_WATCH_MESSAGE_BYTES: usize = 32 * 1024;
 
 /// Watches multiplexed on one gRPC stream: a plugin watches a few dozen kinds.

@@ -191,8 +191,8 @@ pub struct WatchOptions {
     pub send_initial_events: bool,
     /// With `bookmarks`, send one as soon as a watch that resumes has caught up.
     pub starts_with_bookmark: bool,
-    /// From when the periods of bookmarks count, if not from the start. Watches of one connection then share one write.
-    pub bookmarks_since: Option<tokio::time::Instant>,
+    /// Watches with the same number get their bookmarks at the same moments, so that those of one client share a write.
+    pub bookmark_phase: Option<u64>,
 }
 
 /// What happened to an object, as seen through the selectors of a watch.

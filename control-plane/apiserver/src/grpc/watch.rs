@@ -1,169 +1,191 @@
 //! Many watches on one stream.
 //!
-//! Each watch is a task that forwards its events into one bounded queue; when the client reads slowly the queue
-//! fills, the tasks wait, and the watch cache cuts whoever falls behind its own bound. Dropping the stream ends
-//! all of its watches.
+//! A large cluster has hundreds of thousands of watches, most of them quiet. So a watch has no task and no queue here: the body of
+//! the response takes events from the registry when the client has room for them. The watch cache cuts off whoever falls behind its
+//! bound. Dropping the stream ends all of its watches.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::HashMap,
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
 
-use api::Status;
+use api::{Reason, Status};
 use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::{
+    FutureExt as _, Stream, StreamExt as _,
+    future::BoxFuture,
+    stream::{BoxStream, SelectAll},
+};
 use proto::objects as wire;
 use registry::{Event, EventKind, WatchOptions, WatchStream};
-use tokio::{sync::mpsc, time::Instant};
-use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::Streaming;
 
 use super::{Call, convert, pod_addresses::View};
-use crate::{audit, limits, request::Attributes, rest::Review};
-
-type Answers = mpsc::Sender<Answer>;
-
-/// A message that waits for the client. Its objects are shared with the cache: their text is made when the client takes it.
-enum Answer {
-    Events { id: u64, events: Vec<Event>, view: View },
-    End { id: u64, status: Bytes },
-}
-
-impl Answer {
-    fn encode(self) -> wire::WatchResponse {
-        match self {
-            Self::Events { id, events, view } => {
-                let events = events.iter().map(|event| encode(event, view)).collect();
-                wire::WatchResponse { watch_id: id, events, ended: false, status: Bytes::new() }
-            }
-            Self::End { id, status } => {
-                wire::WatchResponse { watch_id: id, events: Vec::new(), ended: true, status }
-            }
-        }
-    }
-}
+use crate::{
+    limits,
+    request::Attributes,
+    rest::{Counted, Review},
+};
 
 /// Serves the requests of one client.
 pub fn multiplex(
     call: Call,
     requests: Streaming<wire::WatchRequest>,
 ) -> impl Stream<Item = Result<wire::WatchResponse, tonic::Status>> + Send {
-    let (answers, stream) = mpsc::channel(limits::GRPC_WATCH_QUEUE);
-    let ended = call.gateway.closing.child_token();
-    let guard = ended.clone().drop_guard();
-    let tasks = call.gateway.tasks.clone();
-    tasks.spawn(async move {
-        tokio::select! {
-            () = ended.cancelled() => {}
-            () = serve(call, requests, answers, ended.clone()) => {}
+    let requests = Some(requests.take_until(call.gateway.closing.clone().cancelled_owned()).boxed());
+    Multiplexer { call: Arc::new(call), requests, stops: HashMap::new(), watches: SelectAll::new() }.map(Ok)
+}
+
+struct Multiplexer {
+    call: Arc<Call>,
+    /// `None` once the client sends no more. Its watches go on until it drops the stream.
+    requests: Option<BoxStream<'static, Result<wire::WatchRequest, tonic::Status>>>,
+    stops: HashMap<u64, CancellationToken>,
+    watches: SelectAll<Watch>,
+}
+
+impl Multiplexer {
+    /// Starts or stops a watch. Answers the refusal, if there is one.
+    fn obey(&mut self, request: wire::WatchRequest) -> Option<wire::WatchResponse> {
+        let id = request.watch_id;
+        match request.action? {
+            wire::watch_request::Action::Start(start) => {
+                if self.stops.contains_key(&id) || self.stops.len() >= limits::GRPC_WATCHES_MAX {
+                    let why = format!("watch {id} is already open, or there are too many");
+                    return Some(ended(id, Some(&Status::bad_request(why))));
+                }
+                let stop = self.call.gateway.closing.child_token();
+                self.stops.insert(id, stop.clone());
+                // In a task, or a client that does not read would keep the seat of a watch that is opening.
+                let opening = self.call.gateway.tasks.spawn(open(Arc::clone(&self.call), start, stop));
+                self.watches.push(Watch { id, state: State::Opening(AbortOnDropHandle::new(opening)) });
+            }
+            wire::watch_request::Action::Stop(_) => self.stops.get(&id)?.cancel(),
         }
-    });
-    Held { stream: ReceiverStream::new(stream), _guard: guard }
-}
-
-/// The answers, which end all watches when dropped.
-struct Held {
-    stream: ReceiverStream<Answer>,
-    _guard: DropGuard,
-}
-
-impl Stream for Held {
-    type Item = Result<wire::WatchResponse, tonic::Status>;
-
-    fn poll_next(
-        mut self: std::pin::Pin<&mut Self>,
-        context: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<Option<Self::Item>> {
-        self.stream.poll_next_unpin(context).map(|answer| answer.map(|answer| Ok(answer.encode())))
+        None
     }
 }
 
-async fn serve(
-    call: Call,
-    mut requests: Streaming<wire::WatchRequest>,
-    answers: Answers,
-    ended: CancellationToken,
-) {
-    let (call, began) = (Arc::new(call), Instant::now());
-    let mut open: HashMap<u64, CancellationToken> = HashMap::new();
-    let (finished, mut done) = mpsc::channel::<u64>(limits::GRPC_WATCHES_MAX);
-    loop {
-        let request = tokio::select! {
-            Some(id) = done.recv() => {
-                open.remove(&id);
-                continue;
-            }
-            request = requests.next() => request,
-        };
-        let Some(Ok(wire::WatchRequest { watch_id: id, action })) = request else { break };
-        match action {
-            Some(wire::watch_request::Action::Start(start)) => {
-                if open.contains_key(&id) || open.len() >= limits::GRPC_WATCHES_MAX {
-                    let status =
-                        Status::bad_request(format!("watch {id} is already open, or there are too many"));
-                    send_end(&answers, id, Some(&status)).await;
-                    continue;
+impl Stream for Multiplexer {
+    type Item = wire::WatchResponse;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        while let Some(requests) = &mut self.requests {
+            match requests.poll_next_unpin(context) {
+                Poll::Ready(Some(Ok(request))) => {
+                    if let Some(refusal) = self.obey(request) {
+                        return Poll::Ready(Some(refusal));
+                    }
                 }
-                let stop = ended.child_token();
-                open.insert(id, stop.clone());
-                let (call, answers, finished) = (call.clone(), answers.clone(), finished.clone());
-                let tasks = call.gateway.tasks.clone();
-                let start = Box::new(start);
-                tasks.spawn(async move {
-                    one(&call, id, start, began, &answers, &stop).await;
-                    let _ = finished.send(id).await;
-                });
+                Poll::Ready(Some(Err(_)) | None) => self.requests = None,
+                Poll::Pending => break,
             }
-            Some(wire::watch_request::Action::Stop(_)) => {
-                if let Some(stop) = open.get(&id) {
-                    stop.cancel();
+        }
+        match ready!(self.watches.poll_next_unpin(context)) {
+            Some(message) => {
+                if message.ended {
+                    self.stops.remove(&message.watch_id);
                 }
+                Poll::Ready(Some(message))
             }
-            None => {}
+            None if self.requests.is_some() => Poll::Pending,
+            None => Poll::Ready(None),
         }
     }
-    // The client sends no more requests; its watches go on until it drops the stream.
-    while !open.is_empty() {
-        match done.recv().await {
-            Some(id) => open.remove(&id),
-            None => break,
-        };
-    }
 }
 
-/// Ends a watch in the client's eyes. The client may be gone; then nobody is to be told.
-async fn send_end(answers: &Answers, id: u64, status: Option<&Status>) {
-    let status = status.map(|s| convert::json(s).into()).unwrap_or_default();
-    let _ = answers.send(Answer::End { id, status }).await;
-}
-
-/// A large cluster has hundreds of thousands of these, so what only the beginning needs is boxed.
-async fn one(
-    call: &Call,
+/// The messages of one watch. The last one says that it has ended.
+struct Watch {
     id: u64,
-    start: Box<wire::WatchStart>,
-    began: Instant,
-    answers: &Answers,
-    stop: &CancellationToken,
-) {
-    // The record of the watch ends with this function.
-    let (events, view, review, _record) = match Box::pin(open(call, *start, began)).await {
-        Ok(opened) => opened,
-        Err(status) => return send_end(answers, id, Some(&status)).await,
-    };
-    call.gateway.metrics.watches.inc();
-    let end = tokio::select! {
-        () = stop.cancelled() => None,
-        () = review.refused() => Some(Status::failure(api::Reason::Forbidden, "the right to watch was taken away")),
-        failure = forward(id, events, view, answers) => failure,
-    };
-    call.gateway.metrics.watches.dec();
-    send_end(answers, id, end.as_ref()).await;
+    state: State,
 }
 
-async fn open(
-    call: &Call,
-    start: wire::WatchStart,
-    stream_began: Instant,
-) -> Result<(WatchStream, View, Box<Review>, Option<Box<audit::Open>>), Status> {
+enum State {
+    Opening(AbortOnDropHandle<Result<Open, Status>>),
+    Open(Open),
+    Ending(Option<Box<Status>>),
+    Ended,
+}
+
+struct Open {
+    events: WatchStream,
+    view: View,
+    /// Completes when the watch is stopped or no longer allowed. The watch's audit record ends when this is dropped.
+    end: BoxFuture<'static, Option<Status>>,
+}
+
+impl Stream for Watch {
+    type Item = wire::WatchResponse;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Self { id, state } = self.get_mut();
+        loop {
+            match state {
+                State::Opening(opening) => {
+                    let opened = ready!(opening.poll_unpin(context));
+                    *state = match opened.unwrap_or_else(|why| Err(Status::internal(why))) {
+                        Ok(open) => State::Open(open),
+                        Err(status) => State::Ending(Some(Box::new(status))),
+                    };
+                }
+                State::Open(open) => {
+                    let mut events = Vec::new();
+                    match open.take_ready(&mut events, context) {
+                        Poll::Ready(status) => *state = State::Ending(status.map(Box::new)),
+                        Poll::Pending if events.is_empty() => return Poll::Pending,
+                        Poll::Pending => {}
+                    }
+                    if !events.is_empty() {
+                        let message =
+                            wire::WatchResponse { watch_id: *id, events, ended: false, status: Bytes::new() };
+                        return Poll::Ready(Some(message));
+                    }
+                }
+                State::Ending(status) => {
+                    let message = ended(*id, status.as_deref());
+                    *state = State::Ended;
+                    return Poll::Ready(Some(message));
+                }
+                State::Ended => return Poll::Ready(None),
+            }
+        }
+    }
+}
+
+impl Open {
+    /// Takes the events that are ready together and fit into one message. `Ready`: the watch ends after them.
+    fn take_ready(
+        &mut self,
+        events: &mut Vec<wire::WatchEvent>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Status>> {
+        if let Poll::Ready(status) = self.end.poll_unpin(context) {
+            return Poll::Ready(status);
+        }
+        let mut bytes = 0;
+        while events.len() < limits::WATCH_BATCH_EVENTS && bytes < limits::GRPC_WATCH_MESSAGE_BYTES {
+            let event = match ready!(self.events.poll_next_unpin(context)) {
+                Some(Ok(event)) => encode(&event, self.view),
+                Some(Err(status)) => return Poll::Ready(Some(status)),
+                None => return Poll::Ready(None),
+            };
+            bytes += event.object.len();
+            events.push(event);
+        }
+        Poll::Pending
+    }
+}
+
+fn ended(id: u64, status: Option<&Status>) -> wire::WatchResponse {
+    let status = status.map(|s| convert::json(s).into()).unwrap_or_default();
+    wire::WatchResponse { watch_id: id, events: Vec::new(), ended: true, status }
+}
+
+async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken) -> Result<Open, Status> {
     let asked = convert::scope(start.resource, start.namespace)?;
     let what = Attributes::of_many("watch", &asked, &start.field_selector, &start.label_selector);
     let options = WatchOptions {
@@ -174,53 +196,22 @@ async fn open(
         send_initial_events: start.send_initial_events,
         // A new leader learns by it that its informers are current.
         starts_with_bookmark: true,
-        bookmarks_since: Some(stream_began),
+        bookmark_phase: Some(BuildHasherDefault::<DefaultHasher>::default().hash_one(&call.who.caller.user)),
     };
     let (view, scope) = View::of(&what)?;
     let watch = call.gateway.registry.watch(&scope, &options);
     let (events, record) = call.begin_lasting(&what, watch).await?;
-    Ok((
-        events,
-        view,
-        Box::new(Review::new(call.gateway.authorizer.clone(), call.who.clone(), what)),
-        record.map(Box::new),
-    ))
-}
-
-/// Forwards events, several in one message when they are ready together, until the watch ends by itself.
-async fn forward(id: u64, events: WatchStream, view: View, answers: &Answers) -> Option<Status> {
-    let mut batches = events.ready_chunks(limits::WATCH_BATCH_EVENTS);
-    while let Some(batch) = batches.next().await {
-        let mut events = Vec::with_capacity(batch.len());
-        let mut size = 0;
-        let mut failure = None;
-        for event in batch {
-            match event {
-                Ok(event) => {
-                    let bytes = event.object.as_ref().map_or(0, |object| object.json.len());
-                    if size > 0 && size + bytes > limits::GRPC_WATCH_MESSAGE_BYTES {
-                        send(answers, id, std::mem::take(&mut events), view).await?;
-                        size = 0;
-                    }
-                    size += bytes;
-                    events.push(event);
-                }
-                Err(status) => failure = Some(status),
-            }
-        }
-        if !events.is_empty() {
-            send(answers, id, events, view).await?;
-        }
-        if failure.is_some() {
-            return failure;
-        }
-    }
-    None
-}
-
-/// `None` when the client is gone.
-async fn send(answers: &Answers, id: u64, events: Vec<Event>, view: View) -> Option<()> {
-    answers.send(Answer::Events { id, events, view }).await.ok()
+    let review = Review::new(call.gateway.authorizer.clone(), call.who.clone(), what);
+    let held = (record.map(Box::new), Counted::new(call.gateway.metrics.watches.clone()));
+    let end = async move {
+        let status = tokio::select! {
+            () = stop.cancelled() => None,
+            () = review.refused() => Some(Status::failure(Reason::Forbidden, "the right to watch was taken away")),
+        };
+        drop(held);
+        status
+    };
+    Ok(Open { events, view, end: end.boxed() })
 }
 
 fn encode(event: &Event, view: View) -> wire::WatchEvent {

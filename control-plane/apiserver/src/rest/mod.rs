@@ -18,7 +18,7 @@ mod write;
 
 pub use frames::Frames;
 pub use object::refusal;
-pub use watch::Review;
+pub use watch::{Counted, Review};
 
 use api::Status;
 use http::{Method, Request};

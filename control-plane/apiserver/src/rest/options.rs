@@ -112,7 +112,7 @@ pub fn watch(query: &Query) -> Result<Watch, Status> {
         // Who names no moment gets what exists first, and so has always been.
         send_initial_events: asked.unwrap_or(names_no_moment),
         starts_with_bookmark: false,
-        bookmarks_since: None,
+        bookmark_phase: None,
     };
     Ok(Watch { options, from_now: names_no_moment && asked == Some(false) })
 }

@@ -9,6 +9,7 @@ use http::Request;
 use hyper::body::Incoming;
 use registry::{Event, EventKind, ListOptions, Resource, WatchStream};
 use serde_json::json;
+use tokio::sync::watch;
 
 use super::{
     cbor,
@@ -49,7 +50,7 @@ pub async fn watch(
     }
     let events = context.gateway.registry.watch(&context.what.scope(), &options).await?;
     let review = Review::new(context.gateway.authorizer.clone(), context.who.clone(), context.what.clone());
-    let gauge = Open::new(context.gateway.metrics.watches.clone());
+    let gauge = Counted::new(context.gateway.metrics.watches.clone());
     let closing = context.gateway.closing.clone();
     let end = Box::pin(async move {
         tokio::select! {
@@ -91,16 +92,17 @@ fn lifetime(context: &Context) -> Result<Duration, Status> {
 }
 
 /// Counts an open watch.
-struct Open(prometheus_client::metrics::gauge::Gauge);
+pub struct Counted(prometheus_client::metrics::gauge::Gauge);
 
-impl Open {
-    fn new(gauge: prometheus_client::metrics::gauge::Gauge) -> Self {
+impl Counted {
+    /// Counts until it is dropped.
+    pub fn new(gauge: prometheus_client::metrics::gauge::Gauge) -> Self {
         gauge.inc();
         Self(gauge)
     }
 }
 
-impl Drop for Open {
+impl Drop for Counted {
     fn drop(&mut self) {
         self.0.dec();
     }
@@ -109,6 +111,7 @@ impl Drop for Open {
 /// Asks again, while a stream is open, whether its user may still have it.
 pub struct Review {
     authorizer: Authorizer,
+    changes: watch::Receiver<()>,
     who: Identity,
     what: Attributes,
 }
@@ -116,12 +119,12 @@ pub struct Review {
 impl Review {
     /// For one stream.
     pub fn new(authorizer: Authorizer, who: Identity, what: Attributes) -> Self {
-        Self { authorizer, who, what }
+        Self { changes: authorizer.changes(), authorizer, who, what }
     }
 
     /// Returns once the rules have changed and no longer allow it.
     pub async fn refused(&self) {
-        let mut changes = self.authorizer.changes();
+        let mut changes = self.changes.clone();
         // The authorizer, which sends, lives as long as this does.
         while changes.changed().await.is_ok() {
             tokio::time::sleep(limits::WATCH_REVIEW_DELAY).await;

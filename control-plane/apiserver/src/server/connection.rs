@@ -97,7 +97,8 @@ pub async fn serve(
     let from = Arc::new(from);
     let service = service_fn(|request| {
         let (gateway, from) = (gateway.clone(), from.clone());
-        async move { Ok::<_, Infallible>(gateway.handle(&from, request).await) }
+        // Boxed, or the task of a watch would keep the room of this future for as long as the watch lasts.
+        Box::pin(async move { Ok::<_, Infallible>(gateway.handle(&from, request).await) })
     });
     let builder = builder(&gateway.tasks);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);

@@ -6,7 +6,7 @@ use api::{GroupVersionKind, GroupVersionResource, Status, objects::Scope};
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use serde_json::Value;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 
 use super::{conversions::Conversions, quota::Ledgers, ttl::Leases};
 use crate::{
@@ -26,6 +26,7 @@ use crate::{
 pub(crate) struct Core {
     pub(crate) storage: Storage,
     pub(crate) options: Options,
+    pub(super) started: Instant,
     pub(crate) catalog: ArcSwap<Catalog>,
     pub(super) leases: Leases,
     pub(super) ledgers: Ledgers,
@@ -53,6 +54,7 @@ impl Core {
         Self {
             storage,
             options,
+            started: Instant::now(),
             catalog: ArcSwap::from_pointee(Catalog::builtin()),
             leases: Leases::default(),
             ledgers: Ledgers::default(),

@@ -93,9 +93,12 @@ impl Watcher {
             .map(|(_, object)| Arc::clone(object))
             .collect();
         let bookmarks = options.bookmarks.then(|| {
-            let since = options.bookmarks_since.unwrap_or_else(Instant::now);
-            let periods = u32::try_from(since.elapsed().as_millis() / period.as_millis() + 1).unwrap_or(1);
-            let mut interval = tokio::time::interval_at(since + period * periods, period);
+            let period_ms = period.as_millis();
+            let passed_ms = options
+                .bookmark_phase
+                .map_or(0, |phase| core.started.elapsed().as_millis() + u128::from(phase));
+            let first = Duration::from_millis(u64::try_from(period_ms - passed_ms % period_ms).unwrap_or(0));
+            let mut interval = tokio::time::interval_at(Instant::now() + first, period);
             interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
             interval
         });

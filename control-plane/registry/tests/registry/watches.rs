@@ -158,12 +158,14 @@ async fn a_watcher_that_does_not_keep_up_is_cut_off_and_resumes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn watches_of_one_connection_get_their_bookmarks_together() {
+async fn watches_of_one_client_get_their_bookmarks_together() {
     let (world, period) = (world().await, registry::limits::BOOKMARK_PERIOD);
+    let options = WatchOptions { bookmarks: true, bookmark_phase: Some(12_345), ..Default::default() };
+    let mut first = world.watch("configmaps", options.clone()).await.unwrap();
+    assert_eq!(next(&mut first).await.0, EventKind::Bookmark);
     let since = tokio::time::Instant::now();
-    tokio::time::sleep(period + period / 2).await;
-    let options = WatchOptions { bookmarks: true, bookmarks_since: Some(since), ..Default::default() };
-    let mut watch = world.watch("configmaps", options).await.unwrap();
-    assert_eq!(next(&mut watch).await.0, EventKind::Bookmark);
-    assert_eq!(since.elapsed().as_secs(), 2 * period.as_secs());
+    tokio::time::sleep(period / 2).await;
+    let mut second = world.watch("configmaps", options).await.unwrap();
+    assert_eq!(next(&mut second).await.0, EventKind::Bookmark);
+    assert!(since.elapsed().abs_diff(period).as_millis() < 10);
 }
