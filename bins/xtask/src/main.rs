@@ -1,4 +1,4 @@
-//! The project's own tasks: verify, soak, schema, bench, etcd, faults, fuzz, simulate.
+//! The project's own tasks: verify, soak, schema, bench, chaos, etcd, faults, fuzz, simulate.
 
 mod bench;
 mod cargo;
@@ -26,6 +26,8 @@ enum Task {
     Etcd(program::Options),
     /// Strike real processes of a store with random faults, and judge what their clients saw: --runs N --seed S.
     Faults(program::Options),
+    /// Strike a whole cluster of real processes and containers with random faults, and check its invariants: --minutes N --seed S.
+    Chaos(program::Options),
     /// Feed every decoder with bytes that nobody meant, guided by coverage.
     Fuzz(fuzz::Options),
     /// Derive the committed schema table from the published definitions.
@@ -43,6 +45,7 @@ fn main() -> anyhow::Result<()> {
     match Arguments::parse().task {
         Task::Bench(options) => bench::run(&options),
         Task::Etcd(options) => options.run(&program::ETCD),
+        Task::Chaos(options) => options.run(&program::CHAOS),
         Task::Faults(options) => options.run(&program::FAULTS),
         Task::Fuzz(options) => fuzz::run(&options),
         Task::Schema(options) => schema::run(&options),

@@ -1,4 +1,4 @@
-//! `cargo xtask faults`, `etcd`, `simulate`: programs of the tests that go on for as long as one likes.
+//! `cargo xtask faults`, `chaos`, `etcd`, `simulate`: programs of the tests that go on for as long as one likes.
 
 use crate::cargo::cargo;
 
@@ -23,6 +23,9 @@ pub struct Program {
 /// Random faults in real processes of a store.
 pub const FAULTS: Program =
     Program { package: "faults-tests", name: "kontiki-faults", starts: &["kontiki-store-bin"] };
+/// Random faults in a whole cluster of real processes.
+pub const CHAOS: Program =
+    Program { package: "chaos-tests", name: "kontiki-chaos", starts: &["kontiki-cli"] };
 /// The same random calls to our store and to etcd.
 pub const ETCD: Program = Program { package: "etcd-tests", name: "kontiki-etcd", starts: &[] };
 /// Clusters in one process, one seed each.

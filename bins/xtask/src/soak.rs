@@ -6,7 +6,7 @@ use anyhow::ensure;
 
 use crate::cargo::passes_with;
 use crate::machine::{has, is_root};
-use crate::program::{self, ETCD, FAULTS, SIMULATE, SIMULATE_CLUSTER};
+use crate::program::{self, CHAOS, ETCD, FAULTS, SIMULATE, SIMULATE_CLUSTER};
 
 /// Options of the task.
 #[derive(clap::Args)]
@@ -48,6 +48,12 @@ const PARTS: &[Part] = &[
         minutes: 8,
         lacks: || (!is_root()).then_some("root"),
         run: |seed| program::run(&FAULTS, &["--runs", "50", "--seed", seed]),
+    },
+    Part {
+        name: "faults in a whole cluster of real processes",
+        minutes: 17,
+        lacks: || (!is_root()).then_some("root"),
+        run: |seed| program::run(&CHAOS, &["--minutes", "15", "--seed", seed]),
     },
     Part {
         name: "the same calls to our store and to etcd",

@@ -1,1 +1,0 @@
-//! Tests that kill processes of real clusters: see `tests/`.
