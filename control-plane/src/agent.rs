@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 pub use crate::agent_options::Options;
 use crate::{
-    image_import, ingress_proxy,
+    dns_process, image_import, ingress_proxy,
     join::upkeep::{self, Upkeep},
     local::plan,
     peers, resolver,
@@ -57,7 +57,7 @@ pub enum Error {
     NodeAgent(#[from] node_agent::Error),
     /// Cluster DNS.
     #[error("cluster DNS failed")]
-    Dns(#[from] dns::Error),
+    Dns(#[source] std::io::Error),
     /// The node's addresses.
     #[error("the node's addresses cannot be set")]
     Address(#[from] network::address::Error),
@@ -113,12 +113,10 @@ impl Agent {
             .spawn(async move { ("certificate renewal", upkeep.run(of, ending).await.map_err(Error::from)) });
         let dns_address = plan::dns_address(options.service_cidr);
         network::address::add(dns_address).await?;
-        let dns = dns::Server::bind(resolver::dns_options(&options, dns_address), &informers).await?;
-        let (dns_metrics, ending) = (dns.metrics(), stop.clone());
-        parts.spawn(async move {
-            dns.run(ending).await;
-            ("cluster DNS", Ok(()))
-        });
+        let (of, dns_feed) = (resolver::dns_options(&options, dns_address), dns::Feed::new(&informers, &options.name));
+        let dns = dns_process::Supervisor::start(of, &options.data_dir, dns_feed.clone(), stop.clone());
+        let dns = dns.await.map_err(Error::Dns)?;
+        parts.spawn(async move { ("cluster DNS", dns.await.map_err(Error::Dns)) });
         let health = proxy::Health::default();
         let outages = health.outages();
         let serving = health.clone().serve(options.name.clone(), informers.clone(), stop.clone());
@@ -191,7 +189,7 @@ impl Agent {
         }));
         let agent = agent.with_prober(Arc::new(node_agent::TcpProber));
         let agent = agent.with_health_check(Arc::new(move || outages.describe()));
-        let agent = agent.with_metrics(Arc::new(move |text| dns_metrics.write(text)));
+        let agent = agent.with_metrics(Arc::new(move |text| dns_feed.write_metrics(text)));
         let agent = agent.with_metrics(Arc::new(move |text| text.push_str(&ingress_metrics.to_string())));
         let (handle, ending) = (agent.handle(), stop.clone());
         parts.spawn(async move { ("the node agent", agent.run(ending).await.map_err(Error::from)) });
@@ -244,13 +242,14 @@ async fn warn_of_firewalls(needs: firewall::Needs) {
     }
 }
 
-/// Removes everything a stopped agent left in the kernel: the ingress proxy, containers, mounts, cgroups, interfaces, rules.
+/// Removes everything a stopped agent left in the kernel: the ingress proxy, cluster DNS, containers, mounts, cgroups, interfaces, rules.
 #[boxed]
 pub async fn clean_up(options: Options) -> Result<(), Error> {
     let options = options.settled()?;
     node_agent::host_paths::withdraw(&options.node_agent(PathBuf::new()))
         .map_err(|source| Error::File { path: node_agent::host_paths::LOGS.into(), source })?;
     ingress_proxy::remove(&options).await?;
+    dns_process::remove(&options.data_dir).await.map_err(Error::Dns)?;
     if options.container_runtime_endpoint.is_none() {
         let mut of = options.runtime()?;
         of.image_dirs.clear();

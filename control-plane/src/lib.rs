@@ -26,6 +26,7 @@ mod certificates;
 mod cloud;
 pub mod control_plane;
 pub mod disk_reserve;
+mod dns_process;
 mod host;
 mod http;
 mod image_import;

@@ -18,6 +18,8 @@ use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::FmtSpan;
 
+use crate::dns_process;
+
 /// Largest configuration file that is read, in bytes.
 const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
 
@@ -56,9 +58,9 @@ pub enum Error {
 /// Whether `main` has called [`run_subprocess`].
 static HAS_SUBPROCESSES: AtomicBool = AtomicBool::new(false);
 
-/// A node starts its own binary again, as the shim of each pod and as the ingress proxy. If this process is one of those,
+/// A node starts its own binary again, as the shim of each pod, as cluster DNS and as the ingress proxy. If this process is one of those,
 /// this runs it and answers how it ended. To be called first in `main`, before any thread starts: the shim forks, and the
-/// proxy gives up root.
+/// others give up root.
 ///
 /// ```no_run
 /// fn main() -> std::process::ExitCode {
@@ -74,15 +76,16 @@ pub fn run_subprocess() -> Option<ExitCode> {
     let mut arguments = std::env::args_os().skip(1);
     match arguments.next()?.to_str()? {
         "shim" => Some(runtime::shim::main(arguments)),
-        ingress::process::ARGUMENT => Some(match run_ingress_proxy(arguments) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => {
-                complain(&format!("the ingress proxy failed: {}\n", client::error::chain(&error)));
-                ExitCode::FAILURE
-            }
-        }),
+        ingress::process::ARGUMENT => Some(exit_code("the ingress proxy", run_ingress_proxy(arguments))),
+        dns_process::ARGUMENT => Some(exit_code("cluster DNS", run_cluster_dns(arguments))),
         _ => None,
     }
+}
+
+fn exit_code(part: &str, ended: io::Result<()>) -> ExitCode {
+    let Err(error) = ended else { return ExitCode::SUCCESS };
+    complain(&format!("{part} failed: {}\n", client::error::chain(&error)));
+    ExitCode::FAILURE
 }
 
 pub(crate) fn has_subprocesses() -> bool {
@@ -93,6 +96,15 @@ fn run_ingress_proxy(arguments: impl Iterator<Item = std::ffi::OsString>) -> io:
     let proxy = ingress::process::Child::enter(arguments)?;
     start_log();
     let served = block_on(async { proxy.run(until_asked_to_stop().map_err(io::Error::other)?).await });
+    served.map_err(io::Error::other)?
+}
+
+fn run_cluster_dns(arguments: impl Iterator<Item = std::ffi::OsString>) -> io::Result<()> {
+    let dns = dns_process::Child::enter(arguments)?;
+    start_log();
+    // One thread answers more queries than the pods of a node ask, and each costs less.
+    let runtime = Builder::new_current_thread().enable_all().build();
+    let served = run_on(runtime, async { dns.run(until_asked_to_stop().map_err(io::Error::other)?).await });
     served.map_err(io::Error::other)?
 }
 

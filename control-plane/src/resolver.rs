@@ -40,7 +40,6 @@ pub(crate) fn dns_options(options: &Options, address: IpAddr) -> dns::Options {
         listen: listen.into_iter().map(|address| SocketAddr::new(address, 53)).collect(),
         domain: options.domain.clone(),
         resolv_conf: resolv_conf(),
-        node_name: options.name.clone(),
     }
 }
 

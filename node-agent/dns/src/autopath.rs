@@ -4,45 +4,23 @@
 //! then tries two or more other domains before the name itself. When its first question has no answer, we try the others,
 //! and answer with an alias to the first name that exists.
 
-use std::net::IpAddr;
-
-use client::{Informer, Informers, informer::Selection};
 use hickory_server::proto::rr::Name;
-use k8s_openapi::api::core::v1::Pod;
 
-const BY_IP: &str = "dns-ip";
-
-/// Knows the search paths of the pods of this node, which are the only ones that ask here.
+/// Knows the search path of pods.
 pub struct Autopath {
-    pods: Informer<Pod>,
     domain: Name,
     host_search: Vec<Name>,
 }
 
 impl Autopath {
-    pub fn new(informers: &Informers, node: &str, domain: Name, host_search: Vec<Name>) -> Self {
-        let pods = informers.select::<Pod>(Selection::of_fields(&format!("spec.nodeName={node}")));
-        pods.add_index(BY_IP, addresses);
-        Self { pods, domain, host_search }
+    pub fn new(domain: Name, host_search: Vec<Name>) -> Self {
+        Self { domain, host_search }
     }
 
-    /// The names that a client would try after this one. None unless this is its first try.
-    pub fn next_names(&self, client: IpAddr, name: &Name) -> Vec<Name> {
-        let pods = self.pods.by_index(BY_IP, &client.to_string());
-        let [pod] = pods.as_slice() else { return Vec::new() };
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    /// The names that a pod of this namespace would try after this one. None unless this is its first try.
+    pub fn next_names(&self, namespace: &str, name: &Name) -> Vec<Name> {
         next_names(name, namespace, &self.domain, &self.host_search).unwrap_or_default()
     }
-}
-
-/// The addresses of a pod that has the usual search path. Those of a pod that has ended may belong to another.
-fn addresses(pod: &Pod) -> Vec<String> {
-    let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else { return Vec::new() };
-    let is_usual = spec.host_network != Some(true)
-        && spec.dns_config.is_none()
-        && matches!(spec.dns_policy.as_deref(), None | Some("ClusterFirst"));
-    let has_ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
-    status.pod_ips.iter().flatten().filter(|_| is_usual && !has_ended).map(|one| one.ip.clone()).collect()
 }
 
 fn next_names(name: &Name, namespace: &str, domain: &Name, host_search: &[Name]) -> Option<Vec<Name>> {

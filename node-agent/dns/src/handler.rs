@@ -9,31 +9,28 @@ use std::{
     time::Instant,
 };
 
-use async_trait::async_trait;
-use hickory_server::{
-    net::runtime::Time,
-    proto::{
-        op::{Header, HeaderCounts, Metadata, OpCode, ResponseCode},
-        rr::{Name, RData, Record, RecordType, rdata::CNAME},
-    },
-    server::{Request, RequestHandler, ResponseHandler, ResponseInfo},
-    zone_handler::MessageResponseBuilder,
+use hickory_server::proto::{
+    op::{Header, Message, MessageType, Metadata, OpCode, ResponseCode},
+    rr::{Name, RData, Record, RecordType, rdata::CNAME},
+    serialize::binary::{BinDecodable, BinDecoder, BinEncodable, BinEncoder},
 };
 use tokio::sync::watch;
-use tracing::debug;
 
 use crate::{
     autopath::Autopath,
-    forward::Forwarder,
+    config::Config,
+    forward::{Forwarder, Host},
     limits::TTL_S,
     metrics::Metrics,
     reply::Reply,
-    source::Cached,
+    table::Table,
     zone::{Answer, Zone},
 };
 
 /// What is made anew when the configuration changes.
 pub struct Configured {
+    pub config: Config,
+    pub host: Host,
     pub forwarder: Forwarder,
     pub autopath: Option<Autopath>,
 }
@@ -43,17 +40,46 @@ pub struct Handler {
     /// How often several addresses were answered.
     pub turn: AtomicUsize,
     pub zone: Zone,
-    pub source: Arc<Cached>,
-    pub configured: watch::Receiver<Arc<Configured>>,
+    pub table: watch::Sender<Table>,
+    pub configured: watch::Sender<Arc<Configured>>,
     pub metrics: Metrics,
 }
 
 impl Handler {
+    /// The answer to a message, in at most so many bytes. Nothing if the message is no query.
+    pub async fn answer(&self, client: IpAddr, message: &[u8], bytes_max: u16) -> Option<Vec<u8>> {
+        let asked = Header::read(&mut BinDecoder::new(message)).ok()?.metadata;
+        if asked.message_type != MessageType::Query {
+            return None;
+        }
+        let mut response = Message::response(asked.id, asked.op_code);
+        response.metadata = Metadata::response_from_request(&asked);
+        response.queries = Message::from_vec(message).map(|message| message.queries).unwrap_or_default();
+        let reply = match &response.queries[..] {
+            [query] if asked.op_code == OpCode::Query => {
+                let (begin, kind) = (Instant::now(), query.query_type());
+                let reply = self.reply(client, &query.name().to_lowercase(), kind).await;
+                self.metrics.answered(kind, reply.code, reply.authoritative, begin.elapsed());
+                reply
+            }
+            [_] => Reply::empty(ResponseCode::NotImp),
+            _ => Reply::empty(ResponseCode::FormErr),
+        };
+        response.metadata.response_code = reply.code;
+        response.metadata.authoritative = reply.authoritative;
+        response.metadata.recursion_available = true;
+        (response.answers, response.authorities) = (reply.answers, reply.authorities);
+        response.additionals = reply.additionals;
+        encode(&response, bytes_max)
+            .or_else(|| encode(&Message::error_msg(asked.id, asked.op_code, ResponseCode::ServFail), bytes_max))
+    }
+
     async fn reply(&self, client: IpAddr, name: &Name, kind: RecordType) -> Reply {
         let configured = Arc::clone(&self.configured.borrow());
         let reply = self.resolve(&configured.forwarder, name, kind).await;
         let autopath = configured.autopath.as_ref().filter(|_| reply.code == ResponseCode::NXDomain);
-        for next in autopath.map(|autopath| autopath.next_names(client, name)).unwrap_or_default() {
+        let next_names = autopath.and_then(|autopath| Some(autopath.next_names(self.table.borrow().namespace_of(client)?, name)));
+        for next in next_names.unwrap_or_default() {
             let mut found = self.resolve(&configured.forwarder, &next, kind).await;
             match found.code {
                 ResponseCode::NXDomain => {}
@@ -72,17 +98,25 @@ impl Handler {
     }
 
     async fn resolve(&self, forwarder: &Forwarder, name: &Name, kind: RecordType) -> Reply {
-        match self.zone.answer(self.source.as_ref(), name, kind) {
+        // NXDOMAIN would be believed and cached; after SERVFAIL the client asks again.
+        if !self.table.borrow().is_complete && (self.zone.domain.zone_of(name) || name.parse_arpa_name().is_ok()) {
+            return Reply::empty(ResponseCode::ServFail);
+        }
+        match self.look_up(name, kind) {
             Some(answer) => self.inside(forwarder, answer, kind).await,
             None => forwarder.lookup(name, kind).await,
         }
+    }
+
+    fn look_up(&self, name: &Name, kind: RecordType) -> Option<Answer> {
+        self.zone.answer(&*self.table.borrow(), name, kind)
     }
 
     async fn inside(&self, forwarder: &Forwarder, answer: Answer, kind: RecordType) -> Reply {
         let mut answers = answer.answers;
         if let Some(target) = answer.resolve {
             // Without more, the alias itself is a valid answer; the client may know how to go on.
-            answers.extend(match self.zone.answer(self.source.as_ref(), &target, kind) {
+            answers.extend(match self.look_up(&target, kind) {
                 Some(inside) => inside.answers,
                 None => forwarder.lookup(&target, kind).await.answers,
             });
@@ -97,42 +131,11 @@ impl Handler {
     }
 }
 
-#[async_trait]
-impl RequestHandler for Handler {
-    async fn handle_request<R: ResponseHandler, T: Time>(
-        &self,
-        request: &Request,
-        mut handle: R,
-    ) -> ResponseInfo {
-        let reply = match request.request_info() {
-            Ok(info) if info.metadata.op_code == OpCode::Query => {
-                let (begin, kind) = (Instant::now(), info.query.query_type());
-                let reply = self.reply(request.src().ip(), &Name::from(info.query.name()), kind).await;
-                self.metrics.answered(kind, reply.code, reply.authoritative, begin.elapsed());
-                reply
-            }
-            Ok(_) => Reply::empty(ResponseCode::NotImp),
-            Err(_) => Reply::empty(ResponseCode::FormErr),
-        };
-        let mut metadata = Metadata::response_from_request(&request.metadata);
-        metadata.response_code = reply.code;
-        metadata.authoritative = reply.authoritative;
-        metadata.recursion_available = true;
-        let response = MessageResponseBuilder::from_message_request(request).build(
-            metadata,
-            &reply.answers,
-            &reply.authorities,
-            std::iter::empty(),
-            &reply.additionals,
-        );
-        match handle.send_response(response).await {
-            Ok(info) => info,
-            Err(why) => {
-                debug!(error = %why, "DNS answer was not delivered");
-                let mut failed = Metadata::response_from_request(&request.metadata);
-                failed.response_code = ResponseCode::ServFail;
-                ResponseInfo::from(Header { metadata: failed, counts: HeaderCounts::default() })
-            }
-        }
-    }
+/// What does not fit is left out, and the answer says that it is truncated.
+fn encode(message: &Message, bytes_max: u16) -> Option<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(512);
+    let mut encoder = BinEncoder::new(&mut bytes);
+    encoder.set_max_size(bytes_max);
+    message.emit(&mut encoder).ok()?;
+    Some(bytes)
 }

@@ -1,7 +1,7 @@
 //! Cluster DNS: part of the node agent, so that names resolve before any pod runs.
 //!
 //! ```text
-//!   pod --UDP/TCP 53--> cluster DNS address (on this node) --> zone (pure) over the informers' services and slices
+//!   pod --UDP/TCP 53--> cluster DNS address (on this node) --> zone (pure) over the table <-- Feed <-- informers
 //!                                                       \--> forward: everything outside the cluster's domain
 //! ```
 //!
@@ -17,6 +17,8 @@
 //! It follows the Kubernetes DNS specification 1.1.0. A name that exists without records of the type asked for is
 //! answered empty (NOERROR), one that does not exist with NXDOMAIN, both with the zone's SOA.
 //!
+//! The [`Feed`] runs in the agent and the [`Server`] may run in another process, which goes on answering while the agent is away.
+//!
 //! The ConfigMap `kube-system/kube-dns` names stub domains and upstream servers, and switches autopath on.
 //!
 //! Bounds: at most [`limits::FORWARDS_MAX`] forwarded queries are under way, further ones are refused; an idle TCP
@@ -24,16 +26,19 @@
 
 mod autopath;
 mod config;
+mod feed;
 mod forward;
 mod handler;
 pub mod limits;
+mod listen;
 mod metrics;
 mod reply;
 mod server;
-mod source;
+mod table;
 #[cfg(test)]
 mod tests;
 pub mod zone;
 
-pub use metrics::Metrics;
+pub use feed::Feed;
+pub use listen::Sockets;
 pub use server::{Error, Options, Server};

@@ -8,8 +8,33 @@ pub const FORWARDS_MAX: usize = 1000;
 /// A TCP connection without a query is closed after this.
 pub const TCP_IDLE: Duration = Duration::from_secs(10);
 
-/// Answers buffered per TCP connection.
-pub const TCP_RESPONSES_MAX: usize = 128;
+/// TCP connections at once for each address; further ones wait in the kernel.
+pub const TCP_CONNECTIONS_MAX: usize = 10_000;
+
+/// Queries over UDP under way at once for each address; further ones wait in the socket. More than [`FORWARDS_MAX`], so that slow
+/// servers outside do not hold up the names of the cluster.
+pub const UDP_QUERIES_MAX: usize = 4 * FORWARDS_MAX;
+
+/// Bytes of a query over UDP: the most that clients announce with EDNS.
+pub const UDP_QUERY_BYTES_MAX: usize = 4096;
+
+/// Bytes of an answer over UDP (RFC 1035). For more, the client asks again over TCP.
+pub const UDP_ANSWER_BYTES_MAX: u16 = 512;
+
+/// Time until a socket is read again after an error, such as a lack of descriptors.
+pub const SOCKET_RETRY: Duration = Duration::from_millis(10);
+
+/// How long a server that ends goes on with the queries that it has read; clients wait no longer.
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time that a server has to take a batch of changes, which may be the whole cluster, before it counts as stuck.
+pub const SERVER_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often the agent asks for the server's metrics while nothing changes.
+pub const METRICS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Bytes of those metrics; they take a few thousand.
+pub const METRICS_BYTES_MAX: u32 = 1 << 20;
 
 /// How long clients may keep what we answered, in seconds. CoreDNS's default for cluster names: short, because
 /// endpoints come and go.

@@ -1,182 +1,173 @@
-//! Listens on UDP and TCP, with the configuration that the cluster has at the moment.
+//! Answers from what an agent has told it, also after that agent is gone. It has no connection to the API.
 
 use std::{
+    io,
     net::SocketAddr,
     path::PathBuf,
     sync::{Arc, atomic::AtomicUsize},
 };
 
 use async_recursion::async_recursion as boxed;
-use client::{Informers, informer::Selection};
-use hickory_server::{Server as Listener, proto::rr::Name};
-use k8s_openapi::api::core::v1::ConfigMap;
+use hickory_server::proto::rr::Name;
 use tokio::{
-    net::{TcpListener, UdpSocket},
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    net::UnixStream,
     sync::watch,
+    task::JoinSet,
+    time::{sleep, timeout},
 };
-use tokio_util::sync::CancellationToken;
-use tracing::{debug, info, warn};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tracing::{info, warn};
 
 use crate::{
     autopath::Autopath,
-    config::{self, Config},
+    config::Config,
     forward::{Forwarder, Host},
     handler::{Configured, Handler},
-    limits::{RESOLV_CONF_CHECK, TCP_IDLE, TCP_RESPONSES_MAX},
+    limits,
+    listen::{self, Sockets},
     metrics::Metrics,
-    source::Cached,
+    table::Table,
     zone::Zone,
 };
 
 /// How the server behaves.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Addresses to answer on, usually the cluster DNS address of this node, port 53.
+    /// Addresses that it answers on, usually the cluster DNS address of this node, port 53. It never forwards to them.
     pub listen: Vec<SocketAddr>,
     /// The cluster's domain, such as `cluster.local`.
     pub domain: String,
     /// The node's `resolv.conf`, whose servers are asked for other names. Changes take effect within seconds.
     pub resolv_conf: PathBuf,
-    /// This node's name: its pods are the clients.
-    pub node_name: String,
 }
 
-/// Why the server could not start or had to stop.
+/// The cluster's domain is no DNS name.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The domain is no DNS name.
-    #[error("cluster domain {domain:?} is no DNS name: {why}")]
-    Domain {
-        /// What was given.
-        domain: String,
-        /// What is wrong with it.
-        why: String,
-    },
-    /// An address cannot be listened on.
-    #[error("cannot listen on {address} for DNS")]
-    Listen {
-        /// The address.
-        address: SocketAddr,
-        /// The cause.
-        #[source]
-        source: std::io::Error,
-    },
+#[error("cluster domain {domain:?} is no DNS name: {why}")]
+pub struct Error {
+    domain: String,
+    why: String,
 }
 
-/// A bound DNS server.
+/// A DNS server.
 pub struct Server {
-    listener: Listener<Handler>,
-    source: Arc<Cached>,
-    settings: Settings,
-    configured: watch::Sender<Arc<Configured>>,
-    metrics: Metrics,
-    /// Where it listens; useful when port 0 was asked for.
-    pub addresses: Vec<SocketAddr>,
+    options: Options,
+    handler: Arc<Handler>,
 }
 
 impl Server {
-    /// Binds the addresses. Queries wait in the sockets until [`Server::run`].
-    #[boxed]
-    pub async fn bind(options: Options, informers: &Informers) -> Result<Self, Error> {
+    /// One that knows nothing of the cluster yet.
+    pub fn new(options: Options) -> Result<Self, Error> {
         let domain = Name::from_utf8(format!("{}.", options.domain.trim_end_matches('.')))
-            .map_err(|why| Error::Domain { domain: options.domain.clone(), why: why.to_string() })?;
-        let source = Arc::new(Cached::new(informers));
-        let host = Host::read(&options.resolv_conf).unwrap_or_default();
-        let settings =
-            Settings { options, host, domain: domain.to_lowercase(), informers: informers.clone() };
-        let (configured, metrics) =
-            (watch::Sender::new(settings.configured(&Config::default())), Metrics::new());
-        let mut listener = Listener::new(Handler {
+            .map_err(|why| Error { domain: options.domain.clone(), why: why.to_string() })?;
+        let (zone, host) = (Zone { domain: domain.to_lowercase() }, Host::read(&options.resolv_conf));
+        let configured = configured(&options, &zone, Config::default(), host.unwrap_or_default());
+        let handler = Handler {
             turn: AtomicUsize::new(0),
-            zone: Zone { domain: settings.domain.clone() },
-            source: source.clone(),
-            configured: configured.subscribe(),
-            metrics: metrics.clone(),
-        });
-        let mut addresses = Vec::new();
-        for address in settings.options.listen.iter().copied() {
-            let failed = |source| Error::Listen { address, source };
-            let udp = UdpSocket::bind(address).await.map_err(failed)?;
-            let bound = udp.local_addr().map_err(failed)?;
-            let tcp = TcpListener::bind(bound).await.map_err(failed)?;
-            listener.register_socket(udp);
-            listener.register_listener(tcp, TCP_IDLE, TCP_RESPONSES_MAX);
-            addresses.push(bound);
-        }
-        Ok(Self { listener, source, settings, configured, metrics, addresses })
+            zone,
+            table: watch::Sender::new(Table::default()),
+            configured: watch::Sender::new(configured),
+            metrics: Metrics::new(),
+        };
+        Ok(Self { options, handler: Arc::new(handler) })
     }
 
-    /// What it has answered so far, and will.
-    pub fn metrics(&self) -> Metrics {
-        self.metrics.clone()
-    }
-
-    /// Answers until shutdown. What the informers do not know yet is answered as not existing, so callers wait
-    /// for `wait_synced` before they tell pods about the server.
+    /// Takes what a [`Feed`](crate::Feed) sends, until that is gone.
     #[boxed]
-    pub async fn run(mut self, shutdown: CancellationToken) {
-        info!(addresses = ?self.addresses, "cluster DNS answers");
-        shutdown.run_until_cancelled(self.settings.follow(&self.configured)).await;
-        if let Err(why) = self.listener.shutdown_gracefully().await {
-            debug!(error = %why, "cluster DNS did not stop cleanly");
+    pub async fn follow(&self, agent: UnixStream) -> io::Result<()> {
+        let (mut agent, mut line, mut data) = (BufReader::new(agent), Vec::new(), None);
+        loop {
+            line.clear();
+            agent.read_until(b'\n', &mut line).await?;
+            match line.strip_suffix(b"\n") {
+                None => return Ok(()),
+                Some([]) => {
+                    let new = self.handler.table.borrow().config();
+                    if data.as_ref() != Some(&new) {
+                        self.configure(Config::read(&new));
+                        data = Some(new);
+                    }
+                    self.handler.table.send_if_modified(|table| !std::mem::replace(&mut table.is_complete, true));
+                    let mut metrics = String::new();
+                    self.handler.metrics.write(&mut metrics);
+                    let length = u32::try_from(metrics.len()).map_err(io::Error::other)?;
+                    agent.write_all(&[&length.to_be_bytes()[..], metrics.as_bytes()].concat()).await?;
+                }
+                Some(line) => {
+                    self.handler.table.send_if_modified(|table| {
+                        if let Err(why) = table.apply(line) {
+                            warn!(error = %why, "cluster DNS does not understand a line of its agent");
+                        }
+                        false
+                    });
+                }
+            }
         }
     }
 
-    /// Waits until services, endpoints and namespaces are known.
-    #[boxed]
-    pub async fn wait_synced(&self) {
-        self.source.wait_synced().await;
+    /// Whether it has been told everything once. Until then it answers SERVFAIL for the names of the cluster.
+    pub fn is_complete(&self) -> bool {
+        self.handler.table.borrow().is_complete
     }
-}
 
-/// Follows the ConfigMap and `resolv.conf`.
-struct Settings {
-    options: Options,
-    host: Host,
-    domain: Name,
-    informers: Informers,
-}
+    /// Waits until it [is complete](Self::is_complete).
+    #[boxed]
+    pub async fn wait_complete(&self) {
+        // The sender lives in `self`, so this cannot fail.
+        _ = self.handler.table.subscribe().wait_for(|table| table.is_complete).await;
+    }
 
-impl Settings {
-    fn configured(&self, config: &Config) -> Arc<Configured> {
-        let host = self.host.clone();
-        let forwarder = Forwarder::new(config, &host, &self.options.listen);
-        let autopath =
-            || Autopath::new(&self.informers, &self.options.node_name, self.domain.clone(), host.search);
-        Arc::new(Configured { forwarder, autopath: config.autopath.then(autopath) })
+    /// Answers until shutdown, and then finishes what it has read. The sockets stay open.
+    #[boxed]
+    pub async fn serve(&self, sockets: &[Sockets], shutdown: CancellationToken) -> io::Result<()> {
+        let (tasks, mut listeners) = (TaskTracker::new(), JoinSet::new());
+        for sockets in sockets {
+            let ((udp, tcp), handler, tasks) = (sockets.register()?, self.handler.clone(), tasks.clone());
+            listeners.spawn(async move {
+                tokio::join!(listen::udp(udp, &handler, &tasks), listen::tcp(tcp, &handler, &tasks));
+            });
+        }
+        info!(addresses = ?self.options.listen, "cluster DNS answers");
+        shutdown.run_until_cancelled(self.follow_resolv_conf()).await;
+        listeners.shutdown().await;
+        tasks.close();
+        // Only clients that keep a TCP connection take longer, and they connect again.
+        _ = timeout(limits::DRAIN_TIMEOUT, tasks.wait()).await;
+        Ok(())
+    }
+
+    fn configure(&self, config: Result<Config, String>) {
+        let current = self.handler.configured.borrow().clone();
+        match config {
+            Ok(config) if config == current.config => {}
+            Ok(config) => {
+                info!(stub_domains = config.stub_domains.len(), autopath = config.autopath, "cluster DNS was configured");
+                self.replace(config, current.host.clone());
+            }
+            Err(why) => warn!(error = why, "the ConfigMap kube-system/kube-dns is wrong; cluster DNS stays as it is"),
+        }
     }
 
     /// Never ends.
-    async fn follow(&mut self, configured: &watch::Sender<Arc<Configured>>) {
-        let fields = format!("metadata.name={}", config::NAME);
-        let selection = Selection { namespace: config::NAMESPACE.to_owned(), fields, ..Selection::default() };
-        let maps = self.informers.select::<ConfigMap>(selection);
-        let (mut changes, mut current) = (maps.changes(), Config::default());
+    async fn follow_resolv_conf(&self) {
         loop {
-            let data = maps.find(config::NAMESPACE, config::NAME).and_then(|map| map.data.clone());
-            match Config::read(&data.unwrap_or_default()) {
-                Ok(config) if config == current => {}
-                Ok(config) => {
-                    configured.send_replace(self.configured(&config));
-                    info!(
-                        stub_domains = config.stub_domains.len(),
-                        autopath = config.autopath,
-                        "cluster DNS was configured"
-                    );
-                    current = config;
-                }
-                Err(why) => warn!(
-                    error = why,
-                    "the ConfigMap kube-system/kube-dns is wrong; cluster DNS stays as it is"
-                ),
-            }
-            while tokio::time::timeout(RESOLV_CONF_CHECK, changes.next_batch()).await.is_err() {
-                if let Some(host) = Host::read(&self.options.resolv_conf).filter(|host| *host != self.host) {
-                    info!(servers = ?host.servers, "the node's name servers have changed");
-                    self.host = host;
-                    configured.send_replace(self.configured(&current));
-                }
+            sleep(limits::RESOLV_CONF_CHECK).await;
+            let current = self.handler.configured.borrow().clone();
+            if let Some(host) = Host::read(&self.options.resolv_conf).filter(|host| *host != current.host) {
+                info!(servers = ?host.servers, "the node's name servers have changed");
+                self.replace(current.config.clone(), host);
             }
         }
     }
+
+    fn replace(&self, config: Config, host: Host) {
+        self.handler.configured.send_replace(configured(&self.options, &self.handler.zone, config, host));
+    }
+}
+
+fn configured(options: &Options, zone: &Zone, config: Config, host: Host) -> Arc<Configured> {
+    let forwarder = Forwarder::new(&config, &host, &options.listen);
+    let autopath = config.autopath.then(|| Autopath::new(zone.domain.clone(), host.search.clone()));
+    Arc::new(Configured { config, host, forwarder, autopath })
 }

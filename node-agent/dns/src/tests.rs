@@ -18,19 +18,20 @@ use hickory_server::proto::{
         rdata::{A, SOA},
     },
 };
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service};
+use k8s_openapi::api::{core::v1::{ConfigMap, Pod, Service}, discovery::v1::EndpointSlice};
 use serde_json::{Value, json};
-use tokio::{net::UdpSocket, time::timeout};
+use tokio::{io::{AsyncReadExt, AsyncWriteExt}, net::{TcpStream, UdpSocket, UnixStream}, task::AbortHandle, time::timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{Metrics, Options, Server};
+use crate::{Feed, Options, Server, Sockets};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
 struct Running {
     address: SocketAddr,
     client: Client,
-    metrics: Metrics,
+    feed: Feed,
+    agent: AbortHandle,
     _stop: DropGuard,
 }
 
@@ -41,17 +42,13 @@ impl Running {
 
     async fn with_resolv_conf(resolv_conf: PathBuf) -> Self {
         let (objects, stop) = (Arc::new(fake::Objects::new()), CancellationToken::new());
-        let options = Options {
-            listen: vec!["127.0.0.1:0".parse().unwrap()],
-            domain: "cluster.local".into(),
-            resolv_conf,
-            node_name: "n1".into(),
-        };
-        let server = Server::bind(options, &Informers::new(objects.clone(), stop.clone())).await.unwrap();
-        server.wait_synced().await;
-        let (address, metrics) = (server.addresses[0], server.metrics());
-        tokio::spawn(server.run(stop.clone()));
-        Self { address, client: Client::new(objects), metrics, _stop: stop.drop_guard() }
+        let (server, address) = serving(resolv_conf, &stop);
+        let feed = Feed::new(&Informers::new(objects.clone(), stop.clone()), "n1");
+        let ((ours, theirs), feeding, fed) = (UnixStream::pair().unwrap(), feed.clone(), server.clone());
+        let agent = tokio::spawn(async move { feeding.run(ours).await }).abort_handle();
+        tokio::spawn(async move { fed.follow(theirs).await });
+        server.wait_complete().await;
+        Self { address, client: Client::new(objects), feed, agent, _stop: stop.drop_guard() }
     }
 
     async fn configure(&self, data: Value) {
@@ -61,12 +58,7 @@ impl Running {
 
     /// The response code, and the data of the answers.
     async fn ask(&self, name: &str, kind: RecordType) -> (ResponseCode, Vec<String>) {
-        let mut question = Message::query();
-        question.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
-        let (socket, mut buffer) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), [0; 512]);
-        socket.send_to(&question.to_vec().unwrap(), self.address).await.unwrap();
-        let bytes = timeout(DEADLINE, socket.recv(&mut buffer)).await.unwrap().unwrap();
-        let answer = Message::from_vec(&buffer[..bytes]).unwrap();
+        let answer = ask(self.address, name, kind).await;
         (answer.metadata.response_code, answer.answers.iter().map(|record| record.data.to_string()).collect())
     }
 
@@ -74,6 +66,29 @@ impl Running {
         let answered = async { while self.ask(name, kind).await.1 != expect {} };
         timeout(DEADLINE, answered).await.unwrap_or_else(|_| panic!("{name} never became {expect:?}"));
     }
+}
+
+fn serving(resolv_conf: PathBuf, stop: &CancellationToken) -> (Arc<Server>, SocketAddr) {
+    let sockets = Sockets::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = sockets.udp.local_addr().unwrap();
+    let options = Options { listen: vec![address], domain: "cluster.local".into(), resolv_conf };
+    let server = Arc::new(Server::new(options).unwrap());
+    let (running, stop) = (server.clone(), stop.clone());
+    tokio::spawn(async move { running.serve(&[sockets], stop).await });
+    (server, address)
+}
+
+fn question(name: &str, kind: RecordType) -> Vec<u8> {
+    let mut question = Message::query();
+    question.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
+    question.to_vec().unwrap()
+}
+
+async fn ask(server: SocketAddr, name: &str, kind: RecordType) -> Message {
+    let (socket, mut buffer) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), [0; 4096]);
+    socket.send_to(&question(name, kind), server).await.unwrap();
+    let bytes = timeout(DEADLINE, socket.recv(&mut buffer)).await.unwrap().unwrap();
+    Message::from_vec(&buffer[..bytes]).unwrap()
 }
 
 /// A name server that knows every name that begins with `www`. It counts the questions it gets.
@@ -114,9 +129,47 @@ async fn a_service_created_while_running_is_found_in_both_families() {
     assert_eq!(dns.ask(name, RecordType::AAAA).await.1, ["fd00::9"]);
     let reverse = Name::from("fd00::9".parse::<std::net::IpAddr>().unwrap()).to_string();
     assert_eq!(dns.ask(&reverse, RecordType::PTR).await.1, [name]);
-    let mut metrics = String::new();
-    dns.metrics.write(&mut metrics);
-    assert!(metrics.contains("coredns_dns_requests_total{type=\"AAAA\"} 1\n"), "{metrics}");
+    let counted = async {
+        let mut metrics = String::new();
+        while !metrics.contains("coredns_dns_requests_total{type=\"AAAA\"} 1\n") {
+            tokio::task::yield_now().await;
+            metrics.clear();
+            dns.feed.write_metrics(&mut metrics);
+        }
+    };
+    timeout(DEADLINE, counted).await.unwrap();
+    dns.agent.abort();
+    assert_eq!(dns.ask("WEB.default.svc.cluster.local.", RecordType::A).await.1, ["10.96.0.9"], "without the agent");
+}
+
+#[tokio::test]
+async fn a_server_that_was_told_nothing_does_not_deny_a_name() {
+    let stop = CancellationToken::new();
+    let (_server, address) = serving(PathBuf::new(), &stop);
+    let answer = ask(address, "web.default.svc.cluster.local.", RecordType::A).await;
+    assert_eq!(answer.metadata.response_code, ResponseCode::ServFail);
+}
+
+#[tokio::test]
+async fn an_answer_that_is_too_long_for_udp_comes_whole_over_tcp() {
+    let dns = Running::start().await;
+    let service = json!({"metadata": {"namespace": "ns", "name": "db"}, "spec": {"clusterIP": "None"}});
+    dns.client.create::<Service>(&serde_json::from_value(service).unwrap()).await.unwrap();
+    let endpoints: Vec<Value> = (0..100).map(|n| json!({"addresses": [format!("10.0.0.{n}")]})).collect();
+    let metadata = json!({"namespace": "ns", "name": "db-1", "labels": {"kubernetes.io/service-name": "db"}});
+    let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints});
+    dns.client.create::<EndpointSlice>(&serde_json::from_value(slice).unwrap()).await.unwrap();
+    let name = "db.ns.svc.cluster.local.";
+    let truncated = async { while !ask(dns.address, name, RecordType::A).await.metadata.truncation {} };
+    timeout(DEADLINE, truncated).await.unwrap();
+    let (mut stream, query) = (TcpStream::connect(dns.address).await.unwrap(), question(name, RecordType::A));
+    for _ in 0..2 {
+        stream.write_u16(u16::try_from(query.len()).unwrap()).await.unwrap();
+        stream.write_all(&query).await.unwrap();
+        let mut answer = vec![0; usize::from(stream.read_u16().await.unwrap())];
+        stream.read_exact(&mut answer).await.unwrap();
+        assert_eq!(Message::from_vec(&answer).unwrap().answers.len(), 100);
+    }
 }
 
 #[tokio::test]

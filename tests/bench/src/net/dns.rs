@@ -23,7 +23,7 @@ pub async fn measure(node: &Node, effort: Effort) -> anyhow::Result<Row> {
     let route = ["route", "replace", &node.dns.to_string(), "via", &node.address.to_string()];
     ensure!(Command::new("ip").args(route).status().await?.success(), "no route to cluster DNS");
     let coredns = coredns(node)?;
-    let mut sides = vec![(node.agent().await?, SocketAddr::from((node.dns, 53)))];
+    let mut sides = vec![(node.child("kontiki-dns").await?, SocketAddr::from((node.dns, 53)))];
     sides.extend(coredns.as_ref().map(|peer| (peer.pid, SocketAddr::from((node.address, COREDNS_PORT)))));
     let queries: Vec<Vec<u8>> = (0..effort.services).map(query).collect();
     let (queries, last) = (&queries, queries.last().context("there are no Services")?);

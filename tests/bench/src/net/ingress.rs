@@ -43,7 +43,7 @@ pub async fn measure(node: &Node, effort: Effort) -> anyhow::Result<[Row; 2]> {
     node.create("networking.k8s.io/v1", "Ingress", ingress).await?;
     let nginx = nginx(node, origin, &certificate, &key)?;
     let pids: Vec<u32> =
-        [proxy(node).await?].into_iter().chain(nginx.as_ref().map(|peer| peer.pid)).collect();
+        [node.child("kontiki-ingress").await?].into_iter().chain(nginx.as_ref().map(|peer| peer.pid)).collect();
 
     let mut roots = RootCertStore::empty();
     roots.add(made.cert.der().clone())?;
@@ -63,21 +63,6 @@ pub async fn measure(node: &Node, effort: Effort) -> anyhow::Result<[Row; 2]> {
         }
     }
     Ok(rows)
-}
-
-/// The process of our proxy, which the agent starts for the first Ingress.
-async fn proxy(node: &Node) -> anyhow::Result<u32> {
-    let parent = format!("PPid:\t{}\n", node.agent().await?);
-    let is_proxy = |pid: &u32| {
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-        status.starts_with("Name:\tkontiki-ingress\n") && status.contains(&parent)
-    };
-    let find = || {
-        let names = std::fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.file_name());
-        names.filter_map(|name| name.to_str()?.parse().ok()).find(is_proxy)
-    };
-    until("the ingress proxy", async || find().is_some()).await?;
-    find().ok_or_else(|| anyhow::anyhow!("the ingress proxy has ended"))
 }
 
 /// One worker that tells the origin what we tell it, and logs as little.

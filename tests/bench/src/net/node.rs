@@ -74,6 +74,21 @@ impl Node {
         Ok(self.cluster.status().await?.agents.first().context("the agent does not run")?.1)
     }
 
+    /// The process of this name that the agent has started.
+    pub async fn child(&self, name: &str) -> anyhow::Result<u32> {
+        let (first_line, parent) = (format!("Name:\t{name}\n"), format!("PPid:\t{}\n", self.agent().await?));
+        let is_it = |pid: &u32| {
+            let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+            status.starts_with(&first_line) && status.contains(&parent)
+        };
+        let find = || {
+            let names = std::fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.file_name());
+            names.filter_map(|name| name.to_str()?.parse().ok()).find(is_it)
+        };
+        until(name, async || find().is_some()).await?;
+        find().with_context(|| format!("{name} has ended"))
+    }
+
     /// Ends the agent as a crash would, and empties the node's nftables as a reboot would.
     pub async fn reset(&self) -> anyhow::Result<()> {
         process::kill(self.agent().await?)?;

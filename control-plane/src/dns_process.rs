@@ -1,0 +1,351 @@
+//! Cluster DNS as a process of its own, so that pods have names while the agent restarts or cannot reach the API.
+//!
+//! ```text
+//!   agent --starts, and feeds through standard input--> new process <--hands over the sockets-- process of the agent before
+//! ```
+//!
+//! Each agent starts a new process: this binary, with [`ARGUMENT`]. It gets copies of the sockets from its predecessor, which goes on
+//! answering until the new one knows the cluster and tells it to end. The sockets are never closed in between, so no query is lost,
+//! and an upgrade is no special case. Processes find each other by their Unix sockets in one directory of the agent. That exchange
+//! must stay the same between versions: on connection, one byte with pairs of a UDP and a TCP socket; then any byte back to end it.
+
+use std::{
+    ffi::OsString,
+    fs::{self, DirBuilder, File},
+    io::{self, IoSlice, IoSliceMut, Write as _},
+    mem::MaybeUninit,
+    net::SocketAddr,
+    os::{
+        fd::{AsFd, AsRawFd, OwnedFd},
+        unix::{
+            fs::{DirBuilderExt, MetadataExt},
+            net::{UnixListener, UnixStream},
+        },
+    },
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+
+use client::error::chain;
+use dns::{Feed, Server, Sockets};
+use rustix::{
+    net::{
+        RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
+    },
+    process::{self, Gid, Pid, Resource, Rlimit, Signal, Uid},
+    thread,
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    process::Command,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use crate::program;
+
+/// The first argument of the process.
+pub(crate) const ARGUMENT: &str = "cluster-dns";
+/// Its user and group: the number after that of the ingress proxy.
+const USER: u32 = ingress::process::USER + 1;
+/// Below the agent's data directory.
+const DIRECTORY: &str = "dns";
+/// What the process gets of the agent's environment, which may hold a token.
+const ENVIRONMENT: [&str; 4] = ["RUST_LOG", "NO_COLOR", "LD_LIBRARY_PATH", "MALLOC_ARENA_MAX"];
+/// Sockets that are handed over: two for each address, of which a node has one or a few.
+const SOCKETS_MAX: usize = 32;
+/// Time that a predecessor has to hand them over before it counts as stuck and is killed.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time that a new process has to listen, and that a killed one has to end.
+const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long queries wait in the sockets of a server without a predecessor for it to know the cluster. Clients wait five seconds.
+const FIRST_FEED_WAIT: Duration = Duration::from_secs(2);
+/// Time until a process that failed is replaced.
+const RESTART_DELAY: Duration = Duration::from_millis(200);
+/// The longest such time, while starts keep failing.
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(10);
+/// How often the process looks whether the agent's directory was deleted, after which nobody could find and end it.
+const DIRECTORY_CHECK: Duration = Duration::from_secs(5);
+
+/// The agent's side.
+pub(crate) struct Supervisor {
+    options: dns::Options,
+    directory: PathBuf,
+}
+
+impl Supervisor {
+    /// Starts cluster DNS, and returns what keeps it current until shutdown. The process outlives that.
+    pub(crate) async fn start(
+        options: dns::Options,
+        data_dir: &Path,
+        feed: Feed,
+        shutdown: CancellationToken,
+    ) -> io::Result<futures::future::BoxFuture<'static, io::Result<()>>> {
+        let server = Server::new(options.clone()).map_err(io::Error::other)?;
+        if !program::has_subprocesses() {
+            let sockets = options.listen.iter().map(|address| bind(*address)).collect::<io::Result<Vec<_>>>()?;
+            return Ok(Box::pin(serve_here(server, sockets, feed, shutdown)));
+        }
+        let supervisor = Self { options, directory: data_dir.join(DIRECTORY) };
+        let mut first = supervisor.spawn().await;
+        if first.is_err() {
+            // A stuck predecessor may have been killed, and have freed the address since.
+            sleep(RESTART_DELAY).await;
+            first = supervisor.spawn().await;
+        }
+        let first = first?;
+        Ok(Box::pin(async move {
+            shutdown.run_until_cancelled(supervisor.run(first, feed)).await;
+            Ok(())
+        }))
+    }
+
+    async fn run(&self, first: tokio::net::UnixStream, feed: Feed) {
+        let (mut started, mut delay) = (Ok(first), RESTART_DELAY);
+        loop {
+            delay = if started.is_ok() { RESTART_DELAY } else { RESTART_DELAY_MAX.min(delay * 2) };
+            let ended = match started {
+                Ok(server) => feed.run(server).await,
+                Err(why) => Err(why),
+            };
+            if let Err(why) = ended {
+                warn!(%why, "cluster DNS has ended or does not answer, and is started again");
+            }
+            sleep(delay).await;
+            started = self.spawn().await;
+        }
+    }
+
+    /// Returns when the new process has its sockets.
+    async fn spawn(&self) -> io::Result<tokio::net::UnixStream> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
+        let (ours, theirs) = UnixStream::pair()?;
+        let dns::Options { listen, domain, resolv_conf } = &self.options;
+        // It writes to the agent's log. The binary is the one that runs, also after an upgrade has replaced its file.
+        let mut child = Command::new("/proc/self/exe")
+            .arg0(std::env::args_os().next().unwrap_or_default())
+            .args([ARGUMENT, &serde_json::to_string(&(listen, domain, resolv_conf))?])
+            .current_dir(&self.directory)
+            .env_clear()
+            .envs(ENVIRONMENT.iter().filter_map(|name| Some((name, std::env::var_os(name)?))))
+            .stdin(OwnedFd::from(theirs))
+            .stdout(Stdio::null())
+            .spawn()?;
+        let mut ours = register(ours)?;
+        match timeout(PROCESS_TIMEOUT, ours.read_u8()).await {
+            // When `child` is dropped the process goes on, and tokio collects it at its end.
+            Ok(Ok(_)) => Ok(ours),
+            Ok(Err(_)) => Err(io::Error::other(format!("its process ended with {}; the log says why", child.wait().await?))),
+            Err(late) => child.start_kill().and(Err(late.into())),
+        }
+    }
+}
+
+/// For a program that would not become the DNS server when it is started again.
+async fn serve_here(server: Server, sockets: Vec<Sockets>, feed: Feed, shutdown: CancellationToken) -> io::Result<()> {
+    let (ours, theirs) = tokio::net::UnixStream::pair()?;
+    let serving = async {
+        _ = timeout(FIRST_FEED_WAIT, server.wait_complete()).await;
+        server.serve(&sockets, shutdown.clone()).await
+    };
+    let fed = async { tokio::try_join!(feed.run(ours), server.follow(theirs), serving).map(drop) };
+    shutdown.run_until_cancelled(fed).await.unwrap_or(Ok(()))
+}
+
+/// Ends the processes of a stopped agent. That there are none is success.
+pub(crate) async fn remove(data_dir: &Path) -> io::Result<()> {
+    let directory = match File::open(data_dir.join(DIRECTORY)) {
+        Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(()),
+        opened => opened?,
+    };
+    for running in Running::find_all(&directory)? {
+        running.kill();
+        // The connection breaks when the process is gone.
+        _ = timeout(PROCESS_TIMEOUT, register(running.stream)?.read_to_end(&mut Vec::new())).await?;
+    }
+    fs::remove_dir_all(data_dir.join(DIRECTORY))
+}
+
+/// The process's side, without root.
+pub(crate) struct Child {
+    options: dns::Options,
+    sockets: Vec<Sockets>,
+    agent: UnixStream,
+    predecessors: Vec<UnixStream>,
+    successors: UnixListener,
+    directory: File,
+}
+
+impl Child {
+    /// Takes the arguments after [`ARGUMENT`]. To be called before any thread starts: the user belongs to a thread, and to those that
+    /// it starts.
+    pub(crate) fn enter(mut arguments: impl Iterator<Item = OsString>) -> io::Result<Self> {
+        let (listen, domain, resolv_conf) = serde_json::from_slice(arguments.next().unwrap_or_default().as_encoded_bytes())?;
+        let options = dns::Options { listen, domain, resolv_conf };
+        // Leaves the agent's terminal and process group, so that what ends the agent does not end this.
+        process::setsid()?;
+        thread::set_name(c"kontiki-dns")?;
+        let (directory, mut inherited, mut predecessors) = (File::open(".")?, Vec::new(), Vec::new());
+        for running in Running::find_all(&directory)? {
+            match running.sockets() {
+                Ok(sockets) => {
+                    inherited.extend(sockets);
+                    predecessors.push(running.stream);
+                }
+                // If it still has the address, this start fails and the next one finds it free.
+                Err(why) if why.kind() == io::ErrorKind::WouldBlock => running.kill(),
+                Err(_) => {}
+            }
+        }
+        let mut sockets = Vec::new();
+        for &address in &options.listen {
+            let at = inherited.iter().position(|one: &Sockets| one.udp.local_addr().is_ok_and(|has| has == address));
+            sockets.push(at.map_or_else(|| bind(address), |at| Ok(inherited.swap_remove(at)))?);
+        }
+        let successors = UnixListener::bind(format!("{}.sock", std::process::id()))?;
+        std::env::set_current_dir("/")?;
+        let maximum = process::getrlimit(Resource::Nofile).maximum;
+        process::setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+        let (user, group) = (Uid::from_raw(USER), Gid::from_raw(USER));
+        thread::set_no_new_privs(true)?;
+        thread::set_thread_groups(&[])?;
+        thread::set_thread_res_gid(group, group, group)?;
+        thread::set_thread_res_uid(user, user, user)?;
+        let mut agent = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+        agent.write_all(&[0])?;
+        Ok(Self { options, sockets, agent, predecessors, successors, directory })
+    }
+
+    /// Answers until shutdown, or until a successor does.
+    pub(crate) async fn run(self, shutdown: CancellationToken) -> io::Result<()> {
+        let server = Server::new(self.options).map_err(io::Error::other)?;
+        let mut predecessors = self.predecessors.into_iter().map(register).collect::<io::Result<Vec<_>>>()?;
+        let (agent, has_predecessor) = (register(self.agent)?, !predecessors.is_empty());
+        self.successors.set_nonblocking(true)?;
+        let successors = tokio::net::UnixListener::from_std(self.successors)?;
+        let following = async {
+            let why = server.follow(agent).await.err().map(|why| chain(&why));
+            if has_predecessor && !server.is_complete() {
+                return;
+            }
+            info!(why, "the agent is gone; cluster DNS goes on with what it knows");
+            while self.directory.metadata().is_ok_and(|directory| directory.nlink() > 0) {
+                sleep(DIRECTORY_CHECK).await;
+            }
+        };
+        let serving = async {
+            shutdown.run_until_cancelled(take_over(&server, &mut predecessors)).await;
+            if shutdown.is_cancelled() { Ok(()) } else { server.serve(&self.sockets, shutdown.clone()).await }
+        };
+        tokio::select! {
+            served = serving => served,
+            () = following => Ok(()),
+            () = hand_over(&successors, &self.sockets, &shutdown) => Ok(()),
+        }
+    }
+}
+
+/// Returns when this process has to read the sockets: when it knows the cluster, or when nobody else would answer.
+async fn take_over(server: &Server, predecessors: &mut [tokio::net::UnixStream]) {
+    let alone = async {
+        for predecessor in predecessors.iter_mut() {
+            _ = predecessor.read_u8().await;
+        }
+        sleep(FIRST_FEED_WAIT).await;
+    };
+    tokio::select! {
+        () = server.wait_complete() => {}
+        () = alone => {}
+    }
+    for predecessor in predecessors {
+        // It may have ended already.
+        _ = predecessor.write_u8(0).await;
+    }
+}
+
+/// Gives the sockets to each that connects, which only root can, and shuts down when one of them says so. Never ends.
+async fn hand_over(successors: &tokio::net::UnixListener, sockets: &[Sockets], shutdown: &CancellationToken) {
+    let mut waiting = JoinSet::new();
+    loop {
+        let Ok((mut successor, _)) = successors.accept().await else {
+            sleep(RESTART_DELAY).await;
+            continue;
+        };
+        while waiting.try_join_next().is_some() {}
+        if send_sockets(&successor, sockets).is_ok() {
+            let shutdown = shutdown.clone();
+            waiting.spawn(async move {
+                if successor.read_u8().await.is_ok() {
+                    shutdown.cancel();
+                }
+            });
+        }
+    }
+}
+
+fn send_sockets(to: &impl AsFd, sockets: &[Sockets]) -> io::Result<()> {
+    let descriptors: Vec<_> = sockets.iter().flat_map(|one| [one.udp.as_fd(), one.tcp.as_fd()]).collect();
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
+    let mut ancillary = SendAncillaryBuffer::new(&mut space);
+    ancillary.push(SendAncillaryMessage::ScmRights(&descriptors));
+    rustix::net::sendmsg(to, &[IoSlice::new(&[0])], &mut ancillary, SendFlags::NOSIGNAL)?;
+    Ok(())
+}
+
+/// Another process of cluster DNS.
+struct Running {
+    stream: UnixStream,
+    pid: Pid,
+}
+
+impl Running {
+    /// Also removes the sockets of those that have ended.
+    fn find_all(directory: &File) -> io::Result<Vec<Self>> {
+        let mut all = Vec::new();
+        // The path of a socket may have 107 bytes only.
+        for entry in fs::read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd()))? {
+            let path = entry?.path();
+            match UnixStream::connect(&path) {
+                Ok(stream) => all.push(Self { pid: rustix::net::sockopt::socket_peercred(&stream)?.pid, stream }),
+                Err(why) if why.kind() == io::ErrorKind::ConnectionRefused => fs::remove_file(path)?,
+                Err(why) => return Err(why),
+            }
+        }
+        Ok(all)
+    }
+
+    /// Blocks. None of those that belong to another network namespace, as after the node's was made anew.
+    fn sockets(&self) -> io::Result<Vec<Sockets>> {
+        self.stream.set_read_timeout(Some(HANDOVER_TIMEOUT))?;
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
+        let mut ancillary = RecvAncillaryBuffer::new(&mut space);
+        rustix::net::recvmsg(&self.stream, &mut [IoSliceMut::new(&mut [0])], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
+        let mut sockets = Vec::new();
+        for message in ancillary.drain() {
+            let RecvAncillaryMessage::ScmRights(mut descriptors) = message else { continue };
+            while let (Some(udp), Some(tcp)) = (descriptors.next(), descriptors.next()) {
+                sockets.push(Sockets { udp: udp.into(), tcp: tcp.into() });
+            }
+        }
+        let theirs = fs::read_link(format!("/proc/{}/ns/net", self.pid.as_raw_nonzero()));
+        let ours = fs::read_link("/proc/self/ns/net")?;
+        Ok(if theirs.is_ok_and(|theirs| theirs != ours) { Vec::new() } else { sockets })
+    }
+
+    fn kill(&self) {
+        // It may have ended already.
+        _ = process::kill_process(self.pid, Signal::KILL);
+    }
+}
+
+fn bind(address: SocketAddr) -> io::Result<Sockets> {
+    Sockets::bind(address).map_err(|why| io::Error::new(why.kind(), format!("cannot listen on {address} for DNS: {why}")))
+}
+
+fn register(stream: UnixStream) -> io::Result<tokio::net::UnixStream> {
+    stream.set_nonblocking(true)?;
+    tokio::net::UnixStream::from_std(stream)
+}

@@ -1,0 +1,174 @@
+//! The agent's side: follows the cluster, and tells a server what has changed.
+//!
+//! It sends batches of the lines that [`table`] describes, each ended by an empty line. The first has everything. The server
+//! answers each batch with its metrics: a length of four bytes, big-endian, and so many bytes.
+
+use std::{collections::BTreeSet, io, net::IpAddr, time::Duration};
+
+use async_recursion::async_recursion as boxed;
+use client::{
+    Informer, Informers, Object, ObjectKey,
+    informer::{Changes, Selection},
+};
+use k8s_openapi::api::{
+    core::v1::{ConfigMap, Namespace, Pod, Service},
+    discovery::v1::EndpointSlice,
+};
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::UnixStream,
+    sync::watch,
+    time::{sleep, timeout},
+};
+
+use crate::{
+    config::{self, Config},
+    limits,
+    table::{self, WireEndpoint, WirePort},
+};
+
+/// The watches of cluster DNS. Cheap to clone.
+#[derive(Clone)]
+pub struct Feed {
+    informers: Informers,
+    node_name: String,
+    metrics: watch::Sender<String>,
+}
+
+impl Feed {
+    /// For the node whose pods are the clients.
+    pub fn new(informers: &Informers, node_name: &str) -> Self {
+        Self { informers: informers.clone(), node_name: node_name.to_owned(), metrics: watch::Sender::new(String::new()) }
+    }
+
+    /// Appends the server's counters as it last told them.
+    pub fn write_metrics(&self, to: &mut String) {
+        to.push_str(&self.metrics.borrow());
+    }
+
+    /// Keeps a [`Server`](crate::Server) current. Ends only when that is gone or stuck.
+    #[boxed]
+    pub async fn run(&self, mut server: UnixStream) -> io::Result<()> {
+        let fields = format!("metadata.name={}", config::NAME);
+        let selection = Selection { namespace: config::NAMESPACE.to_owned(), fields, ..Selection::default() };
+        let mut services = Followed::new(table::SERVICE, self.informers.get(), service);
+        let mut slices = Followed::new(table::SLICE, self.informers.get(), slice);
+        let mut namespaces = Followed::new(table::NAMESPACE, self.informers.get(), |_: &Namespace| Some(json!(true)));
+        let mut maps = Followed::new(table::CONFIG, self.informers.select(selection), |map: &ConfigMap| Some(json!(map.data)));
+        let mut pods: Option<Followed<Pod>> = None;
+        let everything = async { [services.all().await, slices.all().await, namespaces.all().await, maps.all().await].concat() };
+        let mut batch = tokio::select! {
+            batch = everything => batch,
+            _ = server.read_u8() => return Err(io::ErrorKind::ConnectionAborted.into()),
+        };
+        loop {
+            batch.push('\n');
+            let metrics = timeout(limits::SERVER_ANSWER_TIMEOUT, exchange(&mut server, &batch)).await??;
+            self.metrics.send_replace(metrics);
+            if pods.is_none() && wants_autopath(&maps.informer) {
+                let own = Selection::of_fields(&format!("spec.nodeName={}", self.node_name));
+                pods = Some(Followed::new(table::POD, self.informers.select(own), pod));
+            }
+            batch = tokio::select! {
+                batch = services.next() => batch,
+                batch = slices.next() => batch,
+                batch = namespaces.next() => batch,
+                batch = maps.next() => batch,
+                Some(batch) = async { Some(pods.as_mut()?.next().await) } => batch,
+                () = sleep(limits::METRICS_INTERVAL) => String::new(),
+                _ = server.read_u8() => return Err(io::ErrorKind::ConnectionAborted.into()),
+            };
+        }
+    }
+}
+
+/// The server parses what pods send, so its answer is not trusted.
+async fn exchange(server: &mut UnixStream, batch: &str) -> io::Result<String> {
+    server.write_all(batch.as_bytes()).await?;
+    let length = server.read_u32().await?;
+    if length > limits::METRICS_BYTES_MAX {
+        return Err(io::Error::other(format!("metrics of {length} bytes are too long")));
+    }
+    let mut metrics = vec![0; length as usize];
+    server.read_exact(&mut metrics).await?;
+    String::from_utf8(metrics).map_err(io::Error::other)
+}
+
+fn wants_autopath(maps: &Informer<ConfigMap>) -> bool {
+    let map = maps.find(config::NAMESPACE, config::NAME);
+    map.and_then(|map| Config::read(map.data.as_ref()?).ok()).is_some_and(|config| config.autopath)
+}
+
+/// One kind of objects, as lines.
+struct Followed<K> {
+    kind: &'static str,
+    informer: Informer<K>,
+    changes: Changes,
+    /// Nothing for an object that means nothing to DNS.
+    value: fn(&K) -> Option<Value>,
+}
+
+impl<K: Object> Followed<K> {
+    fn new(kind: &'static str, informer: Informer<K>, value: fn(&K) -> Option<Value>) -> Self {
+        Self { kind, changes: informer.changes(), informer, value }
+    }
+
+    async fn all(&mut self) -> String {
+        self.informer.wait_synced().await;
+        timeout(Duration::ZERO, self.next()).await.unwrap_or_default()
+    }
+
+    /// Cancel-safe.
+    async fn next(&mut self) -> String {
+        let keys: BTreeSet<ObjectKey> = self.changes.next_batch().await;
+        let mut lines = String::new();
+        for key in keys {
+            let value = self.informer.get(&key).and_then(|object| (self.value)(&object));
+            let key = table::key(self.kind, &key.namespace, &key.name);
+            lines.push_str(&Value::Array(vec![key.into(), value.unwrap_or_default()]).to_string());
+            lines.push('\n');
+        }
+        lines
+    }
+}
+
+fn service(service: &Service) -> Option<Value> {
+    let spec = service.spec.as_ref()?;
+    let external = spec.external_name.as_ref().filter(|_| spec.type_.as_deref() == Some("ExternalName"));
+    let is_headless = spec.cluster_ip.as_deref() == Some("None");
+    let ips = spec.cluster_ips.as_deref().unwrap_or(spec.cluster_ip.as_slice());
+    let ips: Vec<IpAddr> = ips.iter().filter_map(|ip| ip.parse().ok()).collect();
+    let ports = spec.ports.iter().flatten().filter_map(|p| port(p.name.as_ref(), p.protocol.as_ref(), Some(p.port)));
+    let ports: Vec<WirePort> = ports.collect();
+    (external.is_some() || is_headless || !ips.is_empty()).then(|| json!([external, is_headless, ips, ports]))
+}
+
+fn slice(slice: &EndpointSlice) -> Option<Value> {
+    let service = slice.metadata.labels.as_ref()?.get("kubernetes.io/service-name")?;
+    let ports = slice.ports.iter().flatten().filter_map(|p| port(p.name.as_ref(), p.protocol.as_ref(), p.port));
+    let (ports, mut endpoints): (Vec<WirePort>, Vec<WireEndpoint>) = (ports.collect(), Vec::new());
+    for endpoint in slice.endpoints.iter().flatten() {
+        let is_ready = endpoint.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true);
+        for ip in endpoint.addresses.iter().filter_map(|ip| ip.parse().ok()) {
+            endpoints.push((ip, endpoint.hostname.clone().filter(|name| !name.is_empty()), is_ready));
+        }
+    }
+    Some(json!([service, ports, endpoints]))
+}
+
+fn port(name: Option<&String>, protocol: Option<&String>, port: Option<i32>) -> Option<WirePort> {
+    let protocol = protocol.map_or_else(|| "tcp".to_owned(), |p| p.to_ascii_lowercase());
+    Some((name.cloned().unwrap_or_default(), protocol, u16::try_from(port?).ok()?))
+}
+
+/// The addresses of a pod that has the usual search path. Those of a pod that has ended may belong to another.
+fn pod(pod: &Pod) -> Option<Value> {
+    let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
+    let is_usual = spec.host_network != Some(true)
+        && spec.dns_config.is_none()
+        && matches!(spec.dns_policy.as_deref(), None | Some("ClusterFirst"));
+    let has_ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
+    let ips: Vec<IpAddr> = status.pod_ips.iter().flatten().filter_map(|one| one.ip.parse().ok()).collect();
+    (is_usual && !has_ended).then(|| json!(ips))
+}

@@ -1,0 +1,205 @@
+//! What the server knows of the cluster, and the lines in which the agent tells it. Pure.
+//!
+//! A line is the JSON array `[key, value]`, with the key `kind/namespace/name`. A null value removes the entry. Agent and server are
+//! always the same binary.
+//!
+//! | kind | value |
+//! |---|---|
+//! | `service` | `[external name or null, is headless, [address], [port]]` |
+//! | `slice` | `[service, [port], [[address, host name or null, is ready]]]` |
+//! | `namespace` | `true` |
+//! | `pod` | `[address]` of a pod of this node that has the usual search path |
+//! | `config` | the data of the ConfigMap |
+//!
+//! A port is `[name, protocol, number]`.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    net::IpAddr,
+    sync::Arc,
+};
+
+use serde_json::{Value, from_value};
+
+use crate::{
+    config,
+    zone::{Endpoint, Port, Service, Source, dashed},
+};
+
+pub const SERVICE: &str = "service";
+pub const SLICE: &str = "slice";
+pub const NAMESPACE: &str = "namespace";
+pub const POD: &str = "pod";
+pub const CONFIG: &str = "config";
+
+pub type WirePort = (String, String, u16);
+pub type WireEndpoint = (IpAddr, Option<String>, bool);
+
+pub fn key(kind: &str, namespace: &str, name: &str) -> String {
+    format!("{kind}/{namespace}/{name}")
+}
+
+/// Services, endpoints, namespaces and pods.
+#[derive(Default)]
+pub struct Table {
+    entries: HashMap<Arc<str>, Entry>,
+    by_ip: BTreeSet<(IpAddr, Arc<str>)>,
+    /// The key of a service, and that of one of its slices.
+    by_service: BTreeSet<(String, Arc<str>)>,
+    /// Whether it has been told everything once. Until then it cannot say that a name does not exist.
+    pub is_complete: bool,
+}
+
+enum Entry {
+    Service(Service),
+    Slice { service: String, ports: Vec<Port>, endpoints: Vec<WireEndpoint> },
+    Namespace,
+    Pod(Vec<IpAddr>),
+    Config(BTreeMap<String, String>),
+}
+
+impl Table {
+    pub fn apply(&mut self, line: &[u8]) -> serde_json::Result<()> {
+        let (key, value): (String, Value) = serde_json::from_slice(line)?;
+        let (entry, key) = (Entry::decode(&key, value)?, Arc::<str>::from(key));
+        if let Some(old) = self.entries.remove(&key) {
+            for ip in old.addresses() {
+                self.by_ip.remove(&(ip, key.clone()));
+            }
+            if let Entry::Slice { service, .. } = old {
+                self.by_service.remove(&(service, key.clone()));
+            }
+        }
+        if let Some(entry) = entry {
+            self.by_ip.extend(entry.addresses().into_iter().map(|ip| (ip, key.clone())));
+            if let Entry::Slice { service, .. } = &entry {
+                self.by_service.insert((service.clone(), key.clone()));
+            }
+            self.entries.insert(key, entry);
+        }
+        Ok(())
+    }
+
+    /// The data of the ConfigMap.
+    pub fn config(&self) -> BTreeMap<String, String> {
+        let Some(Entry::Config(data)) = self.get(CONFIG, config::NAMESPACE, config::NAME) else {
+            return BTreeMap::new();
+        };
+        data.clone()
+    }
+
+    /// The namespace of the one pod that has this address.
+    pub fn namespace_of(&self, ip: IpAddr) -> Option<&str> {
+        let mut pods = self.with_address(ip).filter(|(_, entry)| matches!(entry, Entry::Pod(_)));
+        let (key, _) = pods.next()?;
+        key.split('/').nth(1).filter(|_| pods.next().is_none())
+    }
+
+    fn get(&self, kind: &str, namespace: &str, name: &str) -> Option<&Entry> {
+        self.entries.get(key(kind, namespace, name).as_str())
+    }
+
+    fn with_address(&self, ip: IpAddr) -> impl Iterator<Item = (&str, &Entry)> {
+        let keys = self.by_ip.range((ip, Arc::<str>::from(""))..).take_while(move |(of, _)| *of == ip);
+        keys.filter_map(|(_, key)| Some((&**key, self.entries.get(key)?)))
+    }
+}
+
+impl Entry {
+    fn decode(of: &str, value: Value) -> serde_json::Result<Option<Self>> {
+        let ports = |ports: Vec<WirePort>| -> Vec<Port> {
+            ports.into_iter().map(|(name, protocol, port)| Port { name, protocol, port }).collect()
+        };
+        let mut parts = of.split('/');
+        let (kind, namespace) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+        Ok(Some(match kind {
+            _ if value.is_null() => return Ok(None),
+            SERVICE => Self::Service(match from_value::<(Option<String>, bool, Vec<IpAddr>, Vec<WirePort>)>(value)? {
+                (Some(name), ..) => Service::External(name),
+                (None, true, ..) => Service::Headless,
+                (None, false, ips, wire) => Service::Cluster { ips, ports: ports(wire) },
+            }),
+            SLICE => {
+                let (service, wire, endpoints): (String, Vec<WirePort>, Vec<WireEndpoint>) = from_value(value)?;
+                Self::Slice { service: key(SERVICE, namespace, &service), ports: ports(wire), endpoints }
+            }
+            NAMESPACE => Self::Namespace,
+            POD => Self::Pod(from_value(value)?),
+            CONFIG => Self::Config(from_value(value)?),
+            _ => return Ok(None),
+        }))
+    }
+
+    fn addresses(&self) -> Vec<IpAddr> {
+        match self {
+            Self::Service(Service::Cluster { ips, .. }) | Self::Pod(ips) => ips.clone(),
+            Self::Slice { endpoints, .. } => endpoints.iter().map(|(ip, ..)| *ip).collect(),
+            Self::Service(Service::Headless | Service::External(_)) | Self::Namespace | Self::Config(_) => Vec::new(),
+        }
+    }
+}
+
+/// `web.default.svc` for the key of that service.
+fn relative_name(service: &str) -> String {
+    service.rsplit('/').take(2).chain(["svc"]).collect::<Vec<_>>().join(".")
+}
+
+impl Source for Table {
+    fn service(&self, namespace: &str, name: &str) -> Option<Service> {
+        let Entry::Service(service) = self.get(SERVICE, namespace, name)? else { return None };
+        Some(service.clone())
+    }
+
+    fn endpoints(&self, namespace: &str, service: &str) -> Vec<Endpoint> {
+        let (service, mut found) = (key(SERVICE, namespace, service), Vec::new());
+        let from = self.by_service.range((service.clone(), Arc::<str>::from(""))..);
+        for (_, slice) in from.take_while(|(of, _)| *of == service) {
+            let Some(Entry::Slice { ports, endpoints, .. }) = self.entries.get(slice) else { continue };
+            for (ip, hostname, _) in endpoints.iter().filter(|(.., is_ready)| *is_ready) {
+                found.push(Endpoint { ip: *ip, hostname: hostname.clone(), ports: ports.clone() });
+            }
+        }
+        found.sort_by_key(|endpoint| endpoint.ip);
+        found
+    }
+
+    fn has_namespace(&self, namespace: &str) -> bool {
+        self.get(NAMESPACE, "", namespace).is_some()
+    }
+
+    fn names_of(&self, ip: IpAddr) -> Vec<String> {
+        let mut names = BTreeSet::new();
+        for (key, entry) in self.with_address(ip) {
+            match entry {
+                Entry::Service(_) => return vec![relative_name(key)],
+                Entry::Slice { service, endpoints, .. } => {
+                    for (_, hostname, _) in endpoints.iter().filter(|(of, ..)| *of == ip) {
+                        let label = hostname.clone().unwrap_or_else(|| dashed(ip));
+                        names.insert(format!("{label}.{}", relative_name(service)));
+                    }
+                }
+                Entry::Namespace | Entry::Pod(_) | Entry::Config(_) => {}
+            }
+        }
+        names.into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slice_that_changes_or_goes_leaves_nothing_behind() {
+        let (mut table, ip) = (Table::default(), IpAddr::from([10, 0, 0, 1]));
+        let first = br#"["slice/ns/a", ["db", [], [["10.0.0.1", "db-0", true], ["10.0.0.2", null, false]]]]"#;
+        table.apply(first).unwrap();
+        assert_eq!(table.endpoints("ns", "db").len(), 1);
+        assert_eq!(table.names_of(ip), ["db-0.db.ns.svc"]);
+        table.apply(br#"["slice/ns/a", ["web", [], [["10.0.0.1", null, true]]]]"#).unwrap();
+        assert!(table.endpoints("ns", "db").is_empty());
+        assert_eq!(table.names_of(ip), ["10-0-0-1.web.ns.svc"]);
+        table.apply(br#"["slice/ns/a", null]"#).unwrap();
+        assert!(table.entries.is_empty() && table.by_ip.is_empty() && table.by_service.is_empty());
+    }
+}
