@@ -113,7 +113,8 @@ impl Agent {
             .spawn(async move { ("certificate renewal", upkeep.run(of, ending).await.map_err(Error::from)) });
         let dns_address = plan::dns_address(options.service_cidr);
         network::address::add(dns_address).await?;
-        let (of, dns_feed) = (resolver::dns_options(&options, dns_address), dns::Feed::new(&informers, &options.name));
+        let (of, dns_feed) =
+            (resolver::dns_options(&options, dns_address), dns::Feed::new(&informers, &options.name));
         let dns = dns_process::Supervisor::start(of, &options.data_dir, dns_feed.clone(), stop.clone());
         let dns = dns.await.map_err(Error::Dns)?;
         parts.spawn(async move { ("cluster DNS", dns.await.map_err(Error::Dns)) });

@@ -31,7 +31,8 @@ use client::error::chain;
 use dns::{Feed, Server, Sockets};
 use rustix::{
     net::{
-        RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
+        RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
+        SendFlags,
     },
     process::{self, Gid, Pid, Resource, Rlimit, Signal, Uid},
     thread,
@@ -86,7 +87,8 @@ impl Supervisor {
     ) -> io::Result<futures::future::BoxFuture<'static, io::Result<()>>> {
         let server = Server::new(options.clone()).map_err(io::Error::other)?;
         if !program::has_subprocesses() {
-            let sockets = options.listen.iter().map(|address| bind(*address)).collect::<io::Result<Vec<_>>>()?;
+            let sockets =
+                options.listen.iter().map(|address| bind(*address)).collect::<io::Result<Vec<_>>>()?;
             return Ok(Box::pin(serve_here(server, sockets, feed, shutdown)));
         }
         let supervisor = Self { options, directory: data_dir.join(DIRECTORY) };
@@ -138,14 +140,22 @@ impl Supervisor {
         match timeout(PROCESS_TIMEOUT, ours.read_u8()).await {
             // When `child` is dropped the process goes on, and tokio collects it at its end.
             Ok(Ok(_)) => Ok(ours),
-            Ok(Err(_)) => Err(io::Error::other(format!("its process ended with {}; the log says why", child.wait().await?))),
+            Ok(Err(_)) => Err(io::Error::other(format!(
+                "its process ended with {}; the log says why",
+                child.wait().await?
+            ))),
             Err(late) => child.start_kill().and(Err(late.into())),
         }
     }
 }
 
 /// For a program that would not become the DNS server when it is started again.
-async fn serve_here(server: Server, sockets: Vec<Sockets>, feed: Feed, shutdown: CancellationToken) -> io::Result<()> {
+async fn serve_here(
+    server: Server,
+    sockets: Vec<Sockets>,
+    feed: Feed,
+    shutdown: CancellationToken,
+) -> io::Result<()> {
     let (ours, theirs) = tokio::net::UnixStream::pair()?;
     let serving = async {
         _ = timeout(FIRST_FEED_WAIT, server.wait_complete()).await;
@@ -183,7 +193,8 @@ impl Child {
     /// Takes the arguments after [`ARGUMENT`]. To be called before any thread starts: the user belongs to a thread, and to those that
     /// it starts.
     pub(crate) fn enter(mut arguments: impl Iterator<Item = OsString>) -> io::Result<Self> {
-        let (listen, domain, resolv_conf) = serde_json::from_slice(arguments.next().unwrap_or_default().as_encoded_bytes())?;
+        let (listen, domain, resolv_conf) =
+            serde_json::from_slice(arguments.next().unwrap_or_default().as_encoded_bytes())?;
         let options = dns::Options { listen, domain, resolv_conf };
         // Leaves the agent's terminal and process group, so that what ends the agent does not end this.
         process::setsid()?;
@@ -202,7 +213,9 @@ impl Child {
         }
         let mut sockets = Vec::new();
         for &address in &options.listen {
-            let at = inherited.iter().position(|one: &Sockets| one.udp.local_addr().is_ok_and(|has| has == address));
+            let at = inherited
+                .iter()
+                .position(|one: &Sockets| one.udp.local_addr().is_ok_and(|has| has == address));
             sockets.push(at.map_or_else(|| bind(address), |at| Ok(inherited.swap_remove(at)))?);
         }
         let successors = UnixListener::bind(format!("{}.sock", std::process::id()))?;
@@ -309,7 +322,9 @@ impl Running {
         for entry in fs::read_dir(format!("/proc/self/fd/{}", directory.as_raw_fd()))? {
             let path = entry?.path();
             match UnixStream::connect(&path) {
-                Ok(stream) => all.push(Self { pid: rustix::net::sockopt::socket_peercred(&stream)?.pid, stream }),
+                Ok(stream) => {
+                    all.push(Self { pid: rustix::net::sockopt::socket_peercred(&stream)?.pid, stream })
+                }
                 Err(why) if why.kind() == io::ErrorKind::ConnectionRefused => fs::remove_file(path)?,
                 Err(why) => return Err(why),
             }
@@ -322,7 +337,12 @@ impl Running {
         self.stream.set_read_timeout(Some(HANDOVER_TIMEOUT))?;
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-        rustix::net::recvmsg(&self.stream, &mut [IoSliceMut::new(&mut [0])], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
+        rustix::net::recvmsg(
+            &self.stream,
+            &mut [IoSliceMut::new(&mut [0])],
+            &mut ancillary,
+            RecvFlags::CMSG_CLOEXEC,
+        )?;
         let mut sockets = Vec::new();
         for message in ancillary.drain() {
             let RecvAncillaryMessage::ScmRights(mut descriptors) = message else { continue };
@@ -342,7 +362,8 @@ impl Running {
 }
 
 fn bind(address: SocketAddr) -> io::Result<Sockets> {
-    Sockets::bind(address).map_err(|why| io::Error::new(why.kind(), format!("cannot listen on {address} for DNS: {why}")))
+    Sockets::bind(address)
+        .map_err(|why| io::Error::new(why.kind(), format!("cannot listen on {address} for DNS: {why}")))
 }
 
 fn register(stream: UnixStream) -> io::Result<tokio::net::UnixStream> {

@@ -263,7 +263,7 @@ impl Agent {
         spawn(&mut parts, "events", writer.run(shutdown.clone()));
         spawn(&mut parts, "progress", progress_writer.run(shutdown.clone()));
         spawn(&mut parts, "statuses", reporter.run(client, shutdown.clone()));
-        let heartbeat = lease::run(Arc::clone(&shared), informers.clone(), self.prober, shutdown.clone());
+        let heartbeat = lease::run(Arc::clone(&shared), self.prober, shutdown.clone());
         spawn(&mut parts, "lease", heartbeat);
         let registrar = Registrar::new(Arc::clone(&shared), port, self.ready);
         spawn(&mut parts, "node", registrar.run(shutdown.clone()));

@@ -39,7 +39,11 @@ pub struct Feed {
 impl Feed {
     /// For the node whose pods are the clients.
     pub fn new(informers: &Informers, node_name: &str) -> Self {
-        Self { informers: informers.clone(), node_name: node_name.to_owned(), metrics: watch::Sender::new(String::new()) }
+        Self {
+            informers: informers.clone(),
+            node_name: node_name.to_owned(),
+            metrics: watch::Sender::new(String::new()),
+        }
     }
 
     /// Appends the server's counters as it last told them.
@@ -54,10 +58,15 @@ impl Feed {
         let selection = Selection { namespace: config::NAMESPACE.to_owned(), fields, ..Selection::default() };
         let mut services = Followed::new(table::SERVICE, self.informers.get(), service);
         let mut slices = Followed::new(table::SLICE, self.informers.get(), slice);
-        let mut namespaces = Followed::new(table::NAMESPACE, self.informers.get(), |_: &Namespace| Some(json!(true)));
-        let mut maps = Followed::new(table::CONFIG, self.informers.select(selection), |map: &ConfigMap| Some(json!(map.data)));
+        let mut namespaces =
+            Followed::new(table::NAMESPACE, self.informers.get(), |_: &Namespace| Some(json!(true)));
+        let mut maps = Followed::new(table::CONFIG, self.informers.select(selection), |map: &ConfigMap| {
+            Some(json!(map.data))
+        });
         let mut pods: Option<Followed<Pod>> = None;
-        let everything = async { [services.all().await, slices.all().await, namespaces.all().await, maps.all().await].concat() };
+        let everything = async {
+            [services.all().await, slices.all().await, namespaces.all().await, maps.all().await].concat()
+        };
         let mut batch = tokio::select! {
             batch = everything => batch,
             _ = server.read_u8() => return Err(io::ErrorKind::ConnectionAborted.into()),
@@ -139,14 +148,16 @@ fn service(service: &Service) -> Option<Value> {
     let is_headless = spec.cluster_ip.as_deref() == Some("None");
     let ips = spec.cluster_ips.as_deref().unwrap_or(spec.cluster_ip.as_slice());
     let ips: Vec<IpAddr> = ips.iter().filter_map(|ip| ip.parse().ok()).collect();
-    let ports = spec.ports.iter().flatten().filter_map(|p| port(p.name.as_ref(), p.protocol.as_ref(), Some(p.port)));
+    let ports =
+        spec.ports.iter().flatten().filter_map(|p| port(p.name.as_ref(), p.protocol.as_ref(), Some(p.port)));
     let ports: Vec<WirePort> = ports.collect();
     (external.is_some() || is_headless || !ips.is_empty()).then(|| json!([external, is_headless, ips, ports]))
 }
 
 fn slice(slice: &EndpointSlice) -> Option<Value> {
     let service = slice.metadata.labels.as_ref()?.get("kubernetes.io/service-name")?;
-    let ports = slice.ports.iter().flatten().filter_map(|p| port(p.name.as_ref(), p.protocol.as_ref(), p.port));
+    let ports =
+        slice.ports.iter().flatten().filter_map(|p| port(p.name.as_ref(), p.protocol.as_ref(), p.port));
     let (ports, mut endpoints): (Vec<WirePort>, Vec<WireEndpoint>) = (ports.collect(), Vec::new());
     for endpoint in slice.endpoints.iter().flatten() {
         let is_ready = endpoint.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true);

@@ -70,15 +70,17 @@ impl Handler {
         response.metadata.recursion_available = true;
         (response.answers, response.authorities) = (reply.answers, reply.authorities);
         response.additionals = reply.additionals;
-        encode(&response, bytes_max)
-            .or_else(|| encode(&Message::error_msg(asked.id, asked.op_code, ResponseCode::ServFail), bytes_max))
+        encode(&response, bytes_max).or_else(|| {
+            encode(&Message::error_msg(asked.id, asked.op_code, ResponseCode::ServFail), bytes_max)
+        })
     }
 
     async fn reply(&self, client: IpAddr, name: &Name, kind: RecordType) -> Reply {
         let configured = Arc::clone(&self.configured.borrow());
         let reply = self.resolve(&configured.forwarder, name, kind).await;
         let autopath = configured.autopath.as_ref().filter(|_| reply.code == ResponseCode::NXDomain);
-        let next_names = autopath.and_then(|autopath| Some(autopath.next_names(self.table.borrow().namespace_of(client)?, name)));
+        let next_names = autopath
+            .and_then(|autopath| Some(autopath.next_names(self.table.borrow().namespace_of(client)?, name)));
         for next in next_names.unwrap_or_default() {
             let mut found = self.resolve(&configured.forwarder, &next, kind).await;
             match found.code {
@@ -99,7 +101,9 @@ impl Handler {
 
     async fn resolve(&self, forwarder: &Forwarder, name: &Name, kind: RecordType) -> Reply {
         // NXDOMAIN would be believed and cached; after SERVFAIL the client asks again.
-        if !self.table.borrow().is_complete && (self.zone.domain.zone_of(name) || name.parse_arpa_name().is_ok()) {
+        if !self.table.borrow().is_complete
+            && (self.zone.domain.zone_of(name) || name.parse_arpa_name().is_ok())
+        {
             return Reply::empty(ResponseCode::ServFail);
         }
         match self.look_up(name, kind) {

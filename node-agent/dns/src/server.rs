@@ -88,7 +88,9 @@ impl Server {
                         self.configure(Config::read(&new));
                         data = Some(new);
                     }
-                    self.handler.table.send_if_modified(|table| !std::mem::replace(&mut table.is_complete, true));
+                    self.handler
+                        .table
+                        .send_if_modified(|table| !std::mem::replace(&mut table.is_complete, true));
                     let mut metrics = String::new();
                     self.handler.metrics.write(&mut metrics);
                     let length = u32::try_from(metrics.len()).map_err(io::Error::other)?;
@@ -142,10 +144,16 @@ impl Server {
         match config {
             Ok(config) if config == current.config => {}
             Ok(config) => {
-                info!(stub_domains = config.stub_domains.len(), autopath = config.autopath, "cluster DNS was configured");
+                info!(
+                    stub_domains = config.stub_domains.len(),
+                    autopath = config.autopath,
+                    "cluster DNS was configured"
+                );
                 self.replace(config, current.host.clone());
             }
-            Err(why) => warn!(error = why, "the ConfigMap kube-system/kube-dns is wrong; cluster DNS stays as it is"),
+            Err(why) => {
+                warn!(error = why, "the ConfigMap kube-system/kube-dns is wrong; cluster DNS stays as it is")
+            }
         }
     }
 

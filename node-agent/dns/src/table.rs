@@ -114,13 +114,16 @@ impl Entry {
         let (kind, namespace) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
         Ok(Some(match kind {
             _ if value.is_null() => return Ok(None),
-            SERVICE => Self::Service(match from_value::<(Option<String>, bool, Vec<IpAddr>, Vec<WirePort>)>(value)? {
-                (Some(name), ..) => Service::External(name),
-                (None, true, ..) => Service::Headless,
-                (None, false, ips, wire) => Service::Cluster { ips, ports: ports(wire) },
-            }),
+            SERVICE => Self::Service(
+                match from_value::<(Option<String>, bool, Vec<IpAddr>, Vec<WirePort>)>(value)? {
+                    (Some(name), ..) => Service::External(name),
+                    (None, true, ..) => Service::Headless,
+                    (None, false, ips, wire) => Service::Cluster { ips, ports: ports(wire) },
+                },
+            ),
             SLICE => {
-                let (service, wire, endpoints): (String, Vec<WirePort>, Vec<WireEndpoint>) = from_value(value)?;
+                let (service, wire, endpoints): (String, Vec<WirePort>, Vec<WireEndpoint>) =
+                    from_value(value)?;
                 Self::Slice { service: key(SERVICE, namespace, &service), ports: ports(wire), endpoints }
             }
             NAMESPACE => Self::Namespace,
@@ -134,7 +137,9 @@ impl Entry {
         match self {
             Self::Service(Service::Cluster { ips, .. }) | Self::Pod(ips) => ips.clone(),
             Self::Slice { endpoints, .. } => endpoints.iter().map(|(ip, ..)| *ip).collect(),
-            Self::Service(Service::Headless | Service::External(_)) | Self::Namespace | Self::Config(_) => Vec::new(),
+            Self::Service(Service::Headless | Service::External(_)) | Self::Namespace | Self::Config(_) => {
+                Vec::new()
+            }
         }
     }
 }

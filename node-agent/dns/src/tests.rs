@@ -18,9 +18,17 @@ use hickory_server::proto::{
         rdata::{A, SOA},
     },
 };
-use k8s_openapi::api::{core::v1::{ConfigMap, Pod, Service}, discovery::v1::EndpointSlice};
+use k8s_openapi::api::{
+    core::v1::{ConfigMap, Pod, Service},
+    discovery::v1::EndpointSlice,
+};
 use serde_json::{Value, json};
-use tokio::{io::{AsyncReadExt, AsyncWriteExt}, net::{TcpStream, UdpSocket, UnixStream}, task::AbortHandle, time::timeout};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpStream, UdpSocket, UnixStream},
+    task::AbortHandle,
+    time::timeout,
+};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{Feed, Options, Server, Sockets};
@@ -139,7 +147,11 @@ async fn a_service_created_while_running_is_found_in_both_families() {
     };
     timeout(DEADLINE, counted).await.unwrap();
     dns.agent.abort();
-    assert_eq!(dns.ask("WEB.default.svc.cluster.local.", RecordType::A).await.1, ["10.96.0.9"], "without the agent");
+    assert_eq!(
+        dns.ask("WEB.default.svc.cluster.local.", RecordType::A).await.1,
+        ["10.96.0.9"],
+        "without the agent"
+    );
 }
 
 #[tokio::test]

@@ -3,9 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use client::{
-    Informers,
     error::chain,
-    informer::Selection,
     neighbors::{HEARTBEAT_REQUESTED, UNREACHABLE, annotation},
 };
 use k8s_openapi::{
@@ -27,19 +25,13 @@ use crate::{limits, shared::Shared};
 pub const NAMESPACE: &str = "kube-node-lease";
 
 /// Renews the Lease until shutdown. With a prober, the Lease also brings the node's neighbors and carries its report about them.
-pub async fn run(
-    shared: Arc<Shared>,
-    informers: Informers,
-    prober: Option<Arc<dyn Prober>>,
-    shutdown: CancellationToken,
-) {
+pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown: CancellationToken) {
     let (assigned, report) = (watch::Sender::new(Vec::new()), watch::Sender::new(String::new()));
     let requested = Arc::new(Notify::new());
     let probing = async {
         let Some(prober) = &prober else { return };
-        let own = Selection::of_fields(&format!("metadata.name={}", shared.options.node_name));
         let told = Arc::clone(&requested);
-        informers.select::<Node>(own).on_change(move |change| {
+        shared.own_node.on_change(move |change| {
             let [old, new] = [&change.old, &change.new]
                 .map(|node| annotation(&node.as_ref()?.metadata, HEARTBEAT_REQUESTED));
             if old != new {

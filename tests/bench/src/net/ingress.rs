@@ -42,8 +42,10 @@ pub async fn measure(node: &Node, effort: Effort) -> anyhow::Result<[Row; 2]> {
         "spec": {"tls": [{"secretName": "origin"}], "rules": [{"host": HOST, "http": {"paths": [path]}}]}});
     node.create("networking.k8s.io/v1", "Ingress", ingress).await?;
     let nginx = nginx(node, origin, &certificate, &key)?;
-    let pids: Vec<u32> =
-        [node.child("kontiki-ingress").await?].into_iter().chain(nginx.as_ref().map(|peer| peer.pid)).collect();
+    let pids: Vec<u32> = [node.child("kontiki-ingress").await?]
+        .into_iter()
+        .chain(nginx.as_ref().map(|peer| peer.pid))
+        .collect();
 
     let mut roots = RootCertStore::empty();
     roots.add(made.cert.der().clone())?;
