@@ -84,6 +84,10 @@ pub const NAMESPACE_PODS_CHECKED_MAX: usize = 3_000;
 /// Attempts of a write whose caller gave no resource version, before it answers 409. Upstream's patch has 5;
 /// conflicts here are found without a round trip, so more are affordable.
 pub const WRITE_ATTEMPTS_MAX: usize = 16;
+/// Leases from which on the heartbeats of nodes are written together. With fewer, a tick would seldom have two.
+pub const HEARTBEAT_LEASES_MIN: usize = 500;
+/// The longest that such a heartbeat waits for others. With 5,000 nodes twenty share a commit.
+pub const HEARTBEAT_TICK: Duration = Duration::from_millis(40);
 /// Attempts to find a free address or port before the range counts as exhausted by races.
 pub const CLAIM_ATTEMPTS_MAX: usize = 64;
 /// Attempts to charge quotas that other servers change at the same time.

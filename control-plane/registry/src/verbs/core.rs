@@ -1,6 +1,6 @@
 //! What every verb holds.
 
-use std::sync::{Arc, OnceLock};
+use std::{sync::{Arc, OnceLock}, time::Duration};
 
 use api::{GroupVersionKind, GroupVersionResource, Status, objects::Scope};
 use arc_swap::ArcSwap;
@@ -26,7 +26,7 @@ use crate::{
 pub(crate) struct Core {
     pub(crate) storage: Storage,
     pub(crate) options: Options,
-    pub(super) started: Instant,
+    started: Instant,
     pub(crate) catalog: ArcSwap<Catalog>,
     pub(super) leases: Leases,
     pub(super) ledgers: Ledgers,
@@ -78,6 +78,12 @@ impl Core {
     pub(crate) fn webhooks(&self) -> Result<&dyn Webhooks, Status> {
         let lent = self.webhooks.get().map(|webhooks| &**webhooks);
         lent.ok_or_else(|| Status::internal("no transport has lent the means to call webhooks"))
+    }
+
+    /// The time until the next tick of a clock with this period that is ahead by `phase_ms`.
+    pub(super) fn until_tick(&self, period: Duration, phase_ms: u64) -> Duration {
+        let passed = self.started.elapsed().as_nanos() + u128::from(phase_ms) * 1_000_000;
+        period - Duration::from_nanos(u64::try_from(passed % period.as_nanos()).unwrap_or(0))
     }
 
     /// The row of a resource.

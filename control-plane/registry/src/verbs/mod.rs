@@ -14,6 +14,7 @@ mod eviction;
 mod facet;
 mod fence;
 pub(crate) mod get;
+mod heartbeats;
 pub(crate) mod list;
 mod list_limits;
 mod metadata;

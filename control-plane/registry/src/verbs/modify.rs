@@ -12,7 +12,7 @@ use super::{
     attempts::{self, Attempt, until_written},
     commit::Write,
     facet::Facet,
-    metadata,
+    heartbeats, metadata,
 };
 use crate::{
     Resource,
@@ -83,6 +83,7 @@ impl Modify<'_> {
         reads_managed_fields: bool,
         propose: impl FnMut(&Value) -> Result<Proposal, Status> + Send,
     ) -> Result<Option<Written>, Status> {
+        heartbeats::gather(self.core, self.caller, self.row).await;
         let mut change = Change { of: *self, propose, reads_managed_fields, said: Warnings::default() };
         until_written(self.core, self.row, self.target, &mut change).await
     }

@@ -93,11 +93,7 @@ impl Watcher {
             .map(|(_, object)| Arc::clone(object))
             .collect();
         let bookmarks = options.bookmarks.then(|| {
-            let period_ms = period.as_millis();
-            let passed_ms = options
-                .bookmark_phase
-                .map_or(0, |phase| core.started.elapsed().as_millis() + u128::from(phase));
-            let first = Duration::from_millis(u64::try_from(period_ms - passed_ms % period_ms).unwrap_or(0));
+            let first = options.bookmark_phase.map_or(period, |phase| core.until_tick(period, phase));
             let mut interval = tokio::time::interval_at(Instant::now() + first, period);
             interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
             interval

@@ -299,3 +299,28 @@ async fn events_are_found_by_who_reported_them_in_both_vocabularies() {
     assert_eq!(found("events.k8s.io", "reportingController=tester,regarding.name=p").await, 1);
     assert_eq!(found("events.k8s.io", "regarding.name=q").await, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_heartbeats_of_a_large_cluster_are_written_together() {
+    use registry::limits::{HEARTBEAT_LEASES_MIN, HEARTBEAT_TICK};
+    use tokio::time::{Instant, sleep};
+
+    let world = world().await;
+    world.create("namespaces", json!({"metadata": {"name": "kube-node-lease"}})).await.unwrap();
+    let lease = |name: &str| api::objects::Target::new(crate::support::gvr("leases"), "kube-node-lease", name);
+    for n in 0..=HEARTBEAT_LEASES_MIN {
+        world.create_at(&lease(""), json!({"metadata": {"name": format!("n{n}")}})).await.unwrap();
+    }
+    let renew = async |name: &str, delay| {
+        sleep(delay).await;
+        let groups = vec!["system:nodes".into()];
+        let node = registry::Caller { user: format!("system:node:{name}"), groups, ..Default::default() };
+        let patch = registry::PatchBody::Merge(json!({"spec": {"holderIdentity": name}}));
+        world.registry.patch(&node, &lease(name), patch, &Default::default()).await.unwrap();
+        Instant::now()
+    };
+    let tick = renew("n0", HEARTBEAT_TICK).await;
+    let (first, second) = tokio::join!(renew("n1", HEARTBEAT_TICK / 4), renew("n2", HEARTBEAT_TICK / 2));
+    assert_eq!(first, second);
+    assert!(first - tick < HEARTBEAT_TICK + HEARTBEAT_TICK / 4);
+}
