@@ -8,6 +8,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::de::DeserializeOwned;
 use store::stderr;
 use tokio::{
@@ -169,6 +170,15 @@ fn run_on<T>(runtime: io::Result<Runtime>, future: impl Future<Output = T>) -> R
     let done = store::run_to_end(runtime.map_err(Error::Runtime)?, future);
     stderr::flush();
     Ok(done)
+}
+
+/// Raises the limit of open files as far as the system allows, and answers it; `None` is no limit. Each connection takes a file,
+/// and the usual limit is 1,024.
+pub fn raise_file_limit() -> Option<u64> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    // If this fails, the program works for fewer clients.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    getrlimit(Resource::Nofile).current
 }
 
 /// A token that ends at SIGINT or SIGTERM. A closed terminal (SIGHUP) ends nothing: clusters outlive it.

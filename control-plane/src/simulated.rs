@@ -17,7 +17,6 @@ use client::{
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::{Node, Taint};
 pub use node_sim::{Event, EventKind, Machine, SIMULATED, Watches, annotations};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -217,10 +216,7 @@ fn connect(pki: &Pki, servers: &[String], node: &str) -> Result<Arc<dyn Objects>
 }
 
 fn raise_file_limit(needed: u64) -> Result<(), Error> {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    // Whether it is enough shows below.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-    match getrlimit(Resource::Nofile).current {
+    match crate::program::raise_file_limit() {
         Some(limit) if limit < needed => Err(Error::Options(format!(
             "these nodes need {needed} open files, and the limit is {limit}; raise it with `ulimit -n`"
         ))),

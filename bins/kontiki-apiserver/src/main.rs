@@ -17,6 +17,7 @@ struct Command {
 fn main() -> anyhow::Result<()> {
     let command = Command::parse();
     program::start_log();
+    program::raise_file_limit();
     let options: Options = program::read_config(&command.config)?;
     program::block_on(async move {
         let stop = program::until_asked_to_stop()?;

@@ -150,6 +150,7 @@ fn parse_peer(text: &str) -> Result<Peer, String> {
 impl Server {
     pub fn run(self) -> anyhow::Result<()> {
         program::start_log();
+        program::raise_file_limit();
         let invitation = self.join.invitation()?;
         let listens_everywhere = self.config.is_none() && self.listen.is_none();
         let options = self.options()?;
