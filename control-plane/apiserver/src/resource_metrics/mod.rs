@@ -66,7 +66,7 @@ pub async fn read(gateway: &Gateway, what: &Attributes) -> Result<Bytes, Status>
         return Ok(one(gateway, what).await?.json.bytes());
     }
     let items = many(gateway, what).await?;
-    let texts: Result<Vec<&RawValue>, _> =
+    let texts: Result<Vec<Box<RawValue>>, _> =
         items.iter().map(|item| serde_json::from_slice(&item.json.bytes())).collect();
     let kind = if what.resource == "nodes" { "NodeMetricsList" } else { "PodMetricsList" };
     let head = json!({"kind": kind, "apiVersion": API_VERSION, "metadata": {}}).to_string();

@@ -1,6 +1,9 @@
 //! What every verb holds.
 
-use std::{sync::{Arc, OnceLock}, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use api::{GroupVersionKind, GroupVersionResource, Status, objects::Scope};
 use arc_swap::ArcSwap;

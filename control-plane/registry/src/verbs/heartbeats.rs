@@ -11,7 +11,9 @@ pub(super) async fn gather(core: &Core, caller: &Caller, row: &Resource) {
     let is_heartbeat = row.plural == "leases"
         && row.group == "coordination.k8s.io"
         && identity::node_of(&caller.user, &caller.groups).is_some();
-    if is_heartbeat && core.cache(row).is_ok_and(|cache| cache.snapshot(0).len() >= limits::HEARTBEAT_LEASES_MIN) {
+    if is_heartbeat
+        && core.cache(row).is_ok_and(|cache| cache.snapshot(0).len() >= limits::HEARTBEAT_LEASES_MIN)
+    {
         tokio::time::sleep(core.until_tick(limits::HEARTBEAT_TICK, 0)).await;
     }
 }

@@ -307,7 +307,8 @@ async fn the_heartbeats_of_a_large_cluster_are_written_together() {
 
     let world = world().await;
     world.create("namespaces", json!({"metadata": {"name": "kube-node-lease"}})).await.unwrap();
-    let lease = |name: &str| api::objects::Target::new(crate::support::gvr("leases"), "kube-node-lease", name);
+    let lease =
+        |name: &str| api::objects::Target::new(crate::support::gvr("leases"), "kube-node-lease", name);
     for n in 0..=HEARTBEAT_LEASES_MIN {
         world.create_at(&lease(""), json!({"metadata": {"name": format!("n{n}")}})).await.unwrap();
     }
