@@ -19,7 +19,7 @@ use crate::{
     aggregation::{self, Aggregator},
     audit::{self, Auditor, Origin},
     authn::{Authenticator, Identity, unauthorized},
-    authz::{Authorizer, impersonate, policy},
+    authz::{Authorizer, impersonate},
     connect::node::NodeClient,
     discovery,
     flow_control::{Classification, FlowControl},
@@ -30,9 +30,10 @@ use crate::{
     options::Options,
     presentation::present,
     query::Query,
+    readiness,
     reply::{self, Response},
     request::{self, Attributes},
-    resource_metrics, rest,
+    resource_metrics, rest, served,
     server::Connection,
 };
 
@@ -135,19 +136,6 @@ impl Gateway {
         })
     }
 
-    /// Waits until the registry answers and the access rules are known.
-    pub async fn ready(&self) -> Result<(), Status> {
-        self.registry.ready().await?;
-        self.authenticator.revocations.known().await?;
-        let filled = self.rules_filled.subscribe().wait_for(|n| *n >= policy::FILLED).await.map(|_| ());
-        filled.map_err(|_| Status::unavailable("the server stops"))
-    }
-
-    /// Whether [`Gateway::ready`] would return at once, as far as the access rules go.
-    pub fn rules_known(&self) -> bool {
-        *self.rules_filled.borrow() >= policy::FILLED
-    }
-
     /// Answers one request. Never fails: every failure is an answer, a panic included.
     pub async fn handle(self: &Arc<Self>, from: &Connection, mut request: Request<Incoming>) -> Response {
         let is_head = request.method() == Method::HEAD;
@@ -176,11 +164,10 @@ impl Gateway {
             self.auditor.begin(sender, None, &what, &origin).answered(status.code, Some(status));
             reply::status(status)
         };
-        if from.remote.is_some()
-            && (is_grpc(&headers) || !request::is_open_to_all(&what))
-            && let Err(status) = self.authenticator.revocations.known().await
+        if (is_grpc(&headers) || !request::is_open_to_all(&what))
+            && let Err(why) = self.let_in(from, &what).await
         {
-            return refused(&Identity::default(), &status);
+            return readiness::refusal(from, &request, &what, is_grpc(&headers), why);
         }
         let sender =
             match self.authenticator.authenticate(&from.peer, from.certificate.as_ref(), &headers).await {
@@ -264,7 +251,11 @@ impl Gateway {
             return Ok(present(context, Box::pin(discovery::serve(context)).await?));
         }
         entry.authorized(self.authorizer.authorize(&context.who, what).await)?;
-        let elsewhere = aggregation::elsewhere(&self.registry, &what.path);
+        let mut elsewhere = aggregation::elsewhere(&self.registry, &what.path);
+        if elsewhere.is_none() && served::depends_on_definitions(&self.registry, what) {
+            self.registry.definitions_current().await?;
+            elsewhere = aggregation::elsewhere(&self.registry, &what.path);
+        }
         // A watch has its seat until it begins. Nobody knows when another server lets it begin.
         let seats = seats.filter(|_| !(long && elsewhere.is_some()));
         let work = async {

@@ -49,6 +49,7 @@ pub mod options;
 pub mod pki;
 pub mod presentation;
 pub mod query;
+mod readiness;
 mod reconcile;
 pub mod reply;
 pub mod request;

@@ -64,11 +64,10 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// them, and their clients time out and come again. The kernel lowers it to `net.core.somaxconn`.
 pub const LISTEN_BACKLOG: u32 = 8_192;
 
-/// How often a server on the shared port checks that it is ready. Each check is one round between the members of the store.
-pub const SHARED_PORT_CHECK: Duration = Duration::from_millis(500);
+/// How long a request waits for a server that is starting: less than the 30 s after which clients give up.
+pub const START_WAIT_MAX: Duration = Duration::from_secs(20);
 
-/// How long it may fail that check before it leaves the port. An election of the store takes half of this; all servers
-/// are not ready meanwhile, and clients had better wait than be refused.
+/// Wait after the shared port could not be listened on.
 pub const SHARED_PORT_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Wait before a check that failed is made again; short, because a server that starts is waited for.

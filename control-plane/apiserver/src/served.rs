@@ -11,6 +11,16 @@ use registry::{Registry, Resource};
 
 use crate::request::Attributes;
 
+/// Whether the answer would change with a CustomResourceDefinition or an APIService that this server has not heard of yet: it is
+/// discovery, or it would be 404. The server must catch up first, because a garbage collector that believes such an answer deletes.
+pub fn depends_on_definitions(registry: &Registry, what: &Attributes) -> bool {
+    if !what.is_resource() {
+        return what.path.starts_with("/apis") || what.path.starts_with("/openapi");
+    }
+    // The groups of definitions have a dot.
+    what.group.contains('.') && !registry.catalog().get(&what.gvr()).is_some_and(|row| exists(row, what))
+}
+
 /// The row of what is asked for. 404 when nothing serves it, 405 when it does not serve the verb.
 pub async fn find(registry: &Registry, what: &Attributes) -> Result<Arc<Resource>, Status> {
     let row = registry.resource(&what.gvr()).await.ok_or_else(Status::no_such_resource)?;

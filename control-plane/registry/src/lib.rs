@@ -32,9 +32,10 @@
 //! - C3: an unknown field is kept or reported, by the schema check at the entrance.
 //! - C4: a fenced write carries the revision of the lease that was checked.
 //! - C5: lists that multiply have limits, and heavy requests leave the threads that serve, see [`offload`].
+//! - C7: a registry that cannot confirm that it is current ends its watches and says so, see [`Readiness`].
 //! - S3: a cache applies changes and registers watchers under one lock; a watcher that falls behind its bound
 //!   is cut off, and resumes.
-//! - S4: a read without a resource version is not older than any write acknowledged before it.
+//! - S4: a read without a resource version, and a list or watch with `"0"`, is not older than any write acknowledged before it.
 //! - S8: the bounds are in [`limits`].
 //!
 //! Values of chosen resources are encrypted on their way to the store, see [`encryption`].
@@ -78,4 +79,4 @@ pub use json::Json;
 pub use options::{AdmissionPlugin, Options};
 pub use policy::type_warnings;
 pub use registry::{Registry, WeakRegistry};
-pub use storage::{Snapshot, encryption};
+pub use storage::{Readiness, Snapshot, encryption};

@@ -60,7 +60,29 @@ pub const PAGES_AGE_MAX: Duration = Duration::from_secs(300);
 /// Pause between two notes of which revision was the newest when.
 pub const HORIZON_STEP: Duration = Duration::from_secs(20);
 
-/// How long a read waits for the cache to reach the revision it needs before it answers 504; upstream's 3 s.
+/// Time between two checks that the caches are current. Each is one round between the members of the store.
+pub const FRESHNESS_TICK: Duration = Duration::from_millis(500);
+/// Ticks without an answer of the store, or without progress of caches that are behind, after which a server is stale. Five
+/// seconds are enough for three elections.
+pub const STALE_TICKS: u64 = 10;
+/// Ticks by which caches may be behind while they make progress. Long, because ending watches adds to the load of a busy cluster.
+pub const LAG_TICKS_MAX: u64 = 60;
+/// Ticks within which the store must answer before a stale server serves again; fewer than [`STALE_TICKS`], so that it does not flap.
+pub const CURRENT_AGAIN_TICKS: u64 = 6;
+/// Ticks without progress after which the watch of the store begins again, in time to avert staleness.
+pub const FEED_STALL_TICKS: u64 = 4;
+/// Revisions back to which history is read from the store for watches that resume: some minutes of 5,000 nodes.
+pub const BACKFILL_REVISIONS_MAX: i64 = 200_000;
+/// How long these watches wait for that.
+pub const BACKFILL_TIME_MAX: Duration = Duration::from_secs(10);
+/// Nodes for which a history remembers their last change that it has dropped; some 50 bytes each.
+pub const HISTORY_NODES_MAX: usize = 32_768;
+/// Attempts of a read whose cache is replaced meanwhile. One change of a definition replaces it once or twice.
+pub const READ_ATTEMPTS_MAX: usize = 4;
+/// Pause before the definitions of custom resources are watched again. Requests wait for them while the server starts.
+pub const DEFINITIONS_RETRY: Duration = Duration::from_millis(100);
+
+/// How long a read waits for the cache to reach the revision it needs before it is told to come back; upstream's 3 s.
 pub const CACHE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// How long a read waits for a cache to be filled the first time.
 pub const CACHE_FILL_MAX: Duration = Duration::from_secs(30);

@@ -13,7 +13,7 @@ use store_client::Kv;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    AuditAnnotations, Catalog, Deletion, ListOptions, Listed, Options, PatchBody, Resource, Snapshot,
+    AuditAnnotations, Catalog, Deletion, ListOptions, Listed, Options, PatchBody, Readiness, Resource, Snapshot,
     WatchOptions, WatchStream, WriteOptions, Written,
     contract::Caller,
     custom, limits,
@@ -21,19 +21,27 @@ use crate::{
     storage::{
         Storage,
         encryption::{Encryption, Overview, Rewritten},
-        store_status,
+        replaced, store_status,
     },
     verbs::{self, Core},
 };
 
 /// What admission, authorization and authentication look at with every request.
-const WARM: [(&str, &str, &str); 21] = [
+const WARM: [(&str, &str, &str); 29] = [
     ("", "v1", "namespaces"),
     ("", "v1", "serviceaccounts"),
     ("", "v1", "secrets"),
     ("", "v1", "nodes"),
     ("", "v1", "pods"),
     ("", "v1", "limitranges"),
+    ("", "v1", "persistentvolumes"),
+    ("storage.k8s.io", "v1", "volumeattachments"),
+    ("resource.k8s.io", "v1", "resourceslices"),
+    ("networking.k8s.io", "v1", "ingresses"),
+    ("networking.k8s.io", "v1", "ingressclasses"),
+    ("apiregistration.k8s.io", "v1", "apiservices"),
+    ("apiextensions.k8s.io", "v1", "customresourcedefinitions"),
+    ("", "v1", "configmaps"),
     ("", "v1", "resourcequotas"),
     ("networking.k8s.io", "v1", "ipaddresses"),
     ("networking.k8s.io", "v1", "servicecidrs"),
@@ -102,6 +110,7 @@ impl Registry {
         core.ports();
         let core = Arc::new(core);
         custom::follow(&core);
+        core.storage.spawn(keep_complete(Arc::clone(&core)));
         Ok(Self { core })
     }
 
@@ -117,9 +126,23 @@ impl Registry {
         self.core.storage.catch_up().await
     }
 
-    /// Whether all custom resource definitions have been read since the start, so that their resources are served.
-    pub fn definitions_known(&self) -> bool {
-        *self.core.followed.borrow() >= 0
+    /// Whether clients may be served now (invariant C7). Transports ask; the verbs do not.
+    pub fn readiness(&self) -> Readiness {
+        *self.core.storage.freshness.readiness.borrow()
+    }
+
+    /// Waits until [`Registry::readiness`] fulfils a condition.
+    #[boxed]
+    pub async fn wait_until(&self, condition: fn(Readiness) -> bool) {
+        // The sender lives as long as `self`.
+        _ = self.core.storage.freshness.readiness.subscribe().wait_for(|now| condition(*now)).await;
+    }
+
+    /// Waits until the catalog and the caches have all that was stored before the call, through any server. To be called before a
+    /// client is told that a resource does not exist.
+    #[boxed]
+    pub async fn definitions_current(&self) -> Result<(), Status> {
+        custom::current(&self.core).await
     }
 
     /// Every resource that is served now.
@@ -147,22 +170,22 @@ impl Registry {
     }
 
     /// Reads one object or subresource. `resource_version`: empty for the newest (linearizable), `"0"` for
-    /// whatever the cache has, `"N"` for something at least as new.
+    /// whatever the cache has, `"N"` for something at least as new. "Not found" is always linearizable.
     #[boxed]
     pub async fn get(&self, target: &Target, resource_version: &str) -> Result<Bytes, Status> {
-        verbs::get::get(&self.core, target, resource_version).await
+        across_replacement(|| verbs::get::get(&self.core, target, resource_version)).await
     }
 
     /// Reads many from one snapshot.
     #[boxed]
     pub async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<Listed, Status> {
-        verbs::list::list(&self.core, scope, options).await
+        across_replacement(|| verbs::list::list(&self.core, scope, options)).await
     }
 
-    /// Watches many.
+    /// Watches many. The stream ends without an error when the server becomes stale.
     #[boxed]
     pub async fn watch(&self, scope: &Scope, options: &WatchOptions) -> Result<WatchStream, Status> {
-        verbs::watch::watch(&self.core, scope, options).await
+        across_replacement(|| verbs::watch::watch(&self.core, scope, options)).await
     }
 
     /// Creates an object, or posts to a subresource (`binding`, `eviction`).
@@ -287,4 +310,39 @@ impl Registry {
     pub fn lend(&self, webhooks: Arc<dyn Webhooks>) {
         _ = self.core.webhooks.set(webhooks);
     }
+}
+
+/// Says when all is read that requests depend on: at the start, and whenever the caches had to be emptied.
+async fn keep_complete(core: Arc<Core>) {
+    let freshness = &core.storage.freshness;
+    let mut readiness = freshness.readiness.subscribe();
+    let read_all = || async {
+        // Secrets cannot be read while a key service is down, and that must not stop everything else.
+        for (group, version, plural) in WARM.into_iter().filter(|(_, _, plural)| *plural != "secrets") {
+            if let Some(cache) = core.cache_of(group, version, plural) {
+                cache.wait_filled(limits::CACHE_FILL_MAX).await?;
+            }
+        }
+        custom::current(&core).await
+    };
+    while readiness.wait_for(|now| !now.is_complete).await.is_ok() {
+        match read_all().await {
+            Ok(()) => freshness.set_complete(true),
+            Err(_) => tokio::time::sleep(limits::DEFINITIONS_RETRY).await,
+        }
+    }
+}
+
+/// Reads again when the cache was replaced meanwhile, as it is by each change of a definition.
+async fn across_replacement<T, F>(read: impl Fn() -> F) -> Result<T, Status>
+where
+    F: Future<Output = Result<T, Status>>,
+{
+    for _ in 0..limits::READ_ATTEMPTS_MAX {
+        match read().await {
+            Err(status) if status.code == 429 && status == replaced() => {}
+            outcome => return outcome,
+        }
+    }
+    Err(replaced())
 }

@@ -199,7 +199,12 @@ impl Authenticator {
         token: &str,
         audiences: &[String],
     ) -> Result<(Identity, Vec<String>), token::Refusal> {
-        match (self.known_token(token, audiences).await, &self.webhook) {
+        let mut known = self.known_token(token, audiences).await;
+        // The pod or the service account may have been made a moment ago, through another server.
+        if matches!(known, Err(token::Refusal::Unbound(_))) && self.registry.ready().await.is_ok() {
+            known = Box::pin(self.known_token(token, audiences)).await;
+        }
+        match (known, &self.webhook) {
             (Err(_), Some(webhook)) if token.len() <= limits::TOKEN_BYTES_MAX => {
                 let own = self.issuer.as_ref().map_or(&[][..], |issuer| issuer.audiences());
                 Box::pin(webhook.review(token, audiences, own)).await

@@ -43,12 +43,13 @@ struct ConfigMap {
 }
 
 impl Revocations {
-    /// Waits, for a limited time, until both records were read once.
+    /// Whether both records were read once.
+    pub fn are_known(&self) -> bool {
+        is_known(&self.0.borrow())
+    }
+
+    /// Waits for that, for a limited time.
     pub async fn known(&self) -> Result<(), Status> {
-        let is_known = |state: &State| state.certificates.is_some() && state.departed.is_some();
-        if is_known(&self.0.borrow()) {
-            return Ok(());
-        }
         let mut changes = self.0.subscribe();
         let read = async { changes.wait_for(is_known).await.is_ok() };
         match tokio::time::timeout(limits::REVOCATIONS_WAIT, read).await {
@@ -108,6 +109,10 @@ impl Revocations {
             follow(registry, LEFT_NAMESPACE, "", &departed),
         );
     }
+}
+
+fn is_known(state: &State) -> bool {
+    state.certificates.is_some() && state.departed.is_some()
 }
 
 /// Tells what some ConfigMaps of a namespace are: once they are read, and after each change. While the watch is lost, what was told last holds.

@@ -89,10 +89,10 @@ async fn checks(context: &Context, endpoint: &str) -> Vec<(&'static str, bool)> 
     let gateway = &context.gateway;
     // The log is written by the threads that serve, so whoever answers is not blocked by it.
     let mut checks = vec![("ping", true), ("log", true)];
-    let store = tokio::time::timeout(CHECK_TIMEOUT, gateway.registry.ready()).await;
-    let store = matches!(store, Ok(Ok(())));
+    let store = !gateway.registry.readiness().is_stale
+        && matches!(tokio::time::timeout(CHECK_TIMEOUT, gateway.registry.ready()).await, Ok(Ok(())));
     checks.push(("etcd", store));
-    let started = gateway.rules_known() && gateway.registry.definitions_known();
+    let started = gateway.has_started();
     checks.extend(START_CHECKS.map(|name| (name, started)));
     let services = gateway.registry.encryption().key_services();
     if !services.is_empty() {

@@ -37,6 +37,9 @@ pub async fn serve(context: &Context) -> Result<Response, Status> {
         return Err(Status::failure(Reason::MethodNotAllowed, message));
     }
     let segments: Vec<&str> = path.split('/').skip(1).collect();
+    if matches!(segments.as_slice(), ["apis"] | ["openapi", "v2" | "v3"]) {
+        aggregation::catch_up(&context.gateway).await;
+    }
     let answer = match segments.as_slice() {
         [] | [""] => Ok(reply::json(200, &json!({"paths": paths(context)}))),
         ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(context).await),
@@ -44,10 +47,7 @@ pub async fn serve(context: &Context) -> Result<Response, Status> {
         ["metrics"] => Ok(metrics(context)),
         ["metrics", "slis"] => Ok(health::indicators(context).await),
         ["api"] => aggregated::or(context, groups::core_versions, true),
-        ["apis"] => {
-            aggregation::catch_up(&context.gateway).await;
-            aggregated::or(context, groups::group_list, false)
-        }
+        ["apis"] => aggregated::or(context, groups::group_list, false),
         ["api", "v1"] => groups::resources(context, "", "v1"),
         ["apis", group] => groups::group(context, group),
         ["apis", group, version] => groups::resources(context, group, version),

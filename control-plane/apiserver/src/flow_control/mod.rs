@@ -47,6 +47,8 @@ type Shared = Arc<Mutex<Dispatcher<oneshot::Sender<()>>>>;
 
 /// The seats of one server.
 pub struct FlowControl {
+    /// Whether the stored configuration has been read.
+    pub is_configured: tokio::sync::watch::Sender<bool>,
     concurrency_limit: usize,
     configuration: ArcSwap<Configuration>,
     dispatcher: Shared,
@@ -74,7 +76,7 @@ impl FlowControl {
         let dispatcher = Shared::default();
         let configuration = Configuration::new(&[], &[], concurrency_limit, &dispatcher, &metrics);
         let configuration = ArcSwap::from_pointee(configuration);
-        Self { concurrency_limit, configuration, dispatcher, hasher: RandomState::new(), metrics }
+        Self { concurrency_limit, configuration, dispatcher, hasher: RandomState::new(), metrics, is_configured: tokio::sync::watch::Sender::new(false) }
     }
 
     fn configure(&self, schemas: &[Value], levels: &[Value]) {
@@ -86,6 +88,7 @@ impl FlowControl {
             &self.metrics,
         ));
         self.configuration.swap(Arc::clone(&new)).forget_metrics(&new, &self.metrics);
+        self.is_configured.send_replace(true);
     }
 
     /// Finds the first FlowSchema that matches.

@@ -100,6 +100,9 @@ impl Call {
         if !pod_addresses::is_asked(what)
             && aggregation::elsewhere(&self.gateway.registry, &what.path).is_none()
         {
+            if served::depends_on_definitions(&self.gateway.registry, what) {
+                self.gateway.registry.definitions_current().await?;
+            }
             let row = served::find(&self.gateway.registry, what).await?;
             if connect::handles(what) {
                 let mut status = Status::method_not_allowed(&row.group_resource(), &what.verb);

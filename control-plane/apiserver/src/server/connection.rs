@@ -12,6 +12,7 @@ use hyper_util::{
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
+    sync::Notify,
 };
 use tokio_util::task::TaskTracker;
 
@@ -32,12 +33,13 @@ pub struct Connection {
     /// The other end, if it came by network.
     pub remote: Option<SocketAddr>,
     permit: Option<ConnectionPermit>,
+    close: Notify,
 }
 
 impl Connection {
     /// One in memory, with an identity of its own.
     pub fn local(who: Identity) -> Self {
-        Self { peer: Peer::Fixed(who), certificate: None, remote: None, permit: None }
+        Self { peer: Peer::Fixed(who), certificate: None, remote: None, permit: None, close: Notify::new() }
     }
 
     /// A request was authenticated.
@@ -45,6 +47,11 @@ impl Connection {
         if let Some(permit) = self.permit.as_ref().filter(|_| !who.is_anonymous()) {
             permit.belongs_to(&who.caller.user);
         }
+    }
+
+    /// Lets the requests under way finish, and takes no new ones.
+    pub fn close_gracefully(&self) {
+        self.close.notify_one();
     }
 
     /// Waits until the place is needed for another connection.
@@ -81,7 +88,7 @@ pub async fn serve_tls(
         Some(certificate) => gateway.authenticator.revocations.withdrawn(certificate.clone()).boxed(),
         None => std::future::pending().boxed(),
     };
-    let connection = Connection { peer, certificate, remote: Some(remote), permit: Some(permit) };
+    let connection = Connection { peer, certificate, remote: Some(remote), permit: Some(permit), close: Notify::new() };
     if let Peer::Certificate(who) = &connection.peer {
         connection.belongs_to(who);
     }
@@ -108,6 +115,10 @@ pub async fn serve(
         tokio::select! {
             ended = connection.as_mut() => break ended,
             () = gateway.closing.cancelled(), if !closing => {
+                closing = true;
+                connection.as_mut().graceful_shutdown();
+            }
+            () = from.close.notified(), if !closing => {
                 closing = true;
                 connection.as_mut().graceful_shutdown();
             }

@@ -7,7 +7,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use tokio::{net::TcpSocket, time::Instant};
+use tokio::net::TcpSocket;
 use tokio_util::sync::CancellationToken;
 
 use super::{Admission, Handle, accept};
@@ -37,7 +37,7 @@ impl SharedPort {
                     say(true);
                     tokio::select! {
                         () = accept(&listener, handle, admission, shutdown) => {}
-                        () = until_not_ready(gateway) => {
+                        () = gateway.registry.wait_until(|now| now.is_stale || !now.is_complete) => {
                             tracing::warn!(%address, "the API server is not ready, and leaves the shared port to the others");
                         }
                     }
@@ -64,15 +64,5 @@ pub(super) fn listen(address: SocketAddr, is_shared: bool) -> io::Result<tokio::
 async fn until_ready(gateway: &Gateway) {
     while gateway.ready().await.is_err() {
         tokio::time::sleep(limits::SHARED_PORT_RETRY).await;
-    }
-}
-
-async fn until_not_ready(gateway: &Gateway) {
-    loop {
-        tokio::time::sleep(limits::SHARED_PORT_CHECK).await;
-        let deadline = Instant::now() + limits::SHARED_PORT_PATIENCE;
-        if tokio::time::timeout_at(deadline, until_ready(gateway)).await.is_err() {
-            return;
-        }
     }
 }

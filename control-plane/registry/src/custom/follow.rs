@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use api::{GroupVersionResource, Status, meta, objects::Scope};
+use api::{GroupVersionResource, Status, known_bugs::{self, Bug}, meta, objects::Scope};
 use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use serde_json::Value;
 
@@ -14,19 +14,28 @@ use super::{cleanup, names, rows::rows};
 use crate::{
     Resource, clock,
     contract::{Event, EventKind, WatchOptions},
-    limits,
+    limits, storage,
     strategy::{definition::CLEANUP, rules::text},
     tree::take,
     verbs::{self, Core},
 };
 
-/// Waits until every definition is served that this server has heard of. Whoever was told that a resource is established finds it then.
-pub(crate) async fn settled(core: &Core) {
-    let Some(cache) = core.cache_of(GROUP, "v1", PLURAL) else { return };
+/// Waits until every definition is served that this server has heard of, and says whether that happened in time. Whoever was told that a
+/// resource is established finds it then.
+pub(crate) async fn settled(core: &Core) -> bool {
+    let cache = core.cache_of(GROUP, "v1", PLURAL).filter(|_| !known_bugs::is_on(Bug::K5));
+    let Some(cache) = cache else { return true };
     let newest = cache.snapshot(0).revision();
     let mut followed = core.followed.subscribe();
-    // Who waits in vain is told that there is no such resource, which is what this server knows.
-    _ = tokio::time::timeout(limits::DEFINITIONS_WAIT_MAX, followed.wait_for(|at| *at >= newest)).await;
+    tokio::time::timeout(limits::DEFINITIONS_WAIT_MAX, followed.wait_for(|at| *at >= newest)).await.is_ok()
+}
+
+/// Waits until every definition is served that any server had stored before the call. Only then is "no such resource" true.
+pub(crate) async fn current(core: &Core) -> Result<(), Status> {
+    let cache = core.cache_of(GROUP, "v1", PLURAL).filter(|_| !known_bugs::is_on(Bug::K5));
+    let Some(cache) = cache else { return Ok(()) };
+    core.storage.be_current(&cache).await?;
+    if settled(core).await { Ok(()) } else { Err(storage::behind()) }
 }
 
 pub(super) const GROUP: &str = "apiextensions.k8s.io";
@@ -61,7 +70,7 @@ pub(crate) fn follow(core: &Arc<Core>) {
             if let Err(why) = follower.watch().await {
                 tracing::debug!(%why, "the watch of custom resource definitions ended; beginning again");
             }
-            tokio::time::sleep(limits::FEED_BACKOFF_MAX).await;
+            tokio::time::sleep(limits::DEFINITIONS_RETRY).await;
         }
     });
 }

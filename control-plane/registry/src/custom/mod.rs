@@ -16,4 +16,4 @@ mod names;
 mod resource;
 mod rows;
 
-pub(crate) use follow::{follow, settled};
+pub(crate) use follow::{current, follow, settled};

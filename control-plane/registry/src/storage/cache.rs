@@ -6,7 +6,7 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{Arc, atomic::{AtomicBool, Ordering}},
     time::Duration,
 };
 
@@ -23,6 +23,7 @@ use super::{
     codec,
     compression::Compressor,
     encryption::is_sealed,
+    error,
     history::{Change, History},
     objects::Objects,
     selection::Selection,
@@ -36,6 +37,10 @@ pub(crate) struct Cache {
     pub(crate) location: StorageLocation,
     state: Mutex<State>,
     filled: watch::Sender<bool>,
+    /// Another cache has taken its place, or none: it will never be filled again.
+    retired: AtomicBool,
+    /// The history cannot be extended back to this revision. Locked while it is being extended.
+    pub(super) backfill_limit: tokio::sync::Mutex<i64>,
     /// Whether anybody has asked for it to be filled.
     pub(super) is_wanted: AtomicBool,
 }
@@ -104,6 +109,8 @@ impl Cache {
             location,
             state: Mutex::default(),
             filled: watch::Sender::new(false),
+            retired: AtomicBool::new(false),
+            backfill_limit: tokio::sync::Mutex::default(),
             is_wanted: AtomicBool::new(false),
         }
     }
@@ -119,11 +126,18 @@ impl Cache {
             return Ok(());
         }
         let mut filled = self.filled.subscribe();
-        match tokio::time::timeout(patience, filled.wait_for(|filled| *filled)).await {
-            Ok(Ok(_)) => Ok(()),
+        let is_retired = || self.retired.load(Ordering::SeqCst);
+        match tokio::time::timeout(patience, filled.wait_for(|filled| *filled || is_retired())).await {
+            Ok(Ok(filled)) if *filled => Ok(()),
+            Ok(Ok(_)) => Err(error::replaced()),
             Ok(Err(_)) => Err(Status::unavailable("shutting down")),
             Err(_) => Err(Status::too_many_requests("storage is (re)initializing", 1)),
         }
+    }
+
+    /// Passes on what was just read, unless the cache was emptied meanwhile: then "not found" would be a lie.
+    pub(crate) fn checked<T>(&self, read: T) -> Result<T, Status> {
+        if self.is_filled() { Ok(read) } else { Err(error::replaced()) }
     }
 
     /// The present. `reached` is the revision that the feed has delivered to everyone.
@@ -177,9 +191,12 @@ impl Cache {
         reached: i64,
     ) -> Result<Subscription, Status> {
         let mut state = self.state.lock();
+        if !state.ready {
+            return Err(error::replaced());
+        }
         let past = match begin {
             Begin::Present => VecDeque::new(),
-            Begin::After(revision) => match state.history.since(revision) {
+            Begin::After(revision) => match state.history.since(revision, selection) {
                 Ok(changes) => changes.filter(|change| selection.event(change).is_some()).cloned().collect(),
                 Err(floor) => return Err(too_old(revision, floor)),
             },
@@ -191,6 +208,19 @@ impl Cache {
         let revision = snapshot.revision;
         let snapshot = (begin == Begin::Present).then_some(snapshot);
         Ok(Subscription { snapshot, past, queue, revision })
+    }
+
+    /// The revision after which the history begins, if there is room for earlier changes.
+    pub(super) fn extensible_floor(&self) -> Option<i64> {
+        self.state.lock().history.extensible_floor()
+    }
+
+    /// Adds the changes after `after` and up to `floor` to the history, if it still begins at `floor`.
+    pub(super) fn extend_history(&self, floor: i64, after: i64, changes: Vec<Arc<Change>>) {
+        let mut state = self.state.lock();
+        if state.history.extensible_floor() == Some(floor) {
+            state.history.prepend(after, changes);
+        }
     }
 
     /// Takes in changes of the store, in order. Refuses them all if one is still encrypted: its key could not be had.
@@ -282,7 +312,7 @@ impl Cache {
     pub(super) fn fill(&self, ticket: u64, objects: Objects, revision: i64) -> Filling {
         let mut guard = self.state.lock();
         let state = &mut *guard;
-        if state.ticket != ticket {
+        if state.ticket != ticket || self.retired.load(Ordering::SeqCst) {
             return Filling::Superseded;
         }
         if state.overflowed {
@@ -303,6 +333,12 @@ impl Cache {
         }
         self.filled.send_replace(true);
         Filling::Done
+    }
+
+    /// Forgets everything for good, and sends those who wait to the cache that takes its place.
+    pub(super) fn retire(&self) {
+        self.retired.store(true, Ordering::SeqCst);
+        self.reset();
     }
 
     /// Forgets everything: the store lost the history between what we have and what comes.

@@ -1,6 +1,9 @@
 //! The one table that turns failures of the store into a Kubernetes `Status`.
 
-use api::{Reason, Status};
+use api::{
+    Reason, Status,
+    status::{Cause, CauseType, Details},
+};
 use store_client::Error;
 
 /// What the caller is told.
@@ -23,7 +26,21 @@ pub(crate) fn status(error: &Error) -> Status {
     }
 }
 
-/// Upstream's words for a resource version from the future.
+/// Upstream's words for a resource version from the future. Clients know the cause, and list again.
 pub(crate) fn too_large(current: i64) -> Status {
-    Status::timeout(format!("Too large resource version: current: {current}"))
+    let message = "Too large resource version";
+    let cause = Cause { kind: CauseType::ResourceVersionTooLarge, message: message.into(), field: String::new() };
+    let mut status = Status::timeout(format!("{message}: current: {current}"));
+    status.details = Some(Box::new(Details { causes: vec![cause], ..Details::default() }));
+    status
+}
+
+/// This server lacks what the store has. After a 429 clients try the same again; after other errors they list everything.
+pub(crate) fn behind() -> Status {
+    Status::too_many_requests("this server has not caught up with the store yet", 1)
+}
+
+/// The cache was emptied or replaced during a read.
+pub(crate) fn replaced() -> Status {
+    Status::too_many_requests("storage was reinitialized", 1)
 }

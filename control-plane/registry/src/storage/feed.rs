@@ -13,7 +13,7 @@ use store_client::{Change, Error, KeyRange, Kv, Revision, Watch, WatchMessage};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::cache::Cache;
+use super::{cache::Cache, freshness::Freshness};
 use crate::limits;
 
 /// Caches by key prefix.
@@ -43,6 +43,7 @@ pub(super) struct Feed {
     reached: watch::Sender<i64>,
     /// Told when caches were emptied and must be filled again.
     refill: tokio::sync::mpsc::Sender<()>,
+    freshness: Arc<Freshness>,
 }
 
 impl Feed {
@@ -51,8 +52,9 @@ impl Feed {
         caches: Arc<Caches>,
         reached: watch::Sender<i64>,
         refill: tokio::sync::mpsc::Sender<()>,
+        freshness: Arc<Freshness>,
     ) -> Self {
-        Self { kv, caches, reached, refill }
+        Self { kv, caches, reached, refill, freshness }
     }
 
     /// Follows the store until shutdown.
@@ -63,6 +65,7 @@ impl Feed {
             let error = tokio::select! {
                 () = shutdown.cancelled() => return,
                 error = self.follow() => error,
+                () = self.freshness.feed_stalled.notified() => Error::Timeout("the watch is silent".into()),
             };
             match &error {
                 Error::Compacted { .. } => {
@@ -86,6 +89,8 @@ impl Feed {
     }
 
     async fn start_over(&self) {
+        // Admission and authorization would take empty caches for the truth.
+        self.freshness.set_complete(false);
         for cache in self.caches.by_prefix.read().values() {
             cache.reset();
         }

@@ -1,7 +1,11 @@
 //! The recent past of one resource, bounded in changes and bytes.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::Arc,
+};
 
+use super::{objects::NODE_NAME, selection::Selection};
 use crate::{contract::Encoded, limits};
 
 /// One change of one object.
@@ -32,12 +36,17 @@ pub(super) struct History {
     changes: VecDeque<Arc<Change>>,
     bytes: usize,
     floor: i64,
+    /// The last dropped change of each node, since `nodes_floor`. The watch of a quiet node is up to a minute old, which is more
+    /// than the history of pods holds in a busy cluster. It can resume if nothing of its own was dropped.
+    dropped_by_node: HashMap<Box<str>, i64>,
+    nodes_floor: i64,
+    has_dropped: bool,
 }
 
 impl History {
     /// Begins at a revision: only what comes after it will be known.
     pub(super) fn begin(&mut self, floor: i64) {
-        *self = Self { floor, ..Self::default() };
+        *self = Self { floor, nodes_floor: floor, ..Self::default() };
     }
 
     pub(super) fn push(&mut self, change: Arc<Change>) {
@@ -46,16 +55,70 @@ impl History {
         while self.changes.len() > limits::HISTORY_CHANGES_MAX || self.bytes > limits::HISTORY_BYTES_MAX {
             let Some(oldest) = self.changes.pop_front() else { break };
             self.bytes -= oldest.bytes();
-            self.floor = oldest.revision;
+            self.note_dropped(&oldest);
         }
     }
 
-    /// The changes after `revision`, or the oldest revision that can still be asked for.
-    pub(super) fn since(&self, revision: i64) -> Result<impl Iterator<Item = &Arc<Change>>, i64> {
-        if revision < self.floor {
-            return Err(self.floor);
+    fn note_dropped(&mut self, change: &Change) {
+        (self.floor, self.has_dropped) = (change.revision, true);
+        for node in change.before.iter().chain([&change.object]).filter_map(|object| object.fields.get(NODE_NAME)) {
+            match self.dropped_by_node.get_mut(node) {
+                Some(last) => *last = change.revision,
+                None => _ = self.dropped_by_node.insert(node.into(), change.revision),
+            }
+        }
+        if self.dropped_by_node.len() > limits::HISTORY_NODES_MAX {
+            self.dropped_by_node.clear();
+            self.nodes_floor = self.floor;
+        }
+    }
+
+    /// The revision after which it begins, if there is room for earlier changes.
+    pub(super) fn extensible_floor(&self) -> Option<i64> {
+        (!self.has_dropped).then_some(self.floor)
+    }
+
+    /// Begins earlier: `older` are all changes after `floor` that it lacks.
+    pub(super) fn prepend(&mut self, floor: i64, older: Vec<Arc<Change>>) {
+        let newer = std::mem::take(&mut self.changes);
+        self.begin(floor);
+        older.into_iter().chain(newer).for_each(|change| self.push(change));
+    }
+
+    /// The changes after `revision`, among them all that concern `selection`; or the oldest revision that can still be asked for.
+    pub(super) fn since(&self, revision: i64, selection: &Selection) -> Result<impl Iterator<Item = &Arc<Change>>, i64> {
+        let floor = match selection.required(NODE_NAME).filter(|node| !node.is_empty()) {
+            Some(node) => self.dropped_by_node.get(node).copied().unwrap_or(self.nodes_floor),
+            None => self.floor,
+        };
+        if revision < floor {
+            return Err(floor);
         }
         let start = self.changes.partition_point(|change| change.revision <= revision);
         Ok(self.changes.range(start..))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Catalog, storage::codec};
+
+    #[test]
+    fn a_quiet_node_resumes_from_before_the_history_of_all_pods() {
+        let catalog = Catalog::builtin();
+        let pods = catalog.get(&api::GroupVersionResource::new("", "v1", "pods")).unwrap();
+        let mut history = History::default();
+        history.begin(10);
+        for revision in (11..).take(limits::HISTORY_CHANGES_MAX + 5) {
+            let node = if revision == 11 { "quiet" } else { "busy" };
+            let json = format!(r#"{{"metadata":{{"name":"a"}},"spec":{{"nodeName":"{node}"}}}}"#);
+            let object = codec::with_facts(json.into(), revision, &pods.location.as_ref().unwrap().selectable).unwrap();
+            history.push(Arc::new(Change { revision, object, before: None, deleted: false }));
+        }
+        let floor = |fields: &str, revision| history.since(revision, &Selection::parse(pods, "", "", fields).unwrap()).err();
+        assert_eq!((floor("spec.nodeName=quiet", 11), floor("spec.nodeName=quiet", 10)), (None, Some(11)));
+        assert_eq!((floor("spec.nodeName=empty", 10), floor("spec.nodeName=empty", 9)), (None, Some(10)));
+        assert_eq!((floor("spec.nodeName=busy", 11), floor("", 11)), (Some(15), Some(15)));
     }
 }

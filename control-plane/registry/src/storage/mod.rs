@@ -10,6 +10,7 @@
 //!
 //! Nothing here knows what a kind means, beyond the paths of its selectable fields.
 
+mod backfill;
 mod cache;
 pub(crate) mod codec;
 pub(crate) mod commit;
@@ -17,6 +18,7 @@ mod compression;
 pub mod encryption;
 mod error;
 mod feed;
+mod freshness;
 mod history;
 mod horizon;
 mod objects;
@@ -30,7 +32,8 @@ mod watchers;
 
 pub(crate) use cache::{Begin, Cache, Subscription};
 pub(crate) use commit::{Commit, Dry, Live, Outcome, Side};
-pub(crate) use error::status as store_status;
+pub(crate) use error::{behind, replaced, status as store_status};
+pub use freshness::Readiness;
 pub(crate) use history::Change;
 pub use snapshot::Snapshot;
 pub(crate) use split::{ManagedFields, split};

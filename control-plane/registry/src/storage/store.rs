@@ -17,6 +17,7 @@ use super::{
     encryption::{Encrypted, Encryption},
     error,
     feed::{Caches, Feed, next_pause},
+    freshness::Freshness,
     horizon::Horizon,
     objects::Objects,
     snapshot::{Snapshot, key},
@@ -36,6 +37,8 @@ pub(crate) struct Storage {
     shutdown: CancellationToken,
     /// How far back lists can be continued.
     pub(crate) horizon: Arc<Horizon>,
+    /// Whether the caches can be believed.
+    pub(crate) freshness: Arc<Freshness>,
 }
 
 impl Storage {
@@ -47,7 +50,8 @@ impl Storage {
         let (reached_sender, reached) = watch::channel(0);
         let (refill, mut refills) = tokio::sync::mpsc::channel(1);
         let tasks = TaskTracker::new();
-        let feed = Feed::new(Arc::clone(&kv), Arc::clone(&caches), reached_sender, refill);
+        let freshness = Arc::new(Freshness::default());
+        let feed = Feed::new(Arc::clone(&kv), Arc::clone(&caches), reached_sender, refill, Arc::clone(&freshness));
         tasks.spawn(feed.run(shutdown.clone()));
         let horizon = Arc::new(Horizon::default());
         tasks.spawn(encryption.follow(shutdown.clone()));
@@ -59,7 +63,9 @@ impl Storage {
             tasks: tasks.clone(),
             shutdown: shutdown.clone(),
             horizon,
+            freshness: Arc::clone(&freshness),
         };
+        storage.spawn(freshness.monitor(Arc::clone(&storage.kv), storage.reached.clone()));
         let refiller = storage.clone();
         tasks.spawn(async move {
             while let Some(Some(())) = shutdown.run_until_cancelled(refills.recv()).await {
@@ -94,10 +100,11 @@ impl Storage {
         }
         let cache = Arc::new(Cache::new(location.clone()));
         let before = caches.insert(location.prefix.as_bytes().into(), Arc::clone(&cache));
-        drop(caches);
+        // Under the lock, so that the feed passes no revision while the old cache still looks alive.
         if let Some(before) = before {
-            before.reset();
+            before.retire();
         }
+        drop(caches);
         cache
     }
 
@@ -109,9 +116,9 @@ impl Storage {
 
     /// Gives back the memory of a place that is served no longer.
     pub(crate) fn forget(&self, location: &StorageLocation) {
-        let cache = self.caches.by_prefix.write().remove(location.prefix.as_bytes());
-        if let Some(cache) = cache {
-            cache.reset();
+        let mut caches = self.caches.by_prefix.write();
+        if let Some(cache) = caches.remove(location.prefix.as_bytes()) {
+            cache.retire();
         }
     }
 
@@ -129,7 +136,7 @@ impl Storage {
         match tokio::time::timeout(limits::CACHE_WAIT_MAX, reached.wait_for(|at| *at >= revision)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(Status::unavailable("shutting down")),
-            Err(_) => Err(error::too_large(self.reached())),
+            Err(_) => Err(error::behind()),
         }
     }
 
@@ -152,6 +159,20 @@ impl Storage {
         }
     }
 
+    /// Waits until the cache is not older than a resource version that a client names. `"0"` would allow any age, but then a client
+    /// that restarts could see the past (kubernetes#59848), and being current costs little here.
+    pub(crate) async fn be_not_older(&self, cache: &Cache, version: Option<i64>) -> Result<(), Status> {
+        let Some(revision) = version.filter(|revision| *revision > 0) else { return self.be_current(cache).await };
+        match self.be_at(cache, revision).await {
+            Err(status) if status == error::behind() => {
+                // Only the store can tell a server that is behind from a client that is ahead, as after a restore.
+                let newest = self.request(self.kv.read_revision()).await.map_err(|_| error::behind())?.0;
+                Err(if revision > newest { error::too_large(newest) } else { status })
+            }
+            outcome => outcome,
+        }
+    }
+
     /// Waits until the caches hold every write that was acknowledged before the call.
     pub(crate) async fn catch_up(&self) -> Result<(), Status> {
         let revision = self.request(self.kv.read_revision()).await?;
@@ -161,7 +182,7 @@ impl Storage {
     /// A consistent present of a resource.
     pub(crate) async fn current(&self, cache: &Cache) -> Result<Snapshot, Status> {
         self.be_current(cache).await?;
-        Ok(cache.snapshot(self.reached()))
+        cache.checked(cache.snapshot(self.reached()))
     }
 
     /// One object, not older than any acknowledged write.

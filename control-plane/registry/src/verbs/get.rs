@@ -4,6 +4,7 @@ use api::{Status, objects::Target};
 use bytes::Bytes;
 
 use super::{Core, core::check_scope, facet::Facet};
+use crate::limits;
 
 /// See [`crate::Registry::get`].
 pub(crate) async fn get(core: &Core, target: &Target, resource_version: &str) -> Result<Bytes, Status> {
@@ -14,11 +15,19 @@ pub(crate) async fn get(core: &Core, target: &Target, resource_version: &str) ->
     }
     check_scope(&row, &target.scope.namespace, true)?;
     let cache = core.cache(&row)?;
-    match super::list::parse_version(resource_version)? {
+    let version = super::list::parse_version(resource_version)?;
+    match version {
         None => core.storage.be_current(&cache).await?,
-        Some(revision) => core.storage.be_at(&cache, revision).await?,
+        Some(0) => cache.wait_filled(limits::CACHE_FILL_MAX).await?,
+        Some(_) => core.storage.be_not_older(&cache, version).await?,
     }
-    let found = cache.get(&target.scope.namespace, &target.name);
+    let find = || cache.checked(cache.get(&target.scope.namespace, &target.name));
+    let mut found = find()?;
+    if found.is_none() && version.is_some() {
+        // An old copy is allowed, but clients act on "not found".
+        core.storage.be_current(&cache).await?;
+        found = find()?;
+    }
     let found = found.ok_or_else(|| Status::not_found(&row.group_resource(), &target.name))?;
     if row.is_custom() {
         let served = core.served(&row, vec![found]).await?;

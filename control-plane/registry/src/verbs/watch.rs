@@ -5,6 +5,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use api::{Reason, Status, objects::Scope};
 use futures::stream;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
+use tokio_util::sync::CancellationToken;
 
 use super::{Core, convert::is_selected_converted, core::check_scope, list::parse_version};
 use crate::{
@@ -28,14 +29,18 @@ pub(crate) async fn watch(
         Selection::parse(&row, &scope.namespace, &options.label_selector, &options.field_selector)?;
     let version = parse_version(&options.resource_version)?;
     let cache = core.cache(&row)?;
-    match version {
-        None => core.storage.be_current(&cache).await?,
-        Some(revision) => core.storage.be_at(&cache, revision).await?,
+    // Initial events are a list, and a list is current.
+    if options.send_initial_events && version.is_some_and(|revision| revision > 0) {
+        core.storage.be_current(&cache).await?;
     }
+    core.storage.be_not_older(&cache, version).await?;
     let begin = match version {
         Some(revision) if revision > 0 && !options.send_initial_events => Begin::After(revision),
         _ => Begin::Present,
     };
+    if let Begin::After(revision) = begin {
+        Box::pin(core.storage.backfill(&cache, revision)).await;
+    }
     let converted = is_selected_converted(&row, &selection).then(|| selection.clone());
     let selection = if converted.is_some() { selection.without_fields() } else { selection };
     let subscription = match cache.subscribe(&selection, begin, core.storage.reached()) {
@@ -72,6 +77,10 @@ struct Watcher {
     due: Option<i64>,
     /// The newest revision that was delivered or skipped.
     delivered: i64,
+    /// Cancelled when the server is stale.
+    stale: CancellationToken,
+    /// The watch ends once what is queued or due has been delivered.
+    is_ending: bool,
     ended: bool,
 }
 
@@ -104,6 +113,8 @@ impl Watcher {
             row,
             selection,
             converted: None,
+            stale: core.storage.freshness.end_of_watch(),
+            is_ending: false,
             core,
             present,
             end_of_present,
@@ -142,17 +153,23 @@ impl Watcher {
                 let revision = revision.max(self.delivered);
                 return Some(Ok(Event { kind: EventKind::Bookmark, object: None, revision }));
             }
-            let change = match &mut self.bookmarks {
-                None => self.queue.recv().await,
-                Some(bookmarks) => tokio::select! {
-                    biased;
-                    change = self.queue.recv() => change,
-                    _ = bookmarks.tick() => {
-                        // Changes up to here are in the queue already; it is drained before the bookmark goes.
-                        self.due = Some(self.core.storage.reached().max(self.delivered));
-                        continue;
-                    }
-                },
+            if self.is_ending {
+                return None;
+            }
+            let change = tokio::select! {
+                biased;
+                change = self.queue.recv() => change,
+                () = tick(&mut self.bookmarks) => {
+                    // Changes up to here are in the queue already; it is drained before the bookmark goes.
+                    self.due = Some(self.core.storage.reached().max(self.delivered));
+                    continue;
+                }
+                () = self.stale.cancelled() => {
+                    // C7. With a last bookmark and no error, the client resumes at another server without a list.
+                    self.due = self.bookmarks.is_some().then(|| self.core.storage.reached().max(self.delivered));
+                    self.is_ending = true;
+                    continue;
+                }
             };
             match change {
                 Some(change) => {
@@ -184,6 +201,13 @@ impl Watcher {
         let change = Box::pin(self.core.served_change(&self.row, change)).await?;
         let event = shown(selection, &change);
         Ok(event.map(|(kind, object)| Event { kind, object: Some(object), revision: change.revision }))
+    }
+}
+
+async fn tick(interval: &mut Option<Interval>) {
+    match interval {
+        Some(interval) => _ = interval.tick().await,
+        None => std::future::pending().await,
     }
 }
 

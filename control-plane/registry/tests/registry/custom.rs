@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::support::{World, event, names, next, world};
 
-fn definitions(name: &str) -> Target {
+pub fn definitions(name: &str) -> Target {
     Target::new(
         GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions"),
         "",
@@ -284,8 +284,7 @@ async fn objects_of_a_terminating_definition_can_lose_their_finalizers_and_no_ne
     world.create_at(&boats("v1", ""), held).await.unwrap();
     let name = definitions("boats.example.com");
     world.registry.delete(&world.caller, &name, Value::Null, &WriteOptions::default()).await.unwrap();
-    until(async || world.read(&boats("v1", "held")).await.is_ok_and(|held| api::meta::is_terminating(&held)))
-        .await;
+    until(async || api::meta::is_terminating(&world.read(&boats("v1", "held")).await.unwrap())).await;
     let late = boat("late", json!({"sail": "gaff"}));
     let refused = world.create_at(&boats("v1", ""), late).await.unwrap_err();
     assert_eq!((refused.code, refused.message.contains("terminating")), (403, true), "{refused}");

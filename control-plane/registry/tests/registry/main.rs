@@ -20,6 +20,7 @@ mod pods;
 mod policies;
 mod quotas;
 mod services;
+mod staleness;
 mod storage;
 mod support;
 mod validation;

@@ -1,0 +1,183 @@
+//! A second server on the same store, which is cut off, behind or slow (invariant C7).
+
+use std::{sync::Arc, time::Duration};
+
+use api::status::CauseType;
+use async_trait::async_trait;
+use futures::StreamExt as _;
+use registry::{EventKind, ListOptions, Options, PatchBody, Registry, WatchOptions};
+use serde_json::json;
+use store_client::{
+    Error, Kv, Lease, LeaseId, Range, RangeResult, Revision, Txn, TxnResult, Watch, WatchStream, memory::MemoryKv,
+};
+use tokio::sync::watch;
+
+use crate::{
+    custom::{boat, boats, definitions},
+    support::{World, at, next, scope, world},
+};
+
+/// What of the store does not reach the server.
+#[derive(Clone, Copy, Default)]
+struct Held {
+    quorum: bool,
+    changes: bool,
+    ranges: bool,
+}
+
+struct Link {
+    kv: MemoryKv,
+    held: watch::Receiver<Held>,
+}
+
+async fn released(mut held: watch::Receiver<Held>, part: fn(&Held) -> bool) {
+    _ = held.wait_for(|held| !part(held)).await;
+}
+
+#[async_trait]
+impl Kv for Link {
+    async fn range(&self, range: Range) -> Result<RangeResult, Error> {
+        released(self.held.clone(), |held| held.ranges).await;
+        self.kv.range(range).await
+    }
+
+    async fn txn(&self, txn: Txn) -> Result<TxnResult, Error> {
+        self.kv.txn(txn).await
+    }
+
+    async fn watch(&self, watch: Watch) -> Result<WatchStream, Error> {
+        let held = self.held.clone();
+        Ok(Box::pin(self.kv.watch(watch).await?.then(move |message| {
+            let wait = released(held.clone(), |held| held.changes);
+            async move {
+                wait.await;
+                message
+            }
+        })))
+    }
+
+    async fn read_revision(&self) -> Result<Revision, Error> {
+        released(self.held.clone(), |held| held.quorum).await;
+        self.kv.read_revision().await
+    }
+
+    async fn lease_grant(&self, id: LeaseId, ttl_s: i64) -> Result<Lease, Error> {
+        self.kv.lease_grant(id, ttl_s).await
+    }
+
+    async fn lease_revoke(&self, id: LeaseId) -> Result<Revision, Error> {
+        self.kv.lease_revoke(id).await
+    }
+
+    async fn lease_keep_alive(&self, id: LeaseId) -> Result<Lease, Error> {
+        self.kv.lease_keep_alive(id).await
+    }
+
+    async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<Lease, Error> {
+        self.kv.lease_time_to_live(id, keys).await
+    }
+
+    async fn compact(&self, revision: Revision) -> Result<(), Error> {
+        self.kv.compact(revision).await
+    }
+}
+
+async fn second(world: &World) -> (Registry, watch::Sender<Held>) {
+    let (hold, held) = watch::channel(Held::default());
+    let link = Arc::new(Link { kv: world.kv.clone(), held });
+    let registry = Registry::start(link, Options::default(), world.shutdown.clone()).await.unwrap();
+    registry.wait_until(|now| now.is_complete).await;
+    (registry, hold)
+}
+
+fn from(revision: i64) -> WatchOptions {
+    WatchOptions { resource_version: revision.to_string(), bookmarks: true, ..WatchOptions::default() }
+}
+
+async fn create(world: &World, name: &str) {
+    world.create("configmaps", json!({"metadata": {"name": name}})).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn c7_a_server_that_is_cut_off_ends_its_watches_with_a_bookmark_and_an_election_does_not() {
+    let world = world().await;
+    let (server, hold) = second(&world).await;
+    let mut watch = server.watch(&scope("configmaps"), &from(world.kv.revision().0)).await.unwrap();
+    hold.send_replace(Held { quorum: true, changes: true, ranges: true });
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    hold.send_replace(Held::default());
+    // Also a pause of the whole process.
+    tokio::time::advance(Duration::from_secs(20)).await;
+    create(&world, "a").await;
+    let (_, name, revision) = next(&mut watch).await;
+    assert_eq!(name, "a");
+
+    for held in [Held { quorum: true, changes: true, ranges: true }, Held { changes: true, ..Held::default() }] {
+        let began = tokio::time::Instant::now();
+        hold.send_replace(held);
+        world.create("secrets", json!({"metadata": {"generateName": "unseen-"}})).await.unwrap();
+        let (kind, _, last) = next(&mut watch).await;
+        assert!(kind == EventKind::Bookmark && last >= revision && last < world.kv.revision().0);
+        assert!(watch.next().await.is_none() && server.readiness().is_stale);
+        assert!(began.elapsed() < Duration::from_secs(7));
+        hold.send_replace(Held::default());
+        server.wait_until(|now| !now.is_stale).await;
+        watch = server.watch(&scope("configmaps"), &from(last)).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_resumes_without_a_list_at_a_server_that_has_just_started() {
+    let world = world().await;
+    create(&world, "a").await;
+    let position = world.kv.revision().0;
+    create(&world, "b").await;
+    world.patch(&at("configmaps", "a"), PatchBody::Merge(json!({"data": {"k": "v"}}))).await.unwrap();
+    let (gone, options) = (at("configmaps", "b"), World::strict());
+    world.registry.delete(&world.caller, &gone, json!(null), &options).await.unwrap();
+    let (server, _hold) = second(&world).await;
+    create(&world, "c").await;
+    let mut watch = server.watch(&scope("configmaps"), &from(position)).await.unwrap();
+    for expected in [(EventKind::Added, "b"), (EventKind::Modified, "a"), (EventKind::Deleted, "b"), (EventKind::Added, "c")] {
+        let (kind, name, _) = next(&mut watch).await;
+        assert_eq!((kind, name.as_str()), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_is_behind_shows_no_past_and_denies_nothing_that_exists() {
+    let world = world().await;
+    let (server, hold) = second(&world).await;
+    hold.send_replace(Held { changes: true, ..Held::default() });
+    create(&world, "a").await;
+    world.define().await;
+    let (any_age, newest) = (ListOptions { resource_version: "0".into(), ..ListOptions::default() }, world.kv.revision().0);
+    let refusal = async |revision| server.watch(&scope("configmaps"), &from(revision)).await.err().unwrap();
+    assert_eq!(server.get(&at("configmaps", "a"), "0").await.unwrap_err().code, 429);
+    assert_eq!(server.list(&scope("configmaps"), &any_age).await.err().unwrap().code, 429);
+    assert_eq!(server.definitions_current().await.unwrap_err().code, 429);
+    assert_eq!((refusal(0).await.code, refusal(newest).await.code), (429, 429));
+    assert_eq!(refusal(newest + 100).await.details.unwrap().causes[0].kind, CauseType::ResourceVersionTooLarge);
+    hold.send_replace(Held::default());
+    server.definitions_current().await.unwrap();
+    assert!(server.catalog().get(&boats("v1", "").scope.resource).is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_that_waits_for_a_cache_follows_it_through_a_change_of_the_definition() {
+    let world = world().await;
+    world.define().await;
+    world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
+    let ((server, hold), target) = (second(&world).await, boats("v1", "a"));
+    hold.send_replace(Held { ranges: true, ..Held::default() });
+    let change = async {
+        let patch = PatchBody::Json(json!([{"op": "remove", "path": "/spec/versions/1"}]));
+        world.patch(&definitions("boats.example.com"), patch).await.unwrap();
+        server.definitions_current().await.unwrap();
+        // This replaces the cache that the first read waits for.
+        assert!(server.cached(&target.scope.resource).is_none());
+        hold.send_replace(Held::default());
+    };
+    let (read, ()) = tokio::join!(server.get(&target, ""), change);
+    read.unwrap();
+}
