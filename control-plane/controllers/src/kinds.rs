@@ -5,7 +5,11 @@
 
 use std::sync::Arc;
 
-use api::GroupVersionResource;
+use api::{
+    GroupVersionResource, Reason, Status,
+    known_bugs::{self, Bug},
+    objects::{Objects, Target},
+};
 use client::{
     Informer, Informers,
     informer::{Cached, Selection},
@@ -107,8 +111,7 @@ pub(crate) struct Kinds {
 
 impl Kinds {
     pub(crate) fn new(informers: &Informers) -> Self {
-        let resource = GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
-        Self { definitions: informers.custom(&resource, Selection::default()) }
+        Self { definitions: informers.custom(&definitions(), Selection::default()) }
     }
 
     /// Everything that lives in namespaces, in the order in which it should be deleted.
@@ -149,6 +152,29 @@ impl Kinds {
             let found = definitions.iter().find(|d| d.spec.group == group && d.spec.names.kind == kind);
             found.and_then(|d| d.kind())
         })
+    }
+}
+
+fn definitions() -> GroupVersionResource {
+    GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions")
+}
+
+/// Whether a failure proves that what was asked for does not exist. A 404 that names no object only says that the server does not
+/// serve the resource in this version; while its definition is established, objects may well be stored.
+pub(crate) async fn proves_absence(objects: &dyn Objects, resource: &GroupVersionResource, status: &Status) -> bool {
+    if !status.is(Reason::NotFound) {
+        return false;
+    }
+    if status.details.as_ref().is_some_and(|details| !details.name.is_empty()) || known_bugs::is_on(Bug::K5) {
+        return true;
+    }
+    let name = format!("{}.{}", resource.resource, resource.group);
+    match objects.get(&Target::new(definitions(), "", name.trim_end_matches('.'))).await {
+        Ok(body) => serde_json::from_slice::<serde_json::Value>(&body).is_ok_and(|definition| {
+            let mut conditions = definition["status"]["conditions"].as_array().into_iter().flatten();
+            !conditions.any(|condition| condition["type"] == "Established" && condition["status"] == "True")
+        }),
+        Err(status) => status.is(Reason::NotFound),
     }
 }
 
@@ -209,5 +235,26 @@ impl Definition {
             kind: self.spec.names.kind.clone(),
             namespaced: self.spec.scope == "Namespaced",
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::objects::WriteOptions;
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_unknown_resource_proves_nothing_while_its_definition_is_established() {
+        let (objects, boats) = (client::fake::Objects::new(), GroupVersionResource::new("example.com", "v1", "boats"));
+        let (unknown, options) = (Status::no_such_resource(), WriteOptions::default());
+        assert!(proves_absence(&objects, &boats, &unknown).await);
+        let definition = json!({"metadata": {"name": "boats.example.com"},
+            "status": {"conditions": [{"type": "Established", "status": "True"}]}});
+        let target = Target::new(definitions(), "", "");
+        objects.create(&target, definition.to_string().into(), &options).await.unwrap();
+        assert!(!proves_absence(&objects, &boats, &unknown).await);
+        assert!(proves_absence(&objects, &boats, &Status::not_found(&boats.group_resource(), "a")).await);
     }
 }

@@ -14,7 +14,7 @@ use super::{
     Controller,
     plan::{self, Remains},
 };
-use crate::{kinds::Kind, limits};
+use crate::{kinds::{Kind, proves_absence}, limits};
 
 /// Resources worked on at the same time.
 const CONCURRENCY: usize = 8;
@@ -57,8 +57,9 @@ impl Controller {
             match outcome {
                 Ok(left) if left.is_empty() => {}
                 Ok(left) => note(&mut remains, name, &left),
-                // A resource that this server does not have holds nothing.
-                Err(status) if status.is(Reason::NotFound) || status.is(Reason::MethodNotAllowed) => {}
+                // A resource that the cluster does not have holds nothing.
+                Err(status) if status.is(Reason::MethodNotAllowed) => {}
+                Err(status) if proves_absence(&**self.client.objects(), &kind.resource, &status).await => {}
                 Err(status) => remains.failures.push(format!("{name}: {status}")),
             }
         }
