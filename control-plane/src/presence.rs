@@ -2,9 +2,11 @@
 //! `default/kubernetes` and in `cluster-info`, so that pods, nodes and machines that join reach one that answers.
 //!
 //! A server is live while it renews its Lease and takes connections. The second is looked at more often, so one that
-//! was killed is gone within two seconds.
+//! was killed is gone within two seconds. One that is frozen or cut off from the store still takes connections, and is gone
+//! when its Lease has not changed for ten seconds (invariant C7). No clocks are compared, and only time in which this server
+//! could read the store counts.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use api::{
     GroupVersionResource, Reason, Status,
@@ -23,10 +25,10 @@ use crate::{certificates, control_plane::Options, host::Connect, join::cluster_i
 
 /// Where the Leases are.
 const NAMESPACE: &str = "kube-system";
-/// Time between renewals.
-const RENEW: Duration = Duration::from_secs(10);
-/// A server whose Lease is older is not published any more.
-const LIFETIME_S: i64 = 30;
+/// Seconds after which a server whose Lease has not changed is not published any more. It renews five times as often.
+const LIFETIME_S: u64 = 10;
+/// The same while there is no other server to look at the Lease.
+const LONE_LIFETIME_S: u64 = 50;
 /// Time between looks at the other servers, and how long each has to take a connection.
 const PROBE: Duration = Duration::from_secs(1);
 
@@ -39,6 +41,7 @@ pub(crate) struct Presence {
     settings: Settings,
     connect: Connect,
     renewed: Option<Instant>,
+    renewals: Renewals,
     /// Whether the servers in `settings` are what was last written.
     is_published: bool,
 }
@@ -62,6 +65,7 @@ impl Presence {
             settings: Settings::new(options, ca, address),
             connect,
             renewed: None,
+            renewals: Renewals::default(),
             is_published: false,
         }
     }
@@ -81,8 +85,9 @@ impl Presence {
     }
 
     async fn round(&mut self) -> Result<(), Status> {
-        if self.renewed.is_none_or(|at| at.elapsed() >= RENEW) {
-            self.renew().await?;
+        let lifetime_s = if self.renewals.0.len() > 1 { LIFETIME_S } else { LONE_LIFETIME_S };
+        if self.renewed.is_none_or(|at| at.elapsed() >= Duration::from_secs(lifetime_s / 5)) {
+            self.renew(lifetime_s).await?;
             self.renewed = Some(Instant::now());
         }
         let live = self.live().await?;
@@ -100,26 +105,27 @@ impl Presence {
         Ok(())
     }
 
-    async fn renew(&self) -> Result<(), Status> {
+    async fn renew(&self, lifetime_s: u64) -> Result<(), Status> {
         let name = lease_name(&self.name);
         let lease = json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
             "metadata": {"name": name, "namespace": NAMESPACE, "labels": {SERVER_LEASE: "true"}, "annotations": self.annotations},
             "spec": {
                 "holderIdentity": name,
-                "leaseDurationSeconds": LIFETIME_S,
+                "leaseDurationSeconds": lifetime_s,
                 "renewTime": Timestamp::now().strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string(),
             },
         });
         upsert(&self.registry, leases(), lease).await
     }
 
-    async fn live(&self) -> Result<Vec<SocketAddr>, Status> {
+    async fn live(&mut self) -> Result<Vec<SocketAddr>, Status> {
         let scope = Scope { resource: leases(), namespace: NAMESPACE.to_owned() };
         let options =
             ListOptions { label_selector: format!("{SERVER_LEASE}=true"), ..ListOptions::default() };
-        let (leases, now) = (self.registry.list(&scope, &options).await?, Timestamp::now());
-        let renewing = leases.items.iter().filter_map(|lease| address_if_live(&lease.json.bytes(), now));
+        let leases = self.registry.list(&scope, &options).await?.items;
+        let leases: Vec<Value> = leases.iter().filter_map(|lease| lease.tree().ok()).collect();
+        let renewing = self.renewals.observe(&leases).into_iter();
         let others: Vec<SocketAddr> = renewing.filter(|address| *address != self.address).collect();
         let if_listening = |address| if_listening(self.connect, address);
         let mut addresses: Vec<SocketAddr> =
@@ -180,12 +186,23 @@ async fn upsert(registry: &Registry, resource: GroupVersionResource, object: Val
     }
 }
 
-fn address_if_live(lease: &[u8], now: Timestamp) -> Option<SocketAddr> {
-    let lease: Value = serde_json::from_slice(lease).ok()?;
-    let renewed: Timestamp = lease.pointer("/spec/renewTime")?.as_str()?.parse().ok()?;
-    let live = now.as_second() - renewed.as_second() <= LIFETIME_S;
-    let address = api::meta::annotation(&lease, "kontiki.dev/address")?.parse().ok()?;
-    live.then_some(address)
+/// The last renewal of each server's Lease, and for how many rounds it has been the last. A round takes a second or more.
+#[derive(Default)]
+struct Renewals(BTreeMap<String, (Value, u64)>);
+
+impl Renewals {
+    /// Takes the Leases of one round, and gives the addresses of the servers that still renew theirs.
+    fn observe(&mut self, leases: &[Value]) -> Vec<SocketAddr> {
+        let before = std::mem::take(&mut self.0);
+        let address_if_live = |lease: &Value| {
+            let (name, renewed) = (api::meta::name(lease), &lease["spec"]["renewTime"]);
+            let rounds = before.get(name).filter(|(last, _)| last == renewed).map_or(0, |(_, rounds)| rounds + 1);
+            self.0.insert(name.to_owned(), (renewed.clone(), rounds));
+            let address = api::meta::annotation(lease, "kontiki.dev/address")?.parse().ok()?;
+            (rounds < lease["spec"]["leaseDurationSeconds"].as_u64()?).then_some(address)
+        };
+        leases.iter().filter_map(address_if_live).collect()
+    }
 }
 
 #[cfg(test)]
@@ -193,14 +210,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_that_stopped_renewing_is_no_longer_live() {
-        let lease = json!({
-            "metadata": {"annotations": {"kontiki.dev/address": "127.0.0.1:6443"}},
-            "spec": {"renewTime": "2026-01-01T00:00:00.000000Z"},
-        });
-        let at = |text: &str| address_if_live(lease.to_string().as_bytes(), text.parse().unwrap());
-        assert_eq!(at("2026-01-01T00:00:30Z"), Some("127.0.0.1:6443".parse().unwrap()));
-        assert_eq!(at("2026-01-01T00:00:31Z"), None);
-        assert_eq!(address_if_live(b"{", "2026-01-01T00:00:00Z".parse().unwrap()), None);
+    fn a_server_is_live_while_its_lease_changes_whatever_its_clock_says() {
+        let mut renewals = Renewals::default();
+        let mut is_live = |renewed: &str| {
+            let lease = json!({
+                "metadata": {"name": "a", "annotations": {"kontiki.dev/address": "127.0.0.1:6443"}},
+                "spec": {"renewTime": renewed, "leaseDurationSeconds": LIFETIME_S},
+            });
+            !renewals.observe(&[lease, json!({})]).is_empty()
+        };
+        assert!((0..LIFETIME_S).all(|_| is_live("2999-01-01T00:00:00.000000Z")));
+        assert!(!is_live("2999-01-01T00:00:00.000000Z"));
+        assert!(is_live("1999-01-01T00:00:00.000000Z"));
     }
 }
