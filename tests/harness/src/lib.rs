@@ -172,15 +172,23 @@ impl Cluster {
 
     /// Kills a process of the cluster at once, by its name in `kontiki status`.
     pub fn kill(&self, name: &str) -> anyhow::Result<()> {
+        signal("-KILL", self.pid(name)?)
+    }
+
+    /// Stops processes of the cluster, by their names in `kontiki status`, until the result is dropped.
+    pub fn freeze(&self, names: &[&str]) -> anyhow::Result<Frozen> {
+        let frozen = Frozen(names.iter().map(|name| self.pid(name)).collect::<anyhow::Result<_>>()?);
+        frozen.0.iter().try_for_each(|pid| signal("-STOP", *pid))?;
+        Ok(frozen)
+    }
+
+    fn pid(&self, name: &str) -> anyhow::Result<u64> {
         let status = self.status()?;
         let both =
             ["servers", "agents"].iter().flat_map(|kind| status[kind].as_array().into_iter().flatten());
         let mut found = both.filter(|process| process["name"] == name);
         let pid = found.next().and_then(|process| process["pid"].as_u64());
-        let pid = pid.with_context(|| format!("{name} does not run: {status}"))?;
-        let killed = Command::new("kill").args(["-9", &pid.to_string()]).status()?;
-        ensure!(killed.success(), "cannot kill {name} (pid {pid})");
-        Ok(())
+        pid.with_context(|| format!("{name} does not run: {status}"))
     }
 
     /// Name of the server that leads the store.
@@ -191,6 +199,21 @@ impl Cluster {
             servers.find(|server| server["leader"] == true).and_then(|server| server["name"].as_str());
         leader.map(str::to_owned).with_context(|| format!("nobody leads: {status}"))
     }
+}
+
+/// Processes that are stopped until this is dropped.
+pub struct Frozen(Vec<u64>);
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|pid| _ = signal("-CONT", *pid));
+    }
+}
+
+fn signal(signal: &str, pid: u64) -> anyhow::Result<()> {
+    let sent = Command::new("kill").args([signal, &pid.to_string()]).status()?;
+    ensure!(sent.success(), "cannot send {signal} to process {pid}");
+    Ok(())
 }
 
 impl Drop for Cluster {
