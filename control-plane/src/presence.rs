@@ -196,7 +196,8 @@ impl Renewals {
         let before = std::mem::take(&mut self.0);
         let address_if_live = |lease: &Value| {
             let (name, renewed) = (api::meta::name(lease), &lease["spec"]["renewTime"]);
-            let rounds = before.get(name).filter(|(last, _)| last == renewed).map_or(0, |(_, rounds)| rounds + 1);
+            let rounds =
+                before.get(name).filter(|(last, _)| last == renewed).map_or(0, |(_, rounds)| rounds + 1);
             self.0.insert(name.to_owned(), (renewed.clone(), rounds));
             let address = api::meta::annotation(lease, "kontiki.dev/address")?.parse().ok()?;
             (rounds < lease["spec"]["leaseDurationSeconds"].as_u64()?).then_some(address)

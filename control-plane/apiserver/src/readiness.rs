@@ -64,7 +64,13 @@ impl Gateway {
 }
 
 /// The answer to a request that was not let in.
-pub fn refusal<B>(from: &Connection, request: &Request<B>, what: &Attributes, is_grpc: bool, why: &str) -> Response {
+pub fn refusal<B>(
+    from: &Connection,
+    request: &Request<B>,
+    what: &Attributes,
+    is_grpc: bool,
+    why: &str,
+) -> Response {
     let retry = Status::too_many_requests(why, 1);
     let mut unavailable = Status::unavailable(why);
     unavailable.details.clone_from(&retry.details);

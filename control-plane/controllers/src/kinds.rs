@@ -161,7 +161,11 @@ fn definitions() -> GroupVersionResource {
 
 /// Whether a failure proves that what was asked for does not exist. A 404 that names no object only says that the server does not
 /// serve the resource in this version; while its definition is established, objects may well be stored.
-pub(crate) async fn proves_absence(objects: &dyn Objects, resource: &GroupVersionResource, status: &Status) -> bool {
+pub(crate) async fn proves_absence(
+    objects: &dyn Objects,
+    resource: &GroupVersionResource,
+    status: &Status,
+) -> bool {
     if !status.is(Reason::NotFound) {
         return false;
     }
@@ -247,7 +251,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_unknown_resource_proves_nothing_while_its_definition_is_established() {
-        let (objects, boats) = (client::fake::Objects::new(), GroupVersionResource::new("example.com", "v1", "boats"));
+        let (objects, boats) =
+            (client::fake::Objects::new(), GroupVersionResource::new("example.com", "v1", "boats"));
         let (unknown, options) = (Status::no_such_resource(), WriteOptions::default());
         assert!(proves_absence(&objects, &boats, &unknown).await);
         let definition = json!({"metadata": {"name": "boats.example.com"},

@@ -13,8 +13,8 @@ use store_client::Kv;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    AuditAnnotations, Catalog, Deletion, ListOptions, Listed, Options, PatchBody, Readiness, Resource, Snapshot,
-    WatchOptions, WatchStream, WriteOptions, Written,
+    AuditAnnotations, Catalog, Deletion, ListOptions, Listed, Options, PatchBody, Readiness, Resource,
+    Snapshot, WatchOptions, WatchStream, WriteOptions, Written,
     contract::Caller,
     custom, limits,
     outbound::{Authorization, Webhooks},

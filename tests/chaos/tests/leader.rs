@@ -163,14 +163,18 @@ fn c7_a_server_without_its_peers_ends_its_watches_and_a_node_leaves_a_frozen_one
         return Ok(());
     }
     let cluster = Cluster::up(3, 1)?;
-    let at = |server: &str, arguments: &[&str]| cluster.kubectl_at(&format!("kontiki-{server}"), arguments, None);
-    let version = at("server-1", &["get", "namespace", "default", "-o", "jsonpath={.metadata.resourceVersion}"])?;
+    let at =
+        |server: &str, arguments: &[&str]| cluster.kubectl_at(&format!("kontiki-{server}"), arguments, None);
+    let version =
+        at("server-1", &["get", "namespace", "default", "-o", "jsonpath={.metadata.resourceVersion}"])?;
     let watch = format!("/api/v1/namespaces?watch=1&allowWatchBookmarks=1&resourceVersion={version}");
 
     let (frozen, began) = (cluster.freeze(&["server-2", "server-3"])?, Instant::now());
     // On a very busy machine the watch comes so late that it is refused. It must not stay open, as it would for a minute.
     match at("server-1", &["get", "--raw", &watch]) {
-        Ok(events) => ensure!(events.lines().last().is_some_and(|last| last.contains("BOOKMARK")), "{events}"),
+        Ok(events) => {
+            ensure!(events.lines().last().is_some_and(|last| last.contains("BOOKMARK")), "{events}")
+        }
         Err(refusal) => ensure!(refusal.to_string().contains("cut off"), "{refusal}"),
     }
     ensure!(began.elapsed() < Duration::from_secs(45), "the watch lasted {:?}", began.elapsed());
@@ -185,7 +189,9 @@ fn c7_a_server_without_its_peers_ends_its_watches_and_a_node_leaves_a_frozen_one
         }
         let _frozen = cluster.freeze(&[victim])?;
         let pod = WITNESS.replace("witness", victim);
-        wait_for("a pod is made", || cluster.kubectl_at(&format!("kontiki-{survivor}"), &["apply", "-f", "-"], Some(&pod)))?;
+        wait_for("a pod is made", || {
+            cluster.kubectl_at(&format!("kontiki-{survivor}"), &["apply", "-f", "-"], Some(&pod))
+        })?;
         wait_for("it runs", || {
             let phase = at(survivor, &["get", "pod", victim, "-o", "jsonpath={.status.phase}"])?;
             ensure!(phase == "Running", "{phase}");

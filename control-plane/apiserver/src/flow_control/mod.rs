@@ -76,7 +76,14 @@ impl FlowControl {
         let dispatcher = Shared::default();
         let configuration = Configuration::new(&[], &[], concurrency_limit, &dispatcher, &metrics);
         let configuration = ArcSwap::from_pointee(configuration);
-        Self { concurrency_limit, configuration, dispatcher, hasher: RandomState::new(), metrics, is_configured: tokio::sync::watch::Sender::new(false) }
+        Self {
+            concurrency_limit,
+            configuration,
+            dispatcher,
+            hasher: RandomState::new(),
+            metrics,
+            is_configured: tokio::sync::watch::Sender::new(false),
+        }
     }
 
     fn configure(&self, schemas: &[Value], levels: &[Value]) {

@@ -88,7 +88,8 @@ pub async fn serve_tls(
         Some(certificate) => gateway.authenticator.revocations.withdrawn(certificate.clone()).boxed(),
         None => std::future::pending().boxed(),
     };
-    let connection = Connection { peer, certificate, remote: Some(remote), permit: Some(permit), close: Notify::new() };
+    let connection =
+        Connection { peer, certificate, remote: Some(remote), permit: Some(permit), close: Notify::new() };
     if let Peer::Certificate(who) = &connection.peer {
         connection.belongs_to(who);
     }

@@ -93,7 +93,9 @@ impl Controller {
                 let same = found.metadata.uid.as_ref() == Some(&owner.uid);
                 Ok(Some(if same { present(&found.metadata) } else { plan::Owner::Absent }))
             }
-            Err(status) if crate::kinds::proves_absence(&**self.client.objects(), &item.resource, &status).await => {
+            Err(status)
+                if crate::kinds::proves_absence(&**self.client.objects(), &item.resource, &status).await =>
+            {
                 Ok(Some(plan::Owner::Absent))
             }
             Err(status) => Err(failed(&item, "get owner", status)),

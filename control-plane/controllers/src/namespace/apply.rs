@@ -14,7 +14,10 @@ use super::{
     Controller,
     plan::{self, Remains},
 };
-use crate::{kinds::{Kind, proves_absence}, limits};
+use crate::{
+    kinds::{Kind, proves_absence},
+    limits,
+};
 
 /// Resources worked on at the same time.
 const CONCURRENCY: usize = 8;

@@ -6,7 +6,12 @@ use std::{
     time::Duration,
 };
 
-use api::{GroupVersionResource, Status, known_bugs::{self, Bug}, meta, objects::Scope};
+use api::{
+    GroupVersionResource, Status,
+    known_bugs::{self, Bug},
+    meta,
+    objects::Scope,
+};
 use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use serde_json::Value;
 

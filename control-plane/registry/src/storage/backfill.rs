@@ -37,9 +37,15 @@ impl Storage {
     }
 
     /// The changes after a revision and up to `until`. If they are more than a history holds, that revision is later than `after`.
-    async fn changes(&self, cache: &Cache, mut after: i64, until: i64) -> Result<(i64, Vec<Arc<Change>>), Error> {
+    async fn changes(
+        &self,
+        cache: &Cache,
+        mut after: i64,
+        until: i64,
+    ) -> Result<(i64, Vec<Arc<Change>>), Error> {
         let keys = KeyRange::prefix(cache.location.prefix.clone());
-        let mut messages = self.kv.watch(Watch { keys, start: Revision(after + 1), prev_kv: true, progress: true }).await?;
+        let mut messages =
+            self.kv.watch(Watch { keys, start: Revision(after + 1), prev_kv: true, progress: true }).await?;
         let (mut kept, mut bytes, mut seen) = (VecDeque::new(), 0, after);
         while seen < until {
             match messages.next().await.ok_or_else(|| Error::Unavailable("the watch ended".into()))?? {

@@ -29,7 +29,8 @@ pub(crate) fn status(error: &Error) -> Status {
 /// Upstream's words for a resource version from the future. Clients know the cause, and list again.
 pub(crate) fn too_large(current: i64) -> Status {
     let message = "Too large resource version";
-    let cause = Cause { kind: CauseType::ResourceVersionTooLarge, message: message.into(), field: String::new() };
+    let cause =
+        Cause { kind: CauseType::ResourceVersionTooLarge, message: message.into(), field: String::new() };
     let mut status = Status::timeout(format!("{message}: current: {current}"));
     status.details = Some(Box::new(Details { causes: vec![cause], ..Details::default() }));
     status

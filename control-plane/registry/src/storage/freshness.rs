@@ -49,14 +49,20 @@ impl Freshness {
 
     fn set_stale(&self, is_stale: bool) {
         let mut watches = self.watches.lock();
-        assert_eq!(watches.is_cancelled(), self.readiness.borrow().is_stale, "C7: no watch stays open at a stale server");
+        assert_eq!(
+            watches.is_cancelled(),
+            self.readiness.borrow().is_stale,
+            "C7: no watch stays open at a stale server"
+        );
         if is_stale == watches.is_cancelled() {
             return;
         }
         // First this, so that a client whose watch ends is refused when it comes back.
         self.readiness.send_modify(|readiness| readiness.is_stale = is_stale);
         if is_stale {
-            tracing::warn!("this server cannot keep up with the store; it ends its watches and refuses requests");
+            tracing::warn!(
+                "this server cannot keep up with the store; it ends its watches and refuses requests"
+            );
             watches.cancel();
         } else {
             tracing::info!("this server is current again");

@@ -61,7 +61,9 @@ impl History {
 
     fn note_dropped(&mut self, change: &Change) {
         (self.floor, self.has_dropped) = (change.revision, true);
-        for node in change.before.iter().chain([&change.object]).filter_map(|object| object.fields.get(NODE_NAME)) {
+        for node in
+            change.before.iter().chain([&change.object]).filter_map(|object| object.fields.get(NODE_NAME))
+        {
             match self.dropped_by_node.get_mut(node) {
                 Some(last) => *last = change.revision,
                 None => _ = self.dropped_by_node.insert(node.into(), change.revision),
@@ -86,7 +88,11 @@ impl History {
     }
 
     /// The changes after `revision`, among them all that concern `selection`; or the oldest revision that can still be asked for.
-    pub(super) fn since(&self, revision: i64, selection: &Selection) -> Result<impl Iterator<Item = &Arc<Change>>, i64> {
+    pub(super) fn since(
+        &self,
+        revision: i64,
+        selection: &Selection,
+    ) -> Result<impl Iterator<Item = &Arc<Change>>, i64> {
         let floor = match selection.required(NODE_NAME).filter(|node| !node.is_empty()) {
             Some(node) => self.dropped_by_node.get(node).copied().unwrap_or(self.nodes_floor),
             None => self.floor,
@@ -113,10 +119,14 @@ mod tests {
         for revision in (11..).take(limits::HISTORY_CHANGES_MAX + 5) {
             let node = if revision == 11 { "quiet" } else { "busy" };
             let json = format!(r#"{{"metadata":{{"name":"a"}},"spec":{{"nodeName":"{node}"}}}}"#);
-            let object = codec::with_facts(json.into(), revision, &pods.location.as_ref().unwrap().selectable).unwrap();
+            let object =
+                codec::with_facts(json.into(), revision, &pods.location.as_ref().unwrap().selectable)
+                    .unwrap();
             history.push(Arc::new(Change { revision, object, before: None, deleted: false }));
         }
-        let floor = |fields: &str, revision| history.since(revision, &Selection::parse(pods, "", "", fields).unwrap()).err();
+        let floor = |fields: &str, revision| {
+            history.since(revision, &Selection::parse(pods, "", "", fields).unwrap()).err()
+        };
         assert_eq!((floor("spec.nodeName=quiet", 11), floor("spec.nodeName=quiet", 10)), (None, Some(11)));
         assert_eq!((floor("spec.nodeName=empty", 10), floor("spec.nodeName=empty", 9)), (None, Some(10)));
         assert_eq!((floor("spec.nodeName=busy", 11), floor("", 11)), (Some(15), Some(15)));

@@ -51,7 +51,8 @@ impl Storage {
         let (refill, mut refills) = tokio::sync::mpsc::channel(1);
         let tasks = TaskTracker::new();
         let freshness = Arc::new(Freshness::default());
-        let feed = Feed::new(Arc::clone(&kv), Arc::clone(&caches), reached_sender, refill, Arc::clone(&freshness));
+        let feed =
+            Feed::new(Arc::clone(&kv), Arc::clone(&caches), reached_sender, refill, Arc::clone(&freshness));
         tasks.spawn(feed.run(shutdown.clone()));
         let horizon = Arc::new(Horizon::default());
         tasks.spawn(encryption.follow(shutdown.clone()));
@@ -162,7 +163,9 @@ impl Storage {
     /// Waits until the cache is not older than a resource version that a client names. `"0"` would allow any age, but then a client
     /// that restarts could see the past (kubernetes#59848), and being current costs little here.
     pub(crate) async fn be_not_older(&self, cache: &Cache, version: Option<i64>) -> Result<(), Status> {
-        let Some(revision) = version.filter(|revision| *revision > 0) else { return self.be_current(cache).await };
+        let Some(revision) = version.filter(|revision| *revision > 0) else {
+            return self.be_current(cache).await;
+        };
         match self.be_at(cache, revision).await {
             Err(status) if status == error::behind() => {
                 // Only the store can tell a server that is behind from a client that is ahead, as after a restore.

@@ -8,7 +8,8 @@ use futures::StreamExt as _;
 use registry::{EventKind, ListOptions, Options, PatchBody, Registry, WatchOptions};
 use serde_json::json;
 use store_client::{
-    Error, Kv, Lease, LeaseId, Range, RangeResult, Revision, Txn, TxnResult, Watch, WatchStream, memory::MemoryKv,
+    Error, Kv, Lease, LeaseId, Range, RangeResult, Revision, Txn, TxnResult, Watch, WatchStream,
+    memory::MemoryKv,
 };
 use tokio::sync::watch;
 
@@ -112,7 +113,9 @@ async fn c7_a_server_that_is_cut_off_ends_its_watches_with_a_bookmark_and_an_ele
     let (_, name, revision) = next(&mut watch).await;
     assert_eq!(name, "a");
 
-    for held in [Held { quorum: true, changes: true, ranges: true }, Held { changes: true, ..Held::default() }] {
+    for held in
+        [Held { quorum: true, changes: true, ranges: true }, Held { changes: true, ..Held::default() }]
+    {
         let began = tokio::time::Instant::now();
         hold.send_replace(held);
         world.create("secrets", json!({"metadata": {"generateName": "unseen-"}})).await.unwrap();
@@ -138,7 +141,12 @@ async fn a_watch_resumes_without_a_list_at_a_server_that_has_just_started() {
     let (server, _hold) = second(&world).await;
     create(&world, "c").await;
     let mut watch = server.watch(&scope("configmaps"), &from(position)).await.unwrap();
-    for expected in [(EventKind::Added, "b"), (EventKind::Modified, "a"), (EventKind::Deleted, "b"), (EventKind::Added, "c")] {
+    for expected in [
+        (EventKind::Added, "b"),
+        (EventKind::Modified, "a"),
+        (EventKind::Deleted, "b"),
+        (EventKind::Added, "c"),
+    ] {
         let (kind, name, _) = next(&mut watch).await;
         assert_eq!((kind, name.as_str()), expected);
     }
@@ -151,13 +159,17 @@ async fn a_server_that_is_behind_shows_no_past_and_denies_nothing_that_exists() 
     hold.send_replace(Held { changes: true, ..Held::default() });
     create(&world, "a").await;
     world.define().await;
-    let (any_age, newest) = (ListOptions { resource_version: "0".into(), ..ListOptions::default() }, world.kv.revision().0);
+    let (any_age, newest) =
+        (ListOptions { resource_version: "0".into(), ..ListOptions::default() }, world.kv.revision().0);
     let refusal = async |revision| server.watch(&scope("configmaps"), &from(revision)).await.err().unwrap();
     assert_eq!(server.get(&at("configmaps", "a"), "0").await.unwrap_err().code, 429);
     assert_eq!(server.list(&scope("configmaps"), &any_age).await.err().unwrap().code, 429);
     assert_eq!(server.definitions_current().await.unwrap_err().code, 429);
     assert_eq!((refusal(0).await.code, refusal(newest).await.code), (429, 429));
-    assert_eq!(refusal(newest + 100).await.details.unwrap().causes[0].kind, CauseType::ResourceVersionTooLarge);
+    assert_eq!(
+        refusal(newest + 100).await.details.unwrap().causes[0].kind,
+        CauseType::ResourceVersionTooLarge
+    );
     hold.send_replace(Held::default());
     server.definitions_current().await.unwrap();
     assert!(server.catalog().get(&boats("v1", "").scope.resource).is_some());
