@@ -15,6 +15,7 @@ use hickory_server::proto::{
     serialize::binary::{BinDecodable, BinDecoder, BinEncodable, BinEncoder},
 };
 use tokio::sync::watch;
+use tracing::debug;
 
 use crate::{
     autopath::Autopath,
@@ -60,6 +61,7 @@ impl Handler {
                 let (begin, kind) = (Instant::now(), query.query_type());
                 let reply = self.reply(client, &query.name().to_lowercase(), kind).await;
                 self.metrics.answered(kind, reply.code, reply.authoritative, begin.elapsed());
+                debug!(%client, name = %query.name(), %kind, code = %reply.code, "answered");
                 reply
             }
             [_] => Reply::empty(ResponseCode::NotImp),

@@ -1,6 +1,7 @@
 //! Three servers and three nodes on machines that know only an address and a token, as docs/operations.md describes it.
 
 mod network;
+mod outages;
 
 use std::{fs, process::Command, time::Instant};
 
@@ -8,7 +9,7 @@ use anyhow::{Context, ensure};
 use harness::{Need, kontiki, missing, wait_for};
 use serde_json::json;
 
-use self::network::{Network, namespace, output};
+use self::network::{Network, namespace, output, processes_named};
 
 const SERVERS: [(&str, u8); 3] = [("s1", 1), ("s2", 2), ("s3", 3)];
 const NODES: [(&str, u8); 3] = [("n1", 11), ("n2", 12), ("n3", 13)];
@@ -21,7 +22,15 @@ fn machines_join_with_one_line_outlive_any_server_and_leave_with_one_line() -> a
         return Ok(());
     }
     let mut network = Network::new(&[SERVERS, NODES].concat())?;
-    let story = [servers_join, nodes_join, a_server_is_killed, a_server_is_cut_off, machines_leave];
+    let story = [
+        servers_join,
+        nodes_join,
+        outages::an_agent_is_killed_and_no_query_fails,
+        outages::a_node_is_unplugged_and_leaves_the_endpoints,
+        a_server_is_killed,
+        a_server_is_cut_off,
+        machines_leave,
+    ];
     story.into_iter().try_for_each(|step| step(&mut network)).inspect_err(|_| network.show_logs())
 }
 
@@ -112,6 +121,7 @@ fn machines_leave(network: &mut Network) -> anyhow::Result<()> {
     ensure!(nodes == "node/n2\nnode/n3", "{nodes}");
     let links = network.ip("n1", "-br link")?;
     ensure!(!links.contains("kv"), "a pod is left: {links}");
+    ensure!(processes_named("n1", "kontiki-dns")?.is_empty(), "cluster DNS is left");
 
     wait_for_voters(network, 3)?;
     // It is refused while the store has no leader, and an answer may be lost when the server ends.

@@ -135,6 +135,19 @@ pub fn namespace(machine: &str) -> String {
     format!("kontiki-test-{}-{machine}", std::process::id())
 }
 
+/// Asks the cluster DNS of a node for a name.
+pub fn look_up(machine: &str, name: &str) -> anyhow::Result<()> {
+    output(on(machine, Path::new("busybox")).args(["nslookup", "-type=a", name, "10.96.0.10"])).map(drop)
+}
+
+/// The ids of the processes of a machine that have this name.
+pub fn processes_named(machine: &str, name: &str) -> anyhow::Result<Vec<String>> {
+    let all = output(Command::new("ip").args(["netns", "pids", &namespace(machine)]))?;
+    let is_named =
+        |pid: &&str| std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|has| has.trim() == name);
+    Ok(all.lines().filter(is_named).map(str::to_owned).collect())
+}
+
 /// `ip netns exec` would also hide the control groups.
 fn on(machine: &str, program: &Path) -> Command {
     let mut command = Command::new("nsenter");
