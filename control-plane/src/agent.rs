@@ -184,6 +184,7 @@ impl Agent {
 
         let runtime = cri::Remote::new(&socket).map_err(|why| Error::Cri(why.to_string()))?;
         let agent = node_agent::Agent::new(options.node_agent(socket), objects, Arc::new(runtime))?;
+        let agent = agent.sharing(informers.clone(), informers.clone());
         let agent = agent.isolated_by(Arc::new(move |pod, addresses| {
             let policies = policies.clone();
             Box::pin(async move { policies.isolate(&pod, &addresses).await })

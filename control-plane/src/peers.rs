@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::Informers;
+use client::{Informers, peers::Peers};
 use k8s_openapi::api::core::v1::Node;
 use network::pod::{Peer, PodNetwork};
 use tokio::time::Instant;
@@ -15,7 +15,7 @@ const RESYNC: Duration = Duration::from_secs(30);
 
 /// Keeps routes to the pods of the other nodes. Never ends.
 pub(crate) async fn follow(own: &str, network: &PodNetwork, informers: &Informers) {
-    let nodes = informers.get::<Node>();
+    let nodes = Peers::follow(informers);
     let mut changes = nodes.changes();
     nodes.wait_synced().await;
     let (mut tried, mut due, mut retry) = (None, Instant::now(), RETRY_MIN);

@@ -19,6 +19,7 @@
 //! | [`queue`], [`driver`] | keys, back-off, workers | objects |
 //! | [`election`] | the Lease and its fence | what leaders do |
 //! | [`labels`], [`nodes`], [`volumes`] | what selectors and claims ask for | who decides by them |
+//! | [`peers`] | what nodes need of each other | routes and rules |
 //! | [`attachments`] | what volumes on nodes are called | who attaches them |
 //! | [`local_volumes`] | what provisioner and node agents say to each other | how data is kept |
 //! | [`events`] | aggregation and rate of Events | who reports |
@@ -45,6 +46,7 @@ pub mod limits;
 pub mod local_volumes;
 pub mod neighbors;
 pub mod nodes;
+pub mod peers;
 pub mod plugin;
 pub mod queue;
 pub mod refs;

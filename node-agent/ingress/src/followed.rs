@@ -1,8 +1,9 @@
 //! The objects that a plan is made of.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
-use client::{Informer, informer::Informers};
+use parking_lot::Mutex;
+use client::{ObjectKey, peers::Peers, Informer, informer::Informers};
 use k8s_openapi::api::{
     core::v1::{Namespace, Node, Service},
     discovery::v1::EndpointSlice,
@@ -25,7 +26,9 @@ pub struct Followed {
     services: Informer<Service>,
     slices: Informer<EndpointSlice>,
     namespaces: Informer<Namespace>,
-    nodes: Informer<Node>,
+    nodes: Peers,
+    /// The Services whose endpoints the last plan has read; `None` while a plan is made.
+    backends: Arc<Mutex<Option<BTreeSet<ObjectKey>>>>,
     gateway_classes: Informer<GatewayClass>,
     informers: Informers,
     changed: Arc<Notify>,
@@ -52,20 +55,25 @@ fn follow<K: client::Object>(informers: &Informers, changed: &Arc<Notify>) -> In
 }
 
 impl Followed {
-    /// Rings whenever something changes.
+    /// Rings whenever something changes that a plan may depend on.
     pub fn new(informers: &Informers, changed: &Arc<Notify>) -> Self {
-        let (nodes, moved) = (informers.get::<Node>(), Arc::clone(changed));
-        nodes.on_change(move |change| {
-            if change.old.as_deref().map(addresses) != change.new.as_deref().map(addresses) {
+        let (nodes, moved) = (Peers::follow(informers), Arc::clone(changed));
+        nodes.on_change(move || moved.notify_one());
+        let (slices, backends) = (informers.get::<EndpointSlice>(), Arc::<Mutex<Option<BTreeSet<ObjectKey>>>>::default());
+        let (read, moved) = (Arc::clone(&backends), Arc::clone(changed));
+        slices.on_change(move |change| {
+            let mut services = change.old.iter().chain(&change.new).filter_map(|slice| service_of(slice));
+            if read.lock().as_ref().is_none_or(|read| services.any(|service| read.contains(&service))) {
                 moved.notify_one();
             }
         });
         Self {
             nodes,
+            backends,
             ingresses: follow(informers, changed),
             classes: follow(informers, changed),
             services: follow(informers, changed),
-            slices: follow(informers, changed),
+            slices,
             namespaces: follow(informers, changed),
             // Where the Gateway API is not installed this stays empty, and is there as soon as it is.
             gateway_classes: follow(informers, changed),
@@ -114,8 +122,14 @@ impl Followed {
         self.gateway_api = Some(api);
     }
 
+    /// The plan of the last snapshot has read these Services. The endpoints of others, which change all the time, ring no more.
+    pub fn has_read(&self, services: &[Arc<Service>]) {
+        *self.backends.lock() = Some(services.iter().map(|service| ObjectKey::of(&service.metadata)).collect());
+    }
+
     /// With all Services and slices, and without Secrets and ConfigMaps.
     pub fn snapshot(&self, mut topology: Topology) -> Snapshot {
+        *self.backends.lock() = None;
         let (mut ingresses, classes) = (self.ingresses.list(), self.classes.list());
         ingresses.retain(|ingress| routes::ingress::is_ours(ingress, &classes));
         // Most changes are those of Services, and with many of them planning takes long.
@@ -140,6 +154,11 @@ impl Followed {
         });
         Snapshot { topology, ingresses, classes, services, slices, gateway_api, ..Snapshot::default() }
     }
+}
+
+fn service_of(slice: &EndpointSlice) -> Option<ObjectKey> {
+    let name = slice.metadata.labels.as_ref()?.get("kubernetes.io/service-name")?;
+    Some(ObjectKey::new(slice.metadata.namespace.as_deref()?, name))
 }
 
 fn addresses(node: &Node) -> Vec<IpAddr> {

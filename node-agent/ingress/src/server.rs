@@ -107,6 +107,7 @@ impl Server {
             let patience = if is_first { limits::FIRST_MATERIAL_TIMEOUT } else { limits::MATERIAL_TIMEOUT };
             let mut snapshot = followed.snapshot(self.topology());
             let plan = plan_and_trim(&mut snapshot, &mut materials, &patterns, patience).await;
+            followed.has_read(&snapshot.services);
             report(&plan, recorder, &mut told);
             let [tcp, udp] =
                 [&plan.ports, &plan.udp_ports].map(|ports| Vec::from_iter(ports.keys().copied()));

@@ -70,6 +70,9 @@ pub const CLAIMS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between looks at the ports on which programs of the node listen, and at Services that nft refused.
 #[cfg(feature = "proxy")]
 pub const SERVICES_RECHECK: Duration = Duration::from_secs(5);
+/// How long after a change that was planned alone all Services are planned, which removes the elements that such changes leave.
+#[cfg(feature = "proxy")]
+pub const WHOLE_PLAN_DELAY: Duration = Duration::from_secs(30);
 /// Refused Services that are tried again at one such look. Other changes wait meanwhile.
 #[cfg(feature = "proxy")]
 pub const RECHECKED_SERVICES_MAX: usize = 8;

@@ -104,5 +104,6 @@ fn watch_as_the_network_does(informers: &Informers) {
         informers.partial(&resource);
     }
     // Real nodes leave simulated ones out, but in a real cluster of this size all would be peers.
-    informers.custom::<PartialObject>(&resource_of::<Node>(), Selection::default());
+    let peers = Selection { labels: client::peers::ADDRESSES_ONLY.into(), ..Selection::default() };
+    informers.custom::<PartialObject>(&resource_of::<Node>(), peers);
 }

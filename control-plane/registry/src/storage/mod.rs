@@ -11,6 +11,7 @@
 //! Nothing here knows what a kind means, beyond the paths of its selectable fields.
 
 mod backfill;
+mod aspect;
 mod cache;
 pub(crate) mod codec;
 pub(crate) mod commit;

@@ -11,7 +11,7 @@ use crate::{
     contract::{Encoded, EventKind},
 };
 
-use super::history::Change;
+use super::{aspect::Aspect, history::Change};
 
 /// A parsed selection.
 #[derive(Clone, Debug, Default)]
@@ -19,11 +19,15 @@ pub(crate) struct Selection {
     pub(crate) namespace: String,
     labels: LabelSelector,
     fields: FieldSelector,
+    /// Which modifications a watch wants, if not all.
+    pub(super) aspect: Option<Aspect>,
 }
 
 impl Selection {
     /// Parses the selectors of a request; unknown fields are refused as upstream refuses them.
     pub(crate) fn parse(row: &Resource, namespace: &str, labels: &str, fields: &str) -> Result<Self, Status> {
+        // Which objects other fields select could change without the aspect.
+        let aspect = Aspect::of(labels).filter(|_| namespace.is_empty() && fields.is_empty());
         let labels = LabelSelector::parse(labels).map_err(|why| Status::bad_request(why.to_string()))?;
         let fields = FieldSelector::parse(fields).map_err(|why| Status::bad_request(why.to_string()))?;
         let fields = fields.renamed(|field| stored_field(row, field));
@@ -41,7 +45,7 @@ impl Selection {
                 return Err(Status::bad_request(message));
             }
         }
-        Ok(Self { namespace: namespace.to_owned(), labels, fields })
+        Ok(Self { namespace: namespace.to_owned(), labels, fields, aspect })
     }
 
     /// Whether it names fields that a kind declares: not all versions of a custom resource have them.

@@ -7,12 +7,14 @@ use std::{collections::HashMap, sync::Arc};
 
 use tokio::sync::mpsc;
 
-use super::{history::Change, objects::NODE_NAME, selection::Selection};
+use super::{aspect::Aspect, history::Change, objects::NODE_NAME, selection::Selection};
 use crate::{contract::Encoded, limits};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Bucket {
     All,
+    /// All objects, but only some of their modifications.
+    Aspect(Aspect),
     Namespace(String),
     /// A namespace, or none for all, and a name. Every namespace has a `kube-root-ca.crt`.
     Name(String, String),
@@ -21,6 +23,9 @@ enum Bucket {
 
 impl Bucket {
     fn of(selection: &Selection) -> Self {
+        if let Some(aspect) = selection.aspect {
+            return Self::Aspect(aspect);
+        }
         if let Some(name) = selection.required("metadata.name") {
             return Self::Name(selection.namespace.clone(), name.to_owned());
         }
@@ -67,6 +72,13 @@ impl Watchers {
         }
         let object = &change.object;
         self.tell_bucket(&Bucket::All, change);
+        for aspect in Aspect::ALL {
+            let differs = |before: &Arc<Encoded>| aspect.differs(&before.json.bytes(), &object.json.bytes());
+            let bucket = Bucket::Aspect(aspect);
+            if self.buckets.contains_key(&bucket) && (change.deleted || change.before.as_ref().is_none_or(differs)) {
+                self.tell_bucket(&bucket, change);
+            }
+        }
         if !object.namespace.is_empty() {
             self.tell_bucket(&Bucket::Namespace(object.namespace.clone()), change);
             self.tell_bucket(&Bucket::Name(object.namespace.clone(), object.name.clone()), change);

@@ -18,9 +18,9 @@ mod speaker;
 use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
-use client::Informers;
+use client::{Informers, peers::Peers};
 use k8s_openapi::api::{
-    core::v1::{Node, Service},
+    core::v1::Service,
     discovery::v1::EndpointSlice,
 };
 use tokio::sync::{Notify, watch};
@@ -41,19 +41,37 @@ pub async fn run(node_name: String, informers: Informers, proxies: Health, shutd
 
 async fn follow(node_name: &str, informers: &Informers, plans: watch::Sender<Plan>) {
     let changed = Arc::new(Notify::new());
-    let (services, slices, nodes) =
-        (informers.get::<Service>(), informers.get::<EndpointSlice>(), informers.get::<Node>());
+    let (services, slices) = (informers.get::<Service>(), informers.get::<EndpointSlice>());
     services.add_index("load-balancer", |service| {
         plan::is_balanced(service).then(String::new).into_iter().collect()
     });
-    let [of_services, of_slices, of_nodes] = [(); 3].map(|()| Arc::clone(&changed));
-    services.on_change(move |_| of_services.notify_one());
-    slices.on_change(move |_| of_slices.notify_one());
-    nodes.on_change(move |_| of_nodes.notify_one());
-    tokio::join!(services.wait_synced(), slices.wait_synced(), nodes.wait_synced());
+    let (of_services, of_slices, known) = (Arc::clone(&changed), Arc::clone(&changed), services.clone());
+    services.on_change(move |change| {
+        if change.old.iter().chain(&change.new).any(|service| plan::is_balanced(service)) {
+            of_services.notify_one();
+        }
+    });
+    slices.on_change(move |change| {
+        let service_of = |slice: &Arc<EndpointSlice>| {
+            known.find(slice.metadata.namespace.as_deref()?, slice.metadata.labels.as_ref()?.get(plan::SERVICE_NAME)?)
+        };
+        if change.old.iter().chain(&change.new).filter_map(service_of).any(|service| plan::needs_slices(&service)) {
+            of_slices.notify_one();
+        }
+    });
+    tokio::join!(services.wait_synced(), slices.wait_synced());
+    // Followed from the first address on that a node has to announce.
+    let mut peers: Option<Peers> = None;
     loop {
+        let balanced = services.by_index("load-balancer", "");
+        if peers.is_none() && balanced.iter().any(|service| plan::needs_nodes(service)) {
+            let (nodes, of_nodes) = (Peers::follow_readiness(informers), Arc::clone(&changed));
+            nodes.on_change(move || of_nodes.notify_one());
+            nodes.wait_synced().await;
+            peers = Some(nodes);
+        }
         let slices_of = |namespace: &str| slices.in_namespace(namespace);
-        let plan = Plan::new(node_name, &services.by_index("load-balancer", ""), &slices_of, &nodes.list());
+        let plan = Plan::new(node_name, &balanced, &slices_of, &peers.as_ref().map(Peers::list).unwrap_or_default());
         plans.send_if_modified(|known| std::mem::replace(known, plan) != *known);
         changed.notified().await;
         tokio::time::sleep(limits::PLAN_DELAY).await;

@@ -18,7 +18,7 @@ use crate::proxy::plan::service::announced;
 /// Keeps a node from announcing; upstream's label.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// Names the Service of a slice.
-const SERVICE_NAME: &str = "kubernetes.io/service-name";
+pub(super) const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
@@ -30,6 +30,16 @@ pub(super) struct Plan {
 
 pub(super) fn is_balanced(service: &Service) -> bool {
     service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer"))
+}
+
+/// Whether the plan depends on the endpoints of a Service.
+pub(super) fn needs_slices(service: &Service) -> bool {
+    is_balanced(service) && service.spec.as_ref().is_some_and(|spec| spec.external_traffic_policy.as_deref() == Some("Local"))
+}
+
+/// Whether it depends on the other nodes because of this Service.
+pub(super) fn needs_nodes(service: &Service) -> bool {
+    announced(service).next().is_some()
 }
 
 impl Plan {

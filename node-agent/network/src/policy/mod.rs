@@ -39,9 +39,9 @@ use std::{
 };
 
 use async_recursion::async_recursion as boxed;
-use client::{Informers, ObjectKey, events::Recorder, informer::Selection, typed::resource_of};
+use client::{peers::{self, Peers}, Informers, ObjectKey, events::Recorder, informer::Selection, typed::resource_of};
 use k8s_openapi::api::{
-    core::v1::{Namespace, Node, Pod},
+    core::v1::{Namespace, Pod},
     networking::v1::NetworkPolicy,
 };
 use tokio::{
@@ -233,7 +233,8 @@ impl Enforcer {
         {
             warn!(path = %marker.display(), error = %why, "cannot record that there are network policies");
         }
-        let pods = informers.custom::<Manifest>(&facts::resource(), Selection::default());
+        let moves = Selection { labels: peers::ADDRESSES_ONLY.into(), ..Selection::default() };
+        let pods = informers.custom::<Manifest>(&facts::resource(), moves);
         let namespaces = informers.partial(&resource_of::<Namespace>());
         let (mut pod_changes, mut namespace_changes) = (pods.changes(), namespaces.changes());
         pods.wait_synced().await;
@@ -242,7 +243,7 @@ impl Enforcer {
             sleep(limits::LOAD_RETRY_MIN).await;
         }
         namespaces.wait_synced().await;
-        let nodes = informers.get::<Node>();
+        let nodes = Peers::follow(informers);
         let (mut node_changes, mut proxy_ports) = (nodes.changes(), self.handle.proxy_ports.subscribe());
         nodes.wait_synced().await;
         info!(table = %self.options.table, "network policies are enforced");

@@ -28,7 +28,7 @@
 //!
 //! Invariants: the kernel holds what was desired at the last successful transaction, or nothing of ours; after a
 //! failed transaction, or one of another program, the whole table is written anew. Bounds: one transaction at a time, changes in between are
-//! merged.
+//! merged. A change of a Service or of its endpoints plans only that Service.
 //!
 //! An address and port has one owner, each Service and namespace has a budget of elements, and a Service whose rules nft
 //! refuses all the same is left out alone. Each such Service gets an event.
@@ -43,10 +43,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use api::traffic_claims;
 use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
-use client::{Informer, Informers, ObjectKey, events::Recorder, informer::Selection};
+use client::{Informer, Informers, ObjectKey, events::Recorder, informer::{Cached, Selection}, peers::Peers};
 use ipnet::IpNet;
 use k8s_openapi::api::{
-    core::v1::{ConfigMap, Node, Service},
+    core::v1::{ConfigMap, Service},
     discovery::v1::EndpointSlice,
     networking::v1::ServiceCIDR,
 };
@@ -149,7 +149,7 @@ impl Proxy {
         }
         let services = informers.get::<Service>();
         let slices = informers.get::<EndpointSlice>();
-        let nodes = informers.get::<Node>();
+        let nodes = Peers::follow(&informers);
         let by_name = Selection::of_fields(&format!("metadata.name={}", traffic_claims::NAME));
         let claims = informers
             .select::<ConfigMap>(Selection { namespace: traffic_claims::NAMESPACE.into(), ..by_name });
@@ -176,7 +176,7 @@ impl Proxy {
         for service in services.list() {
             planner.put_service(&ObjectKey::of(&service.metadata), Some(&service));
         }
-        let mut applied: Option<Desired> = None;
+        let mut applied: Option<plan::Plan> = None;
         let mut cleaned: Option<flows::Udp> = None;
         let (mut retry, mut reported) = (RETRY_MIN, plan::Faults::new());
         let mut rechecks = tokio::time::interval(limits::SERVICES_RECHECK);
@@ -184,24 +184,26 @@ impl Proxy {
         look_at_machine(&mut planner).await;
         loop {
             self.health.loading(self.options.family());
-            let (desired, faults) = planner.plan();
-            self.report(faults, &mut reported, &services);
-            let failed = !self.apply(desired, &mut applied).await;
+            let whole = planner.whole();
+            self.report(&whole.faults, &mut reported, &services);
+            let failed = !self.apply(whole, &mut applied).await;
             if failed && self.leave_out_refused(&mut planner).await && !shutdown.is_cancelled() {
                 continue;
             }
             if let Some(applied) = &applied {
                 self.health.loaded(self.options.family());
-                self.delete_stale_flows(applied, &mut cleaned).await;
+                self.delete_stale_flows(&applied.desired, &mut cleaned).await;
             }
             retry = if failed { (retry * 2).min(RETRY_MAX) } else { RETRY_MIN };
             let retry_at = tokio::time::Instant::now() + retry;
+            let mut whole_at = failed.then_some(retry_at);
             let mut has_changed = false;
             while !has_changed {
                 has_changed = true;
+                let mut part = None;
                 tokio::select! {
                     () = shutdown.cancelled() => return,
-                    () = tokio::time::sleep_until(retry_at), if failed => {}
+                    () = tokio::time::sleep_until(whole_at.unwrap_or(retry_at)), if whole_at.is_some() => {}
                     () = self.loader.tampered() => {
                         self.health.lost(self.options.family());
                         (applied, cleaned) = (None, None);
@@ -211,35 +213,62 @@ impl Proxy {
                     _ = claim_changes.next_batch() => has_changed = planner.put_claims(table().as_deref()),
                     _ = cidr_changes.next_batch() => planner.put_service_cidrs(&cidrs.list()),
                     keys = service_changes.next_batch() => {
-                        take(&keys, |key| planner.put_service(key, services.get(key).as_deref()));
-                        look_at_machine(&mut planner).await;
+                        let changed = planner.put(&current(keys, &services), &[]);
+                        part = (!look_at_machine(&mut planner).await).then_some(changed);
                     }
-                    keys = slice_changes.next_batch() => take(&keys, |key| planner.put_slice(key, slices.get(key).as_deref())),
+                    keys = slice_changes.next_batch() => part = Some(planner.put(&[], &current(keys, &slices))),
+                }
+                if let Some(part) = part
+                    && let Some(whole) = self.apply_part(part, &mut applied).await
+                {
+                    self.report(&whole.faults, &mut reported, &services);
+                    self.delete_stale_flows(&whole.desired, &mut cleaned).await;
+                    whole_at.get_or_insert(tokio::time::Instant::now() + limits::WHOLE_PLAN_DELAY);
+                    has_changed = false;
                 }
             }
         }
     }
 
+    /// Answers the whole plan with the part in it; `None` if all Services have to be planned.
+    async fn apply_part<'a>(&self, mut part: plan::Part, applied: &'a mut Option<plan::Plan>) -> Option<&'a plan::Plan> {
+        let whole = applied.as_mut()?;
+        if nft::chains(&part.after.desired) > nft::chains(&whole.desired) || !whole.take(&mut part) {
+            return None;
+        }
+        self.health.loading(self.options.family());
+        let transaction = nft::elements(&self.options, &part.before.desired, &part.after.desired);
+        if !transaction.is_empty()
+            && let Err(why) = self.loader.load(transaction).await
+        {
+            warn!(table = %self.options.table, error = %why, "service rules were not loaded, writing them anew");
+            *applied = None;
+            return None;
+        }
+        self.health.loaded(self.options.family());
+        applied.as_ref()
+    }
+
     /// Makes an event of each fault that is new.
-    fn report(&self, faults: plan::Faults, reported: &mut plan::Faults, services: &Informer<Service>) {
+    fn report(&self, faults: &plan::Faults, reported: &mut plan::Faults, services: &Informer<Service>) {
         for (key, why) in faults.iter().filter(|(key, why)| reported.get(*key) != Some(*why)) {
             if let Some((recorder, service)) = self.recorder.as_ref().zip(services.get(key)) {
                 recorder.warning(&*service, "ServiceNotServed", why.as_str());
             }
         }
-        *reported = faults;
+        reported.clone_from(faults);
     }
 
-    async fn apply(&self, desired: Desired, applied: &mut Option<Desired>) -> bool {
+    async fn apply(&self, whole: plan::Plan, applied: &mut Option<plan::Plan>) -> bool {
         let loaded =
-            match applied.as_ref().and_then(|before| nft::difference(&self.options, before, &desired)) {
+            match applied.as_ref().and_then(|before| nft::difference(&self.options, &before.desired, &whole.desired)) {
                 Some(transaction) if transaction.is_empty() => Ok(()),
                 Some(transaction) => self.loader.load(transaction).await,
-                None => self.load_whole(&desired).await,
+                None => self.load_whole(&whole.desired).await,
             };
         match loaded {
             Ok(()) => {
-                *applied = Some(desired);
+                *applied = Some(whole);
                 true
             }
             Err(why) => {
@@ -299,8 +328,9 @@ async fn look_at_machine(planner: &mut plan::Planner) -> bool {
             .is_ok_and(|found| planner.put_machine(found))
 }
 
-fn take(keys: &BTreeSet<ObjectKey>, mut put: impl FnMut(&ObjectKey)) {
-    keys.iter().for_each(&mut put);
+/// The objects with these keys as they are now.
+fn current<K: Cached>(keys: BTreeSet<ObjectKey>, informer: &Informer<K>) -> Vec<(ObjectKey, Option<Arc<K>>)> {
+    keys.into_iter().map(|key| (key.clone(), informer.get(&key))).collect()
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ fn creation(options: &Options, desired: &Desired) -> String {
 const CHAINS_MIN: usize = 64;
 
 /// Up to how many endpoints there are chains for, when the table was made for this.
-fn chains(desired: &Desired) -> usize {
+pub(super) fn chains(desired: &Desired) -> usize {
     let picks = desired.services.values().chain(desired.node_ports.values());
     picks.map(|pick| pick.count).max().unwrap_or(0).next_power_of_two().max(CHAINS_MIN)
 }
@@ -204,7 +204,8 @@ pub fn difference(options: &Options, before: &Desired, after: &Desired) -> Optio
     (chains(after) <= chains(before)).then(|| elements(options, before, after))
 }
 
-fn elements(options: &Options, before: &Desired, after: &Desired) -> String {
+/// The same for whoever knows that there are enough chains.
+pub(super) fn elements(options: &Options, before: &Desired, after: &Desired) -> String {
     let mut text = String::new();
     let mut writer = Writer { text: &mut text, family: options.family().nft(), table: &options.table };
     // Old elements go before new ones come: a key can be added only when it is free. Maps that decide go last

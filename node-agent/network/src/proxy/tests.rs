@@ -137,6 +137,62 @@ fn headless_and_external_services_need_no_rules() {
 }
 
 #[test]
+fn planning_only_what_changed_gives_the_plan_of_all() {
+    let mut planner = on_a_node(None);
+    let (mut whole, mut seed, mut parts) = (planner.whole(), 1_u32, 0);
+    let mut random = |below: u32| {
+        seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+        (seed >> 16) % below
+    };
+    for _ in 0..500 {
+        let (number, is_gone) = (random(8), random(5) == 0);
+        let key = ObjectKey::new(&format!("n{}", number % 2), &format!("s{number}"));
+        let protocol = if number % 3 == 0 { "UDP" } else { "TCP" };
+        let mut metadata = json!({"namespace": key.namespace, "name": key.name});
+        let mut part = if random(2) == 0 {
+            let spec = json!({
+                "clusterIP": format!("10.96.0.{}", number + 1),
+                "type": "NodePort",
+                "ports": [{"port": 81, "protocol": protocol, "nodePort": 30_000 + number}],
+                "externalIPs": (random(3) == 0).then_some(["198.51.100.1"]),
+                "sessionAffinity": (random(4) == 0).then_some("ClientIP"),
+            });
+            let service = serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap();
+            planner.put(&[(key, (!is_gone).then(|| Arc::new(service)))], &[])
+        } else {
+            // Slices move between Services, and Services share pods.
+            metadata["labels"] = json!({"kubernetes.io/service-name": format!("s{}", (number + 6 * random(2)) % 8)});
+            let endpoints: Vec<Value> = (0..random(4)).map(|_| json!({"addresses": [format!("10.244.0.{}", random(9))]})).collect();
+            let ports = json!([{"port": 8080, "protocol": protocol}]);
+            let slice = json!({"metadata": metadata, "addressType": "IPv4", "ports": ports, "endpoints": endpoints});
+            planner.put(&[], &[(key, (!is_gone).then(|| Arc::new(serde_json::from_value(slice).unwrap())))])
+        };
+        let before = whole.desired.clone();
+        assert!(whole.take(&mut part));
+        let (expect, faults) = planner.plan();
+        assert!(whole.desired.hairpin.is_superset(&expect.hairpin));
+        assert_eq!(whole.desired, Desired { hairpin: whole.desired.hairpin.clone(), ..expect });
+        assert_eq!(whole.faults, faults);
+        let transaction = nft::elements(&options(), &part.before.desired, &part.after.desired);
+        assert_eq!(Some(transaction), nft::difference(&options(), &before, &whole.desired));
+        parts += usize::from(part.after.desired.services.len() < whole.desired.services.len());
+    }
+    assert!(parts > 150, "most changes plan less than all: {parts}");
+}
+
+#[test]
+fn a_service_that_is_seen_with_the_address_of_another_plans_all() {
+    let mut planner = Planner::new(options());
+    web(&mut planner, json!({}));
+    for (name, pod) in [("web", "10.244.0.2"), ("next", "10.244.0.3")] {
+        put_slice(&mut planner, name, 8080, json!([{"addresses": [pod]}]));
+    }
+    let mut whole = planner.whole();
+    let next = json!({"spec": {"clusterIP": "10.96.0.5", "ports": [{"port": 80}]}});
+    assert!(!whole.take(&mut planner.put(&[(key("next"), Some(Arc::new(serde_json::from_value(next).unwrap())))], &[])));
+}
+
+#[test]
 fn a_change_writes_only_what_changed() {
     let mut planner = Planner::new(options());
     web(&mut planner, json!({}));

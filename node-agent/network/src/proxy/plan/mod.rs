@@ -1,6 +1,7 @@
 //! What the kernel should hold for a set of services and endpoints. Pure.
 
 mod ownership;
+mod part;
 pub(crate) mod service;
 
 use std::{
@@ -17,6 +18,7 @@ use k8s_openapi::api::{
     networking::v1::ServiceCIDR,
 };
 
+pub use self::part::{Changed, Part, Plan};
 use self::{
     ownership::{Claims, Ownership},
     service::{Fronts, Port, address_of, fronts},
@@ -188,7 +190,7 @@ impl Planner {
         let zone = own.and_then(|node| node.metadata.labels.as_ref()?.get(ZONE).cloned());
         let addresses = all.iter().filter_map(|node| node.status.as_ref()?.addresses.as_ref()).flatten();
         let nodes = addresses.filter_map(|one| one.address.parse().ok()).collect();
-        replace(&mut self.zone, zone) | replace(&mut self.nodes, nodes)
+        replace(&mut self.zone, zone) | (replace(&mut self.nodes, nodes) && self.services.values().any(Fronts::is_exposed))
     }
 
     /// The ConfigMap with the table of claims changed. True if it says something else.
@@ -379,28 +381,34 @@ impl Planner {
 
     /// The same, with what is left out of it.
     pub fn plan(&self) -> (Desired, Faults) {
-        self.plan_of(self.by_age())
+        let Plan { desired, faults, .. } = self.whole();
+        (desired, faults)
+    }
+
+    /// The same in a form that [parts](Planner::put) can be put into.
+    pub fn whole(&self) -> Plan {
+        self.plan_of(self.by_age(self.services.keys()))
     }
 
     /// The Services that nft has not refused, the oldest first.
     pub fn included(&self) -> Vec<ObjectKey> {
-        self.by_age().into_iter().map(|(key, _)| key.clone()).collect()
+        self.by_age(self.services.keys()).into_iter().map(|(key, _)| key.clone()).collect()
     }
 
     /// What the kernel should hold if there were only these Services.
     pub fn desired_of(&self, services: &[ObjectKey]) -> Desired {
-        self.plan_of(services.iter().filter_map(|key| self.services.get_key_value(key)).collect()).0
+        self.plan_of(services.iter().filter_map(|key| self.services.get_key_value(key)).collect()).desired
     }
 
-    fn by_age(&self) -> Vec<(&ObjectKey, &Fronts)> {
-        let mut all: Vec<_> =
-            self.services.iter().filter(|(key, _)| !self.refused.contains_key(key)).collect();
+    fn by_age<'a>(&self, keys: impl IntoIterator<Item = &'a ObjectKey>) -> Vec<(&ObjectKey, &Fronts)> {
+        let included = keys.into_iter().filter(|key| !self.refused.contains_key(key));
+        let mut all: Vec<_> = included.filter_map(|key| self.services.get_key_value(key)).collect();
         all.sort_by_key(|(_, fronts)| fronts.created);
         all
     }
 
     /// Earlier Services come first, for ports and for the budget of their namespace.
-    fn plan_of<'a>(&'a self, services: Vec<(&'a ObjectKey, &'a Fronts)>) -> (Desired, Faults) {
+    fn plan_of<'a>(&'a self, services: Vec<(&'a ObjectKey, &'a Fronts)>) -> Plan {
         let pool_addresses = self.services.values().flat_map(|fronts| &fronts.announced);
         let mut desired = Desired {
             added_cidrs: self.added_cidrs.clone(),
@@ -426,7 +434,7 @@ impl Planner {
                 self.add_port(&mut desired, (key, fronts), port, &owned, &outside);
             }
         }
-        (desired, faults)
+        Plan { desired, faults, spent: spent.into_iter().map(|(namespace, spent)| (namespace.to_owned(), spent)).collect() }
     }
 
     /// The addresses besides its cluster IP that the budget lets a Service have, each with whether it is an external IP.

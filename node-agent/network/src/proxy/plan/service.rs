@@ -40,6 +40,13 @@ pub(super) struct Fronts {
     pub(super) local_inside: bool,
 }
 
+impl Fronts {
+    /// Whether it has an address besides its cluster IP.
+    pub(super) fn is_exposed(&self) -> bool {
+        [&self.external, &self.balanced, &self.balancers, &self.announced].iter().any(|addresses| !addresses.is_empty())
+    }
+}
+
 /// The condition by which the controller marks the Services whose addresses are from a pool.
 pub(crate) const ANNOUNCED: &str = "kontiki.io/Announced";
 

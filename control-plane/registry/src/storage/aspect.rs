@@ -1,0 +1,87 @@
+//! Watches that leave out changes which their client has no use for.
+//!
+//! Every node follows the addresses of all others. If it heard of each heartbeat, a cluster's load would grow with the square of its size.
+//! A watch of all namespaces asks for less with a label selector that holds for every object, so a server that does not know it sends all
+//! changes. Changes from before the watch began are sent in any case.
+//!
+//! | selector has | a modification is sent if it changes the labels, or |
+//! |---|---|
+//! | `!watch.kontiki.io/addresses-only` | addresses, pod CIDRs or the agent's port of a Node; node, addresses or phase of a Pod; the deletion timestamp |
+//! | `!watch.kontiki.io/addresses-and-readiness-only` | the same, or the status of the condition Ready |
+
+use serde::Deserialize;
+use serde_json::Value;
+
+/// Which modifications a watch wants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Aspect {
+    Addresses,
+    AddressesAndReadiness,
+}
+
+impl Aspect {
+    pub(crate) const ALL: [Self; 2] = [Self::Addresses, Self::AddressesAndReadiness];
+
+    /// The one that a label selector names.
+    pub(crate) fn of(selector: &str) -> Option<Self> {
+        selector.split(',').find_map(|term| match term.trim() {
+            "!watch.kontiki.io/addresses-only" => Some(Self::Addresses),
+            "!watch.kontiki.io/addresses-and-readiness-only" => Some(Self::AddressesAndReadiness),
+            _ => None,
+        })
+    }
+
+    /// Whether two encoded objects differ in it. What cannot be read does.
+    pub(crate) fn differs(self, before: &[u8], after: &[u8]) -> bool {
+        let read = |json: &[u8]| {
+            let mut object: Object = serde_json::from_slice(json).ok()?;
+            object.status.conditions.retain(|one| self == Self::AddressesAndReadiness && one.r#type == "Ready");
+            Some(object)
+        };
+        read(before).is_none_or(|before| Some(before) != read(after))
+    }
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+struct Object {
+    metadata: Metadata,
+    spec: Spec,
+    status: Status,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default, rename_all = "camelCase")]
+struct Metadata {
+    uid: Value,
+    labels: Value,
+    deletion_timestamp: Value,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default, rename_all = "camelCase")]
+struct Spec {
+    node_name: Value,
+    #[serde(rename = "podCIDR")]
+    pod_cidr: Value,
+    #[serde(rename = "podCIDRs")]
+    pod_cidrs: Value,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default, rename_all = "camelCase")]
+struct Status {
+    addresses: Value,
+    daemon_endpoints: Value,
+    phase: Value,
+    #[serde(rename = "podIPs")]
+    pod_ips: Value,
+    conditions: Vec<Condition>,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+struct Condition {
+    r#type: String,
+    status: String,
+}
