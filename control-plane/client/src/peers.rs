@@ -72,11 +72,20 @@ struct Peer(Arc<Node>);
 impl From<Node> for Peer {
     fn from(node: Node) -> Self {
         let metadata = ObjectMeta { annotations: None, managed_fields: None, ..node.metadata };
-        let spec = node.spec.map(|spec| NodeSpec { pod_cidr: spec.pod_cidr, pod_cidrs: spec.pod_cidrs, ..NodeSpec::default() });
+        let spec = node.spec.map(|spec| NodeSpec {
+            pod_cidr: spec.pod_cidr,
+            pod_cidrs: spec.pod_cidrs,
+            ..NodeSpec::default()
+        });
         let status = node.status.map(|status| NodeStatus {
             addresses: status.addresses,
             daemon_endpoints: status.daemon_endpoints,
-            conditions: status.conditions.into_iter().flatten().find(|one| one.type_ == "Ready").map(|ready| vec![ready]),
+            conditions: status
+                .conditions
+                .into_iter()
+                .flatten()
+                .find(|one| one.type_ == "Ready")
+                .map(|ready| vec![ready]),
             ..NodeStatus::default()
         });
         Self(Arc::new(Node { metadata, spec, status }))

@@ -2,13 +2,13 @@
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
 
-use parking_lot::Mutex;
-use client::{ObjectKey, peers::Peers, Informer, informer::Informers};
+use client::{Informer, ObjectKey, informer::Informers, peers::Peers};
 use k8s_openapi::api::{
     core::v1::{Namespace, Node, Service},
     discovery::v1::EndpointSlice,
     networking::v1::{Ingress, IngressClass},
 };
+use parking_lot::Mutex;
 use routes::gateway::{
     self,
     kinds::{
@@ -59,7 +59,8 @@ impl Followed {
     pub fn new(informers: &Informers, changed: &Arc<Notify>) -> Self {
         let (nodes, moved) = (Peers::follow(informers), Arc::clone(changed));
         nodes.on_change(move || moved.notify_one());
-        let (slices, backends) = (informers.get::<EndpointSlice>(), Arc::<Mutex<Option<BTreeSet<ObjectKey>>>>::default());
+        let (slices, backends) =
+            (informers.get::<EndpointSlice>(), Arc::<Mutex<Option<BTreeSet<ObjectKey>>>>::default());
         let (read, moved) = (Arc::clone(&backends), Arc::clone(changed));
         slices.on_change(move |change| {
             let mut services = change.old.iter().chain(&change.new).filter_map(|slice| service_of(slice));
@@ -124,7 +125,8 @@ impl Followed {
 
     /// The plan of the last snapshot has read these Services. The endpoints of others, which change all the time, ring no more.
     pub fn has_read(&self, services: &[Arc<Service>]) {
-        *self.backends.lock() = Some(services.iter().map(|service| ObjectKey::of(&service.metadata)).collect());
+        *self.backends.lock() =
+            Some(services.iter().map(|service| ObjectKey::of(&service.metadata)).collect());
     }
 
     /// With all Services and slices, and without Secrets and ConfigMaps.

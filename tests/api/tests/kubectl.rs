@@ -17,7 +17,20 @@ fn kubectl_is_at_home_and_attackers_are_not() -> anyhow::Result<()> {
     }
     share(&Cluster::up(1, 0)?, &[&KUBECTL[..], &attacks::ON_SERVERS].concat())?;
     // Not a test of its own: two clusters that start at the same moment would both choose the usual port.
-    audit_records_are_in_the_log_only_for_who_asks(&Cluster::up(1, 0)?)
+    let cluster = Cluster::up_with(1, 0, &["--simulated-nodes", "3"])?;
+    workloads_run_on_simulated_nodes(&cluster)?;
+    audit_records_are_in_the_log_only_for_who_asks(&cluster)
+}
+
+fn workloads_run_on_simulated_nodes(cluster: &Cluster) -> anyhow::Result<()> {
+    ensure!(cluster.status()?["simulated"]["ready"] == 3);
+    cluster.kubectl(&["create", "deployment", "web", "--image=web", "--replicas=6"])?;
+    cluster.kubectl(&["create", "job", "once", "--image=once"])?;
+    cluster.kubectl(&["rollout", "status", "deployment/web", "--timeout=120s"])?;
+    cluster.kubectl(&["wait", "--for=condition=Complete", "job/once", "--timeout=120s"])?;
+    let logs = cluster.kubectl(&["logs", "job/once"]);
+    ensure!(logs.as_ref().is_err_and(|why| why.to_string().contains("the node is simulated")), "{logs:?}");
+    Ok(())
 }
 
 fn audit_records_are_in_the_log_only_for_who_asks(cluster: &Cluster) -> anyhow::Result<()> {

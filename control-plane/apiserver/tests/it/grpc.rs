@@ -254,30 +254,41 @@ async fn a_node_sees_of_the_pods_of_others_only_what_network_policies_need() {
 async fn a_watch_of_the_addresses_of_nodes_hears_of_no_heartbeat() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
-    let created = admin.post("/api/v1/nodes", &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n2"}})).await;
+    let created = admin
+        .post("/api/v1/nodes", &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n2"}}))
+        .await;
     assert_eq!(created.code, 201);
-    let caller = Caller { user: "system:node:n1".into(), groups: vec!["system:nodes".into()], ..Caller::default() };
+    let caller =
+        Caller { user: "system:node:n1".into(), groups: vec!["system:nodes".into()], ..Caller::default() };
     let mut node = ObjectsClient::new(cluster.handle.local_channel(caller));
     let mut watches = Vec::new();
     for selector in ["!watch.kontiki.io/addresses-only", "!watch.kontiki.io/addresses-and-readiness-only"] {
-        let resource = Some(wire::Resource { group: String::new(), version: "v1".into(), resource: "nodes".into() });
-        let start = wire::WatchStart { resource, label_selector: selector.into(), ..wire::WatchStart::default() };
-        let requests = tokio_stream::once(wire::WatchRequest { watch_id: 1, action: Some(Action::Start(start)) });
+        let resource =
+            Some(wire::Resource { group: String::new(), version: "v1".into(), resource: "nodes".into() });
+        let start =
+            wire::WatchStart { resource, label_selector: selector.into(), ..wire::WatchStart::default() };
+        let requests =
+            tokio_stream::once(wire::WatchRequest { watch_id: 1, action: Some(Action::Start(start)) });
         let mut watch = node.watch(requests).await.unwrap().into_inner();
         assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
         watches.push(watch);
     }
     let ready = |second: u8| json!({"conditions": [{"type": "Ready", "status": "True", "lastHeartbeatTime": format!("2026-01-01T00:00:0{second}Z")}]});
-    for status in [ready(1), ready(2), json!({"addresses": [{"type": "InternalIP", "address": "192.0.2.2"}]})] {
+    for status in [ready(1), ready(2), json!({"addresses": [{"type": "InternalIP", "address": "192.0.2.2"}]})]
+    {
         let patch = json!({"status": status}).to_string();
-        let answer = admin.send(http::Method::PATCH, "/api/v1/nodes/n2/status", "application/merge-patch+json", patch).await;
+        let answer = admin
+            .send(http::Method::PATCH, "/api/v1/nodes/n2/status", "application/merge-patch+json", patch)
+            .await;
         assert_eq!(answer.code, 200, "{}", answer.message());
     }
     for (mut watch, expect) in watches.into_iter().zip([1, 2]) {
         let mut seen: Vec<Value> = Vec::new();
         while seen.last().is_none_or(|node| node["status"]["addresses"].is_null()) {
             let message = tokio::time::timeout(DEADLINE, watch.message()).await.unwrap().unwrap().unwrap();
-            seen.extend(message.events.iter().map(|event| serde_json::from_slice::<Value>(&event.object).unwrap()));
+            seen.extend(
+                message.events.iter().map(|event| serde_json::from_slice::<Value>(&event.object).unwrap()),
+            );
         }
         assert_eq!(seen.len(), expect);
     }

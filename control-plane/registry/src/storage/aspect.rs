@@ -35,7 +35,10 @@ impl Aspect {
     pub(crate) fn differs(self, before: &[u8], after: &[u8]) -> bool {
         let read = |json: &[u8]| {
             let mut object: Object = serde_json::from_slice(json).ok()?;
-            object.status.conditions.retain(|one| self == Self::AddressesAndReadiness && one.r#type == "Ready");
+            object
+                .status
+                .conditions
+                .retain(|one| self == Self::AddressesAndReadiness && one.r#type == "Ready");
             Some(object)
         };
         read(before).is_none_or(|before| Some(before) != read(after))

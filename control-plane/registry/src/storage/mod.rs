@@ -10,8 +10,8 @@
 //!
 //! Nothing here knows what a kind means, beyond the paths of its selectable fields.
 
-mod backfill;
 mod aspect;
+mod backfill;
 mod cache;
 pub(crate) mod codec;
 pub(crate) mod commit;

@@ -75,7 +75,9 @@ impl Watchers {
         for aspect in Aspect::ALL {
             let differs = |before: &Arc<Encoded>| aspect.differs(&before.json.bytes(), &object.json.bytes());
             let bucket = Bucket::Aspect(aspect);
-            if self.buckets.contains_key(&bucket) && (change.deleted || change.before.as_ref().is_none_or(differs)) {
+            if self.buckets.contains_key(&bucket)
+                && (change.deleted || change.before.as_ref().is_none_or(differs))
+            {
                 self.tell_bucket(&bucket, change);
             }
         }

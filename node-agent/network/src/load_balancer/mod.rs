@@ -19,10 +19,7 @@ use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
 use client::{Informers, peers::Peers};
-use k8s_openapi::api::{
-    core::v1::Service,
-    discovery::v1::EndpointSlice,
-};
+use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -53,9 +50,18 @@ async fn follow(node_name: &str, informers: &Informers, plans: watch::Sender<Pla
     });
     slices.on_change(move |change| {
         let service_of = |slice: &Arc<EndpointSlice>| {
-            known.find(slice.metadata.namespace.as_deref()?, slice.metadata.labels.as_ref()?.get(plan::SERVICE_NAME)?)
+            known.find(
+                slice.metadata.namespace.as_deref()?,
+                slice.metadata.labels.as_ref()?.get(plan::SERVICE_NAME)?,
+            )
         };
-        if change.old.iter().chain(&change.new).filter_map(service_of).any(|service| plan::needs_slices(&service)) {
+        if change
+            .old
+            .iter()
+            .chain(&change.new)
+            .filter_map(service_of)
+            .any(|service| plan::needs_slices(&service))
+        {
             of_slices.notify_one();
         }
     });
@@ -71,7 +77,8 @@ async fn follow(node_name: &str, informers: &Informers, plans: watch::Sender<Pla
             peers = Some(nodes);
         }
         let slices_of = |namespace: &str| slices.in_namespace(namespace);
-        let plan = Plan::new(node_name, &balanced, &slices_of, &peers.as_ref().map(Peers::list).unwrap_or_default());
+        let plan =
+            Plan::new(node_name, &balanced, &slices_of, &peers.as_ref().map(Peers::list).unwrap_or_default());
         plans.send_if_modified(|known| std::mem::replace(known, plan) != *known);
         changed.notified().await;
         tokio::time::sleep(limits::PLAN_DELAY).await;

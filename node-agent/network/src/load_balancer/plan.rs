@@ -34,7 +34,8 @@ pub(super) fn is_balanced(service: &Service) -> bool {
 
 /// Whether the plan depends on the endpoints of a Service.
 pub(super) fn needs_slices(service: &Service) -> bool {
-    is_balanced(service) && service.spec.as_ref().is_some_and(|spec| spec.external_traffic_policy.as_deref() == Some("Local"))
+    is_balanced(service)
+        && service.spec.as_ref().is_some_and(|spec| spec.external_traffic_policy.as_deref() == Some("Local"))
 }
 
 /// Whether it depends on the other nodes because of this Service.

@@ -39,7 +39,13 @@ use std::{
 };
 
 use async_recursion::async_recursion as boxed;
-use client::{peers::{self, Peers}, Informers, ObjectKey, events::Recorder, informer::Selection, typed::resource_of};
+use client::{
+    Informers, ObjectKey,
+    events::Recorder,
+    informer::Selection,
+    peers::{self, Peers},
+    typed::resource_of,
+};
 use k8s_openapi::api::{
     core::v1::{Namespace, Pod},
     networking::v1::NetworkPolicy,

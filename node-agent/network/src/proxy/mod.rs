@@ -43,7 +43,12 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use api::traffic_claims;
 use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
-use client::{Informer, Informers, ObjectKey, events::Recorder, informer::{Cached, Selection}, peers::Peers};
+use client::{
+    Informer, Informers, ObjectKey,
+    events::Recorder,
+    informer::{Cached, Selection},
+    peers::Peers,
+};
 use ipnet::IpNet;
 use k8s_openapi::api::{
     core::v1::{ConfigMap, Service},
@@ -231,7 +236,11 @@ impl Proxy {
     }
 
     /// Answers the whole plan with the part in it; `None` if all Services have to be planned.
-    async fn apply_part<'a>(&self, mut part: plan::Part, applied: &'a mut Option<plan::Plan>) -> Option<&'a plan::Plan> {
+    async fn apply_part<'a>(
+        &self,
+        mut part: plan::Part,
+        applied: &'a mut Option<plan::Plan>,
+    ) -> Option<&'a plan::Plan> {
         let whole = applied.as_mut()?;
         if nft::chains(&part.after.desired) > nft::chains(&whole.desired) || !whole.take(&mut part) {
             return None;
@@ -260,12 +269,14 @@ impl Proxy {
     }
 
     async fn apply(&self, whole: plan::Plan, applied: &mut Option<plan::Plan>) -> bool {
-        let loaded =
-            match applied.as_ref().and_then(|before| nft::difference(&self.options, &before.desired, &whole.desired)) {
-                Some(transaction) if transaction.is_empty() => Ok(()),
-                Some(transaction) => self.loader.load(transaction).await,
-                None => self.load_whole(&whole.desired).await,
-            };
+        let loaded = match applied
+            .as_ref()
+            .and_then(|before| nft::difference(&self.options, &before.desired, &whole.desired))
+        {
+            Some(transaction) if transaction.is_empty() => Ok(()),
+            Some(transaction) => self.loader.load(transaction).await,
+            None => self.load_whole(&whole.desired).await,
+        };
         match loaded {
             Ok(()) => {
                 *applied = Some(whole);

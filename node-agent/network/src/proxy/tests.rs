@@ -161,10 +161,13 @@ fn planning_only_what_changed_gives_the_plan_of_all() {
             planner.put(&[(key, (!is_gone).then(|| Arc::new(service)))], &[])
         } else {
             // Slices move between Services, and Services share pods.
-            metadata["labels"] = json!({"kubernetes.io/service-name": format!("s{}", (number + 6 * random(2)) % 8)});
-            let endpoints: Vec<Value> = (0..random(4)).map(|_| json!({"addresses": [format!("10.244.0.{}", random(9))]})).collect();
+            metadata["labels"] =
+                json!({"kubernetes.io/service-name": format!("s{}", (number + 6 * random(2)) % 8)});
+            let endpoints: Vec<Value> =
+                (0..random(4)).map(|_| json!({"addresses": [format!("10.244.0.{}", random(9))]})).collect();
             let ports = json!([{"port": 8080, "protocol": protocol}]);
-            let slice = json!({"metadata": metadata, "addressType": "IPv4", "ports": ports, "endpoints": endpoints});
+            let slice =
+                json!({"metadata": metadata, "addressType": "IPv4", "ports": ports, "endpoints": endpoints});
             planner.put(&[], &[(key, (!is_gone).then(|| Arc::new(serde_json::from_value(slice).unwrap())))])
         };
         let before = whole.desired.clone();
@@ -189,7 +192,9 @@ fn a_service_that_is_seen_with_the_address_of_another_plans_all() {
     }
     let mut whole = planner.whole();
     let next = json!({"spec": {"clusterIP": "10.96.0.5", "ports": [{"port": 80}]}});
-    assert!(!whole.take(&mut planner.put(&[(key("next"), Some(Arc::new(serde_json::from_value(next).unwrap())))], &[])));
+    assert!(!whole.take(
+        &mut planner.put(&[(key("next"), Some(Arc::new(serde_json::from_value(next).unwrap())))], &[])
+    ));
 }
 
 #[test]

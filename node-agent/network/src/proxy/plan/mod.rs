@@ -190,7 +190,8 @@ impl Planner {
         let zone = own.and_then(|node| node.metadata.labels.as_ref()?.get(ZONE).cloned());
         let addresses = all.iter().filter_map(|node| node.status.as_ref()?.addresses.as_ref()).flatten();
         let nodes = addresses.filter_map(|one| one.address.parse().ok()).collect();
-        replace(&mut self.zone, zone) | (replace(&mut self.nodes, nodes) && self.services.values().any(Fronts::is_exposed))
+        replace(&mut self.zone, zone)
+            | (replace(&mut self.nodes, nodes) && self.services.values().any(Fronts::is_exposed))
     }
 
     /// The ConfigMap with the table of claims changed. True if it says something else.
@@ -434,7 +435,11 @@ impl Planner {
                 self.add_port(&mut desired, (key, fronts), port, &owned, &outside);
             }
         }
-        Plan { desired, faults, spent: spent.into_iter().map(|(namespace, spent)| (namespace.to_owned(), spent)).collect() }
+        Plan {
+            desired,
+            faults,
+            spent: spent.into_iter().map(|(namespace, spent)| (namespace.to_owned(), spent)).collect(),
+        }
     }
 
     /// The addresses besides its cluster IP that the budget lets a Service have, each with whether it is an external IP.

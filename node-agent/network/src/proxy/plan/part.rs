@@ -11,7 +11,10 @@ use std::{
 use client::ObjectKey;
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 
-use super::{Desired, Faults, Planner, service::{Fronts, fronts}};
+use super::{
+    Desired, Faults, Planner,
+    service::{Fronts, fronts},
+};
 use crate::limits;
 
 /// What the kernel should hold for some Services, or for all.
@@ -44,13 +47,16 @@ impl Planner {
             keys.extend(self.slices.get(key).map(|known| known.service.clone()));
             keys.extend(slice.as_ref().and_then(|slice| self.read(slice)).map(|read| read.service));
         }
-        let mut new = services.iter().filter_map(|(_, service)| fronts(service.as_deref()?, self.options.family()));
+        let mut new =
+            services.iter().filter_map(|(_, service)| fronts(service.as_deref()?, self.options.family()));
         // The addresses of the API servers are protected like those of nodes.
         let competes = new.any(|fronts| fronts.is_exposed())
             || keys.contains(&ObjectKey::new("default", "kubernetes"))
             || keys.iter().filter_map(|key| self.services.get(key)).any(Fronts::is_exposed);
         if competes {
-            keys.extend(self.services.iter().filter(|(_, fronts)| fronts.is_exposed()).map(|(key, _)| key.clone()));
+            keys.extend(
+                self.services.iter().filter(|(_, fronts)| fronts.is_exposed()).map(|(key, _)| key.clone()),
+            );
         }
         let before = self.plan_of(self.by_age(&keys));
         for (key, service) in services {
@@ -76,8 +82,21 @@ impl Plan {
         replace_entries(&mut self.faults, &part.before.faults, &part.after.faults);
         let (before, after) = (&part.before.desired, &part.after.desired);
         let Desired {
-            services, endpoints, node_ports, node_endpoints, keep_source, dead_node_ports, hairpin, keep_source_of, guarded, sources,
-            pool_addresses, pool_ports, added_cidrs: _, affinity, udp,
+            services,
+            endpoints,
+            node_ports,
+            node_endpoints,
+            keep_source,
+            dead_node_ports,
+            hairpin,
+            keep_source_of,
+            guarded,
+            sources,
+            pool_addresses,
+            pool_ports,
+            added_cidrs: _,
+            affinity,
+            udp,
         } = &mut self.desired;
         replace_entries(services, &before.services, &after.services);
         replace_entries(endpoints, &before.endpoints, &after.endpoints);
@@ -100,7 +119,8 @@ impl Plan {
     /// What the namespaces of a part will have spent, unless their budget may limit a Service before or after.
     fn spent_after(&self, Part { before, after }: &Part) -> Option<Vec<(String, usize)>> {
         let of_namespace = |namespace: &String| {
-            let [all, old, new] = [self, before, after].map(|plan| plan.spent.get(namespace).copied().unwrap_or(0));
+            let [all, old, new] =
+                [self, before, after].map(|plan| plan.spent.get(namespace).copied().unwrap_or(0));
             let spent = all.checked_sub(old)? + new;
             let has_room = all.max(spent) + limits::SERVICE_ELEMENTS_MAX <= limits::NAMESPACE_ELEMENTS_MAX;
             has_room.then(|| (namespace.clone(), spent))
@@ -114,7 +134,8 @@ impl Plan {
         let [all, before, after] = [self, before, after].map(|plan| &plan.desired);
         let mut fronts = before.endpoints.keys().chain(after.endpoints.keys());
         let mut node_fronts = before.node_endpoints.keys().chain(after.node_endpoints.keys());
-        let mut node_ports = [before, after].into_iter().flat_map(|one| one.node_ports.keys().chain(&one.dead_node_ports));
+        let mut node_ports =
+            [before, after].into_iter().flat_map(|one| one.node_ports.keys().chain(&one.dead_node_ports));
         fronts.all(|key| all.endpoints.get(key) == before.endpoints.get(key))
             && node_fronts.all(|key| all.node_endpoints.get(key) == before.node_endpoints.get(key))
             && node_ports.all(|port| {
@@ -124,7 +145,11 @@ impl Plan {
     }
 }
 
-fn replace_entries<K: Ord + Clone, V: Clone>(all: &mut BTreeMap<K, V>, before: &BTreeMap<K, V>, after: &BTreeMap<K, V>) {
+fn replace_entries<K: Ord + Clone, V: Clone>(
+    all: &mut BTreeMap<K, V>,
+    before: &BTreeMap<K, V>,
+    after: &BTreeMap<K, V>,
+) {
     for key in before.keys() {
         all.remove(key);
     }

@@ -43,7 +43,9 @@ pub(super) struct Fronts {
 impl Fronts {
     /// Whether it has an address besides its cluster IP.
     pub(super) fn is_exposed(&self) -> bool {
-        [&self.external, &self.balanced, &self.balancers, &self.announced].iter().any(|addresses| !addresses.is_empty())
+        [&self.external, &self.balanced, &self.balancers, &self.announced]
+            .iter()
+            .any(|addresses| !addresses.is_empty())
     }
 }
 
