@@ -21,7 +21,7 @@ pub(super) struct SharedPort {
 
 impl SharedPort {
     pub(super) fn bind(address: SocketAddr) -> io::Result<Self> {
-        Ok(Self { address, _reservation: socket(address)? })
+        Ok(Self { address, _reservation: socket(address, true)? })
     }
 
     /// Takes connections whenever the server is ready, until `shutdown`.
@@ -54,11 +54,15 @@ impl SharedPort {
 
 /// Listens with a backlog for a large cluster.
 pub(super) fn listen(address: SocketAddr, is_shared: bool) -> io::Result<tokio::net::TcpListener> {
+    socket(address, is_shared)?.listen(limits::LISTEN_BACKLOG)
+}
+
+fn socket(address: SocketAddr, is_shared: bool) -> io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
     socket.set_reuseport(is_shared)?;
     socket.bind(address)?;
-    socket.listen(limits::LISTEN_BACKLOG)
+    Ok(socket)
 }
 
 async fn until_ready(gateway: &Gateway) {

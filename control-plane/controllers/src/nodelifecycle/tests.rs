@@ -64,6 +64,7 @@ impl Cluster {
             options: Arc::new(Options::default()),
             shutdown: shutdown.clone(),
             tasks: TaskTracker::new(),
+            recovered: Arc::default(),
         });
         let (states, answered) = (vec![State::Well; nodes], vec![None; nodes]);
         let mut cluster = Self { objects, client, states, answered, second: 0, _stop: shutdown.drop_guard() };
