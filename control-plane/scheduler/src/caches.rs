@@ -37,8 +37,10 @@ pub(crate) struct Caches {
 
 impl Caches {
     pub(crate) fn new(informers: &Informers) -> Self {
+        let pods = informers.custom(&resource_of::<Pod>(), Selection::default());
+        pods.share_with(KnownPod::share);
         Self {
-            pods: informers.custom(&resource_of::<Pod>(), Selection::default()),
+            pods,
             nodes: informers.get(),
             namespaces: informers.get(),
             claims: informers.get(),

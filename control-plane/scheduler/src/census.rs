@@ -1,12 +1,19 @@
 //! How many pods of each class are on each node, and which zone each node is in. With it a cycle counts the pods that a selector finds, without
 //! a visit to every node and every pod.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use client::labels::Labels;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-use crate::{cluster::Slot, pod::Requirements};
+use crate::{
+    cluster::Slot,
+    label_index::{Entry, LabelIndex},
+    pod::Requirements,
+};
 
 /// Label of a node's name as a host.
 const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -22,18 +29,23 @@ pub struct Location {
     pub zone: Option<usize>,
 }
 
-/// Pods of one class, which have the same labels.
+/// Pods of one class, which have the same namespace, labels and affinity.
 #[derive(Debug)]
-struct Group {
-    example: Arc<Requirements>,
-    counts: HashMap<Slot, u32>,
+pub struct Group {
+    /// One of them.
+    pub example: Arc<Requirements>,
+    /// How many are on each node that has any.
+    pub counts: HashMap<Slot, u32>,
 }
 
-/// The counts. Pods that are being deleted are left out.
+/// The counts.
 #[derive(Debug, Default)]
 pub struct Census {
-    /// By namespace, then by class.
-    groups: HashMap<String, HashMap<u64, Group>>,
+    /// By class.
+    groups: HashMap<u64, Group>,
+    by_label: LabelIndex<u64>,
+    /// The classes that have pod affinity or anti-affinity.
+    affine: BTreeSet<u64>,
     /// By slot.
     locations: Vec<Location>,
     /// Names of zones, and how many nodes each has. The number of one that has none is used again.
@@ -43,28 +55,24 @@ pub struct Census {
 impl Census {
     /// A pod came to a node.
     pub fn add(&mut self, pod: &Arc<Requirements>, slot: Slot) {
-        if pod.terminating {
-            return;
-        }
-        let classes = self.groups.entry(pod.namespace.clone()).or_default();
-        let group = classes
-            .entry(pod.class)
-            .or_insert_with(|| Group { example: Arc::clone(pod), counts: HashMap::new() });
+        let group = self.groups.entry(pod.class).or_insert_with(|| {
+            Entry::all(&pod.namespace, Some(&pod.labels)).for_each(|entry| self.by_label.insert(entry, pod.class));
+            self.affine.extend(pod.is_affine().then_some(pod.class));
+            Group { example: Arc::clone(pod), counts: HashMap::new() }
+        });
         *group.counts.entry(slot).or_default() += 1;
     }
 
     /// A pod left a node.
     pub fn remove(&mut self, pod: &Requirements, slot: Slot) {
-        let Some(classes) = self.groups.get_mut(&pod.namespace) else { return };
-        let Some(Group { counts, .. }) = classes.get_mut(&pod.class) else { return };
+        let Some(Group { counts, .. }) = self.groups.get_mut(&pod.class) else { return };
         if let Some(count @ 2..) = counts.remove(&slot) {
             counts.insert(slot, count - 1);
         }
         if counts.is_empty() {
-            classes.remove(&pod.class);
-        }
-        if classes.is_empty() {
-            self.groups.remove(&pod.namespace);
+            self.groups.remove(&pod.class);
+            self.affine.remove(&pod.class);
+            Entry::all(&pod.namespace, Some(&pod.labels)).for_each(|entry| self.by_label.remove(entry, &pod.class));
         }
     }
 
@@ -99,11 +107,32 @@ impl Census {
         self.zones.len()
     }
 
-    /// The pods of a namespace that a selector finds, for each of so many slots.
+    /// The groups that have pod affinity or anti-affinity.
+    pub fn affine(&self) -> impl Iterator<Item = &Group> {
+        self.affine.iter().filter_map(|class| self.groups.get(class))
+    }
+
+    /// The groups of a namespace that a selector finds.
+    pub fn selected<'a>(
+        &'a self,
+        namespace: &'a str,
+        selector: &'a LabelSelector,
+    ) -> impl Iterator<Item = &'a Group> {
+        let classes = self.by_label.rarest(namespace, selector.match_labels.as_ref());
+        classes.filter_map(|class| self.groups.get(class)).filter(move |Group { example, .. }| {
+            example.namespace == namespace && client::labels::matches(selector, Some(&example.labels))
+        })
+    }
+
+    /// All groups.
+    pub fn groups(&self) -> impl Iterator<Item = &Group> {
+        self.groups.values()
+    }
+
+    /// The pods of a namespace that a selector finds, for each of so many slots. Those that are being deleted are left out.
     pub fn count(&self, namespace: &str, selector: &LabelSelector, slots: usize) -> Vec<u32> {
         let mut counts = vec![0; slots];
-        let groups = self.groups.get(namespace).into_iter().flat_map(HashMap::values);
-        for group in groups.filter(|group| client::labels::matches(selector, Some(&group.example.labels))) {
+        for group in self.selected(namespace, selector).filter(|group| !group.example.terminating) {
             group.counts.iter().for_each(|(slot, count)| counts[*slot] += count);
         }
         counts

@@ -42,8 +42,6 @@ pub struct Node {
     pub host_ports: Vec<HostPort>,
     /// Its pods by UID.
     pub pods: HashMap<String, Arc<Pod>>,
-    /// How many of its pods have required anti-affinity, which binds newcomers too.
-    pub anti_affine: usize,
     /// How many of its pods care for other pods at all.
     pub affine: usize,
     /// Whether the Node object exists; pods may be known before their node.
@@ -65,8 +63,7 @@ impl Node {
         self.requested.add(&pod.requests);
         self.scored.add(&pod.scored);
         self.host_ports.extend(pod.host_ports.iter().cloned());
-        self.anti_affine += usize::from(is_anti_affine(pod));
-        self.affine += usize::from(is_affine(pod));
+        self.affine += usize::from(pod.is_affine());
         self.pods.insert(placed.uid.clone(), placed);
     }
 
@@ -89,19 +86,8 @@ impl Node {
                 self.host_ports.swap_remove(at);
             }
         }
-        self.anti_affine -= usize::from(is_anti_affine(pod));
-        self.affine -= usize::from(is_affine(pod));
+        self.affine -= usize::from(pod.is_affine());
     }
-}
-
-fn is_affine(pod: &Requirements) -> bool {
-    pod.affinity.pod_affinity.is_some() || pod.affinity.pod_anti_affinity.is_some()
-}
-
-fn is_anti_affine(pod: &Requirements) -> bool {
-    let anti = pod.affinity.pod_anti_affinity.as_ref();
-    anti.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref())
-        .is_some_and(|terms| !terms.is_empty())
 }
 
 /// Position of a node in [`Cluster::nodes`]; stable while the node exists.
@@ -271,6 +257,11 @@ impl Cluster {
 
     /// A pod is on a node: by the API's word, or assumed. Finished pods hold nothing.
     pub fn place(&mut self, pod: &Pod, node: &str) {
+        self.place_shared(&Arc::new(pod.clone()), node);
+    }
+
+    /// The same without a copy of the pod.
+    pub fn place_shared(&mut self, pod: &Arc<Pod>, node: &str) {
         if !pod.finished
             && let Some(slot) = self.placed.get(&pod.uid)
             && self.nodes[*slot].name == node
@@ -279,7 +270,7 @@ impl Cluster {
             && known.priority == pod.priority
         {
             // Nothing that others are judged by, but perhaps when it started.
-            *known = Arc::new(pod.clone());
+            *known = Arc::clone(pod);
             return;
         }
         let is_doomed = self.doomed.contains(&pod.uid);
@@ -288,7 +279,7 @@ impl Cluster {
             return;
         }
         let slot = self.slot(node);
-        self.nodes[slot].place(Arc::new(pod.clone()));
+        self.nodes[slot].place(Arc::clone(pod));
         self.census.add(&pod.requirements, slot);
         *self.priorities.entry(pod.priority).or_default() += 1;
         if is_doomed {
@@ -342,7 +333,7 @@ impl Cluster {
 
     /// Whether a pod that waits for a node cares for other pods.
     pub fn awaits_affine(&self) -> bool {
-        self.nominated.values().any(|(_, pod)| is_affine(&pod.requirements))
+        self.nominated.values().any(|(_, pod)| pod.requirements.is_affine())
     }
 
     /// Pods that wait for this node and go after a pod.

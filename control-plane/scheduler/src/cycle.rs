@@ -1,7 +1,8 @@
 //! One scheduling cycle: which node gets the pod, or why none can. Pure but for the cache of judgements.
 //!
 //! Equal pods form a class. For each class and node the local judgement (reasons or scores) is kept with the
-//! node's generation, so scheduling the next pod of a class re-judges only nodes that changed meanwhile.
+//! node's generation, so scheduling the next pod of a class re-judges only nodes that changed meanwhile. The pods
+//! of all workloads that ask the same of a node are one class here.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -165,8 +166,29 @@ impl Scheduler {
         {
             return Ok(slot);
         }
+        if let Some(slot) = self.fitting_named_node(pod, cluster) {
+            return Ok(slot);
+        }
         let feasible = self.filter(pod, cluster, 0..cluster.nodes.len(), None)?;
         Ok(self.best(pod, feasible, cluster, None))
+    }
+
+    /// The node that the pod names, if it plainly fits there. Each pod of a DaemonSet is a class of its own, for which all other
+    /// nodes would be judged in vain.
+    fn fitting_named_node(&self, pod: &Pod, cluster: &Cluster) -> Option<Slot> {
+        let slot = cluster.slot_of(pod.requirements.named_node()?)?;
+        let is_plain = self.profile.filters(self.profile.node_affinity.name())
+            && pod.device_claims.is_empty()
+            && pod.requirements.claims.is_empty()
+            && cluster.ahead_of(pod, slot..slot + 1).is_empty();
+        if !is_plain {
+            return None;
+        }
+        let (node, mut reasons) = (&cluster.nodes[slot], Vec::new());
+        filter_locally(&self.locals, &pod.requirements, node, &mut reasons);
+        let global = plugins::prepare(&pod.requirements, cluster, &self.profile);
+        reasons.extend(global.iter().find_map(|plugin| plugin.filter(node, &cluster.storage)));
+        reasons.is_empty().then_some(slot)
     }
 
     /// The same, after extenders have had their say.
@@ -203,7 +225,7 @@ impl Scheduler {
             return Err(refused);
         }
         self.judge(&pod.requirements, cluster);
-        let class = &self.classes[&pod.requirements.class];
+        let class = &self.classes[&pod.requirements.local_class];
         let mut global = plugins::prepare(&pod.requirements, cluster, &self.profile);
         let mut slots: Vec<Slot> = Vec::with_capacity(candidates.len());
         slots.extend(candidates.clone().filter(|slot| class.fits[*slot]));
@@ -286,7 +308,7 @@ impl Scheduler {
         };
         let mut scores = Vec::with_capacity(slots.len());
         for ((plugin, _, weight), column) in
-            self.locals.iter().zip(&self.classes[&pod.requirements.class].scores)
+            self.locals.iter().zip(&self.classes[&pod.requirements.local_class].scores)
         {
             if !column.is_empty() {
                 scores.clear();
@@ -315,14 +337,20 @@ impl Scheduler {
         *ties.nth(turn).expect("the turn is less than the number of ties").0
     }
 
+    /// How many classes have judgements.
+    #[cfg(test)]
+    pub(crate) fn classes(&self) -> usize {
+        self.classes.len()
+    }
+
     fn judge(&mut self, pod: &Requirements, cluster: &Cluster) {
-        if !self.classes.contains_key(&pod.class) && self.classes.len() >= CLASSES_MAX {
+        if !self.classes.contains_key(&pod.local_class) && self.classes.len() >= CLASSES_MAX {
             let oldest = self.classes.iter().min_by_key(|(_, class)| class.used).map(|(id, _)| *id);
             if let Some(oldest) = oldest {
                 self.classes.remove(&oldest);
             }
         }
-        let (class, count) = (self.classes.entry(pod.class).or_default(), cluster.nodes.len());
+        let (class, count) = (self.classes.entry(pod.local_class).or_default(), cluster.nodes.len());
         class.used = self.clock;
         class.generations.resize(count, 0);
         class.fits.resize(count, false);

@@ -1,5 +1,7 @@
 //! What the scheduler keeps of each pod of the cluster. A whole pod of k8s-openapi takes four times as much.
 
+use std::sync::Arc;
+
 use client::informer::Cached;
 use k8s_openapi::{
     api::core::v1::{Pod as KubePod, PodCondition},
@@ -15,7 +17,8 @@ use crate::pod::Pod;
 pub(crate) struct KnownPod {
     /// Only what names the pod and its version.
     pub(crate) metadata: ObjectMeta,
-    pub(crate) pod: Pod,
+    /// The cluster holds the same.
+    pub(crate) pod: Arc<Pod>,
     /// The condition PodScheduled, while it is false.
     pub(crate) unscheduled: Option<Box<PodCondition>>,
 }
@@ -24,6 +27,14 @@ impl KnownPod {
     /// Whether it is the pod with this UID, and is not being deleted.
     pub(crate) fn is_alive(&self, uid: &str) -> bool {
         self.pod.uid == uid && !self.pod.terminating
+    }
+
+    /// Uses the other pod's requirements if they are equal. They are most of a pod's size.
+    pub(crate) fn share(&mut self, other: &Self) {
+        let theirs = &other.pod.requirements;
+        if self.pod.requirements.class == theirs.class && self.pod.requirements == *theirs {
+            Arc::make_mut(&mut self.pod).requirements = Arc::clone(theirs);
+        }
     }
 }
 
@@ -43,7 +54,7 @@ impl TryFrom<KubePod> for KnownPod {
                 generation,
                 ..ObjectMeta::default()
             },
-            pod,
+            pod: Arc::new(pod),
             unscheduled: conditions
                 .find(|one| one.type_ == "PodScheduled" && one.status == "False")
                 .map(Box::new),

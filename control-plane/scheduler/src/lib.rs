@@ -39,6 +39,7 @@ pub mod extender;
 mod gang;
 pub mod images;
 mod known;
+mod label_index;
 pub mod limits;
 pub mod plugins;
 pub mod pod;

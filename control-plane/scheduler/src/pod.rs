@@ -68,8 +68,8 @@ impl DeviceClaim {
     }
 }
 
-/// What decides where a pod may go. Pods with equal requirements form a class and are judged once per node.
-#[derive(Clone, Debug)]
+/// What decides where a pod may go. Pods with equal requirements form a class.
+#[derive(Clone, Debug, PartialEq)]
 pub struct Requirements {
     /// The pod's namespace.
     pub namespace: String,
@@ -101,15 +101,30 @@ pub struct Requirements {
     pub terminating: bool,
     /// Equal for pods that are judged alike.
     pub class: u64,
+    /// Equal for pods that are judged alike by a node on its own, whatever their namespace, labels and wishes about other pods.
+    pub local_class: u64,
 }
 
 impl Requirements {
+    /// Whether it has pod affinity or anti-affinity.
+    pub fn is_affine(&self) -> bool {
+        self.affinity.pod_affinity.is_some() || self.affinity.pod_anti_affinity.is_some()
+    }
+
+    /// The only node that its affinity allows, as for the pods of DaemonSets.
+    pub fn named_node(&self) -> Option<&str> {
+        let affinity = self.affinity.node_affinity.as_ref()?;
+        let required = affinity.required_during_scheduling_ignored_during_execution.as_ref()?;
+        let [term] = required.node_selector_terms.as_slice() else { return None };
+        let mut fields = term.match_fields.iter().flatten();
+        let field = fields.find(|field| field.key == "metadata.name" && field.operator == "In")?;
+        let [name] = field.values.as_deref()? else { return None };
+        Some(name)
+    }
+
     /// Whether the judgement of a node depends on pods of other nodes.
     pub fn looks_at_other_nodes(&self) -> bool {
-        !self.spread.is_empty()
-            || !self.claims.is_empty()
-            || self.affinity.pod_affinity.is_some()
-            || self.affinity.pod_anti_affinity.is_some()
+        !self.spread.is_empty() || !self.claims.is_empty() || self.is_affine()
     }
 }
 
@@ -251,7 +266,13 @@ fn requirements(pod: &KubePod, spec: &PodSpec, namespace: &str) -> Requirements 
         containers: u32::try_from(containers).unwrap_or(u32::MAX),
         terminating: pod.metadata.deletion_timestamp.is_some(),
         class: 0,
+        local_class: 0,
     };
+    if has_node && requirements.named_node().is_some() {
+        // It has done its work, and would make each pod of a DaemonSet a class of its own.
+        requirements.affinity.node_affinity = None;
+    }
+    requirements.local_class = local_class(&requirements);
     requirements.class = class(&requirements);
     requirements
 }
@@ -287,22 +308,30 @@ fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     ports
 }
 
-/// Equal requirements give equal classes. Typed API structs have no `Hash`; their debug form is complete.
-fn class(requirements: &Requirements) -> u64 {
+/// Covers all that a [local plugin](crate::plugins::Local) reads. Typed API structs have no `Hash`; their debug form is complete.
+fn local_class(requirements: &Requirements) -> u64 {
     let mut hasher = DefaultHasher::new();
-    requirements.namespace.hash(&mut hasher);
     requirements.requests.hash(&mut hasher);
     requirements.scored.hash(&mut hasher);
     requirements.host_ports.hash(&mut hasher);
     requirements.node_selector.hash(&mut hasher);
+    requirements.affinity.node_affinity.as_ref().map(|affinity| format!("{affinity:?}")).hash(&mut hasher);
+    for Toleration { effect, key, operator, toleration_seconds, value } in &requirements.tolerations {
+        (effect, key, operator, toleration_seconds, value).hash(&mut hasher);
+    }
+    hasher.finish()
+}
+
+/// Equal requirements give equal classes.
+fn class(requirements: &Requirements) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    requirements.local_class.hash(&mut hasher);
+    requirements.namespace.hash(&mut hasher);
     requirements.terminating.hash(&mut hasher);
     requirements.labels.hash(&mut hasher);
-    if requirements.affinity != Affinity::default()
-        || !requirements.tolerations.is_empty()
-        || !requirements.spread.is_empty()
-    {
-        format!("{:?}{:?}{:?}", requirements.affinity, requirements.tolerations, requirements.spread)
-            .hash(&mut hasher);
+    if requirements.is_affine() || !requirements.spread.is_empty() {
+        let Affinity { pod_affinity, pod_anti_affinity, .. } = &requirements.affinity;
+        format!("{pod_affinity:?}{pod_anti_affinity:?}{:?}", requirements.spread).hash(&mut hasher);
     }
     hasher.finish()
 }

@@ -91,6 +91,7 @@ impl Plugin for Scheduling {
             () = context.informers.wait_synced() => {}
         }
         info!("scheduler follows pods, nodes, volumes and devices");
+        pods.clear();
         work.read_all();
         let client = context.client("kube-scheduler");
         let mut bindings = FuturesUnordered::new();

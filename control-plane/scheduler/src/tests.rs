@@ -302,3 +302,28 @@ fn a_pod_that_asked_for_everything_leaves_the_others_counted() {
     let refused = choose(&mut Scheduler::default(), &mut cluster, &asking("next", "6Gi")).unwrap_err();
     assert!(refused.contains("Insufficient memory"), "{refused}");
 }
+
+#[test]
+fn workloads_that_ask_the_same_of_a_node_share_its_judgement() {
+    let (mut scheduler, mut cluster) = (Scheduler::default(), cluster(vec![node("a", json!({}))]));
+    for name in ["one", "two", "three", "four"] {
+        let metadata = json!({"metadata": {"namespace": name, "labels": {"app": name}}});
+        assert_eq!(choose(&mut scheduler, &mut cluster, &pod(name, metadata)).unwrap(), "a");
+    }
+    assert_eq!(scheduler.classes(), 1);
+    assert!(choose(&mut scheduler, &mut cluster, &pod("five", json!({}))).is_err(), "the node is full");
+}
+
+#[test]
+fn a_pod_that_names_its_node_is_judged_there_alone() {
+    let small = json!({"status": {"allocatable": {"cpu": "1"}}});
+    let (mut scheduler, mut cluster) = (Scheduler::default(), cluster(vec![node("a", json!({})), node("b", small)]));
+    let daemon = |name: &str| {
+        let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["b"]}]});
+        let affinity = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}});
+        pod(name, json!({"spec": {"affinity": {"nodeAffinity": affinity}}}))
+    };
+    assert_eq!(choose(&mut scheduler, &mut cluster, &daemon("one")).unwrap(), "b");
+    assert_eq!(scheduler.classes(), 0);
+    assert!(choose(&mut scheduler, &mut cluster, &daemon("two")).unwrap_err().contains("1 Insufficient cpu"));
+}

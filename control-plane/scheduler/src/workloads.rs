@@ -6,7 +6,10 @@ use client::{ObjectKey, informer::Cached, labels::Labels};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
 use serde::Deserialize;
 
-use crate::pod::Requirements;
+use crate::{
+    label_index::{Entry, LabelIndex},
+    pod::Requirements,
+};
 
 /// The kinds whose pods are spread by default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -89,30 +92,42 @@ impl Cached for Workload {
     }
 }
 
-/// All of them, by kind and namespace, then by name.
+/// All of them.
 #[derive(Debug, Default)]
-pub struct Workloads(HashMap<(Kind, String), HashMap<String, Arc<Workload>>>);
+pub struct Workloads {
+    all: HashMap<(Kind, ObjectKey), Arc<Workload>>,
+    /// The names of Services, each under one of the labels that it requires.
+    services: LabelIndex<String>,
+}
 
 impl Workloads {
     /// An object is now like this, or gone.
     pub fn put(&mut self, kind: Kind, key: &ObjectKey, workload: Option<Arc<Workload>>) {
-        let place = (kind, key.namespace.clone());
-        let named = self.0.entry(place.clone()).or_default();
-        match workload {
-            Some(workload) => drop(named.insert(key.name.clone(), workload)),
-            None => drop(named.remove(&key.name)),
+        // The longest value is the most likely to be rare.
+        let entry = |one: &Workload| {
+            let labels = one.selector.match_labels.iter().flatten();
+            let longest = labels.max_by_key(|(_, value)| value.len());
+            (kind == Kind::Service).then(|| Entry::new(&key.namespace, longest))
+        };
+        let place = (kind, key.clone());
+        if let Some(entry) = self.all.remove(&place).and_then(|before| entry(&before)) {
+            self.services.remove(entry, &key.name);
         }
-        if named.is_empty() {
-            self.0.remove(&place);
+        if let Some(workload) = workload {
+            if let Some(entry) = entry(&workload) {
+                self.services.insert(entry, key.name.clone());
+            }
+            self.all.insert(place, workload);
         }
     }
 
     /// Finds the pods that all Services of this pod and its controller select. `None` if it has neither.
     pub fn selector(&self, pod: &Requirements) -> Option<LabelSelector> {
-        let of = |kind: Kind| self.0.get(&(kind, pod.namespace.clone()));
-        let services = of(Kind::Service).into_iter().flat_map(HashMap::values);
+        let find = |kind: Kind, name: &str| self.all.get(&(kind, ObjectKey::new(&pod.namespace, name)));
+        let names = Entry::all(&pod.namespace, Some(&pod.labels)).flat_map(|entry| self.services.get(entry));
+        let services = names.filter_map(|name| find(Kind::Service, name));
         let services = services.filter(|one| client::labels::matches(&one.selector, Some(&pod.labels)));
-        let controller = pod.controller.as_ref().and_then(|(kind, name)| of(*kind)?.get(name));
+        let controller = pod.controller.as_ref().and_then(|(kind, name)| find(*kind, name));
         let mut all = LabelSelector::default();
         for LabelSelector { match_labels, match_expressions } in
             services.chain(controller).map(|one| &one.selector)

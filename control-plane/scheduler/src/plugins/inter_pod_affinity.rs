@@ -1,11 +1,12 @@
 //! InterPodAffinity: pods that want to be near, or far from, other pods.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use k8s_openapi::api::core::v1::PodAffinityTerm;
 
 use super::{Move, Prepared, Reason, SCORE_MAX};
 use crate::{
+    census::Group,
     cluster::{Cluster, Namespaces, Node, Slot},
     pod::Requirements,
     selectors::labels_match,
@@ -63,9 +64,7 @@ impl Term {
 
 /// Whether the plugin has anything to say about the pod.
 pub fn matters(pod: &Requirements, cluster: &Cluster) -> bool {
-    pod.affinity.pod_affinity.is_some()
-        || pod.affinity.pod_anti_affinity.is_some()
-        || cluster.has_affine()
+    pod.is_affine() || cluster.has_affine()
         || cluster.awaits_affine()
 }
 
@@ -113,6 +112,29 @@ fn preferred(pod: &Requirements) -> impl Iterator<Item = (i64, &PodAffinityTerm)
         .chain(far.map(|w| (-i64::from(w.weight), &w.pod_affinity_term)))
 }
 
+fn terms(pod: &Requirements) -> impl Iterator<Item = &PodAffinityTerm> {
+    required_near(pod).iter().chain(required_far(pod)).chain(preferred(pod).map(|(_, term)| term))
+}
+
+/// The placed pods that a term of this pod means, or that have a term which means this pod. By class, so each group once.
+fn related<'a>(pod: &'a Requirements, cluster: &'a Cluster) -> BTreeMap<u64, &'a Group> {
+    let (census, namespaces) = (&cluster.census, &cluster.namespaces);
+    let means_us =
+        |group: &&Group| terms(&group.example).any(|term| term_matches(term, &group.example, pod, namespaces));
+    let mut groups: Vec<&Group> = census.affine().filter(means_us).collect();
+    for term in terms(pod) {
+        let Some(selector) = &term.label_selector else { continue };
+        match term.namespaces.as_deref().unwrap_or_default() {
+            _ if term.namespace_selector.is_some() => {
+                groups.extend(census.groups().filter(|group| term_matches(term, pod, &group.example, namespaces)));
+            }
+            [] => groups.extend(census.selected(&pod.namespace, selector)),
+            named => groups.extend(named.iter().flat_map(|namespace| census.selected(namespace, selector))),
+        }
+    }
+    groups.into_iter().map(|group| (group.example.class, group)).collect()
+}
+
 /// Whether a pod is all that was asked for: to be near means to be near such pods.
 fn is_wanted(pod: &Requirements, other: &Requirements, namespaces: &Namespaces) -> bool {
     required_near(pod).iter().all(|term| term_matches(term, pod, other, namespaces))
@@ -126,13 +148,15 @@ impl InterPodAffinity {
             near: required_near(pod).iter().map(term).collect(),
             far: required_far(pod).iter().map(term).collect(),
             refused: Domains::default(),
-            preferred: preferred_domains(pod, cluster, hard_weight),
+            preferred: Domains::default(),
             wants_itself: is_wanted(pod, pod, &cluster.namespaces),
         };
-        let has_terms = !prepared.near.is_empty() || !prepared.far.is_empty();
-        for node in cluster.nodes.iter().filter(|node| has_terms || node.anti_affine > 0) {
-            for other in node.requirements() {
-                prepared.count(&Move { incoming: pod, other, node, namespaces: &cluster.namespaces, by: 1 });
+        for Group { example: other, counts } in related(pod, cluster).into_values() {
+            for (slot, count) in counts {
+                let (node, namespaces) = (&cluster.nodes[*slot], &cluster.namespaces);
+                let moved = Move { incoming: pod, other, node, namespaces, by: i64::from(*count) };
+                prepared.count(&moved);
+                prepared.prefer(&moved, hard_weight);
             }
         }
         prepared
@@ -156,32 +180,17 @@ impl InterPodAffinity {
             self.refused.add(node, &term.topology_key, by);
         }
     }
-}
 
-fn preferred_domains(pod: &Requirements, cluster: &Cluster, hard_weight: i64) -> Domains {
-    let (mut domains, namespaces) = (Domains::default(), &cluster.namespaces);
-    let mut add = |node: &Node, key: &String, weight: i64| domains.add(node, key, weight);
-    let has_wishes = preferred(pod).next().is_some();
-    for node in cluster.nodes.iter().filter(|node| has_wishes || node.affine > 0) {
-        for other in node.requirements() {
-            for (weight, term) in
-                preferred(pod).filter(|(_, term)| term_matches(term, pod, other, namespaces))
-            {
-                add(node, &term.topology_key, weight);
-            }
-            // Whoever had to be near such pods is glad of one more.
-            for term in required_near(other).iter().filter(|term| term_matches(term, other, pod, namespaces))
-            {
-                add(node, &term.topology_key, hard_weight);
-            }
-            for (weight, term) in
-                preferred(other).filter(|(_, term)| term_matches(term, other, pod, namespaces))
-            {
-                add(node, &term.topology_key, weight);
-            }
+    fn prefer(&mut self, moved: &Move<'_>, hard_weight: i64) {
+        let Move { incoming, other, node, namespaces, by } = *moved;
+        let ours = preferred(incoming).filter(|(_, term)| term_matches(term, incoming, other, namespaces));
+        // Whoever had to be near such pods is glad of one more.
+        let theirs = required_near(other).iter().map(|term| (hard_weight, term)).chain(preferred(other));
+        let theirs = theirs.filter(|(_, term)| term_matches(term, other, incoming, namespaces));
+        for (weight, term) in ours.chain(theirs) {
+            self.preferred.add(node, &term.topology_key, weight * by);
         }
     }
-    domains
 }
 
 impl Prepared for InterPodAffinity {

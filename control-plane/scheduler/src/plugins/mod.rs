@@ -53,7 +53,7 @@ impl Reason {
 /// Highest score a plugin gives.
 pub const SCORE_MAX: i64 = 100;
 
-/// Judges one node without looking at others.
+/// Judges one node without looking at others, by what [`Requirements::local_class`] covers.
 pub trait Local: Send + Sync {
     /// Name, as in kube-scheduler's configuration.
     fn name(&self) -> &'static str;
@@ -108,7 +108,7 @@ pub struct Move<'a> {
     pub node: &'a Node,
     /// Labels of namespaces.
     pub namespaces: &'a Namespaces,
-    /// 1 if it comes, -1 if it goes.
+    /// How many such pods come; negative if they go.
     pub by: i64,
 }
 

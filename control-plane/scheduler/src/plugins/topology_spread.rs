@@ -86,11 +86,13 @@ fn count(
         counts_itself: i64::from(labels_match(selector.as_ref(), &pod.labels)),
         selector,
     };
-    for node in &cluster.nodes {
+    // An empty selector finds no other pods, although it selects everything.
+    let selector = constraint.selector.as_ref().filter(|selector| !client::labels::is_empty(selector));
+    let counts = selector.map(|selector| cluster.census.count(&pod.namespace, selector, cluster.nodes.len()));
+    for (slot, node) in cluster.nodes.iter().enumerate() {
         let domain = node.labels.get(&constraint.key).filter(|_| constraint.counts(pod, node));
         let Some(domain) = domain else { continue };
-        let matching = node.requirements().filter(|other| constraint.finds(pod, other)).count();
-        let matching = i64::try_from(matching).unwrap_or(i64::MAX);
+        let matching = counts.as_ref().map_or(0, |counts| i64::from(counts[slot]));
         match constraint.domains.get_mut(domain) {
             Some(count) => *count += matching,
             None => drop(constraint.domains.insert(domain.clone(), matching)),

@@ -177,7 +177,7 @@ impl Work {
         if !pod.node.is_empty() {
             self.is_placed(&pod);
         } else if self.is_ours(&pod) {
-            self.waits(pod);
+            self.waits(Arc::unwrap_or_clone(pod));
         } else {
             self.waiting.remove(&pod.uid);
             self.queue.remove(&pod.uid);
@@ -185,7 +185,7 @@ impl Work {
         }
     }
 
-    fn is_placed(&mut self, pod: &Pod) {
+    fn is_placed(&mut self, pod: &Arc<Pod>) {
         self.waiting.remove(&pod.uid);
         self.queue.remove(&pod.uid);
         self.cluster.withdraw(&pod.uid);
@@ -193,7 +193,7 @@ impl Work {
             return self.release(&pod.uid);
         }
         let before = self.cluster.placed(&pod.uid).map(|known| Arc::clone(&known.requirements));
-        self.cluster.place(pod, &pod.node);
+        self.cluster.place_shared(pod, &pod.node);
         let (before, now) = (before.as_deref(), &pod.requirements);
         if before.is_some_and(|before| before.requests.exceeds(&now.requests)) {
             // It was resized, and others may have what it gave back.
