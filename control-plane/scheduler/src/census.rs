@@ -56,7 +56,8 @@ impl Census {
     /// A pod came to a node.
     pub fn add(&mut self, pod: &Arc<Requirements>, slot: Slot) {
         let group = self.groups.entry(pod.class).or_insert_with(|| {
-            Entry::all(&pod.namespace, Some(&pod.labels)).for_each(|entry| self.by_label.insert(entry, pod.class));
+            Entry::all(&pod.namespace, Some(&pod.labels))
+                .for_each(|entry| self.by_label.insert(entry, pod.class));
             self.affine.extend(pod.is_affine().then_some(pod.class));
             Group { example: Arc::clone(pod), counts: HashMap::new() }
         });
@@ -72,7 +73,8 @@ impl Census {
         if counts.is_empty() {
             self.groups.remove(&pod.class);
             self.affine.remove(&pod.class);
-            Entry::all(&pod.namespace, Some(&pod.labels)).for_each(|entry| self.by_label.remove(entry, &pod.class));
+            Entry::all(&pod.namespace, Some(&pod.labels))
+                .for_each(|entry| self.by_label.remove(entry, &pod.class));
         }
     }
 

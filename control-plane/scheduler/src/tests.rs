@@ -317,10 +317,12 @@ fn workloads_that_ask_the_same_of_a_node_share_its_judgement() {
 #[test]
 fn a_pod_that_names_its_node_is_judged_there_alone() {
     let small = json!({"status": {"allocatable": {"cpu": "1"}}});
-    let (mut scheduler, mut cluster) = (Scheduler::default(), cluster(vec![node("a", json!({})), node("b", small)]));
+    let (mut scheduler, mut cluster) =
+        (Scheduler::default(), cluster(vec![node("a", json!({})), node("b", small)]));
     let daemon = |name: &str| {
         let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["b"]}]});
-        let affinity = json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}});
+        let affinity =
+            json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [term]}});
         pod(name, json!({"spec": {"affinity": {"nodeAffinity": affinity}}}))
     };
     assert_eq!(choose(&mut scheduler, &mut cluster, &daemon("one")).unwrap(), "b");

@@ -64,8 +64,7 @@ impl Term {
 
 /// Whether the plugin has anything to say about the pod.
 pub fn matters(pod: &Requirements, cluster: &Cluster) -> bool {
-    pod.is_affine() || cluster.has_affine()
-        || cluster.awaits_affine()
+    pod.is_affine() || cluster.has_affine() || cluster.awaits_affine()
 }
 
 fn term_matches(
@@ -119,14 +118,17 @@ fn terms(pod: &Requirements) -> impl Iterator<Item = &PodAffinityTerm> {
 /// The placed pods that a term of this pod means, or that have a term which means this pod. By class, so each group once.
 fn related<'a>(pod: &'a Requirements, cluster: &'a Cluster) -> BTreeMap<u64, &'a Group> {
     let (census, namespaces) = (&cluster.census, &cluster.namespaces);
-    let means_us =
-        |group: &&Group| terms(&group.example).any(|term| term_matches(term, &group.example, pod, namespaces));
+    let means_us = |group: &&Group| {
+        terms(&group.example).any(|term| term_matches(term, &group.example, pod, namespaces))
+    };
     let mut groups: Vec<&Group> = census.affine().filter(means_us).collect();
     for term in terms(pod) {
         let Some(selector) = &term.label_selector else { continue };
         match term.namespaces.as_deref().unwrap_or_default() {
             _ if term.namespace_selector.is_some() => {
-                groups.extend(census.groups().filter(|group| term_matches(term, pod, &group.example, namespaces)));
+                groups.extend(
+                    census.groups().filter(|group| term_matches(term, pod, &group.example, namespaces)),
+                );
             }
             [] => groups.extend(census.selected(&pod.namespace, selector)),
             named => groups.extend(named.iter().flat_map(|namespace| census.selected(namespace, selector))),

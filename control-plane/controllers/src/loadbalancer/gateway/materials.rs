@@ -7,13 +7,13 @@ use std::{
 };
 
 use api::GroupVersionResource;
-use client::{Client, Error, Informer, Queue};
+use client::{Client, Error, Queue};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use parking_lot::Mutex;
 use routes::material::{Lookup, Material, Source};
 
 use crate::{
-    bare::{self, BareObject},
+    bare::{self, BareCache},
     environment::Environment,
 };
 
@@ -22,8 +22,8 @@ type Known = BTreeMap<Source, Option<Arc<Material>>>;
 
 pub(super) struct Materials {
     client: Client,
-    secrets: Informer<BareObject>,
-    config_maps: Informer<BareObject>,
+    secrets: Arc<dyn BareCache>,
+    config_maps: Arc<dyn BareCache>,
     known: Mutex<Known>,
 }
 
@@ -33,7 +33,7 @@ impl Materials {
         let [secrets, config_maps] = ["secrets", "configmaps"].map(|resource| {
             let (informer, queue) =
                 (bare::follow(&env.informers, &GroupVersionResource::new("", "v1", resource)), queue.clone());
-            informer.on_change(move |_| queue.add(()));
+            informer.subscribe(Box::new(move |_, _| queue.add(())));
             informer
         });
         Self { client: env.client.clone(), secrets, config_maps, known: Mutex::default() }
@@ -66,8 +66,8 @@ impl Materials {
             Source::Secret(key) => (&self.secrets, key),
             Source::ConfigMap(key) => (&self.config_maps, key),
         };
-        let Some(seen) = informer.find(namespace, name) else { return Ok(None) };
-        if known.as_ref().is_some_and(|known| known.resource_version == seen.metadata.resource_version) {
+        let Some(seen) = informer.object(namespace, name) else { return Ok(None) };
+        if known.as_ref().is_some_and(|known| known.resource_version == seen.bare().resource_version) {
             return Ok(known);
         }
         let material = match source {
