@@ -115,7 +115,7 @@ fn check(what: &str, policies: &[(&str, Value)], open: &[&str], closed: &[&str])
 
 #[test]
 fn policies_name_the_ingress_proxies_of_all_nodes() {
-    let node = |number: u8| -> Node {
+    let node = |number: u8| -> k8s_openapi::api::core::v1::Node {
         let status = json!({"addresses": [{"type": "InternalIP", "address": format!("192.0.2.{number}")}]});
         serde_json::from_value(
             json!({"spec": {"podCIDRs": [format!("10.0.{number}.0/24")]}, "status": status}),
