@@ -53,7 +53,12 @@ pub struct Shared {
 impl Default for Shared {
     fn default() -> Self {
         let defaults = control_plane::Options::default();
-        Self { cluster_cidr: defaults.cluster_cidr, leadership_s: 3, node_grace_s: defaults.node_grace_s }
+        Self {
+            cluster_cidr: defaults.cluster_cidr,
+            leadership_s: 3,
+            node_grace_s: defaults.node_grace_s,
+            node_eviction: defaults.node_eviction,
+        }
     }
 }
 
