@@ -124,7 +124,8 @@ impl Presence {
         let options =
             ListOptions { label_selector: format!("{SERVER_LEASE}=true"), ..ListOptions::default() };
         let leases = self.registry.list(&scope, &options).await?.items;
-        let leases: Vec<Value> = leases.iter().filter_map(|lease| lease.tree().ok()).collect();
+        let leases: Vec<Value> =
+            leases.iter().filter_map(|lease| serde_json::from_slice(&lease.json.bytes()).ok()).collect();
         let renewing = self.renewals.observe(&leases).into_iter();
         let others: Vec<SocketAddr> = renewing.filter(|address| *address != self.address).collect();
         let if_listening = |address| if_listening(self.connect, address);

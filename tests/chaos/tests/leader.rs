@@ -1,9 +1,6 @@
 //! Leaders are killed and paused.
 
-use std::{
-    process::Command,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use harness::{Cluster, Need, missing, wait_for};
@@ -128,10 +125,8 @@ fn term(cluster: &Cluster, lease: &str) -> anyhow::Result<Term> {
 }
 
 fn pause(cluster: &Cluster, server: &str, time: Duration) -> anyhow::Result<()> {
-    let pid = std::fs::read_to_string(cluster.data_dir().join("servers").join(server).join("pid"))?;
-    ensure!(Command::new("kill").args(["-STOP", pid.trim()]).status()?.success());
+    let _frozen = cluster.freeze(&[server])?;
     std::thread::sleep(time);
-    ensure!(Command::new("kill").args(["-CONT", pid.trim()]).status()?.success());
     Ok(())
 }
 
