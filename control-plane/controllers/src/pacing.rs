@@ -17,7 +17,8 @@ use crate::{
     pods::{self, Pod},
 };
 
-/// Puts the keys that the change of a pod concerns into a queue.
+/// Puts the keys that the change of a pod concerns into a queue. Until the first pass it does nothing: each object of the
+/// controller's own kind is waiting for one anyway, and the first list has all pods of the cluster.
 pub(crate) fn enqueue_pods(
     informer: &Informer<Pod>,
     queue: &Queue<ObjectKey>,
@@ -25,7 +26,7 @@ pub(crate) fn enqueue_pods(
 ) {
     let (all, queue) = (informer.clone(), queue.clone());
     informer.on_change(move |change| {
-        let keys = keys(change);
+        let keys = if queue.metrics().started == 0 { Vec::new() } else { keys(change) };
         if keys.is_empty() {
             return;
         }

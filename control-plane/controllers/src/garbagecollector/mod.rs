@@ -40,6 +40,7 @@ struct Item {
 /// Everything that is followed, by resource.
 #[derive(Clone)]
 struct Graph {
+    kinds: Kinds,
     informers: Informers,
     followed: Arc<RwLock<BTreeMap<GroupVersionResource, Arc<dyn BareCache>>>>,
 }
@@ -53,14 +54,17 @@ struct Controller {
 
 pub(crate) fn start(env: &Environment) {
     let kinds = Kinds::new(&env.informers);
-    let graph = Graph { informers: env.informers.clone(), followed: Arc::default() };
+    let graph = Graph { kinds: kinds.clone(), informers: env.informers.clone(), followed: Arc::default() };
     let queue = Queue::default();
     for kind in Kinds::ownable() {
         graph.follow(&kind, &queue);
     }
     // Custom resources are followed as their definitions appear. One that cannot be listed must not hold up the collector.
     kinds.definitions().on_change({
-        let (graph, queue) = (Graph { informers: env.informers.separate(), ..graph.clone() }, queue.clone());
+        let (graph, queue) = (
+            Graph { kinds: kinds.clone(), informers: env.informers.separate(), ..graph.clone() },
+            queue.clone(),
+        );
         move |change| {
             if let Some(kind) = change.new.as_ref().and_then(|d| d.kind()) {
                 graph.follow(&kind, &queue);
@@ -100,6 +104,7 @@ impl Graph {
         }
         if let Some(new) = new
             && plan::needs_attention(new)
+            && (new.deletion_timestamp.is_some() || !self.has_all_owners(new))
         {
             queue.add(Item { resource: resource.clone(), key: ObjectKey::of(new) });
         }
@@ -114,6 +119,19 @@ impl Graph {
                 queue.add(item);
             }
         }
+    }
+
+    /// Whether all its owners are known to exist and to stay. Then it needs no pass until one of them changes.
+    fn has_all_owners(&self, meta: &ObjectMeta) -> bool {
+        meta.owner_references.iter().flatten().all(|owner| {
+            let found = self.kinds.find(&owner.api_version, &owner.kind).and_then(|kind| {
+                let namespace = meta.namespace.as_deref().filter(|_| kind.namespaced).unwrap_or("");
+                self.followed.read().get(&kind.resource)?.object(namespace, &owner.name)
+            });
+            found.is_some_and(|o| {
+                o.bare().uid.as_ref() == Some(&owner.uid) && o.bare().deletion_timestamp.is_none()
+            })
+        })
     }
 
     /// Whether an object that is being deleted waits, over its dependents and theirs, for the owner with this

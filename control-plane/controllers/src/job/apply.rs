@@ -128,11 +128,11 @@ impl Controller {
 /// Index of the pods that a Job holds by its finalizer, by the Job's namespace and name.
 pub(super) const TRACKED: &str = "tracked";
 
-/// Entries of [`TRACKED`].
-pub(super) fn tracking_job(pod: &Pod) -> Vec<String> {
+/// The Job that holds a pod by its finalizer.
+pub(super) fn holder(pod: &Pod) -> Option<ObjectKey> {
     let owner = refs::controller_of(&pod.metadata).filter(|o| o.kind == "Job" && tracking::is_tracked(pod));
     let job = owner.map(|owner| ObjectKey::new(refs::namespace(pod), &owner.name));
-    job.or_else(|| job_of_orphan(pod)).iter().map(ObjectKey::to_string).collect()
+    job.or_else(|| job_of_orphan(pod))
 }
 
 /// The Job that a pod without an owner was made for, if that Job still holds it.

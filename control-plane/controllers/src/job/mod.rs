@@ -36,7 +36,7 @@ use k8s_openapi::api::batch::v1::Job;
 
 use crate::{
     claim::{claim, concerned, selects, settle_holding},
-    environment::{Environment, enqueue_changes},
+    environment::{Environment, enqueue, enqueue_changes},
     limits,
     pacing::enqueue_pods,
     podcontrol::PodControl,
@@ -71,7 +71,9 @@ pub(crate) fn start(env: &Environment) {
         written: Written::default(),
         released: Written::default(),
     };
-    controller.pods.add_index(apply::TRACKED, apply::tracking_job);
+    controller
+        .pods
+        .add_index(apply::TRACKED, |pod| apply::holder(pod).iter().map(ObjectKey::to_string).collect());
     let queue = Queue::default();
     enqueue_changes(&controller.jobs, &queue);
     enqueue_pods(&controller.pods, &queue, {
@@ -83,6 +85,14 @@ pub(crate) fn start(env: &Environment) {
             let mut keys = concerned("Job", &jobs, change, selects);
             keys.extend(change.new.as_ref().and_then(|pod| apply::job_of_orphan(pod)));
             keys
+        }
+    });
+    // Pods whose Job went while no controller ran.
+    enqueue(&controller.pods, &queue, {
+        let jobs = controller.jobs.clone();
+        move |change| {
+            let holder = change.new.as_deref().and_then(apply::holder);
+            holder.filter(|job| jobs.get(job).is_none()).into_iter().collect()
         }
     });
     env.drive("job", controller, queue);

@@ -91,3 +91,13 @@ async fn a_job_adopts_its_orphans_and_lets_pods_with_other_labels_go() {
         })
         .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_released_whose_job_went_before_the_controllers_started() {
+    let cluster = Cluster::start().await;
+    let metadata = json!({"name": "left", "namespace": "ns", "finalizers": ["batch.kubernetes.io/job-tracking"],
+        "labels": {"batch.kubernetes.io/job-name": "gone"}});
+    cluster.create::<Pod>(json!({"metadata": metadata, "spec": {"containers": [{"name": "c"}]}})).await;
+    let is_free = |pod: &Pod| pod.metadata.finalizers.iter().flatten().next().is_none();
+    cluster.wait("the release", async |c| c.pods().await.iter().all(is_free).then_some(())).await;
+}
