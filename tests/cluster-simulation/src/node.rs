@@ -50,7 +50,7 @@ impl Node {
     /// Not started yet.
     pub fn new(world: &mut World, index: usize, servers: usize) -> Self {
         let (host, news) = (world.add(address(index)), Arc::<Mutex<News>>::default());
-        let machine = Machine::new(node_sim::Options::new(&name(index), address(index)));
+        let machine = Machine::new(node_sim::Options::new(name(index), address(index)));
         let ours = news.clone();
         machine.observe(move |event: &node_sim::Event| {
             let pod = &event.pod;
