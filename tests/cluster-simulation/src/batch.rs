@@ -108,10 +108,11 @@ pub fn work(seeds: Range<u64>, bug: Option<Bug>) -> anyhow::Result<()> {
 }
 
 /// Runs one seed in this process, and prints what happens.
-pub fn aloud(seed: u64, bug: Option<Bug>) -> anyhow::Result<Report> {
+pub fn aloud(seed: u64, bug: Option<Bug>, history: bool) -> anyhow::Result<Report> {
     booted(seed / BATCH_SEEDS, bug, true, move |mut cluster, directory| {
         restore_tree(directory, &read_tree(directory)?)?;
         let report = outcome(&mut cluster, seed);
+        cluster.iter_mut().filter(|_| history).for_each(log::history);
         std::mem::forget(cluster);
         Ok(report)
     })

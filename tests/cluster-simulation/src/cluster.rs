@@ -243,6 +243,7 @@ impl Cluster {
         }
         if self.now_ms().is_multiple_of(CONTAINERS_MS) {
             (0..NODES).for_each(|node| self.report_containers(node));
+            self.remark(format_args!("the store is at revision {}", self.revision()));
         }
         let mut findings = Vec::new();
         self.tell(|monitor| findings = monitor.findings());

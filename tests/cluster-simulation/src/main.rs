@@ -46,6 +46,9 @@ struct Arguments {
     /// Run only the first seed, and print all that happens. RUST_LOG chooses what the hosts log.
     #[arg(long)]
     loud: bool,
+    /// With --loud, also print every change of the store at the end.
+    #[arg(long, requires = "loud")]
+    history: bool,
     /// Seeds that run at the same time.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
@@ -61,11 +64,11 @@ struct Arguments {
 }
 
 fn main() -> anyhow::Result<()> {
-    let Arguments { seeds, seed, loud, jobs, bug, census, worker } = Arguments::parse();
+    let Arguments { seeds, seed, loud, history, jobs, bug, census, worker } = Arguments::parse();
     let seeds = seed..seed.saturating_add(seeds);
     match bug {
         _ if worker => batch::work(seeds, bug),
-        _ if loud => aloud(seed, bug),
+        _ if loud => aloud(seed, bug, history),
         _ if census => BUGS.into_iter().try_for_each(|bug| count(bug, seeds.clone(), jobs)),
         Some(bug) => look_for(bug, seeds),
         None => all(seeds, jobs),
@@ -76,8 +79,8 @@ fn bug_named(name: &str) -> Result<Bug, &'static str> {
     BUGS.into_iter().find(|bug| format!("{bug:?}") == name).ok_or("the known bugs are K1 to K8")
 }
 
-fn aloud(seed: u64, bug: Option<Bug>) -> anyhow::Result<()> {
-    let report = batch::aloud(seed, bug)?;
+fn aloud(seed: u64, bug: Option<Bug>, history: bool) -> anyhow::Result<()> {
+    let report = batch::aloud(seed, bug, history)?;
     println!("{}seed {seed}: {:016x}", report.coverage, report.digest);
     report.failure.map_or(Ok(()), |failure| Err(anyhow::anyhow!("seed {seed}: {failure}")))
 }
