@@ -293,3 +293,16 @@ async fn a_watch_of_the_addresses_of_nodes_hears_of_no_heartbeat() {
         assert_eq!(seen.len(), expect);
     }
 }
+
+#[tokio::test]
+async fn a_call_waits_until_a_starting_server_knows_its_access_rules() {
+    let (_, server, registry, shutdown) = Cluster::bind(Default::default(), Default::default()).await;
+    registry::bootstrap::ensure(&registry).await.unwrap();
+    let caller = Caller { user: "system:kube-controller-manager".into(), ..Caller::default() };
+    let mut client = ObjectsClient::new(server.local_channel(caller));
+    let mut call = Box::pin(client.get(get("a")));
+    assert!(tokio::time::timeout(DEADLINE / 100, &mut call).await.is_err(), "it was answered too early");
+    tokio::spawn(server.run(shutdown.clone()));
+    assert_eq!(status(&call.await.unwrap_err()).code, 404);
+    shutdown.cancel();
+}

@@ -41,6 +41,20 @@ impl Cluster {
 
     /// With some options of its own; certificates and tokens are those of all clusters here.
     pub async fn start_with(options: Options, encryption: Encryption) -> Self {
+        let (authority, server, registry, shutdown) = Self::bind(options, encryption).await;
+        let (address, handle) = (server.local_addr(), server.handle());
+        let served = server.run(shutdown.clone());
+        let served = tokio::spawn(async move { served.await.unwrap() });
+        tokio::time::timeout(DEADLINE, handle.ready()).await.expect("ready in time").unwrap();
+        registry::bootstrap::ensure(&registry).await.unwrap();
+        Self { authority, address, handle, stop: shutdown.drop_guard(), served }
+    }
+
+    /// A server that does not run yet, and what stops its registry.
+    pub async fn bind(
+        options: Options,
+        encryption: Encryption,
+    ) -> (pki::Authority, Server, Registry, CancellationToken) {
         let authority = pki::Authority::create("test").unwrap();
         let server = authority
             .issue_server("kube-apiserver", &[], &["localhost".into()], &[[127, 0, 0, 1].into()])
@@ -66,12 +80,7 @@ impl Cluster {
                 .await
                 .unwrap();
         let server = Server::bind(options, registry.clone()).await.unwrap();
-        let (address, handle) = (server.local_addr(), server.handle());
-        let served = server.run(shutdown.clone());
-        let served = tokio::spawn(async move { served.await.unwrap() });
-        tokio::time::timeout(DEADLINE, handle.ready()).await.expect("ready in time").unwrap();
-        registry::bootstrap::ensure(&registry).await.unwrap();
-        Self { authority, address, handle, stop: shutdown.drop_guard(), served }
+        (authority, server, registry, shutdown)
     }
 
     pub async fn admin(&self) -> Client {
