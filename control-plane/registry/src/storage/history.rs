@@ -2,6 +2,7 @@
 
 use std::{
     collections::{HashMap, VecDeque},
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
     sync::Arc,
 };
 
@@ -34,6 +35,9 @@ impl Change {
 #[derive(Debug, Default)]
 pub(super) struct History {
     changes: VecDeque<Arc<Change>>,
+    /// For each change, hashes of its name and of its nodes before and after. Thousands of watches resume at once, and each
+    /// passes over the changes of the others without reading them.
+    hashes: VecDeque<[u64; 3]>,
     bytes: usize,
     floor: i64,
     /// The last dropped change of each node, since `nodes_floor`. The watch of a quiet node is up to a minute old, which is more
@@ -51,9 +55,12 @@ impl History {
 
     pub(super) fn push(&mut self, change: Arc<Change>) {
         self.bytes += change.bytes();
+        let node = |object: &Encoded| object.fields.get(NODE_NAME).map_or(0, hash);
+        self.hashes.push_back([hash(&change.object.name), change.before.as_deref().map_or(0, node), node(&change.object)]);
         self.changes.push_back(change);
         while self.changes.len() > limits::HISTORY_CHANGES_MAX || self.bytes > limits::HISTORY_BYTES_MAX {
             let Some(oldest) = self.changes.pop_front() else { break };
+            self.hashes.pop_front();
             self.bytes -= oldest.bytes();
             self.note_dropped(&oldest);
         }
@@ -101,8 +108,14 @@ impl History {
             return Err(floor);
         }
         let start = self.changes.partition_point(|change| change.revision <= revision);
-        Ok(self.changes.range(start..))
+        let wanted = selection.required("metadata.name").or(selection.required(NODE_NAME)).map(hash);
+        let changes = self.changes.range(start..).zip(self.hashes.range(start..));
+        Ok(changes.filter(move |(_, hashes)| wanted.is_none_or(|wanted| hashes.contains(&wanted))).map(|(change, _)| change))
     }
+}
+
+fn hash(text: &str) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(text)
 }
 
 #[cfg(test)]
@@ -128,6 +141,9 @@ mod tests {
             history.since(revision, &Selection::parse(pods, "", "", fields).unwrap()).err()
         };
         assert_eq!((floor("spec.nodeName=quiet", 11), floor("spec.nodeName=quiet", 10)), (None, Some(11)));
+        let count = |fields: &str| history.since(20, &Selection::parse(pods, "", "", fields).unwrap()).unwrap().count();
+        assert_eq!((count("spec.nodeName=busy"), count("metadata.name=a")), (count(""), count("")));
+        assert_eq!((count("spec.nodeName=quiet"), count("metadata.name=b")), (0, 0));
         assert_eq!((floor("spec.nodeName=empty", 10), floor("spec.nodeName=empty", 9)), (None, Some(10)));
         assert_eq!((floor("spec.nodeName=busy", 11), floor("", 11)), (Some(15), Some(15)));
     }
