@@ -86,6 +86,12 @@ pub const CLOSING_MAX: usize = 512;
 /// Streams of one HTTP/2 connection: client-go opens one connection and multiplexes all its watches.
 pub const HTTP2_STREAMS_MAX: u32 = 1000;
 
+/// Bytes of request bodies that one HTTP/2 connection may have unread.
+pub const HTTP2_CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
+
+/// The same for one request; upstream's figure. A large one that waits for a seat leaves room for the others.
+pub const HTTP2_STREAM_WINDOW_BYTES: u32 = 256 * 1024;
+
 /// Bytes of one header list.
 pub const HEADER_LIST_BYTES_MAX: u32 = 256 * 1024;
 

@@ -148,7 +148,9 @@ fn builder(tasks: &TaskTracker) -> Builder<Tracked> {
     builder
         .http2()
         .timer(TokioTimer::new())
-        .adaptive_window(true)
+        // An adaptive window would be measured with a ping at each heartbeat of each node.
+        .initial_connection_window_size(limits::HTTP2_CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(limits::HTTP2_STREAM_WINDOW_BYTES)
         .max_concurrent_streams(limits::HTTP2_STREAMS_MAX)
         .max_header_list_size(limits::HEADER_LIST_BYTES_MAX)
         .keep_alive_interval(limits::KEEP_ALIVE_INTERVAL)

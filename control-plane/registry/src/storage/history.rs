@@ -56,7 +56,11 @@ impl History {
     pub(super) fn push(&mut self, change: Arc<Change>) {
         self.bytes += change.bytes();
         let node = |object: &Encoded| object.fields.get(NODE_NAME).map_or(0, hash);
-        self.hashes.push_back([hash(&change.object.name), change.before.as_deref().map_or(0, node), node(&change.object)]);
+        self.hashes.push_back([
+            hash(&change.object.name),
+            change.before.as_deref().map_or(0, node),
+            node(&change.object),
+        ]);
         self.changes.push_back(change);
         while self.changes.len() > limits::HISTORY_CHANGES_MAX || self.bytes > limits::HISTORY_BYTES_MAX {
             let Some(oldest) = self.changes.pop_front() else { break };
@@ -110,7 +114,9 @@ impl History {
         let start = self.changes.partition_point(|change| change.revision <= revision);
         let wanted = selection.required("metadata.name").or(selection.required(NODE_NAME)).map(hash);
         let changes = self.changes.range(start..).zip(self.hashes.range(start..));
-        Ok(changes.filter(move |(_, hashes)| wanted.is_none_or(|wanted| hashes.contains(&wanted))).map(|(change, _)| change))
+        Ok(changes
+            .filter(move |(_, hashes)| wanted.is_none_or(|wanted| hashes.contains(&wanted)))
+            .map(|(change, _)| change))
     }
 }
 
@@ -141,7 +147,9 @@ mod tests {
             history.since(revision, &Selection::parse(pods, "", "", fields).unwrap()).err()
         };
         assert_eq!((floor("spec.nodeName=quiet", 11), floor("spec.nodeName=quiet", 10)), (None, Some(11)));
-        let count = |fields: &str| history.since(20, &Selection::parse(pods, "", "", fields).unwrap()).unwrap().count();
+        let count = |fields: &str| {
+            history.since(20, &Selection::parse(pods, "", "", fields).unwrap()).unwrap().count()
+        };
         assert_eq!((count("spec.nodeName=busy"), count("metadata.name=a")), (count(""), count("")));
         assert_eq!((count("spec.nodeName=quiet"), count("metadata.name=b")), (0, 0));
         assert_eq!((floor("spec.nodeName=empty", 10), floor("spec.nodeName=empty", 9)), (None, Some(10)));
