@@ -9,11 +9,11 @@ use k8s_openapi::{
 };
 use serde::Deserialize;
 
-use crate::pod::Pod;
+use crate::{pod::Pod, projection::Projection};
 
 /// A pod as the API last showed it.
 #[derive(Deserialize)]
-#[serde(try_from = "KubePod")]
+#[serde(try_from = "Projection")]
 pub(crate) struct KnownPod {
     /// Only what names the pod and its version.
     pub(crate) metadata: ObjectMeta,
@@ -35,6 +35,14 @@ impl KnownPod {
         if self.pod.requirements.class == theirs.class && self.pod.requirements == *theirs {
             Arc::make_mut(&mut self.pod).requirements = Arc::clone(theirs);
         }
+    }
+}
+
+impl TryFrom<Projection> for KnownPod {
+    type Error = &'static str;
+
+    fn try_from(part: Projection) -> Result<Self, Self::Error> {
+        Self::try_from(KubePod::from(part))
     }
 }
 

@@ -45,6 +45,7 @@ pub mod plugins;
 pub mod pod;
 pub mod preemption;
 pub mod profile;
+mod projection;
 pub mod queue;
 mod report;
 mod reserve;

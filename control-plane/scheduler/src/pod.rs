@@ -166,7 +166,8 @@ pub struct Pod {
 }
 
 impl Pod {
-    /// Reads a pod; `None` when it has no name or spec, which the API never delivers.
+    /// Reads a pod; `None` when it has no name or spec, which the API never delivers. The informer decodes only the fields that
+    /// `projection.rs` names.
     pub fn read(pod: &KubePod) -> Option<Self> {
         let meta = &pod.metadata;
         let spec = pod.spec.as_ref()?;

@@ -31,7 +31,11 @@ fn pod(name: &str, extra: Value) -> Pod {
         "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "1", "memory": "1Gi"}}}]},
     });
     merge(&mut pod, &extra);
-    Pod::read(&serde_json::from_value(pod).unwrap()).unwrap()
+    let whole = Pod::read(&serde_json::from_value(pod.clone()).unwrap()).unwrap();
+    // So every test of a field also shows that the informer decodes it.
+    let known: crate::known::KnownPod = serde_json::from_value(pod).unwrap();
+    assert_eq!(format!("{:?}", known.pod), format!("{whole:?}"));
+    whole
 }
 
 fn merge(into: &mut Value, from: &Value) {

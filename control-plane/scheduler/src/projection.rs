@@ -1,0 +1,156 @@
+//! Decodes only the fields of a pod that [`Pod::read`](crate::pod::Pod::read) reads. Who needs another field there adds it here.
+//!
+//! Every change of every pod is decoded, and all pods at a start. Most of that time would go to probes, mounts, environment and
+//! the states of containers.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::{
+    api::core::v1::{
+        self, Affinity, ContainerPort, EphemeralVolumeSource, ImageVolumeSource,
+        PersistentVolumeClaimVolumeSource, PodCondition, PodResourceClaim, PodResourceClaimStatus,
+        PodSchedulingGate, ResourceRequirements, Toleration, TopologySpreadConstraint,
+    },
+    apimachinery::pkg::{
+        api::resource::Quantity,
+        apis::meta::v1::{ObjectMeta, Time},
+    },
+};
+use serde::Deserialize;
+
+/// A part of a pod, under the names that the API has.
+#[derive(Deserialize)]
+pub(crate) struct Projection {
+    metadata: ObjectMeta,
+    spec: Option<Spec>,
+    status: Option<Status>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Spec {
+    affinity: Option<Box<Affinity>>,
+    containers: Option<Vec<Container>>,
+    init_containers: Option<Vec<Container>>,
+    node_name: Option<String>,
+    node_selector: Option<BTreeMap<String, String>>,
+    overhead: Option<BTreeMap<String, Quantity>>,
+    preemption_policy: Option<String>,
+    priority: Option<i32>,
+    resource_claims: Option<Vec<PodResourceClaim>>,
+    resources: Option<ResourceRequirements>,
+    scheduler_name: Option<String>,
+    scheduling_gates: Option<Vec<PodSchedulingGate>>,
+    tolerations: Option<Vec<Toleration>>,
+    topology_spread_constraints: Option<Vec<TopologySpreadConstraint>>,
+    volumes: Option<Vec<Volume>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Container {
+    image: Option<String>,
+    name: Option<String>,
+    ports: Option<Vec<ContainerPort>>,
+    resources: Option<ResourceRequirements>,
+    restart_policy: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Volume {
+    ephemeral: Option<Box<EphemeralVolumeSource>>,
+    image: Option<ImageVolumeSource>,
+    name: Option<String>,
+    persistent_volume_claim: Option<PersistentVolumeClaimVolumeSource>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Status {
+    conditions: Option<Vec<PodCondition>>,
+    container_statuses: Option<Vec<ContainerStatus>>,
+    init_container_statuses: Option<Vec<ContainerStatus>>,
+    nominated_node_name: Option<String>,
+    phase: Option<String>,
+    resource_claim_statuses: Option<Vec<PodResourceClaimStatus>>,
+    start_time: Option<Time>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ContainerStatus {
+    allocated_resources: Option<BTreeMap<String, Quantity>>,
+    name: Option<String>,
+    resources: Option<ResourceRequirements>,
+}
+
+impl From<Projection> for v1::Pod {
+    fn from(Projection { metadata, spec, status }: Projection) -> Self {
+        Self { metadata, spec: spec.map(Into::into), status: status.map(Into::into) }
+    }
+}
+
+impl From<Spec> for v1::PodSpec {
+    fn from(spec: Spec) -> Self {
+        let matters = |volume: &Volume| {
+            volume.ephemeral.is_some() || volume.image.is_some() || volume.persistent_volume_claim.is_some()
+        };
+        Self {
+            affinity: spec.affinity.map(|affinity| *affinity),
+            containers: converted(spec.containers).unwrap_or_default(),
+            init_containers: converted(spec.init_containers),
+            node_name: spec.node_name,
+            node_selector: spec.node_selector,
+            overhead: spec.overhead,
+            preemption_policy: spec.preemption_policy,
+            priority: spec.priority,
+            resource_claims: spec.resource_claims,
+            resources: spec.resources,
+            scheduler_name: spec.scheduler_name,
+            scheduling_gates: spec.scheduling_gates,
+            tolerations: spec.tolerations,
+            topology_spread_constraints: spec.topology_spread_constraints,
+            volumes: spec.volumes.map(|all| all.into_iter().filter(matters).map(Into::into).collect()),
+            ..Self::default()
+        }
+    }
+}
+
+impl From<Container> for v1::Container {
+    fn from(Container { image, name, ports, resources, restart_policy }: Container) -> Self {
+        Self { image, name: name.unwrap_or_default(), ports, resources, restart_policy, ..Self::default() }
+    }
+}
+
+impl From<Volume> for v1::Volume {
+    fn from(Volume { ephemeral, image, name, persistent_volume_claim }: Volume) -> Self {
+        let (ephemeral, name) = (ephemeral.map(|source| *source), name.unwrap_or_default());
+        Self { ephemeral, image, name, persistent_volume_claim, ..Self::default() }
+    }
+}
+
+impl From<Status> for v1::PodStatus {
+    fn from(status: Status) -> Self {
+        Self {
+            conditions: status.conditions,
+            container_statuses: converted(status.container_statuses),
+            init_container_statuses: converted(status.init_container_statuses),
+            nominated_node_name: status.nominated_node_name,
+            phase: status.phase,
+            resource_claim_statuses: status.resource_claim_statuses,
+            start_time: status.start_time,
+            ..Self::default()
+        }
+    }
+}
+
+impl From<ContainerStatus> for v1::ContainerStatus {
+    fn from(ContainerStatus { allocated_resources, name, resources }: ContainerStatus) -> Self {
+        Self { allocated_resources, name: name.unwrap_or_default(), resources, ..Self::default() }
+    }
+}
+
+fn converted<T: Into<U>, U>(list: Option<Vec<T>>) -> Option<Vec<U>> {
+    list.map(|all| all.into_iter().map(Into::into).collect())
+}
