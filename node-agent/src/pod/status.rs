@@ -59,6 +59,8 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
     let is_refused =
         stop.is_some() && context.observed.containers.is_empty() && last.container_statuses.is_none();
     let phase = match phase::of(pod, &init, &regular, stop.is_some(), plan.stopping, last.phase.as_deref()) {
+        // Containers that never started will not start now. A Job waits for the last phase before it lets go of a pod.
+        phase if plan.finished && spec::is_deleting(pod) && !phase.is_terminal() => Phase::Failed,
         phase if phase.is_terminal() && plan.interrupted => phase::interrupted(last.phase.as_deref()),
         phase => phase,
     };

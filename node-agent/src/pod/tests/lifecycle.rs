@@ -207,6 +207,19 @@ async fn a_deleted_pod_gets_its_grace_and_leaves_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pod_that_is_deleted_before_it_starts_has_failed() {
+    let mut node = Node::start().await;
+    node.stop_agent().await;
+    node.create(json!({"restartPolicy": "Never", "containers": [{"name": "web", "image": "web:1"}]})).await;
+    let finalizer = json!({"metadata": {"finalizers": ["batch.kubernetes.io/job-tracking"]}});
+    node.client.merge::<Pod>("default", "p", &finalizer).await.unwrap();
+    node.client.delete::<Pod>("default", "p", &client::typed::Deletion::default()).await.unwrap();
+    node.start_agent();
+    node.wait_for_pod("failed", |pod| phase(pod) == "Failed").await;
+    assert_eq!(node.runtime.counts(), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restarted_agent_adopts_what_runs() {
     let mut node = Node::start().await;
     node.runtime.script_exit("web", &[1]);
