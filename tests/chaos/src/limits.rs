@@ -23,8 +23,9 @@ pub const CLEAN_UP_MAX: Duration = Duration::from_secs(90);
 pub const DESCRIPTORS_GROWTH_MAX: u64 = 100;
 /// The same when all pods are gone, compared with before the first.
 pub const IDLE_DESCRIPTORS_GROWTH_MAX: u64 = 30;
-/// How much a server's anonymous memory may grow: it may take over the controllers, and its store fills its write buffers and history.
-pub const SERVER_GROWTH_MIB_MAX: u64 = 200;
+/// How much a server's anonymous memory may grow while its bounded caches fill: 64 MiB of memtables, 80 of blocks and keys, and up to 32
+/// of watch history for each of the five busiest resources.
+pub const SERVER_GROWTH_MIB_MAX: u64 = 304;
 /// How much an agent's anonymous memory may grow.
 pub const AGENT_GROWTH_MIB_MAX: u64 = 50;
 /// Lines of each log that are printed after a finding.
