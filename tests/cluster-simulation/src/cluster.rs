@@ -14,14 +14,15 @@ use serde::{Deserialize, Serialize};
 use simulator::coverage::Coverage;
 use simulator::trace::Trace;
 use simulator::{HostId, World};
+use store::engine::Engine;
 use tokio::sync::oneshot;
 use workloads::{Finding, Monitor, RunningPod};
 
 use crate::faults::Repair;
-use crate::limits::{CA_BYTES, CALL_MS, CONTAINERS_MS, NODES, SAMPLE_MS};
-use crate::log;
+use crate::limits::{CA_BYTES, CALL_MS, CONTAINERS_MS, FLUSH_MS, NODES, SAMPLE_MS};
 use crate::node::Node;
 use crate::server::{self, Server};
+use crate::{log, plan};
 
 /// The namespace of the driver's own pods, which the workloads do not know.
 pub const OWN_NAMESPACE: &str = "default";
@@ -76,16 +77,17 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts servers and nodes. Nothing runs before the first step.
-    pub fn new(seed: u64, count: usize, directory: &Path, loud: bool) -> anyhow::Result<Self> {
+    pub fn new(batch: u64, directory: &Path, loud: bool) -> anyhow::Result<Self> {
         let usual = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             PANIC.get_or_init(|| panic.to_string());
             usual(panic);
         }));
-        let mut world = World::new(seed);
+        let (mut world, count) = (World::new(batch), plan::servers(batch));
         make_keys(&directory.join("pki"))?;
-        let mut servers: Vec<_> =
-            (0..count).map(|index| Server::new(&mut world, index, count, directory)).collect();
+        let mut servers: Vec<_> = (0..count)
+            .map(|index| Server::new(&mut world, index, count, plan::sizes(batch), directory))
+            .collect();
         let mut nodes: Vec<_> = (0..NODES).map(|index| Node::new(&mut world, index, count)).collect();
         servers.iter_mut().for_each(|server| server.start(&mut world));
         nodes.iter_mut().for_each(|node| node.start(&mut world));
@@ -101,7 +103,7 @@ impl Cluster {
             monitor: None,
             repairs: BTreeMap::new(),
             strikes: 0,
-            chance: StdRng::seed_from_u64(seed),
+            chance: StdRng::seed_from_u64(batch),
             trace: Trace::new(loud),
             coverage: Coverage::default(),
             loud,
@@ -143,6 +145,13 @@ impl Cluster {
     pub fn revision(&self) -> i64 {
         let revisions = self.servers.iter().filter_map(|server| Some(server.store()?.revision().0));
         revisions.max().unwrap_or(0)
+    }
+
+    /// Flushes the storage engines, as RocksDB does by itself at some time.
+    pub fn flush(&mut self) {
+        for server in &self.servers {
+            self.world.enter(server.host, || server.engine.flush().expect("memory does not fail"));
+        }
     }
 
     /// Lets time pass.
@@ -244,6 +253,9 @@ impl Cluster {
         if self.now_ms().is_multiple_of(CONTAINERS_MS) {
             (0..NODES).for_each(|node| self.report_containers(node));
             self.remark(format_args!("the store is at revision {}", self.revision()));
+        }
+        if self.now_ms().is_multiple_of(FLUSH_MS) {
+            self.flush();
         }
         let mut findings = Vec::new();
         self.tell(|monitor| findings = monitor.findings());

@@ -155,9 +155,7 @@ impl Cluster {
         self.world.enter(server.host, || {
             server.disk.hang(false);
             server.disk.crash(crash);
-            // Mostly near the end, for the replay of a whole log takes real time.
-            let most = if chance.random_ratio(1, 8) { usize::MAX } else { 200 };
-            server.engine.crash_after(|unflushed| unflushed - chance.random_range(0..=unflushed.min(most)));
+            server.engine.crash_after(|unflushed| chance.random_range(0..=unflushed));
         });
         Some(Repair::StartServer(index))
     }

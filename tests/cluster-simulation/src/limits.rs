@@ -1,5 +1,7 @@
 //! Every bound of the simulation, with its reason. Times are simulated, unless they say otherwise.
 
+use store::Sizes;
+
 /// Seeds that are run when no number is given.
 pub const SEEDS: u64 = 64;
 /// Seeds that begin with the same booted cluster. Booting costs as much as a few seeds.
@@ -15,7 +17,25 @@ pub const CALL_MS: u64 = 30_000;
 /// Longest for the workloads to start, to converge and to be removed, each. Covers the longest backoff of a controller twice.
 pub const PATIENCE_MS: u64 = 180_000;
 /// Time in which the overlapping faults of a run begin.
-pub const FAULTS_MS: u64 = 15_000;
+pub const FAULTS_MS: u64 = 12_000;
+/// Mean pause between two steps of a workload. A run costs about as much for its writes as for its length.
+pub const WORKLOAD_PAUSE_MS: u64 = 7_000;
+/// Time between two flushes of the storage engines. Until then they keep every version that a crash may leave.
+pub const FLUSH_MS: u64 = 5_000;
+/// Sizes with which a server catches up from the log. Segments are small, so that the memory of a disk grows evenly.
+pub const LONG_LOG: Sizes = Sizes {
+    log_segment_bytes: 64 << 10,
+    log_keep_bytes: 64 << 20,
+    log_keep_absent_ms: 600_000,
+    snapshot_bytes: 64 << 20,
+};
+/// Sizes with which a server that was away for some seconds catches up from a snapshot.
+pub const SHORT_LOG: Sizes = Sizes {
+    log_segment_bytes: 32 << 10,
+    log_keep_bytes: 64 << 10,
+    log_keep_absent_ms: 2_000,
+    snapshot_bytes: 256 << 10,
+};
 /// Time between two looks at the findings of the workloads.
 pub const SAMPLE_MS: u64 = 100;
 /// Time between two reports of the containers that run, if none starts or ends.
@@ -40,16 +60,16 @@ pub const SILENT_NODES_MS: u64 = 65_000;
 pub const WARM_TERMS: u64 = 3;
 /// Terms over which it is measured.
 pub const MEASURED_TERMS: u64 = 5;
-/// Bytes by which all servers together may grow for each term, beyond [`BYTES_PER_REVISION_MAX`].
-pub const BYTES_PER_TERM_MAX: i64 = 32 << 10;
+/// Bytes by which all servers together may grow for each term, beyond [`BYTES_PER_REVISION_MAX`]. One set of informers takes 1 MB.
+pub const BYTES_PER_TERM_MAX: i64 = 256 << 10;
 /// Bytes by which a server may grow for each write. Log, state and the history of the watch cache are all in memory here.
-pub const BYTES_PER_REVISION_MAX: i64 = 16 << 10;
+pub const BYTES_PER_REVISION_MAX: i64 = 10 << 10;
 /// Bytes by which a host may grow in a run besides: tables that are built at first use, and buffers that do not shrink.
 pub const GROWTH_BYTES_MAX: i64 = 4 << 20;
 /// Tasks that the servers together, or a node, may have more after a run than before: connections to other servers, mostly.
 pub const EXTRA_TASKS_MAX: usize = 24;
 /// Longest until what was left over has ended.
-pub const LEFTOVERS_MS: u64 = 90_000;
+pub const LEFTOVERS_MS: u64 = 45_000;
 
 /// Real seconds after which a seed is taken to hang. It needs about one.
 pub const HANG_S: u32 = 300;

@@ -16,9 +16,9 @@ thread_local! {
     static RUNNING: Cell<Option<HostId>> = const { Cell::new(None) };
 }
 
-/// Prints from now on what `RUST_LOG` asks for; warnings by default.
+/// Prints from now on what `RUST_LOG` asks for; by default all but the details of Raft.
 pub fn start() {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("warn"));
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info,openraft=off"));
     let prefix: fn(&mut Writer<'_>) -> fmt::Result = |line| {
         let now_ms = ambient::monotonic().unwrap_or_default().as_millis();
         write!(line, "{now_ms:>6} {}", RUNNING.get().map(|host| format!("{host:?}")).unwrap_or_default())

@@ -4,11 +4,18 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
-use crate::limits::{FAULTS_MS, NODES};
+use store::Sizes;
+
+use crate::limits::{FAULTS_MS, LONG_LOG, NODES, SHORT_LOG};
 
 /// How many servers the cluster of a batch has.
 pub fn servers(batch: u64) -> usize {
     if batch % 8 == 7 { 1 } else { 3 }
+}
+
+/// How much of their log the servers of a batch keep.
+pub fn sizes(batch: u64) -> Sizes {
+    if batch % 4 == 1 { SHORT_LOG } else { LONG_LOG }
 }
 
 #[derive(Debug)]
@@ -174,11 +181,13 @@ fn strike(chance: &mut StdRng, servers: usize) -> Strike {
         21 => Fault::HungDisk(server),
         _ => Fault::Clock(anyone, jump_ms),
     };
-    let for_ms = match chance.random_range(0..24) {
-        0..=9 => chance.random_range(100..3_000),
-        10..=22 => chance.random_range(3_000..16_000),
-        // Long enough for a node's pods to be evicted.
-        _ => chance.random_range(45_000..80_000),
+    let for_ms = match chance.random_range(0..16) {
+        // Long enough for its pods to be evicted.
+        0..=1 if matches!(fault, Fault::PowerOff(Who::Node(_)) | Fault::Cut(Who::Node(_), ..)) => {
+            chance.random_range(45_000..80_000)
+        }
+        0..=7 => chance.random_range(100..3_000),
+        _ => chance.random_range(3_000..16_000),
     };
     Strike { at_ms: chance.random_range(0..FAULTS_MS), for_ms, fault }
 }

@@ -13,7 +13,7 @@ use workloads::Run;
 use crate::cluster::{Cluster, Failure};
 use crate::limits::{
     BOOT_MS, BYTES_PER_REVISION_MAX, EXTRA_TASKS_MAX, GROWTH_BYTES_MAX, LEFTOVERS_MS, NODES, PATIENCE_MS,
-    SETTLE_MS,
+    SETTLE_MS, WORKLOAD_PAUSE_MS,
 };
 use crate::plan::{self, Plan, Scenario};
 use crate::scenarios::expect;
@@ -39,7 +39,7 @@ impl Report {
 
 /// Starts the cluster of a batch, and lets it come to rest.
 pub fn boot(batch: u64, directory: &Path, loud: bool) -> Result<Cluster, Failure> {
-    let cluster = Cluster::new(batch, plan::servers(batch), directory, loud);
+    let cluster = Cluster::new(batch, directory, loud);
     let mut cluster = cluster.map_err(|why| Failure::new("boot", format!("{why:#}")))?;
     let is_ready = cluster.until(BOOT_MS, |cluster| {
         Ok(cluster.readiness()?.iter().filter(|(status, _)| status == "True").count() == NODES)
@@ -80,8 +80,11 @@ fn play(cluster: &mut Cluster, seed: u64, plan: &Plan) -> Result<(), Failure> {
         plan.scenario.into_iter().partition(|one| *one == Scenario::ManyTerms);
     early.into_iter().try_for_each(|scenario| cluster.play(scenario))?;
 
-    let options =
-        workloads::Options { patience: Duration::from_millis(PATIENCE_MS), ..workloads::Options::new(seed) };
+    let options = workloads::Options {
+        patience: Duration::from_millis(PATIENCE_MS),
+        pause: Duration::from_millis(WORKLOAD_PAUSE_MS),
+        ..workloads::Options::new(seed)
+    };
     let run = cluster.wait(
         "starting the workloads",
         2 * PATIENCE_MS,
@@ -130,7 +133,8 @@ struct Share {
 }
 
 impl Usage {
-    fn of(cluster: &Cluster) -> Self {
+    fn of(cluster: &mut Cluster) -> Self {
+        cluster.flush();
         let world = &cluster.world;
         let share = |hosts: &[HostId]| Share {
             tasks: hosts.iter().map(|host| world.tasks(*host)).sum(),

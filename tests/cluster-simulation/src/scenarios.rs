@@ -74,7 +74,8 @@ impl Cluster {
 
     /// Runs before the workloads, whose objects would hide what a term leaves.
     fn many_terms(&mut self) -> Result<(), Failure> {
-        let memory = |cluster: &Self| -> i64 {
+        let memory = |cluster: &mut Self| -> i64 {
+            cluster.flush();
             cluster.servers.iter().map(|server| cluster.world.memory_bytes(server.host)).sum()
         };
         (0..WARM_TERMS).try_for_each(|_| self.end_terms())?;

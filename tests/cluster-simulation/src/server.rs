@@ -14,6 +14,7 @@ use raft::disk::SimDisk;
 use registry::Caller;
 use simulator::network::{Listener, Stream};
 use simulator::{HostId, World, grpc};
+use store::Sizes;
 use store::engine::memory::MemoryEngine;
 use tokio_util::sync::CancellationToken;
 
@@ -31,6 +32,7 @@ pub struct Server {
     /// Holds the state. A crash keeps what was flushed, and a prefix of the rest.
     pub engine: MemoryEngine,
     pub is_up: bool,
+    sizes: Sizes,
     options: Options,
     life: Arc<Mutex<Life>>,
 }
@@ -55,7 +57,7 @@ pub fn client(servers: impl IntoIterator<Item = usize>) -> Arc<dyn Objects> {
 
 impl Server {
     /// One of `count` founders, not started yet. The keys of the cluster are in `pki` below `directory`.
-    pub fn new(world: &mut World, index: usize, count: usize, directory: &Path) -> Self {
+    pub fn new(world: &mut World, index: usize, count: usize, sizes: Sizes, directory: &Path) -> Self {
         let peer = |index| Peer {
             name: format!("server-{index}"),
             url: format!("http://{}:{PEER_PORT}", address(index)),
@@ -72,7 +74,7 @@ impl Server {
         // The audit log has a thread of its own.
         options.audit.log_path = Some("".into());
         let (disk, engine, life) = (SimDisk::default(), MemoryEngine::new(), Arc::default());
-        Self { host: world.add(address(index)), name, disk, engine, is_up: false, options, life }
+        Self { host: world.add(address(index)), name, disk, engine, is_up: false, sizes, options, life }
     }
 
     pub fn start(&mut self, world: &mut World) {
@@ -83,8 +85,12 @@ impl Server {
             dial: grpc::dial,
             observer: None,
         };
-        let store =
-            store::Seams { engine: Some(Arc::new(self.engine.clone())), raft, ..store::Seams::default() };
+        let store = store::Seams {
+            engine: Some(Arc::new(self.engine.clone())),
+            raft,
+            sizes: Some(self.sizes),
+            ..store::Seams::default()
+        };
         let (options, life) = (self.options.clone(), self.life.clone());
         world.spawn(self.host, || {
             Box::pin(async move {
