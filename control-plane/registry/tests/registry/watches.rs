@@ -69,10 +69,11 @@ async fn a_watch_resumes_from_the_past_without_a_gap() {
 #[tokio::test]
 async fn a_past_that_is_not_kept_is_expired() {
     let world = world().await;
-    world.list("configmaps", ListOptions::default()).await.unwrap();
+    // Its cache is filled only now.
+    world.list("podtemplates", ListOptions::default()).await.unwrap();
     store_client::Kv::compact(&world.kv, world.kv.revision()).await.unwrap();
     let options = WatchOptions { resource_version: "1".into(), ..Default::default() };
-    let mut watch = world.watch("configmaps", options).await.expect("it begins, and ends with an error");
+    let mut watch = world.watch("podtemplates", options).await.expect("it begins, and ends with an error");
     let status = watch.next().await.unwrap().unwrap_err();
     assert_eq!((status.reason, status.code), (Some(Reason::Expired), 410));
     assert!(status.message.starts_with("too old resource version: 1 ("), "{}", status.message);
