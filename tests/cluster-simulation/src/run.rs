@@ -12,8 +12,8 @@ use workloads::Run;
 
 use crate::cluster::{Cluster, Failure};
 use crate::limits::{
-    BOOT_MS, BYTES_PER_REVISION_MAX, EXTRA_TASKS_MAX, GROWTH_BYTES_MAX, LEFTOVERS_MS, NODES, PATIENCE_MS,
-    SETTLE_MS, WORKLOAD_PAUSE_MS,
+    BOOT_MS, BYTES_PER_REVISION_MAX, EXTRA_TASKS_MAX, GROWTH_BYTES_MAX, LEADER_TASKS_MAX, LEFTOVERS_MS,
+    NODES, PATIENCE_MS, SETTLE_MS, WORKLOAD_PAUSE_MS,
 };
 use crate::plan::{self, Plan, Scenario};
 use crate::scenarios::expect;
@@ -163,7 +163,8 @@ impl Usage {
 impl Share {
     fn is_as(&self, before: &Self, name: &str, history_bytes: i64) -> Result<(), Failure> {
         let detail = || format!("{name}: {before:?} before, {self:?} after");
-        expect(self.tasks <= before.tasks + EXTRA_TASKS_MAX, "tasks", detail)?;
+        let standbys = self.memory_bytes.len() - 1;
+        expect(self.tasks <= before.tasks + EXTRA_TASKS_MAX + standbys * LEADER_TASKS_MAX, "tasks", detail)?;
         let mut hosts = self.memory_bytes.iter().zip(&before.memory_bytes);
         let has_grown = hosts
             .any(|(now, before)| now.0 == before.0 && now.1 > before.1 + history_bytes + GROWTH_BYTES_MAX);
