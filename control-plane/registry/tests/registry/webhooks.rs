@@ -153,6 +153,8 @@ async fn validating_webhooks_refuse_writes_and_deletions() {
     let written = world.registry.patch(&world.caller, &target, good, &WriteOptions::default()).await.unwrap();
     assert_eq!(written.warnings, ["mind the gap"]);
     fake.requests();
+    // A cache that lacked the patch would make the update judge two states.
+    world.get("configmaps", "c").await.unwrap();
     world.update("configmaps", bad()).await.unwrap_err();
     assert_eq!(fake.requests().len(), 1, "nobody is asked twice about the same");
     let target = at("configmaps", "c");
