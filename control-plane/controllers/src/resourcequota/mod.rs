@@ -96,8 +96,23 @@ impl Reconcile for Controller {
     type Key = Item;
 
     async fn reconcile(&self, item: &Item) -> Result<After, Error> {
-        let Some(object) = self.quotas.get(&item.quota) else { return Ok(After::Change) };
-        let tree = serde_json::to_value(&*object).map_err(|source| Error::Shape {
+        let Some(cached) = self.quotas.get(&item.quota) else { return Ok(After::Change) };
+        let (has_written, next) = self.update(item, &cached).await?;
+        if has_written || item.resource.is_none() {
+            return Ok(next);
+        }
+        // Something went, and the quota did not count it. Perhaps the cache lacks the charge, whose arrival will start no measurement.
+        match self.client.find::<ResourceQuota>(refs::namespace(&*cached), refs::name(&*cached)).await? {
+            Some(stored) if stored.status != cached.status => Ok(self.update(item, &stored).await?.1),
+            Some(_) | None => Ok(next),
+        }
+    }
+}
+
+impl Controller {
+    /// Measures, and writes the status if it differs. Says whether it did.
+    async fn update(&self, item: &Item, object: &ResourceQuota) -> Result<(bool, After), Error> {
+        let tree = serde_json::to_value(object).map_err(|source| Error::Shape {
             doing: "encode",
             what: format!("resourcequotas {}", item.quota),
             source,
@@ -106,18 +121,17 @@ impl Reconcile for Controller {
         let mut used = quota.used().within(quota.wished());
         let mut ends = None;
         for (resource, source) in self.sources.limited_by(&quota, item.resource.as_ref()) {
-            let measured = self.measure(&object, &quota, &resource, &*source).await?;
+            let measured = self.measure(object, &quota, &resource, &*source).await?;
             measured.amounts.iter().for_each(|(name, amount)| used.set(name, amount));
             ends = ends.into_iter().chain(measured.ends).min();
         }
-        if !quota.is_settled() || used != *quota.used() {
-            self.client.update_status(&with_status(&object, &used)).await?;
+        let differs = !quota.is_settled() || used != *quota.used();
+        if differs {
+            self.client.update_status(&with_status(object, &used)).await?;
         }
-        Ok(ends.map_or(After::Change, after))
+        Ok((differs, ends.map_or(After::Change, after)))
     }
-}
 
-impl Controller {
     /// What the objects of a resource take, not older than the quota unless it confirms what the quota says.
     async fn measure(
         &self,
@@ -157,4 +171,45 @@ fn with_status(quota: &ResourceQuota, used: &Amounts) -> ResourceQuota {
     let hard = quota.spec.as_ref().and_then(|spec| spec.hard.clone());
     quota.status = Some(ResourceQuotaStatus { hard, used: Some(used) });
     quota
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use api::objects::PatchType;
+    use client::{Informers, fake};
+    use serde_json::json;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_charge_that_the_cache_has_not_seen_is_given_back() {
+        let objects = Arc::new(fake::Objects::new());
+        let client = Client::new(objects.clone());
+        let quota = json!({"metadata": {"name": "q", "namespace": "ns"}, "spec": {"hard": {"secrets": "5"}}});
+        let quota: ResourceQuota = client.create(&serde_json::from_value(quota).unwrap()).await.unwrap();
+        let charge = async |used: &str| {
+            let status = json!({"status": {"hard": {"secrets": "5"}, "used": {"secrets": used}}});
+            client.patch::<ResourceQuota>("ns", "q", "status", PatchType::Merge, &status).await.unwrap();
+        };
+        charge("0").await;
+        let freeze = CancellationToken::new();
+        let frozen = Informers::new(objects.clone(), freeze.clone());
+        let quotas = frozen.get::<ResourceQuota>();
+        quotas.wait_synced().await;
+        freeze.cancel();
+        tokio::time::sleep(limits::QUOTA_CATCH_UP).await;
+        charge("1").await;
+
+        let informers = Informers::new(objects, CancellationToken::new());
+        let sources = Sources::new(informers.clone(), quotas.clone(), Queue::default(), Kinds::new(&informers));
+        sources.start();
+        let secrets = GroupVersionResource::new("", "v1", "secrets");
+        let item = Item { quota: ObjectKey::of(&quota.metadata), resource: Some(secrets) };
+        Controller { client: client.clone(), quotas, sources }.reconcile(&item).await.unwrap();
+        let status = client.get::<ResourceQuota>("ns", "q").await.unwrap().status.unwrap();
+        assert_eq!(status.used.unwrap()["secrets"], Quantity("0".to_owned()));
+    }
 }
