@@ -1,5 +1,7 @@
 //! Every bound of the simulation, with its reason. Times are simulated, unless they say otherwise.
 
+use std::ops::Range;
+
 use store::Sizes;
 
 /// Seeds that are run when no number is given.
@@ -16,6 +18,8 @@ pub const SETTLE_MS: u64 = 35_000;
 pub const CALL_MS: u64 = 30_000;
 /// Longest for the workloads to start, to converge and to be removed, each. Covers the longest backoff of a controller twice.
 pub const PATIENCE_MS: u64 = 180_000;
+/// Time between the start of the workloads and the first fault.
+pub const WARM_UP_MS: Range<u64> = 500..3_000;
 /// Time in which the overlapping faults of a run begin.
 pub const FAULTS_MS: u64 = 12_000;
 /// Mean pause between two steps of a workload. A run costs about as much for its writes as for its length.

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use rand::SeedableRng;
 use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 use simulator::HostId;
 use simulator::coverage::Coverage;
@@ -13,7 +13,7 @@ use workloads::Run;
 use crate::cluster::{Cluster, Failure};
 use crate::limits::{
     BOOT_MS, BYTES_PER_REVISION_MAX, EXTRA_TASKS_MAX, GROWTH_BYTES_MAX, LEADER_TASKS_MAX, LEFTOVERS_MS,
-    NODES, PATIENCE_MS, SETTLE_MS, WORKLOAD_PAUSE_MS,
+    NODES, PATIENCE_MS, SETTLE_MS, WARM_UP_MS, WORKLOAD_PAUSE_MS,
 };
 use crate::plan::{self, Plan, Scenario};
 use crate::scenarios::expect;
@@ -92,6 +92,9 @@ fn play(cluster: &mut Cluster, seed: u64, plan: &Plan) -> Result<(), Failure> {
     )??;
     cluster.monitor = Some(run.monitor());
     cluster.note(format_args!("the workloads run"));
+    // Their watches are open then, and their steps under way.
+    let warm_up_ms = cluster.chance.random_range(WARM_UP_MS);
+    cluster.pass(warm_up_ms)?;
     late.into_iter().try_for_each(|scenario| cluster.play(scenario))?;
 
     let began_ms = cluster.now_ms();

@@ -107,7 +107,8 @@ impl Cluster {
     }
 
     fn cut_server(&mut self) -> Result<(), Failure> {
-        let server = self.chance.random_range(0..self.servers.len());
+        let used: Vec<_> = (0..self.servers.len()).filter(|index| self.servers[*index].has_nodes()).collect();
+        let server = *used.choose(&mut self.chance).expect("ready nodes have connected to a server");
         let healthy = (server + 1) % self.servers.len();
         self.strike(Fault::Cut(Who::Server(server), Reach::Servers, Direction::Both), CUT_MS);
         self.tell(|monitor| monitor.isolated(server, true));

@@ -40,6 +40,8 @@ pub struct Server {
 #[derive(Default)]
 struct Life {
     store: Option<store::Handle>,
+    /// Whether a node has connected.
+    has_nodes: bool,
     /// Why the control plane ended by itself.
     ended: Option<String>,
 }
@@ -110,19 +112,25 @@ impl Server {
         self.life.lock().store.clone()
     }
 
+    pub fn has_nodes(&self) -> bool {
+        self.life.lock().has_nodes
+    }
+
     pub fn ended(&self) -> Option<String> {
         self.life.lock().ended.clone()
     }
 }
 
-async fn serve(options: Options, host: Host, life: &Mutex<Life>) -> anyhow::Result<()> {
+async fn serve(options: Options, host: Host, life: &Arc<Mutex<Life>>) -> anyhow::Result<()> {
     let control_plane = ControlPlane::start_on(options, host).await?;
     life.lock().store = control_plane.store();
     let (api, routes) = (control_plane.api(), control_plane.peer_routes().unwrap_or_default());
+    let life = life.clone();
     let clients = async move {
         let listener = Listener::bind(API_PORT);
         loop {
             let (stream, from) = listener.accept().await;
+            life.lock().has_nodes |= node::name_at(from).is_some();
             api.serve_connection(Box::new(stream), SocketAddr::new(from, 0), caller(from));
         }
     };

@@ -204,7 +204,8 @@ mod tests {
         charge("1").await;
 
         let informers = Informers::new(objects, CancellationToken::new());
-        let sources = Sources::new(informers.clone(), quotas.clone(), Queue::default(), Kinds::new(&informers));
+        let sources =
+            Sources::new(informers.clone(), quotas.clone(), Queue::default(), Kinds::new(&informers));
         sources.start();
         let secrets = GroupVersionResource::new("", "v1", "secrets");
         let item = Item { quota: ObjectKey::of(&quota.metadata), resource: Some(secrets) };
