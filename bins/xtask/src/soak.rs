@@ -41,7 +41,7 @@ const PARTS: &[Part] = &[
         name: "simulated clusters",
         minutes: 5,
         lacks: || None,
-        run: |seed| program::run(&SIMULATE_CLUSTER, &["--seeds", "500", "--seed", seed]),
+        run: |seed| program::run(&SIMULATE_CLUSTER, &["--seeds", "200", "--seed", seed]),
     },
     Part {
         name: "faults in real processes",

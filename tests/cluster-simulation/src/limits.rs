@@ -64,10 +64,13 @@ pub const SILENT_NODES_MS: u64 = 65_000;
 pub const WARM_TERMS: u64 = 3;
 /// Terms over which it is measured.
 pub const MEASURED_TERMS: u64 = 5;
-/// Bytes by which all servers together may grow for each term, beyond [`BYTES_PER_REVISION_MAX`]. One set of informers takes 1 MB.
+/// Bytes by which all servers together may grow for each term, beyond [`BYTES_PER_RENEWAL_MAX`]. One set of informers takes 1 MB.
 pub const BYTES_PER_TERM_MAX: i64 = 256 << 10;
-/// Bytes by which a server may grow for each write. Log, state and the history of the watch cache are all in memory here.
-pub const BYTES_PER_REVISION_MAX: i64 = 10 << 10;
+/// Bytes by which a server may grow for each write. Log, state and the history of the watch cache are all in memory here, and a run is too
+/// short for any of them to be trimmed. Together they take about 12 KiB, so only a gross leak shows.
+pub const BYTES_PER_REVISION_MAX: i64 = 20 << 10;
+/// The same for the renewal of a Lease, which is small.
+pub const BYTES_PER_RENEWAL_MAX: i64 = 10 << 10;
 /// Bytes by which a host may grow in a run besides: tables that are built at first use, and buffers that do not shrink.
 pub const GROWTH_BYTES_MAX: i64 = 4 << 20;
 /// Tasks that the servers together, or a node, may have more after a run than before: connections to other servers, mostly.
@@ -77,7 +80,7 @@ pub const LEADER_TASKS_MAX: usize = 40;
 /// Longest until what was left over has ended.
 pub const LEFTOVERS_MS: u64 = 45_000;
 
-/// Real seconds after which a seed is taken to hang. It needs about one.
+/// Real seconds after which a seed is taken to hang. It needs a few.
 pub const HANG_S: u32 = 300;
 /// Bytes of the stack of the thread that runs all hosts.
 pub const STACK_BYTES: usize = 64 << 20;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Failure, OWN_NAMESPACE};
 use crate::limits::{
-    BYTES_PER_REVISION_MAX, BYTES_PER_TERM_MAX, CALL_MS, CUT_MS, DEAD_NODE_MS, FAILOVER_MS, LOSS_MS,
+    BYTES_PER_RENEWAL_MAX, BYTES_PER_TERM_MAX, CALL_MS, CUT_MS, DEAD_NODE_MS, FAILOVER_MS, LOSS_MS,
     MEASURED_TERMS, NODES, SILENT_NODES_MS, STORE_ELECTION_MS, TAKEOVER_MS, WARM_TERMS,
 };
 use crate::plan::{Direction, Fault, Reach, Scenario, Who};
@@ -84,7 +84,7 @@ impl Cluster {
         let (grown, writes) = (memory(self) - before, self.revision() - revision);
         self.remark(format_args!("{MEASURED_TERMS} terms and {writes} writes cost {grown} bytes"));
         let allowed = MEASURED_TERMS as i64 * BYTES_PER_TERM_MAX
-            + writes * self.servers.len() as i64 * BYTES_PER_REVISION_MAX;
+            + writes * self.servers.len() as i64 * BYTES_PER_RENEWAL_MAX;
         expect(grown <= allowed, "memory", || {
             format!("{MEASURED_TERMS} terms cost {grown} bytes, more than {allowed}")
         })

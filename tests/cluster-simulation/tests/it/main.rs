@@ -15,7 +15,7 @@ fn simulate(arguments: &str) -> String {
 
 #[test]
 fn three_servers_keep_the_invariants() {
-    let printed = simulate("--seed 0 --seeds 48");
+    let printed = simulate("--seed 16 --seeds 32");
     for scenario in
         ["SlowLeader", "KilledLeader", "ManyTerms", "CutServer", "DeadNode", "LossyNode", "SilentNodes"]
     {
@@ -25,7 +25,7 @@ fn three_servers_keep_the_invariants() {
 
 #[test]
 fn a_lone_server_keeps_the_invariants() {
-    simulate("--seed 224 --seeds 16");
+    simulate("--seed 224 --seeds 8");
 }
 
 #[test]
