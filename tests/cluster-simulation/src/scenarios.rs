@@ -53,7 +53,7 @@ impl Cluster {
     fn slow_leader(&mut self) -> Result<(), Failure> {
         let before = self.terms()?;
         // Standbys take over after the Lease's duration. A lone server has none.
-        let ms = self.chance.random_range(2_000..if self.servers.len() == 1 { 25_000 } else { 5_000 });
+        let ms = self.chance.random_range(3_000..if self.servers.len() == 1 { 25_000 } else { 5_000 });
         self.strike(Fault::Pause(Who::Server(before[0].server.unwrap_or(0))), ms);
         self.pass(ms + 5_000)?;
         let after = self.terms()?;
@@ -144,10 +144,14 @@ impl Cluster {
         })
     }
 
-    /// A node is listed once for each of its ready endpoints.
+    /// The nodes with a ready endpoint of the Service whose pods stay. Those of the other Service also leave with a rollout.
     fn nodes_with_endpoints(&mut self) -> Result<Vec<usize>, Failure> {
         let slices = self.list(GroupVersionResource::new("discovery.k8s.io", "v1", "endpointslices"))?;
-        let endpoints = slices.iter().filter_map(|slice| slice["endpoints"].as_array()).flatten();
+        let is_steady = |slice: &&Value| {
+            slice["metadata"]["labels"]["kubernetes.io/service-name"] == workloads::SERVICES[0]
+        };
+        let endpoints =
+            slices.iter().filter(is_steady).filter_map(|slice| slice["endpoints"].as_array()).flatten();
         let ready = endpoints.filter(|endpoint| endpoint["conditions"]["ready"] == true);
         Ok(ready
             .filter_map(|endpoint| self.nodes.iter().position(|node| endpoint["nodeName"] == node.name))
