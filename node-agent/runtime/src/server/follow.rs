@@ -43,7 +43,8 @@ impl Runtime {
         let Some((config, found)) = record::load::<PodSandboxConfig, SandboxRecord>(&directory)? else {
             // The making was interrupted; nobody was told about it.
             let config = PodSandboxConfig::default();
-            let sandbox = Arc::new(self.sandbox_of(id.to_string(), config, SandboxRecord::default()));
+            let begun = SandboxRecord { cgroup: record::load_cgroup(&directory), ..SandboxRecord::default() };
+            let sandbox = Arc::new(self.sandbox_of(id.to_string(), config, begun));
             self.tear_down(&sandbox).await?;
             return files::remove_all(&directory);
         };

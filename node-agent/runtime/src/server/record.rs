@@ -80,6 +80,16 @@ pub fn update(directory: &Path, record: &impl Serialize) -> Result<()> {
     files::write_json(&directory.join("record.json"), record)
 }
 
+/// Notes a sandbox's cgroup before that is created, so that it is removed even if the record is never written.
+pub fn save_cgroup(directory: &Path, group: &str) -> Result<()> {
+    files::write_atomic(&directory.join("cgroup"), group.as_bytes(), Durability::Process)
+}
+
+/// Reads it; empty if the making of the sandbox did not get so far.
+pub fn load_cgroup(directory: &Path) -> String {
+    fs::read_to_string(directory.join("cgroup")).unwrap_or_default()
+}
+
 /// Writes the limits that a container got while it ran.
 pub fn save_resources(directory: &Path, resources: &LinuxContainerResources) -> Result<()> {
     files::write_atomic(&directory.join("resources.pb"), &resources.encode_to_vec(), Durability::Process)

@@ -220,9 +220,8 @@ impl Runtime {
 
     /// The sandbox object for an id, before or after a restart.
     pub(super) fn sandbox_of(&self, id: String, config: PodSandboxConfig, record: SandboxRecord) -> Sandbox {
-        let socket = self.options.run_dir.join("shims").join(format!("{}.sock", &id[..16]));
         Sandbox {
-            shim: Client::new(&id, &socket),
+            shim: Client::new(&id, &self.shim_socket(&id)),
             pins: Pins::new(self.options.run_dir.join("namespaces").join(&id)),
             directory: self.sandbox_dir(&id),
             alive: AtomicBool::new(false),
@@ -259,7 +258,7 @@ impl Runtime {
         let config = Config {
             sandbox: sandbox.id.clone(),
             command: command.clone(),
-            socket: self.options.run_dir.join("shims").join(format!("{}.sock", &sandbox.id[..16])),
+            socket: self.shim_socket(&sandbox.id),
             library_root: self.library_root(),
             network: (!sandbox.on_host_network()).then(|| sandbox.pins.network()),
             users: sandbox.users()?,
@@ -318,6 +317,10 @@ impl Runtime {
 
     fn library_root(&self) -> PathBuf {
         self.options.run_dir.join("libcontainer")
+    }
+
+    fn shim_socket(&self, id: &str) -> PathBuf {
+        self.options.run_dir.join("shims").join(format!("{}.sock", &id[..16]))
     }
 
     fn shim_cgroup(&self, id: &str) -> String {
@@ -396,7 +399,7 @@ impl Runtime {
             files::remove_all(&self.library_root().join(id))?;
         }
         self.cgroups.kill(&self.shim_cgroup(&sandbox.id));
-        Ok(())
+        files::remove_all(&self.shim_socket(&sandbox.id))
     }
 
     async fn remove_shim_cgroup(&self, id: &str) {
@@ -436,6 +439,7 @@ fn prepare(sandbox: &Sandbox, cgroups: &crate::sys::cgroup::Layout, command: &[S
     let root = users.map_or(0, |ids| ids.first);
     write_etc_files(directory, config, root)?;
     let group = sandbox.record.lock().cgroup.clone();
+    record::save_cgroup(directory, &group)?;
     cgroups.create(&group)?;
     let linux = config.linux.clone().unwrap_or_default();
     if let Some(resources) = &linux.resources {
