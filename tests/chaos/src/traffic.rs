@@ -14,7 +14,10 @@ use parking_lot::Mutex;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use workloads::{Monitor, NAMESPACE, SERVICES};
 
-use crate::{cluster::Member, limits};
+use crate::{
+    cluster::{Member, run},
+    limits,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Request {
@@ -98,6 +101,7 @@ fn repeat(node: &str, request: Request, addresses: Addresses, excuses: &Weak<Exc
             Err(why) => {
                 monitor.count("requests failed without excuse");
                 if !std::mem::replace(&mut has_reported, true) {
+                    let why = format!("{why}\n{}", describe_routing(request, addresses));
                     monitor.report(
                         "traffic",
                         format!("{request:?} from {node} failed after {:?}: {why}", begin.elapsed()),
@@ -107,6 +111,24 @@ fn repeat(node: &str, request: Request, addresses: Addresses, excuses: &Weak<Exc
         }
         std::thread::sleep(limits::REQUEST_PAUSE);
     }
+}
+
+/// The endpoints that this thread's node has for a Service, and the connections to it that were never answered. A new connection from
+/// the same port goes to the same endpoint as one of those.
+fn describe_routing(request: Request, addresses: Addresses) -> String {
+    let service = match request {
+        Request::Steady => addresses.steady,
+        Request::Rolled => addresses.rolled,
+        Request::Dns => addresses.dns,
+    };
+    let (service, rules) = (format!("{service} "), run("nft list ruleset").unwrap_or_default());
+    let connections = std::fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap_or_default();
+    let lines = rules.lines().chain(connections.lines().filter(|line| line.contains("UNREPLIED")));
+    lines
+        .filter(|line| line.contains(&service))
+        .take(limits::LOG_LINES_SHOWN * 2)
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 fn get(service: Ipv4Addr) -> io::Result<()> {
