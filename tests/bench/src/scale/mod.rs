@@ -12,7 +12,7 @@ mod rest;
 mod steps;
 mod workloads;
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::{Path, PathBuf}, time::Duration};
 
 use anyhow::Context;
 use clap::Args;
@@ -44,6 +44,9 @@ pub struct Options {
     /// Seconds of scaling and updating [default: 60; 2 with --quick]
     #[arg(long)]
     churn: Option<u64>,
+    /// Keep the figures in this JSON file; those of other sizes that it already has are shown too
+    #[arg(long)]
+    results: Option<PathBuf>,
     /// Write cost against size to this SVG file
     #[arg(long)]
     picture: Option<PathBuf>,
@@ -70,7 +73,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
     let mut programs = vec![(Program::Kontiki { path: kontiki, with_plugins: true }, u16::MAX)];
     programs.extend(options.peer()?.map(|peer| (peer, options.peer_nodes_max)));
-    let (mut clusters, mut failure) = (Vec::new(), Ok(()));
+    let (mut clusters, mut failure) = (options.earlier_results()?, Ok(()));
     for size in options.sizes() {
         for (program, _) in programs.iter().filter(|(_, largest)| size <= *largest) {
             let (is_ours, nodes) = (matches!(program, Program::Kontiki { .. }), size.into());
@@ -82,19 +85,31 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             let outcome =
                 Box::pin(steps).await.with_context(|| format!("{} with {nodes} nodes", measured.name()));
             failure = failure.and(outcome.inspect_err(|error| eprintln!("{error:#}")));
+            clusters.retain(|earlier| (earlier.is_ours, earlier.nodes) != (is_ours, nodes));
             clusters.push(measured);
+            if let Some(path) = &options.results {
+                write(path, &serde_json::to_string_pretty(&clusters)?)?;
+            }
         }
     }
-    clusters.sort_by_key(|cluster| !cluster.is_ours);
+    clusters.sort_by_key(|cluster| (!cluster.is_ours, cluster.nodes));
     println!("{}", report::table(&clusters));
     if let Some(path) = &options.picture {
-        std::fs::write(path, picture::draw(&clusters)?)
-            .with_context(|| format!("writing {}", path.display()))?;
+        write(path, &picture::draw(&clusters)?)?;
     }
     failure
 }
 
+fn write(path: &Path, text: &str) -> anyhow::Result<()> {
+    std::fs::write(path, text).with_context(|| format!("writing {}", path.display()))
+}
+
 impl Options {
+    fn earlier_results(&self) -> anyhow::Result<Vec<Measured>> {
+        let Some(path) = self.results.as_ref().filter(|path| path.exists()) else { return Ok(Vec::new()) };
+        serde_json::from_slice(&std::fs::read(path)?).with_context(|| format!("reading {}", path.display()))
+    }
+
     fn sizes(&self) -> Vec<u16> {
         let mut sizes = match (self.nodes.is_empty(), self.quick) {
             (false, _) => self.nodes.clone(),
@@ -126,8 +141,7 @@ impl Options {
             );
             return Ok(None);
         };
-        let [kubernetes, store] = [&path, &etcd].map(|program| machine::first_line(program, "--version"));
-        println!("  peer      {} on {}, without limits on its requests\n", kubernetes?, store?);
+        println!("  peer      {}, without limits on its requests", machine::first_line(&path, "--version")?);
         Ok(Some(Program::Upstream { path, etcd: members::Program::etcd(etcd)?, with_plugins: true }))
     }
 }

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::workloads::PODS_PER_NODE;
 use crate::{samples::number, table::Table};
 
 /// What is measured of one cluster; [`ROWS`] has the units.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Figure {
     PodCpu,
     PodRate,
@@ -66,7 +68,7 @@ const ROWS: &[(Figure, &str, &[Goal])] = &[
 ];
 
 /// The figures of one cluster.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Measured {
     pub(super) is_ours: bool,
     pub(super) nodes: usize,
