@@ -66,6 +66,8 @@ pub const POD_GC_PERIOD: Duration = Duration::from_secs(20);
 pub const NODE_GONE_QUARANTINE: Duration = Duration::from_secs(40);
 /// Time until an owner that was not found is looked for again, lest a cache that lags behind be believed.
 pub const OWNER_RECHECK: Duration = Duration::from_secs(30);
+/// How long a new garbage collector waits for the caches of custom resources before it removes a finalizer without them.
+pub const DEPENDENTS_SYNC_TIMEOUT: Duration = Duration::from_secs(15);
 /// Objects looked at to find out whether owners wait for each other in a circle.
 pub const CIRCLE_OBJECTS: usize = 1_000;
 /// Parts a cluster CIDR may be divided into: bounds the allocation bitmap.

@@ -23,9 +23,11 @@ use crate::{bare::BareObject, limits};
 impl Controller {
     pub(super) async fn apply(&self, item: &Item, meta: &ObjectMeta) -> Result<After, Error> {
         if plan::orphans_dependents(meta) {
+            self.wait_for_caches().await;
             return self.orphan(item, meta).await;
         }
         if plan::waits_for_dependents(meta) {
+            self.wait_for_caches().await;
             return self.finish_foreground(item, meta).await;
         }
         if meta.deletion_timestamp.is_some() {
@@ -123,6 +125,23 @@ impl Controller {
             owner.api_version, owner.kind, owner.name, owner.uid
         );
         self.recorder.event(&about, EventType::Warning, "OwnerRefInvalidNamespace", message);
+    }
+
+    /// The collector starts before custom resources are listed. A dependent that it does not know yet would keep its reference to
+    /// an owner that orphans it, and then be deleted.
+    async fn wait_for_caches(&self) {
+        let wait = || async move {
+            let caches: Vec<_> = self.graph.followed.read().values().cloned().collect();
+            let synced = async move {
+                for cache in caches {
+                    cache.synced().await;
+                }
+            };
+            if tokio::time::timeout(limits::DEPENDENTS_SYNC_TIMEOUT, synced).await.is_err() {
+                tracing::warn!("a custom resource cannot be listed; its objects are not known as dependents");
+            }
+        };
+        self.synced.get_or_init(wait).await;
     }
 
     /// The object waits for its dependents: sends those that block it away, and lets it go after the last.

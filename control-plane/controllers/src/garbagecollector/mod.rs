@@ -22,6 +22,7 @@ use client::{
 };
 use k8s_openapi::{api::core::v1::Namespace, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use parking_lot::RwLock;
+use tokio::sync::OnceCell;
 
 use crate::{
     bare::{self, Bare, BareCache},
@@ -50,6 +51,8 @@ struct Controller {
     recorder: Recorder,
     kinds: Kinds,
     graph: Graph,
+    /// Set once the caches of custom resources have been waited for.
+    synced: OnceCell<()>,
 }
 
 pub(crate) fn start(env: &Environment) {
@@ -72,7 +75,8 @@ pub(crate) fn start(env: &Environment) {
         }
     });
     let recorder = env.recorder("garbage-collector-controller");
-    let controller = Controller { client: env.client.clone(), recorder, kinds, graph };
+    let controller =
+        Controller { client: env.client.clone(), recorder, kinds, graph, synced: OnceCell::new() };
     env.drive("garbagecollector", controller, queue);
 }
 
