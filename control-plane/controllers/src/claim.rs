@@ -118,6 +118,8 @@ pub(crate) async fn settle_holding<O: Object, K: Object>(
     finalizer: Option<&str>,
 ) -> Result<Vec<Arc<K>>, Error> {
     let mut mine = claim.mine;
+    // The index of owners knows only UIDs, and a tenant of another namespace can name any.
+    mine.retain(|child| child.metadata().namespace == owner.metadata().namespace);
     for child in &claim.release {
         let owners = without(child.metadata().owner_references.as_deref().unwrap_or(&[]), refs::uid(owner));
         let released = patch_seen(client, &**child, links(&**child, owners, finalizer, false)).await;
