@@ -15,6 +15,8 @@ use client::{
 };
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 
+use crate::joining::CONTROL_PLANE;
+
 /// A node that takes part.
 pub(super) struct Member<'a> {
     name: &'a str,
@@ -22,6 +24,8 @@ pub(super) struct Member<'a> {
     entry: String,
     assigned: &'a str,
     unreachable: &'a str,
+    /// Whether it has the label of servers, which no node can give itself.
+    is_server: bool,
 }
 
 impl<'a> Member<'a> {
@@ -37,6 +41,7 @@ impl<'a> Member<'a> {
             entry: Neighbor { name: name.to_owned(), address }.to_string(),
             assigned,
             unreachable,
+            is_server: node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(CONTROL_PLANE)),
         })
     }
 
@@ -79,7 +84,7 @@ impl<'a> Ring<'a> {
         reported
     }
 
-    /// The nodes that most of their observers do not reach, and at least two of them if there are two.
+    /// The nodes that most of their observers do not reach, and at least two of them. An only observer must be a server.
     pub(super) fn suspects(&self, reported: &BTreeSet<&str>) -> BTreeSet<&'a str> {
         let mut suspects = BTreeSet::new();
         for (at, member) in self.members.iter().enumerate().filter(|(_, m)| reported.contains(m.name)) {
@@ -95,7 +100,8 @@ impl<'a> Ring<'a> {
                     reaching += 1;
                 }
             }
-            if missing >= self.width.min(2) && missing > reaching {
+            let needed = if self.width == 1 && self.member(at + 1).is_server { 1 } else { 2 };
+            if missing >= needed && missing > reaching {
                 suspects.insert(member.name);
             }
         }
@@ -115,13 +121,14 @@ impl<'a> Ring<'a> {
 mod tests {
     use super::*;
 
-    /// Of a ring `a`, `b`, `c` and so on, in which each member makes this report.
+    /// Of a ring `a`, `b`, `c` and so on, in which each member makes this report. Only `a` is a server.
     fn suspects(reports: &[&'static str]) -> String {
         let member = |(name, unreachable): (&'static str, &&'static str)| Member {
             name,
             entry: String::new(),
             assigned: "",
             unreachable,
+            is_server: name == "a",
         };
         let members: Vec<_> = "a b c d e f g".split(' ').zip(reports).map(member).collect();
         let ring = Ring { width: (members.len() - 1).min(neighbors::COUNT), members };
@@ -130,7 +137,7 @@ mod tests {
 
     #[test]
     fn a_suspect_is_missed_by_most_of_its_own_observers() {
-        let cases: [(&[&str], &str, &str); 10] = [
+        let cases: [(&[&str], &str, &str); 11] = [
             (&["e", "e", "e", "e", "", "", ""], "e", "all agree"),
             (&["", "e", "e", "e", "", "", ""], "e", "one agent is down"),
             (&["", "", "e", "e", "", "", ""], "", "two still reach it"),
@@ -141,6 +148,7 @@ mod tests {
             (&["c", "c", ""], "c", "three nodes"),
             (&["c", "", ""], "", "one of three lies"),
             (&["b", ""], "b", "two nodes"),
+            (&["", "a"], "", "the only observer is no server"),
         ];
         for (reports, expect, why) in cases {
             assert_eq!(suspects(reports), expect, "{why}");

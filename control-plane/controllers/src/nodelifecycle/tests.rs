@@ -16,7 +16,7 @@ use tokio_util::{
 };
 
 use super::{LEASES, health, taints};
-use crate::{Options, environment::Environment};
+use crate::{Options, environment::Environment, joining::CONTROL_PLANE};
 
 #[derive(Clone, Copy, PartialEq)]
 enum State {
@@ -42,7 +42,8 @@ struct Cluster {
 
 impl Cluster {
     async fn start(nodes: usize) -> Self {
-        Self::labeled(nodes, |_| json!({})).await
+        let labels = |at: usize| if at == 1 { json!({CONTROL_PLANE: ""}) } else { json!({}) };
+        Self::labeled(nodes, labels).await
     }
 
     async fn labeled(nodes: usize, labels: fn(usize) -> Value) -> Self {
