@@ -46,6 +46,11 @@ pub(super) fn is_ours(service: &Service, has_cloud: bool) -> bool {
         && !refs::is_terminating(service)
 }
 
+/// Whether a node is simulated: nothing answers at its address.
+pub(super) fn is_simulated(node: &Node) -> bool {
+    node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(client::nodes::SIMULATED))
+}
+
 /// The addresses a node offers: its external ones or, without any, its internal ones. With its name.
 pub(super) fn offered(node: &Node) -> Option<(String, BTreeSet<String>)> {
     let is_excluded = node.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(EXCLUDED));
@@ -55,7 +60,7 @@ pub(super) fn offered(node: &Node) -> Option<(String, BTreeSet<String>)> {
         .iter()
         .flatten()
         .any(|condition| condition.type_ == "Ready" && condition.status == "True");
-    if is_excluded || !is_ready || refs::is_terminating(node) {
+    if is_excluded || is_simulated(node) || !is_ready || refs::is_terminating(node) {
         return None;
     }
     let of = |kind: &str| -> BTreeSet<String> {
@@ -264,5 +269,16 @@ mod tests {
         // The same from a node of ours that is gone.
         web.status = status("203.0.113.9");
         assert_eq!(plan(&web, &nodes(), &claims(), &[]), addresses(&["10.0.0.1", "198.51.100.2"]));
+    }
+
+    #[test]
+    fn a_simulated_node_offers_no_address() {
+        let status = json!({"addresses": [{"type": "InternalIP", "address": "198.18.0.1"}],
+            "conditions": [{"type": "Ready", "status": "True"}]});
+        for (label, offers) in [("other", true), (client::nodes::SIMULATED, false)] {
+            let node = json!({"metadata": {"labels": {label: "true"}}, "status": status});
+            let node: Node = serde_json::from_value(node).unwrap();
+            assert_eq!(offered(&node).is_some(), offers, "{label}");
+        }
     }
 }

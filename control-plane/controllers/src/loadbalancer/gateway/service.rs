@@ -141,6 +141,9 @@ pub(super) fn is_our_slice(slice: &EndpointSlice) -> bool {
 
 /// The API takes no endpoint on loopback.
 fn endpoint(node: &Node, family: &str) -> Option<Value> {
+    if crate::loadbalancer::plan::is_simulated(node) {
+        return None;
+    }
     let internal = node.status.as_ref()?.addresses.iter().flatten().filter(|one| one.type_ == "InternalIP");
     let mut addresses = internal.filter_map(|one| one.address.parse::<IpAddr>().ok());
     let address =
