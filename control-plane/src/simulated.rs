@@ -159,7 +159,8 @@ async fn simulate(options: &Options, stop: &CancellationToken) -> Result<(), Err
             let objects = objects?;
             tokio::time::sleep_until(begun + START_PAUSE * index).await;
             // Opens the connection. If that fails, the agent goes on trying and says why.
-            drop(Client::new(Arc::clone(&objects)).find::<Node>("", machine.name()).await);
+            let found = Client::new(Arc::clone(&objects)).find::<Node>("", machine.name()).await;
+            refuse_real(found.ok().flatten().as_ref())?;
             Ok::<_, Error>((index, machine, objects))
         }
     });
@@ -182,6 +183,16 @@ async fn simulate(options: &Options, stop: &CancellationToken) -> Result<(), Err
         () = warn_of_missing_pod_cidrs(&machines) => Ok(()),
         Some(ended) = agents.join_next() => Ok(ended.unwrap_or(Err(node_sim::Error::TaskEnded("agent")))?),
     }
+}
+
+/// A simulated agent would label a real node of its name, and all other nodes would drop their routes to it.
+fn refuse_real(node: Option<&Node>) -> Result<(), Error> {
+    let Some(Node { metadata, .. }) = node else { return Ok(()) };
+    if metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(SIMULATED)) {
+        return Ok(());
+    }
+    let name = metadata.name.as_deref().unwrap_or_default();
+    Err(Error::Options(format!("the node {name} exists and is not simulated; choose another --first")))
 }
 
 /// Never ends.
@@ -221,5 +232,19 @@ fn raise_file_limit(needed: u64) -> Result<(), Error> {
             "these nodes need {needed} open files, and the limit is {limit}; raise it with `ulimit -n`"
         ))),
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_real_node_of_the_same_name_is_not_taken_over() {
+        let mut node = Node::default();
+        assert!(refuse_real(None).is_ok());
+        assert!(refuse_real(Some(&node)).is_err());
+        node.metadata.labels = Some(BTreeMap::from([(SIMULATED.to_owned(), "true".to_owned())]));
+        assert!(refuse_real(Some(&node)).is_ok());
     }
 }
