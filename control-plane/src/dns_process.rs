@@ -70,6 +70,8 @@ const RESTART_DELAY: Duration = Duration::from_millis(200);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(10);
 /// How often the process looks whether the agent's directory was deleted, after which nobody could find and end it.
 const DIRECTORY_CHECK: Duration = Duration::from_secs(5);
+/// With fewer free bytes a disk may refuse the directory or the socket of a new process.
+const FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// The agent's side.
 pub(crate) struct Supervisor {
@@ -98,15 +100,19 @@ impl Supervisor {
             sleep(RESTART_DELAY).await;
             first = supervisor.spawn().await;
         }
-        let first = first?;
+        let first = match first {
+            // Only an agent that runs can make room. Other failures, such as a port that is taken, end it.
+            Err(why) if !is_full(data_dir) => return Err(why),
+            first => first,
+        };
         Ok(Box::pin(async move {
             shutdown.run_until_cancelled(supervisor.run(first, feed)).await;
             Ok(())
         }))
     }
 
-    async fn run(&self, first: tokio::net::UnixStream, feed: Feed) {
-        let (mut started, mut delay) = (Ok(first), RESTART_DELAY);
+    async fn run(&self, first: io::Result<tokio::net::UnixStream>, feed: Feed) {
+        let (mut started, mut delay) = (first, RESTART_DELAY);
         loop {
             delay = if started.is_ok() { RESTART_DELAY } else { RESTART_DELAY_MAX.min(delay * 2) };
             let ended = match started {
@@ -147,6 +153,14 @@ impl Supervisor {
             Err(late) => child.start_kill().and(Err(late.into())),
         }
     }
+}
+
+/// Whether the disk of a directory is out of space or of inodes. Some file systems do not count inodes.
+fn is_full(directory: &Path) -> bool {
+    rustix::fs::statvfs(directory).is_ok_and(|disk| {
+        disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN
+            || (disk.f_files > 0 && disk.f_favail == 0)
+    })
 }
 
 /// For a program that would not become the DNS server when it is started again.
