@@ -85,6 +85,8 @@ pub const STATUS_RETRY_MIN: Duration = Duration::from_millis(200);
 pub const STATUS_RETRY_MAX: Duration = Duration::from_secs(10);
 /// Wait before the final deletion of a pod is tried again.
 pub const DELETE_RETRY: Duration = Duration::from_secs(1);
+/// That wait doubles up to this. It is short because a StatefulSet's next pod waits for the deletion.
+pub const DELETE_RETRY_MAX: Duration = Duration::from_secs(10);
 
 /// Bytes of a termination message, as upstream.
 pub const TERMINATION_MESSAGE_BYTES_MAX: usize = 4_096;

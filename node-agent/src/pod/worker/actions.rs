@@ -139,7 +139,10 @@ impl Worker {
                 self.events().warning("FailedKillPod", format!("error killing pod: {why}"));
             }
             Outcome::Deleted(outcome) => {
-                self.memory.delete_due = Some(after(self.shared.clock.now(), limits::DELETE_RETRY));
+                let now = self.shared.clock.now();
+                self.setups.next("delete", now);
+                let wait = self.setups.delay("delete").clamp(limits::DELETE_RETRY, limits::DELETE_RETRY_MAX);
+                self.memory.delete_due = Some(after(now, wait));
                 if let Err(error) = outcome {
                     warn!(
                         pod = spec::full_name(&self.pod),
