@@ -144,8 +144,8 @@ pub const RETRY_AFTER_S: u32 = 1;
 /// Lifetime of a watch without `timeoutSeconds`, seconds; up to the double is added at random.
 pub const WATCH_TIMEOUT_S: u64 = 1800;
 
-/// Time from a change of the access rules until an open watch is authorized again. Changes that come together are judged together.
-pub const WATCH_REVIEW_DELAY: Duration = Duration::from_secs(5);
+/// The least time between two authorizations of an open watch after changes of the access rules.
+pub const WATCH_REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Time to connect to a node agent.
 pub const NODE_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -199,9 +199,9 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
         bookmark_phase: Some(BuildHasherDefault::<DefaultHasher>::default().hash_one(&call.who.caller.user)),
     };
     let (view, scope) = View::of(&what)?;
+    let review = Review::new(call.gateway.authorizer.clone(), call.who.clone(), what.clone());
     let watch = call.gateway.registry.watch(&scope, &options);
     let (events, record) = call.begin_lasting(&what, watch).await?;
-    let review = Review::new(call.gateway.authorizer.clone(), call.who.clone(), what);
     let held = (record.map(Box::new), Counted::new(call.gateway.metrics.watches.clone()));
     let end = async move {
         let status = tokio::select! {

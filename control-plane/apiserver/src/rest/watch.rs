@@ -42,6 +42,7 @@ pub async fn watch(
     let options::Watch { mut options, from_now } = options::watch(&context.query)?;
     let lifetime = lifetime(context)?;
     let mut writer = Writer::new(context, row, wanted, options.send_initial_events)?;
+    let review = Review::new(context.gateway.authorizer.clone(), context.who.clone(), context.what.clone());
     if from_now {
         let one =
             ListOptions { limit: 1, resource_version: options.resource_version, ..ListOptions::default() };
@@ -49,7 +50,6 @@ pub async fn watch(
         options.resource_version = listed.revision.to_string();
     }
     let events = context.gateway.registry.watch(&context.what.scope(), &options).await?;
-    let review = Review::new(context.gateway.authorizer.clone(), context.who.clone(), context.what.clone());
     let gauge = Counted::new(context.gateway.metrics.watches.clone());
     let closing = context.gateway.closing.clone();
     let end = Box::pin(async move {
@@ -117,7 +117,7 @@ pub struct Review {
 }
 
 impl Review {
-    /// For one stream.
+    /// For one stream. Make it before the stream is opened: that can take seconds, and the rules may change meanwhile.
     pub fn new(authorizer: Authorizer, who: Identity, what: Attributes) -> Self {
         Self { changes: authorizer.changes(), authorizer, who, what }
     }
@@ -127,11 +127,12 @@ impl Review {
         let mut changes = self.changes.clone();
         // The authorizer, which sends, lives as long as this does.
         while changes.changed().await.is_ok() {
-            tokio::time::sleep(limits::WATCH_REVIEW_DELAY).await;
-            changes.mark_unchanged();
             if !Box::pin(self.authorizer.authorize(&self.who, &self.what)).await.is_allowed() {
                 return;
             }
+            // The pause comes last. This is polled only while the client reads, so one that had stopped reading would
+            // otherwise get all that was queued since it lost the right.
+            tokio::time::sleep(limits::WATCH_REVIEW_INTERVAL).await;
         }
     }
 }
