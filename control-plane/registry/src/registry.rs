@@ -316,18 +316,25 @@ impl Registry {
 async fn keep_complete(core: Arc<Core>) {
     let freshness = &core.storage.freshness;
     let mut readiness = freshness.readiness.subscribe();
+    // Secrets cannot be read while a key service is down, and that must not stop everything else.
+    let needed = || {
+        let rows = WARM.into_iter().filter(|(_, _, plural)| *plural != "secrets");
+        rows.filter_map(|(group, version, plural)| core.cache_of(group, version, plural)).collect::<Vec<_>>()
+    };
     let read_all = || async {
-        // Secrets cannot be read while a key service is down, and that must not stop everything else.
-        for (group, version, plural) in WARM.into_iter().filter(|(_, _, plural)| *plural != "secrets") {
-            if let Some(cache) = core.cache_of(group, version, plural) {
-                cache.wait_filled(limits::CACHE_FILL_MAX).await?;
-            }
+        for cache in needed() {
+            cache.wait_filled(limits::CACHE_FILL_MAX).await?;
         }
         custom::current(&core).await
     };
     while readiness.wait_for(|now| !now.is_complete).await.is_ok() {
         match read_all().await {
-            Ok(()) => freshness.set_complete(true),
+            // The first caches may have been emptied while the last were waited for. The check shares the lock with whoever says so.
+            Ok(()) => {
+                let caches = needed();
+                let are_filled = || caches.iter().all(|cache| cache.is_filled());
+                freshness.readiness.send_modify(|now| now.is_complete = are_filled());
+            }
             Err(_) => tokio::time::sleep(limits::DEFINITIONS_RETRY).await,
         }
     }

@@ -90,10 +90,12 @@ impl Feed {
 
     async fn start_over(&self) {
         // Admission and authorization would take empty caches for the truth.
-        self.freshness.set_complete(false);
+        self.freshness.set_incomplete();
         for cache in self.caches.by_prefix.read().values() {
             cache.reset();
         }
+        // Again, in case they were found filled in between.
+        self.freshness.set_incomplete();
         self.reached.send_replace(0);
         // A full channel means that a refill is due already.
         _ = self.refill.try_send(());
@@ -101,6 +103,12 @@ impl Feed {
 
     async fn follow(&self) -> Error {
         let reached = *self.reached.borrow();
+        // A member that starts replays its log. A watch from before that would be sent all of it, which the filling reads anyway.
+        if reached == 0
+            && let Err(error) = self.kv.read_revision().await
+        {
+            return error;
+        }
         let start = if reached == 0 { Revision(0) } else { Revision(reached + 1) };
         let request = Watch { keys: KeyRange::From(Bytes::new()), start, prev_kv: false, progress: true };
         let mut stream = match self.kv.watch(request).await {

@@ -43,8 +43,8 @@ impl Freshness {
         self.watches.lock().child_token()
     }
 
-    pub(crate) fn set_complete(&self, is_complete: bool) {
-        self.readiness.send_modify(|readiness| readiness.is_complete = is_complete);
+    pub(super) fn set_incomplete(&self) {
+        self.readiness.send_modify(|readiness| readiness.is_complete = false);
     }
 
     fn set_stale(&self, is_stale: bool) {
