@@ -1,9 +1,9 @@
 //! How many gRPC messages are being read at once. What a message asks for is known only when it is complete, so [`crate::flow_control`] cannot
-//! count it before. A full pool answers 429 at once; nobody waits here.
+//! count it before. And how many watches are open, which hold no seat there. A full pool answers 429 at once; nobody waits here.
 
 use std::{collections::HashMap, sync::Arc};
 
-use api::Status;
+use api::{Status, identity::service_account_of};
 use parking_lot::Mutex;
 
 use crate::{
@@ -26,7 +26,11 @@ struct Occupancy {
 
 impl Pool {
     fn new(limit: usize) -> Arc<Self> {
-        Arc::new(Self { limit, share: limit.div_ceil(limits::USER_SHARE), state: Mutex::default() })
+        Self::with_share(limit, limit.div_ceil(limits::USER_SHARE))
+    }
+
+    fn with_share(limit: usize, share: usize) -> Arc<Self> {
+        Arc::new(Self { limit, share, state: Mutex::default() })
     }
 
     fn enter(self: &Arc<Self>, user: &str) -> Option<Slot> {
@@ -61,15 +65,24 @@ impl Drop for Slot {
     }
 }
 
-/// The messages that are being read.
+/// The messages that are being read, and the open watches.
 #[derive(Debug)]
 pub struct Inflight {
     messages: Arc<Pool>,
+    // Apart, like their priority levels, so that tenants cannot take the places of what runs the cluster.
+    node_watches: Arc<Pool>,
+    system_watches: Arc<Pool>,
+    tenant_watches: Arc<Pool>,
 }
 
 impl Default for Inflight {
     fn default() -> Self {
-        Self { messages: Pool::new(limits::GRPC_MESSAGES_MAX) }
+        Self {
+            messages: Pool::new(limits::GRPC_MESSAGES_MAX),
+            node_watches: Pool::with_share(limits::WATCHES_OF_NODES_MAX, limits::WATCHES_PER_NODE_MAX),
+            system_watches: Pool::new(limits::WATCHES_MAX),
+            tenant_watches: Pool::new(limits::WATCHES_MAX),
+        }
     }
 }
 
@@ -80,6 +93,22 @@ impl Inflight {
             return Ok(None);
         }
         self.messages.enter(&who.caller.user).map(Some).ok_or_else(refused)
+    }
+
+    /// Takes a place for a watch while it is open.
+    pub fn enter_watch(&self, who: &Identity) -> Result<Option<Slot>, Status> {
+        if is_trusted(who) {
+            return Ok(None);
+        }
+        let user = who.caller.user.as_str();
+        let slot = match service_account_of(user) {
+            Some(("kube-system", _)) => self.system_watches.enter(user),
+            // Whoever has a namespace can make any number of accounts in it.
+            Some((namespace, _)) => self.tenant_watches.enter(&format!("system:serviceaccounts:{namespace}")),
+            None if who.node().is_some() => self.node_watches.enter(user),
+            None => self.tenant_watches.enter(user),
+        };
+        slot.map(Some).ok_or_else(|| Status::too_many_requests("too many watches", limits::RETRY_AFTER_S))
     }
 }
 
@@ -99,6 +128,29 @@ pub fn is_trusted(who: &Identity) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tenants_cannot_take_the_watches_of_others() {
+        let inflight = Inflight::default();
+        let account = |name: &str| Identity::new(&format!("system:serviceaccount:{name}"), &[]);
+        let node = |name: &str| Identity::new(&format!("system:node:{name}"), &["system:nodes"]);
+        let fill = |who: Identity| -> Vec<_> {
+            (0..limits::WATCHES_MAX).map_while(|_| inflight.enter_watch(&who).ok()).collect()
+        };
+        let first = fill(account("a:one"));
+        assert_eq!(first.len(), limits::WATCHES_MAX / limits::USER_SHARE);
+        assert_eq!(inflight.enter_watch(&account("a:two")).unwrap_err().code, 429);
+        let second = fill(Identity::new("ann", &[]));
+        assert_eq!(second.len(), first.len());
+        assert!(inflight.enter_watch(&account("b:one")).is_err());
+        let third = fill(node("n1"));
+        assert_eq!(third.len(), limits::WATCHES_PER_NODE_MAX);
+        for who in [node("n2"), account("kube-system:dns"), Identity::new("root", &[MASTERS])] {
+            assert!(inflight.enter_watch(&who).is_ok());
+        }
+        drop(first);
+        assert!(inflight.enter_watch(&account("a:two")).is_ok());
+    }
 
     #[test]
     fn messages_that_are_never_complete_are_bounded() {

@@ -48,6 +48,16 @@ pub const GRPC_WATCH_MESSAGE_BYTES: usize = 32 * 1024;
 /// Watches multiplexed on one gRPC stream: a plugin watches a few dozen kinds.
 pub const GRPC_WATCHES_MAX: usize = 512;
 
+/// Open watches of all tenants, some 7 KB each; the service accounts of `kube-system` have as many again. One user's share is enough
+/// for a DaemonSet with twenty on each of 5,000 nodes.
+pub const WATCHES_MAX: usize = 200_000;
+
+/// Open watches of one node: 500 ConfigMaps and Secrets and what else it follows, also while its lost connections are not yet closed.
+pub const WATCHES_PER_NODE_MAX: usize = 4_096;
+
+/// Open watches of all nodes: 5,000 with 400 each.
+pub const WATCHES_OF_NODES_MAX: usize = 2_000_000;
+
 /// Watch events put into one frame when they are ready together.
 pub const WATCH_BATCH_EVENTS: usize = 64;
 

@@ -200,9 +200,12 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
     };
     let (view, scope) = View::of(&what)?;
     let review = Review::new(call.gateway.authorizer.clone(), call.who.clone(), what.clone());
-    let watch = call.gateway.registry.watch(&scope, &options);
-    let (events, record) = call.begin_lasting(&what, watch).await?;
-    let held = (record.map(Box::new), Counted::new(call.gateway.metrics.watches.clone()));
+    let watch = async {
+        let slot = call.gateway.inflight.enter_watch(&call.who)?;
+        call.gateway.registry.watch(&scope, &options).await.map(|events| (events, slot))
+    };
+    let ((events, slot), record) = call.begin_lasting(&what, watch).await?;
+    let held = (record.map(Box::new), Counted::new(call.gateway.metrics.watches.clone()), slot);
     let end = async move {
         let status = tokio::select! {
             () = stop.cancelled() => None,

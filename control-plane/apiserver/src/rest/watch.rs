@@ -42,6 +42,7 @@ pub async fn watch(
     let options::Watch { mut options, from_now } = options::watch(&context.query)?;
     let lifetime = lifetime(context)?;
     let mut writer = Writer::new(context, row, wanted, options.send_initial_events)?;
+    let slot = context.gateway.inflight.enter_watch(&context.who)?;
     let review = Review::new(context.gateway.authorizer.clone(), context.who.clone(), context.what.clone());
     if from_now {
         let one =
@@ -58,7 +59,7 @@ pub async fn watch(
             () = closing.cancelled() => {}
             () = review.refused() => {}
         }
-        drop(gauge);
+        drop((gauge, slot));
     });
     if websocket::is_wanted(&context.headers) {
         let protocol = websocket::offered(&context.headers).into_iter().next().unwrap_or_default();
