@@ -59,6 +59,20 @@ impl Gateway {
             };
             Box::pin(start).await?;
         }
+        // The watches of the rules end when the server is stale. Until they are read again, rights revoked meanwhile would hold.
+        if self.authorizer.is_behind() {
+            let catch_up = async {
+                tokio::select! {
+                    biased;
+                    () = self.authorizer.caught_up() => Ok(()),
+                    // That is judged below.
+                    () = self.registry.wait_until(|now| now.is_stale) => Ok(()),
+                    () = self.closing.cancelled() => Err("this server is shutting down"),
+                    () = tokio::time::sleep(limits::START_WAIT_MAX) => Err(STALE),
+                }
+            };
+            Box::pin(catch_up).await?;
+        }
         if self.registry.readiness().is_stale && what.path != "/metrics" { Err(STALE) } else { Ok(()) }
     }
 }

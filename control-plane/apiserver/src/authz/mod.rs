@@ -74,6 +74,8 @@ pub struct Authorizer {
     policy: Arc<RwLock<rbac::Policy>>,
     chain: Arc<ArcSwap<Chain>>,
     changes: watch::Sender<()>,
+    /// How many sources of rules have lost their watch and are not read again yet.
+    behind: watch::Sender<usize>,
     revocations: Revocations,
 }
 
@@ -85,6 +87,7 @@ impl Authorizer {
             policy: Arc::default(),
             chain: Arc::default(),
             changes: watch::Sender::new(()),
+            behind: watch::Sender::new(0),
             revocations,
         }
     }
@@ -148,6 +151,17 @@ impl Authorizer {
     /// Tells whenever roles, bindings or the authorizers change.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
+    }
+
+    /// Whether the rules may lack changes, because a watch of them was lost.
+    pub(crate) fn is_behind(&self) -> bool {
+        *self.behind.borrow() > 0
+    }
+
+    /// Waits until [`Authorizer::is_behind`] no longer holds.
+    pub(crate) async fn caught_up(&self) {
+        // The sender lives as long as `self`.
+        _ = self.behind.subscribe().wait_for(|behind| *behind == 0).await;
     }
 
     /// Has all open watches authorized again.

@@ -39,12 +39,23 @@ pub async fn follow(
     let each = SOURCES.map(|(resource, source)| {
         let (registry, authorizer, filled) = (registry.clone(), authorizer.clone(), filled.clone());
         async move {
-            let mut complete = false;
+            let mut was_filled = false;
             loop {
-                let done = || filled.send_modify(|n| *n += 1);
+                let mut complete = false;
+                let done = || {
+                    if was_filled {
+                        authorizer.behind.send_modify(|n| *n -= 1);
+                    } else {
+                        filled.send_modify(|n| *n += 1);
+                    }
+                };
                 if let Err(error) = once(&registry, &authorizer, resource, source, &mut complete, done).await
                 {
                     tracing::debug!(resource, %error, "the watch of the access rules ended");
+                }
+                if complete {
+                    was_filled = true;
+                    authorizer.behind.send_modify(|n| *n += 1);
                 }
                 tokio::time::sleep(RETRY).await;
             }
@@ -123,4 +134,92 @@ fn decode<T: DeserializeOwned>(json: &[u8]) -> Option<T> {
     serde_json::from_slice(json)
         .inspect_err(|error| tracing::warn!(%error, "an access rule cannot be read"))
         .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    };
+
+    use async_trait::async_trait;
+    use store_client::{
+        Error, Kv, Lease, LeaseId, Range, RangeResult, Revision, Txn, TxnResult, Watch, WatchStream,
+        memory::MemoryKv,
+    };
+
+    use super::*;
+    use crate::authn::revocation::Revocations;
+
+    /// A store that can lose its quorum.
+    struct Link {
+        kv: MemoryKv,
+        is_cut: Arc<AtomicBool>,
+    }
+
+    #[async_trait]
+    impl Kv for Link {
+        async fn range(&self, range: Range) -> Result<RangeResult, Error> {
+            self.kv.range(range).await
+        }
+
+        async fn txn(&self, txn: Txn) -> Result<TxnResult, Error> {
+            self.kv.txn(txn).await
+        }
+
+        async fn watch(&self, request: Watch) -> Result<WatchStream, Error> {
+            self.kv.watch(request).await
+        }
+
+        async fn read_revision(&self) -> Result<Revision, Error> {
+            if self.is_cut.load(Ordering::SeqCst) {
+                return Err(Error::Unavailable("no quorum".into()));
+            }
+            self.kv.read_revision().await
+        }
+
+        async fn lease_grant(&self, id: LeaseId, ttl_s: i64) -> Result<Lease, Error> {
+            self.kv.lease_grant(id, ttl_s).await
+        }
+
+        async fn lease_revoke(&self, id: LeaseId) -> Result<Revision, Error> {
+            self.kv.lease_revoke(id).await
+        }
+
+        async fn lease_keep_alive(&self, id: LeaseId) -> Result<Lease, Error> {
+            self.kv.lease_keep_alive(id).await
+        }
+
+        async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<Lease, Error> {
+            self.kv.lease_time_to_live(id, keys).await
+        }
+
+        async fn compact(&self, revision: Revision) -> Result<(), Error> {
+            self.kv.compact(revision).await
+        }
+    }
+
+    #[tokio::test]
+    async fn the_rules_of_a_stale_server_are_behind_until_they_are_read_again() {
+        let (is_cut, shutdown) = (Arc::new(AtomicBool::new(false)), CancellationToken::new());
+        let link = Arc::new(Link { kv: MemoryKv::new(), is_cut: Arc::clone(&is_cut) });
+        let registry = Registry::start(link, registry::Options::default(), shutdown.clone()).await.unwrap();
+        let authorizer = Authorizer::new(registry.clone(), Revocations::default());
+        let (filled, mut count) = watch::channel(0);
+        tokio::spawn(follow(registry.clone(), authorizer.clone(), filled, shutdown.clone()));
+        _ = count.wait_for(|count| *count == FILLED).await;
+        assert!(!authorizer.is_behind());
+        is_cut.store(true, Ordering::SeqCst);
+        registry.wait_until(|now| now.is_stale).await;
+        let mut behind = authorizer.behind.subscribe();
+        let all_lost = async { behind.wait_for(|behind| *behind == FILLED).await.is_ok() };
+        assert!(tokio::time::timeout(Duration::from_secs(60), all_lost).await.unwrap());
+        assert!(authorizer.is_behind());
+        is_cut.store(false, Ordering::SeqCst);
+        registry.wait_until(|now| !now.is_stale).await;
+        tokio::time::timeout(Duration::from_secs(60), authorizer.caught_up()).await.unwrap();
+        assert_eq!(*count.borrow(), FILLED);
+        shutdown.cancel();
+    }
 }
