@@ -75,6 +75,8 @@ pub const FEED_STALL_TICKS: u64 = 4;
 pub const BACKFILL_REVISIONS_MAX: i64 = 200_000;
 /// How long these watches wait for that.
 pub const BACKFILL_TIME_MAX: Duration = Duration::from_secs(10);
+/// Pause after such a read has failed. Watches that would need it are expired meanwhile.
+pub const BACKFILL_RETRY: Duration = Duration::from_secs(2);
 /// Nodes for which a history remembers their last change that it has dropped; some 50 bytes each.
 pub const HISTORY_NODES_MAX: usize = 32_768;
 /// Attempts of a read whose cache is replaced meanwhile. One change of a definition replaces it once or twice.

@@ -8,9 +8,19 @@ use std::{collections::VecDeque, sync::Arc};
 
 use futures::StreamExt as _;
 use store_client::{Change as StoreChange, ChangeKind, Error, KeyRange, Revision, Watch, WatchMessage};
+use tokio::time::Instant;
 
 use super::{Cache, Change, Storage, codec, encryption::is_sealed};
 use crate::limits;
+
+/// What earlier attempts to extend a history have shown.
+#[derive(Default)]
+pub(super) struct Limit {
+    /// It cannot be extended back to this revision.
+    out_of_reach: i64,
+    /// After a failure nobody tries before this, or all who waited in line would wait for a failure of their own.
+    retry_at: Option<Instant>,
+}
 
 impl Storage {
     /// Tries to make the history of a cache reach back to `revision`. If it fails, watches from there are expired.
@@ -20,8 +30,11 @@ impl Storage {
         if span > limits::BACKFILL_REVISIONS_MAX || floor().is_none() {
             return;
         }
-        let mut out_of_reach = cache.backfill_limit.lock().await;
-        let Some(floor) = floor().filter(|_| revision > *out_of_reach) else { return };
+        let mut limit = cache.backfill_limit.lock().await;
+        if limit.retry_at.is_some_and(|at| Instant::now() < at) {
+            return;
+        }
+        let Some(floor) = floor().filter(|_| revision > limit.out_of_reach) else { return };
         let read = async {
             // Twice as far back as was asked for, because other watches will come from a little earlier.
             match self.changes(cache, (revision - span.max(0)).max(1), floor).await {
@@ -31,8 +44,9 @@ impl Storage {
         };
         match tokio::time::timeout(limits::BACKFILL_TIME_MAX, read).await {
             Ok(Ok((after, changes))) if after < floor => cache.extend_history(floor, after, changes),
-            Ok(Err(Error::Compacted { .. })) => *out_of_reach = revision,
-            Ok(_) | Err(_) => *out_of_reach = floor,
+            Ok(Err(Error::Compacted { .. })) => limit.out_of_reach = revision,
+            Ok(Ok(_)) => limit.out_of_reach = floor,
+            Ok(Err(_)) | Err(_) => limit.retry_at = Some(Instant::now() + limits::BACKFILL_RETRY),
         }
     }
 

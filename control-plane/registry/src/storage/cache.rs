@@ -23,7 +23,7 @@ use tokio::{
 };
 
 use super::{
-    codec,
+    backfill, codec,
     compression::Compressor,
     encryption::is_sealed,
     error,
@@ -42,8 +42,8 @@ pub(crate) struct Cache {
     filled: watch::Sender<bool>,
     /// Another cache has taken its place, or none: it will never be filled again.
     retired: AtomicBool,
-    /// The history cannot be extended back to this revision. Locked while it is being extended.
-    pub(super) backfill_limit: tokio::sync::Mutex<i64>,
+    /// How far back the history can be extended, and when. Locked while it is being extended.
+    pub(super) backfill_limit: tokio::sync::Mutex<backfill::Limit>,
     /// Whether anybody has asked for it to be filled.
     pub(super) is_wanted: AtomicBool,
 }

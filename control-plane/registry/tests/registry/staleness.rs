@@ -153,6 +153,23 @@ async fn a_watch_resumes_without_a_list_at_a_server_that_has_just_started() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn history_is_read_back_again_after_a_timeout() {
+    let world = world().await;
+    create(&world, "a").await;
+    let position = world.kv.revision().0;
+    create(&world, "b").await;
+    let (server, hold) = second(&world).await;
+    server.list(&scope("configmaps"), &ListOptions::default()).await.unwrap();
+    hold.send_replace(Held { changes: true, ..Held::default() });
+    let mut watch = server.watch(&scope("configmaps"), &from(position)).await.unwrap();
+    assert_eq!(watch.next().await.unwrap().err().unwrap().code, 410);
+    hold.send_replace(Held::default());
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let mut watch = server.watch(&scope("configmaps"), &from(position)).await.unwrap();
+    assert_eq!(next(&mut watch).await.1, "b");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_server_that_is_behind_shows_no_past_and_denies_nothing_that_exists() {
     let world = world().await;
     let (server, hold) = second(&world).await;

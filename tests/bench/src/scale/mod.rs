@@ -12,7 +12,10 @@ mod rest;
 mod steps;
 mod workloads;
 
-use std::{path::{Path, PathBuf}, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use anyhow::Context;
 use clap::Args;
