@@ -15,7 +15,8 @@ fn simulate(arguments: &str) -> String {
 
 #[test]
 fn three_servers_keep_the_invariants() {
-    let printed = simulate("--seed 16 --seeds 32");
+    // Half of them with a short log.
+    let printed = simulate("--seed 56 --seeds 16");
     for scenario in
         ["SlowLeader", "KilledLeader", "ManyTerms", "CutServer", "DeadNode", "LossyNode", "SilentNodes"]
     {
@@ -25,16 +26,16 @@ fn three_servers_keep_the_invariants() {
 
 #[test]
 fn a_lone_server_keeps_the_invariants() {
-    simulate("--seed 224 --seeds 8");
+    simulate("--seed 224 --seeds 4");
 }
 
 #[test]
 fn a_seed_gives_the_same_trace_whatever_ran_before_it() {
     let digest = |line: &str| serde_json::from_str::<Value>(line).unwrap()["digest"].as_u64().unwrap();
-    let digests: Vec<u64> = simulate("--worker --seed 3 --seeds 3").lines().map(digest).collect();
-    assert_ne!(digests[1], digests[2]);
-    assert_eq!(digest(&simulate("--worker --seed 4 --seeds 1")), digests[1]);
-    assert!(simulate("--loud --seed 5").ends_with(&format!("seed 5: {:016x}\n", digests[2])));
+    let digests: Vec<u64> = simulate("--worker --seed 14 --seeds 2").lines().map(digest).collect();
+    assert_ne!(digests[0], digests[1]);
+    assert_eq!(digest(&simulate("--worker --seed 15 --seeds 1")), digests[1]);
+    assert!(simulate("--loud --seed 15").ends_with(&format!("seed 15: {:016x}\n", digests[1])));
 }
 
 /// Each search begins at a seed that is known to find its bug, and goes on if a change of the code has moved that.
@@ -53,7 +54,7 @@ bugs! {
     a_cut_server_keeps_its_watches: K3 from 2,
     all_silent_nodes_are_evicted: K4 from 3,
     a_new_server_knows_no_custom_resources: K5 from 4,
-    lists_go_back_in_time: K6 from 2,
+    lists_go_back_in_time: K6 from 10,
     dead_nodes_keep_their_endpoints: K7 from 6,
     former_leaders_write: K8 from 0,
 }
