@@ -112,7 +112,9 @@ fn verdict(clusters: &[Measured], figure: Figure, goal: Goal) -> Option<String> 
             .collect::<BTreeMap<_, _>>()
     };
     let (ours, upstream) = (side(true), side(false));
-    let (_, &largest) = ours.last_key_value()?;
+    // A figure that the largest cluster failed to give must not be judged by a smaller one.
+    let size = clusters.iter().filter(|cluster| cluster.is_ours).map(|cluster| cluster.nodes).max()?;
+    let largest = *ours.get(&size)?;
     let (value, bound, text) = match goal {
         AtMost(bound) => (largest, bound, String::new()),
         TimesSmallest(bound) => {
@@ -139,5 +141,12 @@ mod tests {
         let verdict = |goal| verdict(&clusters, Figure::PodCpu, goal).unwrap();
         assert_eq!(verdict(PartOfUpstream(0.08)), "0.050 of upstream <= 0.08 met");
         assert_eq!(verdict(TimesSmallest(1.5)), "2.00 times the smallest <= 1.5 MISSED");
+    }
+
+    #[test]
+    fn a_figure_that_the_largest_cluster_lacks_is_not_judged() {
+        let small = Measured { is_ours: true, nodes: 100, figures: [(Figure::Restart, 5.0)].into() };
+        let large = Measured { is_ours: true, nodes: 5000, figures: BTreeMap::new() };
+        assert_eq!(verdict(&[small, large], Figure::Restart, AtMost(20.0)), None);
     }
 }
