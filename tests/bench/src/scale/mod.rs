@@ -19,7 +19,6 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::{
     cluster::Cluster,
@@ -72,8 +71,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = process::kontiki()?;
     machine::introduce("scale", &kontiki, false)?;
     // Each node has a connection, and the processes that we start inherit the limit.
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+    kontiki::program::raise_file_limit();
     let mut programs = vec![(Program::Kontiki { path: kontiki, with_plugins: true }, u16::MAX)];
     programs.extend(options.peer()?.map(|peer| (peer, options.peer_nodes_max)));
     let (mut clusters, mut failure) = (options.earlier_results()?, Ok(()));
