@@ -11,6 +11,9 @@ pub const TCP_IDLE: Duration = Duration::from_secs(10);
 /// TCP connections at once for each address; further ones wait in the kernel.
 pub const TCP_CONNECTIONS_MAX: usize = 10_000;
 
+/// Of those, from one client address; further ones are closed. A resolver keeps a few, and one pod must not take those of all others.
+pub const TCP_CONNECTIONS_PER_CLIENT_MAX: usize = 250;
+
 /// Queries over UDP under way at once for each address; further ones wait in the socket. More than [`FORWARDS_MAX`], so that slow
 /// servers outside do not hold up the names of the cluster.
 pub const UDP_QUERIES_MAX: usize = 4 * FORWARDS_MAX;

@@ -25,13 +25,13 @@ use k8s_openapi::api::{
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpStream, UdpSocket, UnixStream},
+    net::{TcpSocket, TcpStream, UdpSocket, UnixStream},
     task::AbortHandle,
     time::timeout,
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{Feed, Options, Server, Sockets};
+use crate::{Feed, Options, Server, Sockets, limits};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -182,6 +182,27 @@ async fn an_answer_that_is_too_long_for_udp_comes_whole_over_tcp() {
         stream.read_exact(&mut answer).await.unwrap();
         assert_eq!(Message::from_vec(&answer).unwrap().answers.len(), 100);
     }
+}
+
+#[tokio::test]
+async fn one_client_cannot_hold_all_tcp_connections() {
+    let dns = Running::start().await;
+    let query = question("dns-version.cluster.local.", RecordType::TXT);
+    let answered = async |client: &str| {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(SocketAddr::new(client.parse().unwrap(), 0)).unwrap();
+        let mut stream = socket.connect(dns.address).await.unwrap();
+        stream.write_all(&[&[0, u8::try_from(query.len()).unwrap()][..], &query].concat()).await.ok()?;
+        timeout(DEADLINE, stream.read_u16()).await.unwrap().ok().map(|_| stream)
+    };
+    let mut held = Vec::new();
+    for _ in 0..limits::TCP_CONNECTIONS_PER_CLIENT_MAX {
+        held.push(answered("127.0.0.2").await.unwrap());
+    }
+    assert!(answered("127.0.0.3").await.is_some());
+    assert!(answered("127.0.0.2").await.is_none());
+    held.pop();
+    timeout(DEADLINE, async { while answered("127.0.0.2").await.is_none() {} }).await.unwrap();
 }
 
 #[tokio::test]
