@@ -24,6 +24,9 @@ pub const ATTACH_QUEUE_FRAMES_MAX: usize = 256;
 /// Events queued for one subscriber of container events. A slower one is told to list again by a closed stream.
 pub const EVENT_QUEUE_MAX: usize = 1024;
 
+/// Changes of containers that a shim queues for the runtime, which connects again if it falls further behind. Every shim pays for all slots.
+pub const SHIM_CHANGES_MAX: usize = 64;
+
 /// How long a new shim may take until its control socket answers.
 pub const SHIM_START_TIMEOUT: Duration = Duration::from_secs(20);
 

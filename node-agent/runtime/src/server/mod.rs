@@ -44,6 +44,7 @@ use crate::lsm::selinux::SeLinux;
 use crate::options::Options;
 use crate::shim::client::Client;
 use crate::shim::protocol::Exec;
+use crate::shim::template::Template;
 use crate::spec::Available;
 use crate::streaming::{self, Backend, Streaming};
 use crate::sys::cgroup::Layout;
@@ -70,6 +71,7 @@ pub(crate) struct Runtime {
     available: Available,
     apparmor: AppArmor,
     selinux: SeLinux,
+    template: Template,
     sandboxes: Mutex<BTreeMap<String, Arc<Sandbox>>>,
     containers: Mutex<BTreeMap<String, Arc<Container>>>,
     /// Names of sandboxes and containers that exist or are being made.
@@ -105,6 +107,7 @@ impl Server {
             available: Available::of_this_process(),
             apparmor,
             selinux: SeLinux::detect(),
+            template: Template::default(),
             sandboxes: Mutex::default(),
             containers: Mutex::default(),
             names: Mutex::default(),

@@ -3,7 +3,6 @@
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -22,8 +21,8 @@ use crate::limits::SHIM_START_TIMEOUT;
 use crate::lsm::selinux;
 use crate::shim::client::Client;
 use crate::shim::protocol::{Config, Description, Request};
+use crate::shim::template::ERRORS_FILE;
 use crate::spec;
-use crate::sys::copies::Copy;
 use crate::sys::namespaces::{Ids, Pins, Plan, Users};
 use crate::sys::{files, mounts};
 
@@ -269,32 +268,16 @@ impl Runtime {
         };
         let path = sandbox.directory.join("shim.json");
         files::write_json(&path, &config)?;
-        let program = command.first().ok_or_else(|| Error::Invalid("shim_command is empty".into()))?;
-        let errors = fs::File::create(sandbox.directory.join("shim.err"))
-            .map_err(Error::file("creating", sandbox.directory.join("shim.err")))?;
-        // Containers can get hold of the program of a process that enters them. They must not overwrite it.
-        let copy = Copy::of(Path::new(program))?.read_only()?;
-        let mut child = tokio::process::Command::new(copy.path())
-            .arg0(program)
-            .args(&command[1..])
-            .arg("run")
-            .arg(&path)
-            .env_clear()
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(errors)
-            .spawn()
-            .map_err(Error::file("starting shim", program))?;
+        let shim = self.template.fork(command, &path).await?;
         let deadline = Instant::now() + SHIM_START_TIMEOUT;
         loop {
             if let Ok(description) = sandbox.shim.describe().await {
                 *sandbox.description.lock() = Some(description);
                 sandbox.alive.store(true, Ordering::Release);
-                break;
+                return Ok(());
             }
-            let ended = child.try_wait().map_err(Error::system("waiting for the shim"))?;
-            if ended.is_some() || Instant::now() > deadline {
-                let said = fs::read_to_string(sandbox.directory.join("shim.err")).unwrap_or_default();
+            if rustix::process::test_kill_process(shim).is_err() || Instant::now() > deadline {
+                let said = fs::read_to_string(sandbox.directory.join(ERRORS_FILE)).unwrap_or_default();
                 return Err(Error::ShimGone {
                     sandbox: sandbox.id.clone(),
                     reason: format!("did not start: {said}"),
@@ -302,17 +285,6 @@ impl Runtime {
             }
             tokio::time::sleep(POLL).await;
         }
-        // As long as this runtime lives it is the shim's parent and must collect it.
-        self.tasks.spawn({
-            let stopping = self.stopping.clone();
-            async move {
-                tokio::select! {
-                    _ = child.wait() => {}
-                    () = stopping.cancelled() => {}
-                }
-            }
-        });
-        Ok(())
     }
 
     fn library_root(&self) -> PathBuf {

@@ -30,6 +30,7 @@ pub mod protocol;
 mod root_guard;
 mod serve;
 mod stdio;
+pub(crate) mod template;
 mod users;
 
 use std::cell::{Cell, RefCell};
@@ -46,7 +47,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, broadcast, oneshot};
 
 use crate::error::{Error, Result};
-use crate::limits::EVENT_QUEUE_MAX;
+use crate::limits::SHIM_CHANGES_MAX;
 use crate::sys::cgroup::Layout;
 use crate::sys::{files, namespaces, sockets};
 use container::Container;
@@ -58,7 +59,9 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         arguments.into_iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let outcome = match words[..] {
-        ["run", config] => run(Path::new(config)),
+        [template::ARGUMENT, padding] => run_forked(padding),
+        // A runtime of an earlier version asks for this when the binary was replaced under it.
+        ["run", config] => Layout::detect().and_then(|cgroups| run(Path::new(config), cgroups)),
         ["pause-in-new-namespace", procfs, ref command @ ..] => pause::launch(procfs, command),
         ["pause", procfs] => pause::run(procfs),
         ["show-proc", pid, target] => procfs::main(pid, target),
@@ -92,14 +95,19 @@ struct Shim {
     shutdown: Notify,
 }
 
-fn run(path: &Path) -> Result<()> {
+fn run_forked(padding: &str) -> Result<()> {
+    // Once for all shims: the mount table grows with each pod.
+    let cgroups = Layout::detect()?;
+    template::serve(padding)?.map_or(Ok(()), |config| run(&config, cgroups))
+}
+
+fn run(path: &Path, cgroups: Layout) -> Result<()> {
     let mut config: Config = files::read_json(path)?;
     if let Some(program) = config.command.first_mut() {
         // As it was when the pod began, from the read-only copy that this process runs from: containers may see it for a moment.
         *program = "/proc/self/exe".into();
     }
     start_log(&config.log)?;
-    let cgroups = Layout::detect()?;
     leave_parent(&config, &cgroups)?;
     if let Some(network) = &config.network {
         namespaces::enter_network(network)?;
@@ -118,7 +126,7 @@ fn run(path: &Path) -> Result<()> {
         waiting: RefCell::default(),
         starting: Cell::default(),
         early: RefCell::default(),
-        changes: broadcast::channel(EVENT_QUEUE_MAX).0,
+        changes: broadcast::channel(SHIM_CHANGES_MAX).0,
         shutdown: Notify::new(),
     });
     tokio::task::LocalSet::new().block_on(&runtime, shim.clone().event_loop())?;

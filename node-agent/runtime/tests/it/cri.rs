@@ -152,6 +152,38 @@ fn a_lost_shim_is_reported_and_cleaned_up() {
 }
 
 #[test]
+fn shims_share_a_template_and_outlive_it() {
+    on_a_node("template", async |node| {
+        let mut pods = Vec::new();
+        for name in ["first", "second"] {
+            let pod = node.run_pod(&node.pod(name)).await;
+            let request = PodSandboxStatusRequest { pod_sandbox_id: pod.clone(), verbose: true };
+            let info = node.runtime.pod_sandbox_status(request).await.unwrap().into_inner().info;
+            let shim =
+                serde_json::from_str::<serde_json::Value>(&info["info"]).unwrap()["pid"].as_i64().unwrap();
+            let read = |file: &str| std::fs::read_to_string(format!("/proc/{shim}/{file}")).unwrap();
+            assert!(read("cmdline").ends_with(&format!("{pod}/shim.json\0")), "{:?}", read("cmdline"));
+            let parent: i32 = read("stat").split(' ').nth(3).unwrap().parse().unwrap();
+            pods.push((pod, parent));
+        }
+        let template = pods[0].1;
+        assert_eq!(pods[1].1, template);
+        assert!(std::fs::read_to_string(format!("/proc/{template}/cmdline")).unwrap().contains("template "));
+        let pid = rustix::process::Pid::from_raw(template).unwrap();
+        let ended = rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty()).unwrap();
+        rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
+        drop(tokio::io::unix::AsyncFd::new(ended).unwrap().readable().await.unwrap());
+
+        let third = node.run_pod(&node.pod("third")).await;
+        let id = node.run_container(&pods[0].0, &node.pod("first"), shell("main", "exit 5")).await;
+        assert_eq!(node.wait_exited(&id).await.exit_code, 5);
+        for pod in [&pods[0].0, &pods[1].0, &third] {
+            node.remove_pod(pod).await;
+        }
+    });
+}
+
+#[test]
 fn pods_reach_each_other_and_the_node() {
     on_a_node("net", async |node| {
         let (first, mut second) = (node.pod("first"), node.pod("second"));
