@@ -21,6 +21,15 @@ pub const REDIAL_PAUSE: Duration = Duration::from_secs(10);
 pub const DEGRADED_MOVE_PAUSE: Duration = Duration::from_secs(60);
 /// How long a watch that asked for bookmarks may deliver nothing. Servers send one every minute.
 pub const WATCH_SILENCE_MAX: Duration = Duration::from_secs(150);
+/// Watches on one shared stream; further ones get another. Servers allow 512.
+pub const STREAM_WATCHES_MAX: usize = 256;
+/// Bytes that may arrive for a watch of a shared stream before its consumer has caught up. Beyond it the watch ends and is resumed.
+pub const WATCH_INBOX_BYTES_MAX: usize = 2 << 20;
+/// How long the start of a watch on a shared stream waits for the server's first answer.
+pub const WATCH_OPEN_WAIT: Duration = Duration::from_secs(30);
+/// How long stops of watches are collected, so that they share a frame. A server closes a connection on which about a hundred small
+/// frames wait unread.
+pub const WATCH_STOP_DELAY: Duration = Duration::from_millis(500);
 /// Bytes of one received gRPC message: a list chunk of a few objects of 3 MiB each.
 pub const MESSAGE_RECEIVE_BYTES_MAX: usize = 64 << 20;
 /// Bytes of one sent gRPC message: one batch of objects.
@@ -31,6 +40,10 @@ pub const LIST_PAGE: u32 = 500;
 pub const WATCH_RETRY_FIRST: Duration = Duration::from_millis(100);
 /// See [`WATCH_RETRY_FIRST`]. Short, because losing a server must not blind a plugin for long.
 pub const WATCH_RETRY_MAX: Duration = Duration::from_secs(5);
+/// Longest wait of an informer whose resource is not served, such as a custom resource that is not installed. Every node asks.
+pub const ABSENT_RETRY_MAX: Duration = Duration::from_secs(30);
+/// Longest wait that a server can ask of an informer with `retryAfterSeconds`, before jitter.
+pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(15);
 /// First and longest wait of one key after failures, as client-go.
 pub const QUEUE_RETRY_FIRST: Duration = Duration::from_millis(5);
 /// See [`QUEUE_RETRY_FIRST`]. Shorter than client-go's 1000 s: nobody wants to wait a quarter of an hour.

@@ -186,6 +186,10 @@ fn ended(id: u64, status: Option<&Status>) -> wire::WatchResponse {
 }
 
 async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken) -> Result<Open, Status> {
+    // C7. The stream was let in when it was opened, which may be long ago. Its client now opens a new one.
+    if call.gateway.authorizer.is_behind() || call.gateway.registry.readiness().is_stale {
+        return Err(Status::unavailable("this server is not current"));
+    }
     let asked = convert::scope(start.resource, start.namespace)?;
     let what = Attributes::of_many("watch", &asked, &start.field_selector, &start.label_selector);
     let options = WatchOptions {

@@ -5,16 +5,17 @@
 //! (invariant C7). Reads are tried once on every server; a write is tried elsewhere only if no server has acted on it.
 //!
 //! A server that is cut off from the store says so. A frozen server or a dead connection is found by one HTTP/2 ping for
-//! the whole connection, and a single watch that is stuck by its missing bookmarks.
+//! the whole connection, and a single watch that is stuck by its missing bookmarks. Watches of one object or one node share a stream.
 
 mod convert;
 mod endpoints;
+mod multiplex;
 mod status;
 mod stream;
 #[cfg(test)]
 mod tests;
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{future::Future, sync::{Arc, Weak}, time::Duration};
 
 use api::{
     Status,
@@ -26,17 +27,20 @@ use api::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use proto::objects::{self as wire, objects_client::ObjectsClient};
+use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
 pub use self::endpoints::{ClientTls, ConnectError};
-use self::endpoints::{Endpoints, Fault, Route};
+use self::{endpoints::{Endpoints, Fault, Route}, multiplex::SharedStream};
 use crate::limits;
 
 /// The verbs on a remote API server. Cheap to clone.
 #[derive(Clone)]
 pub struct Remote {
     endpoints: Arc<Endpoints>,
+    /// Where the next narrow watch starts. Locked while a stream is opened, so that watches which start together share it.
+    shared_stream: Arc<Mutex<Weak<SharedStream>>>,
 }
 
 impl Remote {
@@ -44,22 +48,45 @@ impl Remote {
     /// unreachable server is not an error here.
     pub fn connect(endpoints: &[String], tls: &ClientTls) -> Result<Self, ConnectError> {
         let endpoints = Endpoints::connect(endpoints, Some(tls), |endpoint| endpoint.connect_lazy())?;
-        Ok(Self { endpoints: Arc::new(endpoints) })
+        Ok(Self::of(endpoints))
     }
 
     /// The same without TLS, over channels that `dial` makes: for a network of the caller's own, such as a simulated one.
     pub fn connect_with(endpoints: &[String], dial: fn(Endpoint) -> Channel) -> Result<Self, ConnectError> {
-        Ok(Self { endpoints: Arc::new(Endpoints::connect(endpoints, None, dial)?) })
+        Ok(Self::of(Endpoints::connect(endpoints, None, dial)?))
     }
 
     /// Talks over one channel, such as the in-memory one of a single process.
     pub fn from_channel(channel: Channel) -> Self {
-        Self { endpoints: Arc::new(Endpoints::of_channels(vec![channel])) }
+        Self::of(Endpoints::of_channels(vec![channel]))
     }
 
     /// Takes a new list of servers, or a renewed certificate. Only the latter interrupts a connection that works.
     pub fn replace(&self, endpoints: &[String], tls: &ClientTls) -> Result<(), ConnectError> {
         self.endpoints.replace(endpoints, tls)
+    }
+
+    fn of(endpoints: Endpoints) -> Self {
+        Self { endpoints: Arc::new(endpoints), shared_stream: Arc::default() }
+    }
+
+    /// Opens a stream and starts its first watch.
+    async fn open_stream(&self, start: &wire::WatchStart) -> Result<stream::Watch, Status> {
+        let send = |mut client: ObjectsClient<Channel>| {
+            let (requests, outgoing) = stream::requests(start.clone());
+            async move {
+                let response = client.watch(outgoing).await?;
+                Ok(tonic::Response::new((requests, response.into_inner())))
+            }
+        };
+        let _turn = self.endpoints.turn_to_watch().await;
+        let ((requests, incoming), mut route) = self.call_routed(Repeatable::Always, send).await?;
+        let mut silence_max = if start.bookmarks { limits::WATCH_SILENCE_MAX } else { Duration::MAX };
+        if known_bugs::is_on(Bug::K3) {
+            (route.left, silence_max) = (CancellationToken::new(), Duration::MAX);
+        }
+        let endpoints = Arc::clone(&self.endpoints);
+        Ok(stream::Watch { requests, incoming, endpoints, route, silence_max })
     }
 
     async fn call<T, F, Fut>(&self, repeatable: Repeatable, call: F) -> Result<T, Status>
@@ -162,21 +189,17 @@ impl Objects for Remote {
 
     async fn watch(&self, scope: &Scope, options: &WatchOptions) -> Result<WatchStream, Status> {
         let start = convert::watch(scope, options);
-        let send = |mut client: ObjectsClient<Channel>| {
-            let (requests, outgoing) = stream::requests(start.clone());
-            async move {
-                let response = client.watch(outgoing).await?;
-                Ok(tonic::Response::new((requests, response.into_inner())))
-            }
-        };
-        let _turn = self.endpoints.turn_to_watch().await;
-        let ((_requests, incoming), mut route) = self.call_routed(Repeatable::Always, send).await?;
-        let mut silence_max = if options.bookmarks { limits::WATCH_SILENCE_MAX } else { Duration::MAX };
-        if known_bugs::is_on(Bug::K3) {
-            (route.left, silence_max) = (CancellationToken::new(), Duration::MAX);
+        if !multiplex::is_suitable(options) {
+            return Ok(self.open_stream(&start).await?.events());
         }
-        let endpoints = Arc::clone(&self.endpoints);
-        Ok(stream::Watch { _requests, incoming, endpoints, route, silence_max }.events())
+        let mut shared = self.shared_stream.lock().await;
+        let watch = match shared.upgrade().and_then(|stream| stream.start(&start)) {
+            Some(watch) => watch,
+            None => SharedStream::adopt(Box::pin(self.open_stream(&start)).await?),
+        };
+        *shared = Arc::downgrade(watch.stream());
+        drop(shared);
+        Ok(watch.opened().await)
     }
 
     async fn create(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {

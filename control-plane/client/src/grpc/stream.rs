@@ -17,11 +17,12 @@ use super::{
     endpoints::{Endpoints, Fault, Route},
     status,
 };
+use crate::limits;
 
-/// The one watch of a stream.
-const WATCH_ID: u64 = 1;
-/// Requests in flight on one watch: its start and its stop.
-const REQUESTS_MAX: usize = 2;
+/// The watch with which a stream is opened.
+pub(super) const FIRST_WATCH_ID: u64 = 1;
+/// Requests in flight on one stream: the start and the stop of each watch.
+const REQUESTS_MAX: usize = 2 * limits::STREAM_WATCHES_MAX;
 
 /// The open request side of a watch. Dropping it ends the watch.
 pub(super) type Requests = mpsc::Sender<wire::WatchRequest>;
@@ -46,14 +47,14 @@ pub(super) fn requests(start: wire::WatchStart) -> (Requests, ReceiverStream<wir
     let (sender, receiver) = mpsc::channel(REQUESTS_MAX);
     let action = Some(wire::watch_request::Action::Start(start));
     sender
-        .try_send(wire::WatchRequest { watch_id: WATCH_ID, action })
+        .try_send(wire::WatchRequest { watch_id: FIRST_WATCH_ID, action })
         .expect("a new channel has room for the first request");
     (sender, ReceiverStream::new(receiver))
 }
 
 /// A watch that is open at a server.
 pub(super) struct Watch {
-    pub(super) _requests: Requests,
+    pub(super) requests: Requests,
     pub(super) incoming: Streaming<wire::WatchResponse>,
     pub(super) endpoints: Arc<Endpoints>,
     pub(super) route: Route,
@@ -85,7 +86,7 @@ impl Watch {
                 let verdict = status::judge(&failure);
                 (verdict.status, verdict.fault)
             }
-            Some(Err(_)) => (Status::unavailable("the watch has fallen silent"), Some(Fault::NotCurrent)),
+            Some(Err(_)) => silent(),
             None => (status::moved(), None),
         };
         if let Some(fault) = fault {
@@ -95,9 +96,18 @@ impl Watch {
     }
 }
 
-fn end_status(response: &wire::WatchResponse) -> Status {
+/// How a watch ends whose bookmarks are missing, and what that says about its server.
+pub(super) fn silent() -> (Status, Option<Fault>) {
+    (Status::unavailable("the watch has fallen silent"), Some(Fault::NotCurrent))
+}
+
+pub(super) fn ended_by_server() -> Status {
+    Status::unavailable("the API server ended the watch")
+}
+
+pub(super) fn end_status(response: &wire::WatchResponse) -> Status {
     if response.status.is_empty() {
-        return Status::unavailable("the API server ended the watch");
+        return ended_by_server();
     }
     status::decode(&response.status)
 }

@@ -4,7 +4,7 @@ use std::{
     pin::Pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
@@ -21,7 +21,13 @@ use crate::{
     typed::{Deletion, resource_of},
 };
 
-struct Server(fake::Objects);
+struct Server(fake::Objects, Arc<Counts>);
+
+#[derive(Default)]
+struct Counts {
+    streams: AtomicUsize,
+    stopped: tokio::sync::Notify,
+}
 
 type Answer<T> = Result<Response<T>, tonic::Status>;
 
@@ -44,6 +50,42 @@ fn options(manager: String) -> WriteOptions {
 
 fn object(outcome: Result<Bytes, Status>) -> Answer<wire::Object> {
     outcome.map(|body| Response::new(wire::Object { body })).map_err(refused)
+}
+
+/// The messages of one watch. As with the real server, one that resumes with bookmarks begins with one.
+async fn responses(
+    objects: fake::Objects,
+    watch_id: u64,
+    start: wire::WatchStart,
+) -> futures::stream::BoxStream<'static, Result<wire::WatchResponse, tonic::Status>> {
+    use api::objects::WatchEvent;
+    let scope = target(start.resource, start.namespace, String::new(), String::new()).scope;
+    let first = (start.bookmarks && !start.resource_version.is_empty())
+        .then(|| Ok(WatchEvent::Bookmark { resource_version: String::new(), initial_events_end: false }));
+    let options = WatchOptions {
+        resource_version: start.resource_version,
+        field_selector: start.field_selector,
+        ..WatchOptions::default()
+    };
+    let events = match objects.watch(&scope, &options).await {
+        Ok(events) => futures::stream::iter(first).chain(events).boxed(),
+        Err(status) => futures::stream::iter([Err(status)]).boxed(),
+    };
+    let responses = events.map(move |event| {
+        let (kind, object) = match event {
+            Ok(WatchEvent::Added(body)) => (wire::watch_event::Type::Added, body),
+            Ok(WatchEvent::Modified(body)) => (wire::watch_event::Type::Modified, body),
+            Ok(WatchEvent::Deleted(body)) => (wire::watch_event::Type::Deleted, body),
+            Ok(WatchEvent::Bookmark { .. }) => (wire::watch_event::Type::Bookmark, Bytes::new()),
+            Err(status) => {
+                let status = Bytes::from(serde_json::to_vec(&status).unwrap());
+                return Ok(wire::WatchResponse { watch_id, events: vec![], ended: true, status });
+            }
+        };
+        let event = wire::WatchEvent { r#type: kind.into(), object, ..Default::default() };
+        Ok(wire::WatchResponse { watch_id, events: vec![event], ..Default::default() })
+    });
+    responses.boxed()
 }
 
 #[tonic::async_trait]
@@ -72,33 +114,24 @@ impl Service for Server {
     }
 
     async fn watch(&self, request: Request<Streaming<wire::WatchRequest>>) -> Answer<Self::WatchStream> {
-        let mut requests = request.into_inner();
-        let first = requests.message().await?.unwrap();
-        let Some(wire::watch_request::Action::Start(start)) = first.action else { panic!("a watch starts") };
-        let scope = target(start.resource, start.namespace, String::new(), String::new()).scope;
-        let options = WatchOptions { resource_version: start.resource_version, ..WatchOptions::default() };
-        let watch_id = first.watch_id;
-        let events = match self.0.watch(&scope, &options).await {
-            Ok(events) => events,
-            Err(status) => futures::stream::iter([Err(status)]).boxed(),
-        };
-        let responses = events.map(move |event| {
-            let (kind, object) = match event {
-                Ok(api::objects::WatchEvent::Added(body)) => (wire::watch_event::Type::Added, body),
-                Ok(api::objects::WatchEvent::Modified(body)) => (wire::watch_event::Type::Modified, body),
-                Ok(api::objects::WatchEvent::Deleted(body)) => (wire::watch_event::Type::Deleted, body),
-                Ok(api::objects::WatchEvent::Bookmark { .. }) => {
-                    (wire::watch_event::Type::Bookmark, Bytes::new())
+        self.1.streams.fetch_add(1, Ordering::SeqCst);
+        let (objects, counts) = (self.0.clone(), self.1.clone());
+        let watches = request.into_inner().filter_map(move |request| {
+            let (objects, counts) = (objects.clone(), counts.clone());
+            async move {
+                let request = request.ok()?;
+                match request.action? {
+                    wire::watch_request::Action::Start(start) => {
+                        Some(responses(objects, request.watch_id, start).await)
+                    }
+                    wire::watch_request::Action::Stop(_) => {
+                        counts.stopped.notify_one();
+                        None
+                    }
                 }
-                Err(status) => {
-                    let status = Bytes::from(serde_json::to_vec(&status).unwrap());
-                    return Ok(wire::WatchResponse { watch_id, events: vec![], ended: true, status });
-                }
-            };
-            let event = wire::WatchEvent { r#type: kind.into(), object, ..Default::default() };
-            Ok(wire::WatchResponse { watch_id, events: vec![event], ..Default::default() })
+            }
         });
-        Ok(Response::new(responses.boxed()))
+        Ok(Response::new(watches.boxed().flatten_unordered(None).boxed()))
     }
 
     async fn create(&self, request: Request<wire::CreateRequest>) -> Answer<wire::Object> {
@@ -154,10 +187,14 @@ impl Service for Server {
 
 /// A server on a free port of this machine, and its address.
 async fn serve(objects: &fake::Objects) -> String {
+    serve_counting(objects, Arc::default()).await
+}
+
+async fn serve_counting(objects: &fake::Objects, counts: Arc<Counts>) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-    let service = ObjectsServer::new(Server(objects.clone()));
+    let service = ObjectsServer::new(Server(objects.clone(), counts));
     tokio::spawn(tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming));
     address
 }
@@ -211,7 +248,7 @@ async fn calls_move_on_from_a_dead_server_and_unsent_writes_too() {
         format!("http://{}", listener.local_addr().unwrap())
     };
     let channels = [dead, serve(&objects).await].map(|a| Endpoint::from_shared(a).unwrap().connect_lazy());
-    let remote = Remote { endpoints: Arc::new(Endpoints::of_channels(channels.to_vec())) };
+    let remote = Remote::of(Endpoints::of_channels(channels.to_vec()));
     let client = Client::new(Arc::new(remote));
     client.create(&config("a")).await.unwrap();
     assert_eq!(client.list::<ConfigMap>("ns", "").await.unwrap().len(), 1);
@@ -230,7 +267,7 @@ async fn serve_until_stale(objects: &fake::Objects, is_stale: Arc<AtomicBool>) -
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-    let service = ObjectsServer::with_interceptor(Server(objects.clone()), gate);
+    let service = ObjectsServer::with_interceptor(Server(objects.clone(), Arc::default()), gate);
     tokio::spawn(tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming));
     Endpoint::from_shared(address).unwrap().connect_lazy()
 }
@@ -243,7 +280,7 @@ async fn c7_a_write_that_leaves_a_stale_server_takes_the_watches_along() {
         serve_until_stale(&cut_off, is_stale.clone()).await,
         serve_until_stale(&current, Arc::default()).await,
     ];
-    let client = Client::new(Arc::new(Remote { endpoints: Arc::new(Endpoints::of_channels(channels)) }));
+    let client = Client::new(Arc::new(Remote::of(Endpoints::of_channels(channels))));
     let scope = Scope { resource: resource_of::<ConfigMap>(), namespace: String::new() };
     let mut silent = client.objects().watch(&scope, &WatchOptions::default()).await.unwrap();
     is_stale.store(true, Ordering::SeqCst);
@@ -263,4 +300,89 @@ async fn c7_a_watch_without_its_bookmarks_is_given_up() {
     tokio::time::pause();
     let end = tokio::time::timeout(limits::WATCH_SILENCE_MAX * 2, silent.next()).await.unwrap();
     assert!(end.unwrap().unwrap_err().message.contains("silent"));
+}
+
+/// A server with the ConfigMaps `a` and `b`.
+struct Narrow {
+    objects: fake::Objects,
+    counts: Arc<Counts>,
+    remote: Remote,
+}
+
+impl Narrow {
+    async fn new() -> Self {
+        let (objects, counts) = (fake::Objects::new(), Arc::<Counts>::default());
+        let address = serve_counting(&objects, counts.clone()).await;
+        let remote = Remote::from_channel(Endpoint::from_shared(address).unwrap().connect_lazy());
+        Client::new(Arc::new(objects.clone())).create_many(&[config("a"), config("b")]).await.unwrap();
+        Self { objects, counts, remote }
+    }
+
+    /// A watch of one object from now on, after its first bookmark.
+    async fn watch(&self, name: &str) -> WatchStream {
+        let scope = Scope { resource: resource_of::<ConfigMap>(), namespace: "ns".into() };
+        let options = WatchOptions {
+            field_selector: format!("metadata.name={name}"),
+            resource_version: self.objects.revision().to_string(),
+            bookmarks: true,
+            ..WatchOptions::default()
+        };
+        let mut events = self.remote.watch(&scope, &options).await.unwrap();
+        assert!(matches!(events.next().await, Some(Ok(api::objects::WatchEvent::Bookmark { .. }))));
+        events
+    }
+
+    async fn set(&self, name: &str, value: String) {
+        let client = Client::new(Arc::new(self.objects.clone()));
+        client.merge::<ConfigMap>("ns", name, &json!({"data": {"k": value}})).await.unwrap();
+    }
+}
+
+fn value_of(event: api::objects::WatchEvent) -> String {
+    let api::objects::WatchEvent::Modified(body) = event else { panic!("{event:?}") };
+    serde_json::from_slice::<ConfigMap>(&body).unwrap().data.unwrap()["k"].trim().to_owned()
+}
+
+#[tokio::test]
+async fn narrow_watches_share_a_stream_and_stop_one_by_one() {
+    let rig = Narrow::new().await;
+    let (a, mut b) = tokio::join!(rig.watch("a"), rig.watch("b"));
+    rig.set("a", "for a".into()).await;
+    drop(a);
+    tokio::time::timeout(limits::CALL_TIMEOUT, rig.counts.stopped.notified()).await.unwrap();
+    rig.set("b", "for b".into()).await;
+    assert_eq!(value_of(b.next().await.unwrap().unwrap()), "for b");
+    assert_eq!(rig.counts.streams.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test]
+async fn a_watch_that_is_not_read_ends_without_a_gap_and_blocks_no_other() {
+    let rig = Narrow::new().await;
+    let (mut a, mut b) = (rig.watch("a").await, rig.watch("b").await);
+    for number in 0..6 {
+        rig.set("a", format!("{number}{}", " ".repeat(limits::WATCH_INBOX_BYTES_MAX / 4))).await;
+    }
+    tokio::time::timeout(limits::CALL_TIMEOUT, rig.counts.stopped.notified()).await.unwrap();
+    rig.set("b", "for b".into()).await;
+    assert_eq!(value_of(b.next().await.unwrap().unwrap()), "for b");
+    for number in 0..4 {
+        assert_eq!(value_of(a.next().await.unwrap().unwrap()), number.to_string());
+    }
+    assert!(a.next().await.unwrap().unwrap_err().message.contains("behind"));
+    assert!(a.next().await.is_none());
+}
+
+#[tokio::test]
+async fn c7_a_shared_stream_ends_with_all_its_watches_when_silent_or_left() {
+    let rig = Narrow::new().await;
+    let mut left = rig.watch("a").await;
+    rig.remote.endpoints.failed(&rig.remote.endpoints.current(), Fault::NotCurrent);
+    let (mut a, mut b) = (rig.watch("a").await, rig.watch("b").await);
+    assert_eq!(left.next().await.unwrap().unwrap_err(), status::moved());
+    assert_eq!(rig.counts.streams.load(Ordering::SeqCst), 2);
+    tokio::time::pause();
+    for silent in [&mut a, &mut b] {
+        let end = tokio::time::timeout(limits::WATCH_SILENCE_MAX * 2, silent.next()).await.unwrap();
+        assert!(end.unwrap().unwrap_err().message.contains("silent"));
+    }
 }
