@@ -60,9 +60,26 @@ struct Factory {
     /// Time between two lists, for informers that do not watch.
     poll_period: Option<Duration>,
     tasks: TaskTracker,
-    /// Reports objects that cannot be decoded. It starts with the first informer.
-    recorder: OnceLock<Recorder>,
+    recorder: Arc<LazyRecorder>,
     running: Mutex<HashMap<Followed, Running>>,
+}
+
+/// Reports objects that cannot be decoded. Its task starts with the first report: a node has a factory for each ConfigMap and Secret.
+pub(super) struct LazyRecorder {
+    objects: Arc<dyn Objects>,
+    shutdown: CancellationToken,
+    tasks: TaskTracker,
+    started: OnceLock<Recorder>,
+}
+
+impl LazyRecorder {
+    pub(super) fn get(&self) -> &Recorder {
+        self.started.get_or_init(|| {
+            let (recorder, writer) = Recorder::new(Client::new(self.objects.clone()), "informer", "");
+            self.tasks.spawn(writer.run(self.shutdown.clone()));
+            recorder
+        })
+    }
 }
 
 type Followed = (TypeId, GroupVersionResource, Selection);
@@ -96,12 +113,19 @@ impl Informers {
     }
 
     fn with(objects: Arc<dyn Objects>, shutdown: CancellationToken, poll_period: Option<Duration>) -> Self {
+        let tasks = TaskTracker::new();
+        let recorder = LazyRecorder {
+            objects: objects.clone(),
+            shutdown: shutdown.clone(),
+            tasks: tasks.clone(),
+            started: OnceLock::new(),
+        };
         let shared = Factory {
             objects,
             shutdown,
             poll_period,
-            tasks: TaskTracker::new(),
-            recorder: OnceLock::new(),
+            tasks,
+            recorder: Arc::new(recorder),
             running: Mutex::default(),
         };
         Self { shared: Arc::new(shared), term: None, handed_out: Arc::default() }
@@ -167,16 +191,6 @@ impl Informers {
         self.shared.tasks.wait().await;
     }
 
-    fn recorder(&self) -> Recorder {
-        let Factory { objects, shutdown, tasks, recorder, .. } = &*self.shared;
-        let start = || {
-            let (recorder, writer) = Recorder::new(Client::new(objects.clone()), "informer", "");
-            tasks.spawn(writer.run(shutdown.clone()));
-            recorder
-        };
-        recorder.get_or_init(start).clone()
-    }
-
     fn start<K: Cached>(&self, resource: GroupVersionResource, selection: Selection) -> Informer<K> {
         let informer = self.find_or_start::<K>(resource, selection);
         let mut handed_out = self.handed_out.lock();
@@ -206,7 +220,7 @@ impl Informers {
             scope,
             selection,
             informer: informer.clone(),
-            recorder: self.recorder(),
+            recorder: self.shared.recorder.clone(),
             poll_period: self.shared.poll_period,
         };
         let (guard, shutdown) = (HandlersGuard(informer.shared.clone()), self.shared.shutdown.clone());

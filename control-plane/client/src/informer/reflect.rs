@@ -13,7 +13,7 @@ use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use super::{Cached, Informer, ObjectKey, Selection, managed_fields};
+use super::{Cached, Informer, ObjectKey, Selection, factory::LazyRecorder, managed_fields};
 use crate::{
     backoff::Backoff,
     error::chain,
@@ -27,7 +27,7 @@ pub(super) struct Reflector<K> {
     pub(super) scope: Scope,
     pub(super) selection: Selection,
     pub(super) informer: Informer<K>,
-    pub(super) recorder: Recorder,
+    pub(super) recorder: Arc<LazyRecorder>,
     pub(super) poll_period: Option<Duration>,
 }
 
@@ -48,7 +48,7 @@ impl<K: Cached> Reflector<K> {
                 Ok(()) => continue,
                 Err(status) => status,
             };
-            if status.is(Reason::NotFound) || status.is(Reason::MethodNotAllowed) {
+            if is_absent(&status) {
                 self.informer.mark_absent();
             }
             if needs_list(&status) {
@@ -60,7 +60,7 @@ impl<K: Cached> Reflector<K> {
             if failures == 5 {
                 info!(%resource, error = %status, "cannot follow the resource; still trying");
             }
-            let _ = tokio::time::timeout(BACKOFF.jittered(failures), self.informer.barrier_raised()).await;
+            let _ = tokio::time::timeout(retry_delay(&status, failures), self.informer.barrier_raised()).await;
         }
     }
 
@@ -166,9 +166,26 @@ impl<K: Cached> Reflector<K> {
             Some(Err(failure)) => chain(&failure),
             None => "an internal error".to_owned(),
         };
-        report(&self.recorder, body, &why);
+        report(self.recorder.get(), body, &why);
         None
     }
+}
+
+fn is_absent(status: &Status) -> bool {
+    status.is(Reason::NotFound) || status.is(Reason::MethodNotAllowed)
+}
+
+/// The wait after this many failures in a row, of which `status` is the last.
+pub(super) fn retry_delay(status: &Status, failures: u32) -> Duration {
+    if is_absent(status) {
+        return Backoff { max: limits::ABSENT_RETRY_MAX, ..BACKOFF }.jittered(failures);
+    }
+    // A 503 has this field too, but the next server may be ready, and during an outage the transport paces the attempts.
+    let details = status.details.as_ref().filter(|_| status.is(Reason::TooManyRequests));
+    let asked_s = details.and_then(|details| details.retry_after_seconds).unwrap_or(0);
+    let asked = Duration::from_secs(asked_s.into()).min(limits::RETRY_AFTER_MAX);
+    // All who were refused together were told the same time.
+    asked.mul_f64(rand::random_range(1.0..2.0)).max(BACKOFF.jittered(failures))
 }
 
 /// Whether a watch cannot resume: its position is compacted, or lies in the future because the cluster was restored from a backup.
