@@ -1,8 +1,9 @@
 //! The node's heartbeat: a Lease in kube-node-lease, renewed every few seconds.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::{
+    backoff::Backoff,
     error::chain,
     neighbors::{HEARTBEAT_REQUESTED, UNREACHABLE, annotation},
 };
@@ -41,21 +42,24 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
         neighbors::run(prober.as_ref(), &assigned, &report).await;
     };
     let renewing = async {
-        let (mut wait, mut is_owned, mut reports) = (limits::STATUS_RETRY_MIN, false, report.subscribe());
+        let (mut failures, mut is_owned, mut reports) = (0_u32, false, report.subscribe());
+        let interval = shared.options.lease_interval;
+        let backoff = Backoff { first: limits::STATUS_RETRY_MIN * 2, max: interval };
         loop {
+            let began = tokio::time::Instant::now();
             let unreachable = prober.is_some().then(|| reports.borrow_and_update().clone());
             let pause = match renew(&shared, is_owned, unreachable).await {
                 Ok(lease) => {
                     assigned.send_replace(client::neighbors::assigned(&lease.metadata));
                     is_owned = lease.metadata.owner_references.is_some_and(|all| !all.is_empty());
-                    wait = limits::STATUS_RETRY_MIN;
-                    shared.options.lease_interval
+                    failures = 0;
+                    until_next_beat(interval, began.elapsed())
                 }
                 // It is tried again soon, long before the Lease ends.
                 Err(error) => {
                     warn!(error = chain(&error), "the node's lease could not be renewed");
-                    wait = (wait * 2).min(shared.options.lease_interval);
-                    wait
+                    failures = failures.saturating_add(1);
+                    backoff.jittered(failures)
                 }
             };
             tokio::select! {
@@ -66,6 +70,13 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
         }
     };
     shutdown.run_until_cancelled(async { tokio::join!(probing, renewing) }).await;
+}
+
+/// The pause after a renewal that `took` so long. It keeps the node's phase: a server that was paused answers all nodes at the same
+/// moment, and they would renew together from then on.
+fn until_next_beat(interval: Duration, took: Duration) -> Duration {
+    let late_ns = took.as_nanos().checked_rem(interval.as_nanos()).unwrap_or(0);
+    interval.saturating_sub(Duration::from_nanos(u64::try_from(late_ns).unwrap_or(0)))
 }
 
 /// `is_owned` says that the Lease belongs to the Node already, so that it goes when that does.
@@ -115,4 +126,15 @@ async fn owner(shared: &Shared) -> Option<OwnerReference> {
         uid: shared.client.get::<Node>("", name).await.ok()?.metadata.uid?,
         ..OwnerReference::default()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_answer_does_not_shift_the_following_renewals() {
+        let pause = |took_s| until_next_beat(Duration::from_secs(10), Duration::from_secs(took_s)).as_secs();
+        assert_eq!([0, 3, 14, 20].map(pause), [10, 7, 6, 10]);
+    }
 }
