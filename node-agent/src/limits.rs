@@ -261,7 +261,7 @@ pub const NEIGHBOR_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub const POD_TOKENS_MAX: usize = 256;
 /// Different ConfigMaps and Secrets that one pod refers to.
 pub const POD_REFERENCES_MAX: usize = 500;
-/// ConfigMaps and Secrets that a node watches. Each takes one of the 1,000 streams of the connection that also renews the lease.
+/// ConfigMaps and Secrets that a node watches. Each costs the server memory, and a bookmark every minute.
 pub const WATCHED_REFERENCES_MAX: usize = 500;
 /// Time between two reads of each further one, as the kubelet's period of synchronization.
 pub const REFERENCE_POLL_PERIOD: Duration = Duration::from_secs(60);
@@ -270,6 +270,10 @@ pub const REFERENCE_POLL_PERIOD: Duration = Duration::from_secs(60);
 pub const PROBE_TURN_MAX: Duration = Duration::from_secs(1);
 /// Time until a pod whose worker panicked gets another.
 pub const WORKER_PANIC_PAUSE: Duration = Duration::from_secs(10);
+/// Time over which a node resumes its interrupted watches of ConfigMaps and Secrets: 5,000 nodes have some 100,000 of them.
+pub const REFERENCE_RESUME_SPREAD: Duration = Duration::from_secs(40);
+/// Longest pause before each of them, so that a node with few is done soon.
+pub const REFERENCE_RESUME_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Lists and watches of ConfigMaps and Secrets that begin at a time for all pods, and for one of them.
 pub const REFERENCE_CALLS_MAX: usize = 8;
 /// See [`REFERENCE_CALLS_MAX`].

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{env, limits, spec, throttle::Throttled};
+use crate::{env, limits, spec, throttle::{Pacer, Throttled}};
 
 /// A kind that pods refer to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -98,6 +98,7 @@ pub struct References {
 struct Shared {
     objects: Arc<dyn Objects>,
     shutdown: CancellationToken,
+    pacer: Arc<Pacer>,
     watched: Mutex<HashMap<(String, Reference), Weak<Watched>>>,
 }
 
@@ -105,6 +106,7 @@ struct Watched {
     copy: Copy,
     /// Read again from time to time, because the node has all the watches that it may have.
     is_polled: bool,
+    source: Arc<Throttled>,
     listeners: Arc<Listeners>,
     _stop: DropGuard,
 }
@@ -120,7 +122,7 @@ impl References {
     /// Watches over these verbs until shutdown.
     pub fn new(objects: Arc<dyn Objects>, shutdown: CancellationToken) -> Self {
         let objects = Arc::new(Throttled::new(objects, limits::REFERENCE_CALLS_MAX));
-        Self { shared: Arc::new(Shared { objects, shutdown, watched: Mutex::default() }) }
+        Self { shared: Arc::new(Shared { objects, shutdown, pacer: Arc::default(), watched: Mutex::default() }) }
     }
 
     /// Watches what a pod refers to as long as the answer lives, and rings `changed` whenever it changes.
@@ -134,7 +136,8 @@ impl References {
         let mut watches = watched.values().filter_map(Weak::upgrade).filter(|one| !one.is_polled).count();
         for reference in of(pod).into_iter().take(limits::POD_REFERENCES_MAX) {
             let key = (namespace.clone(), reference.clone());
-            let found = watched.get(&key).and_then(Weak::upgrade);
+            // A new pod neither waits for an interrupted watch nor starts with its old copy.
+            let found = watched.get(&key).and_then(Weak::upgrade).filter(|one| !one.source.is_resuming());
             let one = found.unwrap_or_else(|| {
                 let is_polled = watches >= limits::WATCHED_REFERENCES_MAX;
                 watches += 1;
@@ -169,6 +172,8 @@ impl Shared {
         is_polled: bool,
     ) -> Watched {
         let stop = self.shutdown.child_token();
+        let source = Arc::new(Throttled::paced(objects, Arc::clone(&self.pacer)));
+        let objects: Arc<dyn Objects> = source.clone();
         let informers = match is_polled {
             true => Informers::polling(objects, stop.clone(), limits::REFERENCE_POLL_PERIOD),
             false => Informers::new(objects, stop.clone()),
@@ -190,7 +195,7 @@ impl Shared {
                 Copy::Secret(informer)
             }
         };
-        Watched { copy, is_polled, listeners, _stop: stop.drop_guard() }
+        Watched { copy, is_polled, source, listeners, _stop: stop.drop_guard() }
     }
 }
 
@@ -249,5 +254,44 @@ impl env::Sources for Hold {
             Copy::Secret(informer) => Ok(informer.find(&self.namespace, name)),
             Copy::ConfigMap(_) => Ok(None),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::env::Sources;
+
+    #[tokio::test(start_paused = true)]
+    async fn interrupted_watches_resume_one_by_one_and_a_new_pod_does_not_wait_for_them() {
+        let objects = client::fake::Objects::new();
+        let client = client::Client::new(Arc::new(objects.clone()));
+        let references = References::new(Arc::new(objects.clone()), CancellationToken::new());
+        let names: Vec<String> = (0..20).map(|number| format!("map-{number}")).collect();
+        let volumes: Vec<_> =
+            names.iter().map(|name| json!({"name": name, "configMap": {"name": name}})).collect();
+        let pod = json!({"metadata": {"namespace": "ns"}, "spec": {"containers": [], "volumes": volumes}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let known = |hold: &Hold| names.iter().filter(|name| hold.config_map(name).unwrap().is_some()).count();
+        let first = references.hold(&pod, &Arc::default());
+        first.synced().await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        objects.break_watches();
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        for name in &names {
+            let map = json!({"metadata": {"name": name, "namespace": "ns"}});
+            client.create(&serde_json::from_value::<ConfigMap>(map).unwrap()).await.unwrap();
+        }
+        let second = references.hold(&pod, &Arc::default());
+        second.synced().await.unwrap();
+        assert_eq!((known(&first), known(&second)), (0, 20));
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert!((1..15).contains(&known(&first)));
+        tokio::time::sleep(limits::REFERENCE_RESUME_SPREAD).await;
+        assert_eq!(known(&first), 20);
     }
 }

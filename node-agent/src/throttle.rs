@@ -2,8 +2,13 @@
 //!
 //! A pod can name hundreds of ConfigMaps, and all their watches begin again when a server restarts. An HTTP/2 server closes a
 //! connection on which about a hundred small messages wait unread, and with it every other call of the node.
+//!
+//! All nodes lose their watches together, so a node resumes these one at a time. Its Lease, its Node and its pods do not pass here.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use api::{
     Status,
@@ -13,18 +18,58 @@ use api::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use tokio::sync::Semaphore;
+use client::backoff::Backoff;
+use tokio::sync::{Mutex, MutexGuard, Semaphore};
+
+use crate::limits;
 
 /// The verbs, of which lists and watches wait for their turn.
 pub struct Throttled {
     objects: Arc<dyn Objects>,
     turns: Semaphore,
+    pacer: Option<Arc<Pacer>>,
+    /// A watch was started since the last list, so the next one resumes it.
+    has_watched: AtomicBool,
+    is_resuming: AtomicBool,
+}
+
+/// Spreads the resumed watches of one node over time.
+#[derive(Default)]
+pub struct Pacer {
+    turn: Mutex<()>,
+}
+
+impl Pacer {
+    /// The turn lasts until the server has answered, so a slow server slows the pace.
+    async fn turn(self: &Arc<Self>) -> MutexGuard<'_, ()> {
+        let turn = self.turn.lock().await;
+        let watches = u32::try_from(Arc::strong_count(self)).unwrap_or(u32::MAX);
+        let pause = (limits::REFERENCE_RESUME_SPREAD / watches).min(limits::REFERENCE_RESUME_PAUSE_MAX);
+        tokio::time::sleep(Backoff { first: pause, max: pause }.jittered(1)).await;
+        turn
+    }
 }
 
 impl Throttled {
     /// Lets so many begin at a time.
     pub fn new(objects: Arc<dyn Objects>, at_once: usize) -> Self {
-        Self { objects, turns: Semaphore::new(at_once) }
+        Self {
+            objects,
+            turns: Semaphore::new(at_once),
+            pacer: None,
+            has_watched: AtomicBool::new(false),
+            is_resuming: AtomicBool::new(false),
+        }
+    }
+
+    /// For one informer, whose watch waits for the pacer when it resumes.
+    pub fn paced(objects: Arc<dyn Objects>, pacer: Arc<Pacer>) -> Self {
+        Self { pacer: Some(pacer), ..Self::new(objects, 1) }
+    }
+
+    /// Whether the informer's watch is interrupted, so that its copy may be out of date.
+    pub fn is_resuming(&self) -> bool {
+        self.is_resuming.load(Ordering::Relaxed)
     }
 }
 
@@ -32,12 +77,22 @@ impl Throttled {
 impl Objects for Throttled {
     async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<List, Status> {
         let _turn = self.turns.acquire().await;
+        self.has_watched.store(false, Ordering::Relaxed);
         self.objects.list(scope, options).await
     }
 
     async fn watch(&self, scope: &Scope, options: &WatchOptions) -> Result<WatchStream, Status> {
+        let _paced = match &self.pacer {
+            Some(pacer) if self.has_watched.swap(true, Ordering::Relaxed) => {
+                self.is_resuming.store(true, Ordering::Relaxed);
+                Some(pacer.turn().await)
+            }
+            _ => None,
+        };
         let _turn = self.turns.acquire().await;
-        self.objects.watch(scope, options).await
+        let events = self.objects.watch(scope, options).await?;
+        self.is_resuming.store(false, Ordering::Relaxed);
+        Ok(events)
     }
 
     async fn get(&self, target: &Target) -> Result<Bytes, Status> {
