@@ -13,7 +13,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{env, limits, spec, throttle::{Pacer, Throttled}};
+use crate::{
+    env, limits, spec,
+    throttle::{Pacer, Throttled},
+};
 
 /// A kind that pods refer to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -122,7 +125,9 @@ impl References {
     /// Watches over these verbs until shutdown.
     pub fn new(objects: Arc<dyn Objects>, shutdown: CancellationToken) -> Self {
         let objects = Arc::new(Throttled::new(objects, limits::REFERENCE_CALLS_MAX));
-        Self { shared: Arc::new(Shared { objects, shutdown, pacer: Arc::default(), watched: Mutex::default() }) }
+        Self {
+            shared: Arc::new(Shared { objects, shutdown, pacer: Arc::default(), watched: Mutex::default() }),
+        }
     }
 
     /// Watches what a pod refers to as long as the answer lives, and rings `changed` whenever it changes.
@@ -276,7 +281,8 @@ mod tests {
             names.iter().map(|name| json!({"name": name, "configMap": {"name": name}})).collect();
         let pod = json!({"metadata": {"namespace": "ns"}, "spec": {"containers": [], "volumes": volumes}});
         let pod: Pod = serde_json::from_value(pod).unwrap();
-        let known = |hold: &Hold| names.iter().filter(|name| hold.config_map(name).unwrap().is_some()).count();
+        let known =
+            |hold: &Hold| names.iter().filter(|name| hold.config_map(name).unwrap().is_some()).count();
         let first = references.hold(&pod, &Arc::default());
         first.synced().await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -7,6 +7,10 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 
+/// The allocator of a real agent, for the simulated nodes.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// Measures Kontiki, and prints tables of what it measured
 ///
 /// The program `kontiki` beside this one is measured, or the one that the variable KONTIKI names.

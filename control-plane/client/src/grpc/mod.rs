@@ -15,7 +15,11 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-use std::{future::Future, sync::{Arc, Weak}, time::Duration};
+use std::{
+    future::Future,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use api::{
     Status,
@@ -32,7 +36,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 
 pub use self::endpoints::{ClientTls, ConnectError};
-use self::{endpoints::{Endpoints, Fault, Route}, multiplex::SharedStream};
+use self::{
+    endpoints::{Endpoints, Fault, Route},
+    multiplex::SharedStream,
+};
 use crate::limits;
 
 /// The verbs on a remote API server. Cheap to clone.

@@ -60,7 +60,8 @@ impl<K: Cached> Reflector<K> {
             if failures == 5 {
                 info!(%resource, error = %status, "cannot follow the resource; still trying");
             }
-            let _ = tokio::time::timeout(retry_delay(&status, failures), self.informer.barrier_raised()).await;
+            let _ =
+                tokio::time::timeout(retry_delay(&status, failures), self.informer.barrier_raised()).await;
         }
     }
 
