@@ -359,6 +359,12 @@ pub trait Kv: Send + Sync + 'static {
     /// Reads a range. Linearizable unless `serializable` (invariant S4).
     async fn range(&self, range: Range) -> Result<RangeResult, Error>;
 
+    /// Reads the first keys of a range, for a caller that goes on page by page. [`Kv::range`] counts all keys beyond its limit, which
+    /// makes such a scan quadratic. Here `count` means nothing, and `more` may be set with fewer keys than the limit, but not with none.
+    async fn page(&self, range: Range) -> Result<RangeResult, Error> {
+        self.range(range).await
+    }
+
     /// Runs a transaction. An `Ok` answer is durable on a quorum (invariant S2).
     async fn txn(&self, txn: Txn) -> Result<TxnResult, Error>;
 

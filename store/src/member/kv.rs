@@ -31,6 +31,18 @@ impl Kv for Handle {
         }
     }
 
+    async fn page(&self, mut range: Range) -> Result<RangeResult, Error> {
+        if range.count_only {
+            return self.range(range).await;
+        }
+        if range.limit == 0 {
+            range.limit = usize::MAX;
+        }
+        // A revision that this member has applied is the same at all members, so there is nothing to ask the quorum.
+        range.serializable |= (1..=self.revision().0).contains(&range.revision.0);
+        self.range_page(range).await
+    }
+
     async fn txn(&self, txn: Txn) -> Result<TxnResult, Error> {
         validate::txn(&txn)?;
         if is_read_only(&txn) {

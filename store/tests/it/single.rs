@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use store::{Error, Listeners, Options, Seams, Server};
 use store_client::testing::{list, put};
-use store_client::{Kv, LeaseId, Revision};
+use store_client::{KeyRange, Kv, LeaseId, Range, Revision};
 
 /// Small enough to wait for in tests.
 pub fn quick(options: Options) -> Options {
@@ -198,4 +198,20 @@ async fn who_is_the_whole_cluster_renews_leases_without_writing() {
     kv.lease_revoke(LeaseId(5)).await.unwrap();
     let gone = kv.lease_keep_alive(LeaseId(5)).await.unwrap_err();
     assert!(matches!(gone, store_client::Error::LeaseNotFound), "{gone}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_page_does_not_visit_the_keys_behind_it() {
+    let scratch = tempfile::tempdir().unwrap();
+    let server = Server::start(quick(Options::single(scratch.path()))).await.unwrap();
+    let kv = server.handle();
+    for key in ["k1", "k2", "k3"] {
+        put(&kv, key, "old").await;
+    }
+    let first = kv.page(Range { limit: 2, ..Range::new(KeyRange::prefix("k")) }).await.unwrap();
+    assert_eq!((first.kvs.len(), first.count, first.more), (2, 2, true));
+    put(&kv, "k3", "new").await;
+    let rest = Range { revision: first.revision, ..Range::new(KeyRange::From("k3".into())) };
+    let second = kv.page(rest).await.unwrap();
+    assert_eq!((&second.kvs[0].value[..], second.more), (&b"old"[..], false));
 }

@@ -7,6 +7,7 @@ use std::{
 
 use api::Status;
 use bytes::Bytes;
+use futures::future::poll_immediate;
 use store_client::{Error, KeyRange, KeyValue, Kv, Range, Revision};
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -230,23 +231,28 @@ impl Storage {
         let KeyRange::Interval { end, .. } = KeyRange::prefix(prefix.to_owned()) else {
             return Err(Error::Invalid("a prefix must have an end".into()));
         };
-        let mut from: Bytes = format!("{prefix}{start}").into();
-        let mut at = revision;
-        loop {
-            let keys = KeyRange::Interval { start: from, end: end.clone() };
-            let found =
-                self.kv.range(Range { revision: at, limit: limits::RANGE_CHUNK, ..Range::new(keys) }).await?;
-            if at.0 == 0 {
-                at = found.revision;
-            }
-            if !found.kvs.iter().all(&mut each) || !found.more {
+        let page = |start: Bytes, revision: Revision| {
+            let keys = KeyRange::Interval { start, end: end.clone() };
+            self.kv.page(Range { revision, limit: limits::RANGE_CHUNK, ..Range::new(keys) })
+        };
+        let mut found = page(format!("{prefix}{start}").into(), revision).await?;
+        let at = if revision.0 == 0 { found.revision } else { revision };
+        while let Some(last) = found.kvs.last().filter(|_| found.more) {
+            // The first poll sets the store to work on the next page, while this one is decoded.
+            let mut next = page([last.key.as_ref(), b"\0"].concat().into(), at);
+            let early = poll_immediate(&mut next).await;
+            if !found.kvs.iter().all(&mut each) {
                 return Ok(at);
             }
-            let Some(last) = found.kvs.last() else { return Ok(at) };
-            from = [last.key.as_ref(), b"\0"].concat().into();
             // A store in this process may answer at once, and requests wait for this thread.
             tokio::task::yield_now().await;
+            found = match early {
+                Some(answer) => answer?,
+                None => next.await?,
+            };
         }
+        _ = found.kvs.iter().all(each);
+        Ok(at)
     }
 
     fn spawn_filling(&self, cache: Arc<Cache>) {

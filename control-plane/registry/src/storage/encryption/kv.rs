@@ -121,6 +121,12 @@ impl Kv for Encrypted {
         Ok(found)
     }
 
+    async fn page(&self, range: Range) -> Result<RangeResult, Error> {
+        let mut found = self.inner.page(range).await?;
+        self.encryption.open_all(&mut found.kvs).await?;
+        Ok(found)
+    }
+
     async fn txn(&self, mut txn: Txn) -> Result<TxnResult, Error> {
         self.seal(&mut txn.success).await?;
         self.seal(&mut txn.failure).await?;

@@ -148,7 +148,7 @@ impl Encrypted {
         loop {
             let keys = KeyRange::Interval { start: from, end: end.clone() };
             let range = Range { revision, limit: limits::RANGE_CHUNK, ..Range::new(keys) };
-            let found = self.inner.range(range).await?;
+            let found = self.inner.page(range).await?;
             revision = if revision.0 == 0 { found.revision } else { revision };
             let Some(last) = found.kvs.last() else { return Ok(()) };
             from = after(&last.key);
