@@ -73,8 +73,8 @@ pub const CURRENT_AGAIN_TICKS: u64 = 6;
 pub const FEED_STALL_TICKS: u64 = 4;
 /// Revisions back to which history is read from the store for watches that resume: some minutes of 5,000 nodes.
 pub const BACKFILL_REVISIONS_MAX: i64 = 200_000;
-/// How long these watches wait for that.
-pub const BACKFILL_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long these watches wait for that. Long, because the lists that follow a failure cost more than the read.
+pub const BACKFILL_TIME_MAX: Duration = Duration::from_secs(30);
 /// Pause after such a read has failed. Watches that would need it are expired meanwhile.
 pub const BACKFILL_RETRY: Duration = Duration::from_secs(2);
 /// Nodes for which a history remembers their last change that it has dropped; some 50 bytes each.

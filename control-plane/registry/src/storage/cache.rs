@@ -213,17 +213,14 @@ impl Cache {
         Ok(Subscription { snapshot, past, queue, revision })
     }
 
-    /// The revision after which the history begins, if there is room for earlier changes.
-    pub(super) fn extensible_floor(&self) -> Option<i64> {
-        self.state.lock().history.extensible_floor()
+    /// The revision up to which the history lacks earlier changes, if they would let this watch resume from `revision`.
+    pub(super) fn extensible_floor(&self, revision: i64, selection: &Selection) -> Option<i64> {
+        self.state.lock().history.extensible_floor(revision, selection)
     }
 
-    /// Adds the changes after `after` and up to `floor` to the history, if it still begins at `floor`.
-    pub(super) fn extend_history(&self, floor: i64, after: i64, changes: Vec<Arc<Change>>) {
-        let mut state = self.state.lock();
-        if state.history.extensible_floor() == Some(floor) {
-            state.history.prepend(after, changes);
-        }
+    /// Adds the changes up to `floor` to the history, if it still begins there.
+    pub(super) fn extend_history(&self, floor: i64, older: History) {
+        self.state.lock().history.prepend(floor, older);
     }
 
     /// Takes in changes of the store, in order. Refuses them all if one is still encrypted: its key could not be had.

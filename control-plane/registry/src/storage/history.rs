@@ -80,22 +80,41 @@ impl History {
                 None => _ = self.dropped_by_node.insert(node.into(), change.revision),
             }
         }
+        self.bound_nodes();
+    }
+
+    fn bound_nodes(&mut self) {
         if self.dropped_by_node.len() > limits::HISTORY_NODES_MAX {
             self.dropped_by_node.clear();
             self.nodes_floor = self.floor;
         }
     }
 
-    /// The revision after which it begins, if there is room for earlier changes.
-    pub(super) fn extensible_floor(&self) -> Option<i64> {
-        (!self.has_dropped).then_some(self.floor)
+    /// The revision up to which earlier changes are needed, if they would let this watch resume from `revision`.
+    pub(super) fn extensible_floor(&self, revision: i64, selection: &Selection) -> Option<i64> {
+        let has_dropped =
+            selected_node(selection).map_or(self.has_dropped, |node| self.dropped_by_node.contains_key(node));
+        (!has_dropped && revision < self.nodes_floor).then_some(self.nodes_floor)
     }
 
-    /// Begins earlier: `older` are all changes after `floor` that it lacks.
-    pub(super) fn prepend(&mut self, floor: i64, older: Vec<Arc<Change>>) {
-        let newer = std::mem::take(&mut self.changes);
-        self.begin(floor);
-        older.into_iter().chain(newer).for_each(|change| self.push(change));
+    /// Begins earlier, if it still begins where `older` ends: at `floor`. What there is no room for still tells which nodes were quiet.
+    pub(super) fn prepend(&mut self, floor: i64, mut older: Self) {
+        if self.nodes_floor != floor {
+            return;
+        }
+        if !self.has_dropped {
+            self.changes.drain(..).for_each(|change| older.push(change));
+            *self = older;
+            return;
+        }
+        while let Some(change) = older.changes.pop_front() {
+            older.note_dropped(&change);
+        }
+        for (node, last) in older.dropped_by_node {
+            self.dropped_by_node.entry(node).or_insert(last);
+        }
+        self.nodes_floor = older.nodes_floor;
+        self.bound_nodes();
     }
 
     /// The changes after `revision`, among them all that concern `selection`; or the oldest revision that can still be asked for.
@@ -104,7 +123,7 @@ impl History {
         revision: i64,
         selection: &Selection,
     ) -> Result<impl Iterator<Item = &Arc<Change>>, i64> {
-        let floor = match selection.required(NODE_NAME).filter(|node| !node.is_empty()) {
+        let floor = match selected_node(selection) {
             Some(node) => self.dropped_by_node.get(node).copied().unwrap_or(self.nodes_floor),
             None => self.floor,
         };
@@ -118,6 +137,10 @@ impl History {
             .filter(move |(_, hashes)| wanted.is_none_or(|wanted| hashes.contains(&wanted)))
             .map(|(change, _)| change))
     }
+}
+
+fn selected_node(selection: &Selection) -> Option<&str> {
+    selection.required(NODE_NAME).filter(|node| !node.is_empty())
 }
 
 fn hash(text: &str) -> u64 {
@@ -154,5 +177,32 @@ mod tests {
         assert_eq!((count("spec.nodeName=quiet"), count("metadata.name=b")), (0, 0));
         assert_eq!((floor("spec.nodeName=empty", 10), floor("spec.nodeName=empty", 9)), (None, Some(10)));
         assert_eq!((floor("spec.nodeName=busy", 11), floor("", 11)), (Some(15), Some(15)));
+    }
+
+    #[test]
+    fn a_full_history_is_extended_for_nodes_that_were_quiet() {
+        let catalog = Catalog::builtin();
+        let pods = catalog.get(&api::GroupVersionResource::new("", "v1", "pods")).unwrap();
+        let history = |floor: i64, nodes: &[&str]| {
+            let mut history = History::default();
+            history.begin(floor);
+            for (revision, node) in (floor + 1..).zip(nodes) {
+                let json = format!(r#"{{"metadata":{{"name":"a"}},"spec":{{"nodeName":"{node}"}}}}"#);
+                let selectable = &pods.location.as_ref().unwrap().selectable;
+                let object = codec::with_facts(json.into(), revision, selectable).unwrap();
+                history.push(Arc::new(Change { revision, object, before: None, deleted: false }));
+            }
+            history
+        };
+        let [all, busy, early, quiet] = ["", "spec.nodeName=busy", "spec.nodeName=early", "spec.nodeName=quiet"]
+            .map(|fields| Selection::parse(pods, "", "", fields).unwrap());
+        let mut newer = history(20, &vec!["busy"; limits::HISTORY_CHANGES_MAX + 1]);
+        assert_eq!([&all, &busy, &quiet].map(|one| newer.extensible_floor(17, one)), [None, None, Some(20)]);
+        newer.prepend(19, history(10, &[]));
+        assert_eq!(newer.since(17, &quiet).err(), Some(20), "that would have left a gap");
+        newer.prepend(20, history(17, &["early", "busy", "busy"]));
+        let floors = [&all, &busy, &early, &quiet].map(|one| newer.since(17, one).err());
+        assert_eq!(floors, [Some(21), Some(21), Some(18), None]);
+        assert_eq!(newer.since(16, &quiet).err(), Some(17));
     }
 }

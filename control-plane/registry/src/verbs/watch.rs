@@ -39,7 +39,7 @@ pub(crate) async fn watch(
         _ => Begin::Present,
     };
     if let Begin::After(revision) = begin {
-        Box::pin(core.storage.backfill(&cache, revision)).await;
+        Box::pin(core.storage.backfill(&cache, revision, &selection)).await;
     }
     let converted = is_selected_converted(&row, &selection).then(|| selection.clone());
     let selection = if converted.is_some() { selection.without_fields() } else { selection };
