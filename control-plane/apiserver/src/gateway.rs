@@ -35,6 +35,7 @@ use crate::{
     request::{self, Attributes},
     resource_metrics, rest, served,
     server::Connection,
+    watch_pacing::WatchPacing,
 };
 
 /// Everything a request may need, shared by all of them.
@@ -73,6 +74,8 @@ pub struct Gateway {
     pub flow_control: FlowControl,
     /// Places of gRPC messages that are being read.
     pub inflight: Inflight,
+    /// Where the watches of nodes wait that resume after a start.
+    pub(crate) watch_pacing: WatchPacing,
     /// Events of watches that are the same for many.
     pub frames: rest::Frames,
     /// Who did what.
@@ -130,6 +133,7 @@ impl Gateway {
             closing: CancellationToken::new(),
             closed: CancellationToken::new(),
             inflight: Inflight::default(),
+            watch_pacing: WatchPacing::default(),
             offload: registry::offload::Queues::default(),
             frames: rest::Frames::default(),
             auditor: Arc::new(auditor),

@@ -59,6 +59,7 @@ pub mod served;
 pub mod server;
 pub mod tables;
 mod type_checking;
+mod watch_pacing;
 pub mod webhook;
 pub mod websocket;
 

@@ -77,6 +77,19 @@ pub const LISTEN_BACKLOG: u32 = 8_192;
 /// How long a request waits for a server that is starting: less than the 30 s after which clients give up.
 pub const START_WAIT_MAX: Duration = Duration::from_secs(20);
 
+/// Watches of pods, and as many of other resources, that nodes resume at the same time after a start: 4,000 a second at most. Twice
+/// this and twice [`RESUMING_CONFIG_WATCHES_MAX`] is little more than the seats of their priority level.
+pub const RESUMING_WATCHES_MAX: usize = 40;
+
+/// The same for ConfigMaps, and for Secrets: 1,000 a second, which takes about a tenth of a core.
+pub const RESUMING_CONFIG_WATCHES_MAX: usize = 10;
+
+/// The least time for which such a watch counts as resuming.
+pub const RESUME_PAUSE: Duration = Duration::from_millis(10);
+
+/// How long it waits for its turn: less than the 150 s of silence after which agents give a watch up.
+pub const RESUME_WAIT_MAX: Duration = Duration::from_secs(100);
+
 /// Wait after the shared port could not be listened on.
 pub const SHARED_PORT_PATIENCE: Duration = Duration::from_secs(3);
 

@@ -131,6 +131,12 @@ impl Registry {
         *self.core.storage.freshness.readiness.borrow()
     }
 
+    /// Whether a resource version is from before this registry began to follow the store.
+    pub fn is_from_before_start(&self, resource_version: &str) -> bool {
+        let first = self.core.storage.first_revision.get().copied().unwrap_or(0);
+        resource_version.parse::<i64>().is_ok_and(|revision| (1..=first).contains(&revision))
+    }
+
     /// Waits until [`Registry::readiness`] fulfils a condition.
     #[boxed]
     pub async fn wait_until(&self, condition: fn(Readiness) -> bool) {

@@ -21,6 +21,7 @@ use futures::{
 };
 use proto::objects as wire;
 use registry::{Event, EventKind, WatchOptions, WatchStream};
+use tokio::sync::SemaphorePermit;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::Streaming;
 
@@ -208,7 +209,9 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
         let slot = call.gateway.inflight.enter_watch(&call.who)?;
         call.gateway.registry.watch(&scope, &options).await.map(|events| (events, slot))
     };
+    let turn = stop.run_until_cancelled(wait_for_turn(&call, &what.resource, &options.resource_version)).await;
     let ((events, slot), record) = call.begin_lasting(&what, watch).await?;
+    drop(turn);
     let held = (record.map(Box::new), Counted::new(call.gateway.metrics.watches.clone()), slot);
     let end = async move {
         let status = tokio::select! {
@@ -219,6 +222,16 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
         status
     };
     Ok(Open { events, view, end: end.boxed() })
+}
+
+/// Paces a watch of a node that resumes from before this server's start. Others do not wait.
+async fn wait_for_turn<'a>(call: &'a Call, resource: &str, version: &str) -> Option<SemaphorePermit<'a>> {
+    if call.who.node().is_none() || !call.gateway.registry.is_from_before_start(version) {
+        return None;
+    }
+    // It counts as an open watch meanwhile, so that one node cannot fill a queue.
+    let _slot = call.gateway.inflight.enter_watch(&call.who).ok()?;
+    call.gateway.watch_pacing.turn(resource).await
 }
 
 fn encode(event: &Event, view: View) -> wire::WatchEvent {

@@ -1,7 +1,7 @@
 //! The storage handle: caches, consistent reads, filling.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, OnceLock, atomic::Ordering},
     time::Duration,
 };
 
@@ -34,6 +34,8 @@ pub(crate) struct Storage {
     pub(crate) encrypted: Arc<Encrypted>,
     caches: Arc<Caches>,
     reached: watch::Receiver<i64>,
+    /// The revision at which the feed first began.
+    pub(crate) first_revision: Arc<OnceLock<i64>>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
     /// How far back lists can be continued.
@@ -62,6 +64,7 @@ impl Storage {
             encrypted,
             caches,
             reached,
+            first_revision: Arc::default(),
             tasks: tasks.clone(),
             shutdown: shutdown.clone(),
             horizon,
@@ -273,6 +276,7 @@ impl Storage {
                 return;
             }
             drop(reached);
+            self.first_revision.get_or_init(|| self.reached());
             let ticket = cache.begin_filling();
             let (mut objects, mut compressor) = (Objects::default(), Compressor::new(&cache.location));
             let read = self.scan(&cache.location.prefix, "", Revision(0), |kv| {

@@ -140,6 +140,8 @@ async fn a_watch_resumes_without_a_list_at_a_server_that_has_just_started() {
     world.registry.delete(&world.caller, &gone, json!(null), &options).await.unwrap();
     let (server, _hold) = second(&world).await;
     create(&world, "c").await;
+    let versions = [position, 0, world.kv.revision().0];
+    assert_eq!(versions.map(|at| server.is_from_before_start(&at.to_string())), [true, false, false]);
     let mut watch = server.watch(&scope("configmaps"), &from(position)).await.unwrap();
     for expected in [
         (EventKind::Added, "b"),

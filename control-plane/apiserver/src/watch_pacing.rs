@@ -1,0 +1,75 @@
+//! Paces the watches that nodes resume after this server has started.
+//!
+//! They all come at once, and in a large cluster they are more than the queues of flow control hold. So they wait here, before flow
+//! control, and leave the CPU to Lease renewals, the scheduler and the controllers. A watch that waits misses nothing. ConfigMaps and
+//! Secrets are by far the most watches and the least urgent, so each has a slow queue of its own.
+
+use tokio::{
+    sync::{Semaphore, SemaphorePermit},
+    time::{sleep, timeout},
+};
+
+use crate::limits;
+
+/// The queues.
+#[derive(Debug)]
+pub(crate) struct WatchPacing {
+    pods: Semaphore,
+    config_maps: Semaphore,
+    secrets: Semaphore,
+    others: Semaphore,
+}
+
+impl Default for WatchPacing {
+    fn default() -> Self {
+        Self {
+            pods: Semaphore::new(limits::RESUMING_WATCHES_MAX),
+            config_maps: Semaphore::new(limits::RESUMING_CONFIG_WATCHES_MAX),
+            secrets: Semaphore::new(limits::RESUMING_CONFIG_WATCHES_MAX),
+            others: Semaphore::new(limits::RESUMING_WATCHES_MAX),
+        }
+    }
+}
+
+impl WatchPacing {
+    /// Waits for a permit, which is to be held until the watch has begun. `None` after the longest wait: flow control decides then.
+    pub(crate) async fn turn(&self, resource: &str) -> Option<SemaphorePermit<'_>> {
+        let queue = match resource {
+            "pods" => &self.pods,
+            "configmaps" => &self.config_maps,
+            "secrets" => &self.secrets,
+            _ => &self.others,
+        };
+        let permit = timeout(limits::RESUME_WAIT_MAX, queue.acquire()).await.ok()?.ok()?;
+        sleep(limits::RESUME_PAUSE).await;
+        Some(permit)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_crowd_is_spread_over_time_and_delays_no_watch_of_pods() {
+        let (pacing, begin) = (&WatchPacing::default(), Instant::now());
+        let wait = |resource: &'static str| async move {
+            assert!(pacing.turn(resource).await.is_some());
+            begin.elapsed()
+        };
+        let crowd = (0..20 * limits::RESUMING_CONFIG_WATCHES_MAX).map(|_| wait("configmaps"));
+        let (crowd, pods) = tokio::join!(join_all(crowd), wait("pods"));
+        assert!(crowd.into_iter().max().unwrap() >= limits::RESUME_PAUSE * 20);
+        assert!(pods < limits::RESUME_PAUSE * 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn watches_that_hang_hold_up_others_for_a_limited_time() {
+        let pacing = WatchPacing::default();
+        let _hanging = join_all((0..limits::RESUMING_CONFIG_WATCHES_MAX).map(|_| pacing.turn("secrets"))).await;
+        assert!(pacing.turn("secrets").await.is_none());
+    }
+}
