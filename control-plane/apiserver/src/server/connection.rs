@@ -10,7 +10,7 @@ use hyper_util::{
     server::conn::auto::Builder,
 };
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
+    io::{AsyncRead, AsyncWrite, Interest},
     net::TcpStream,
     sync::Notify,
 };
@@ -74,8 +74,14 @@ pub async fn serve_tls(
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%remote, %error, "setting TCP_NODELAY");
     }
+    let handshake = async {
+        if has_given_up(&stream).await {
+            return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof));
+        }
+        tls.acceptor.accept(stream).await
+    };
     let shaken = tokio::select! {
-        shaken = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, tls.acceptor.accept(stream)) => shaken,
+        shaken = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, handshake) => shaken,
         () = permit.lost() => return,
     };
     let stream = match shaken {
@@ -94,6 +100,12 @@ pub async fn serve_tls(
         connection.belongs_to(who);
     }
     serve(gateway, Revocable::new(stream, revoked), connection).await;
+}
+
+/// Waits for the client's first bytes, and says whether it has closed the connection since. A busy server that signed handshakes for
+/// such clients would be too late for the next ones as well.
+async fn has_given_up(stream: &TcpStream) -> bool {
+    stream.ready(Interest::READABLE).await.is_ok_and(|ready| ready.is_read_closed())
 }
 
 /// Serves requests on any transport.
@@ -156,4 +168,27 @@ fn builder(tasks: &TaskTracker) -> Builder<Tracked> {
         .keep_alive_interval(limits::KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(limits::KEEP_ALIVE_TIMEOUT);
     builder
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_that_closed_behind_its_hello_has_given_up() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        client.write_all(b"hello").unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        assert!(!has_given_up(&stream).await);
+        drop(client);
+        let noticed = async {
+            while !has_given_up(&stream).await {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, noticed).await.unwrap();
+    }
 }
