@@ -57,6 +57,12 @@ pub const NODE_LOOK_LATE: Duration = Duration::from_secs(1);
 pub const NODE_LOOK_OUTAGE: Duration = Duration::from_secs(10);
 /// Silence after which a node is in doubt, with the default grace period: one and a half of its intervals of renewal.
 pub const NODE_OVERDUE: Duration = Duration::from_secs(15);
+/// Nodes that must have renewed when they were overdue before the grace period of all is longer. One or two say nothing about the others.
+pub const NODES_LATE_MIN: usize = 3;
+/// The same in percent of all nodes.
+pub const NODES_LATE_PERCENT: usize = 1;
+/// How many times longer it is then. Two minutes by default: a node that is really lost is still found.
+pub const NODE_GRACE_FACTOR_WHEN_LATE: u32 = 3;
 /// Time that a node has to renew its Lease on request. TCP sends a lost segment again three times within it.
 pub const NODE_ANSWER_TIMEOUT: Duration = Duration::from_millis(2500);
 /// How often the cache of Leases is asked whether it has the controller's own write.

@@ -65,6 +65,8 @@ struct Record {
     /// When it was asked for a heartbeat, as long as it is a suspect.
     asked: Option<Duration>,
     turn: Turn,
+    /// When it was last heard after it had been overdue.
+    late_at: Option<Duration>,
 }
 
 /// Where a node is in the queue for the NoExecute taint.
@@ -152,13 +154,17 @@ impl Monitor {
 
     /// Notes signs of life. Afterwards the records are those of `nodes`, in the same order.
     fn listen(&mut self, nodes: &[Observed<'_>]) {
-        let (mut known, heard) = (std::mem::take(&mut self.records), self.clock);
+        let (mut known, heard, overdue) = (std::mem::take(&mut self.records), self.clock, self.overdue);
         let listened = nodes.iter().map(|(node, lease)| {
             let (name, signs) = (refs::name(*node), Signs::of(node, *lease));
-            let new = Record { signs, heard, liveness: Liveness::Alive, asked: None, turn: Turn::None };
+            let new = Record { signs, heard, liveness: Liveness::Alive, asked: None, turn: Turn::None, late_at: None };
             match known.remove_entry(name) {
                 Some((name, old)) if old.signs == signs => (name, old),
-                Some((name, old)) => (name, Record { asked: old.asked, turn: old.turn, ..new }),
+                Some((name, old)) => {
+                    let is_late = old.liveness == Liveness::Alive && heard - old.heard > overdue;
+                    let late_at = if is_late { Some(heard) } else { old.late_at };
+                    (name, Record { asked: old.asked, turn: old.turn, late_at, ..new })
+                }
                 None => (name.to_owned(), new),
             }
         });
@@ -168,10 +174,12 @@ impl Monitor {
     /// Finds the nodes that are lost. Returns those that must first be asked for a heartbeat.
     fn judge(&mut self, nodes: &[Observed<'_>], suspects: &BTreeSet<&str>) -> Vec<String> {
         let mut requests = Vec::new();
+        let factor = if self.are_many_late() { limits::NODE_GRACE_FACTOR_WHEN_LATE } else { 1 };
         for ((node, _), (name, record)) in nodes.iter().zip(&mut self.records) {
             let silence = self.clock - record.heard;
             let has_reported = health::condition(node, health::READY).is_some();
-            if silence > if has_reported { self.grace } else { self.startup_grace } {
+            let grace = if has_reported { self.grace } else { self.startup_grace };
+            if record.liveness == Liveness::Silent || silence > grace * factor {
                 record.liveness = Liveness::Silent;
             } else if suspects.contains(name.as_str()) {
                 match record.asked {
@@ -187,6 +195,14 @@ impl Monitor {
             }
         }
         requests
+    }
+
+    /// Whether many nodes renewed late within the last grace period. Then the servers or the network are slow, as after a restart, and
+    /// the nodes that are still silent are probably on their way.
+    fn are_many_late(&self) -> bool {
+        let is_late = |record: &&Record| record.late_at.is_some_and(|at| self.clock - at <= self.grace);
+        let late = self.records.values().filter(is_late).count();
+        late >= limits::NODES_LATE_MIN.max(self.records.len() * limits::NODES_LATE_PERCENT / 100)
     }
 
     /// Lets the nodes that have waited longest have the NoExecute taint, as fast as their zones allow.

@@ -214,6 +214,20 @@ async fn a_pause_or_an_outage_is_no_silence_of_the_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn nodes_that_come_back_slowly_are_waited_for() {
+    let mut cluster = Cluster::start(10).await;
+    cluster.set(0..10, State::Mute);
+    for group in [0..3, 3..6, 6..9] {
+        cluster.run(20).await;
+        cluster.set(group, State::Well);
+    }
+    cluster.run(20).await;
+    assert!(!cluster.was_any_marked().await);
+    cluster.run(45).await;
+    assert_eq!(cluster.lost().await.0, 1, "the one that stays away is found");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_dead_node_is_not_ready_within_seconds_and_emptied_no_sooner() {
     for (nodes, dead) in [(2, 1), (3, 1), (50, 5)] {
         let mut cluster = Cluster::start(nodes).await;
