@@ -32,5 +32,7 @@ pub const FLOOR_DRIFT_MAX: f64 = 0.2;
 pub const CONVERGE_MAX: Duration = Duration::from_secs(600);
 /// First and longest wait between two looks at something that converges; the wait grows by a fifth each time.
 pub const CONVERGE_POLL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// Longest that a step of the scale benchmark may take once the load is created. With 5,000 nodes the slowest needs under three minutes.
+pub const STEP_MAX: Duration = Duration::from_secs(360);
 /// Workloads that are rolled out at once: enough to keep a control plane busy.
 pub const ROLLOUTS_AT_ONCE: usize = 32;

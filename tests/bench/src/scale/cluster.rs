@@ -2,6 +2,7 @@
 
 use std::{
     cell::Cell,
+    collections::BTreeMap,
     time::{Duration, Instant},
 };
 
@@ -100,6 +101,19 @@ impl Cluster {
         let (scope, all) = (Kind::Node.target("", "").scope, Default::default());
         let nodes = retry(|| self.api.list(&scope, &all)).await?;
         Ok(nodes.items.iter().filter(|node| is_ready(node)).count())
+    }
+
+    /// The nodes that are ready, each with the time since when.
+    pub(super) async fn ready_since(&self) -> anyhow::Result<BTreeMap<String, Value>> {
+        let read = |node: &[u8]| {
+            let node: Value = serde_json::from_slice(node).ok()?;
+            let mut conditions = node["status"]["conditions"].as_array()?.iter();
+            let ready = conditions.find(|one| one["type"] == "Ready" && one["status"] == "True")?;
+            Some((node["metadata"]["name"].as_str()?.to_owned(), ready["lastTransitionTime"].clone()))
+        };
+        let (scope, all) = (Kind::Node.target("", "").scope, Default::default());
+        let nodes = retry(|| self.api.list(&scope, &all)).await?;
+        Ok(nodes.items.iter().filter_map(|node| read(node)).collect())
     }
 
     pub(super) async fn all_nodes_ready(&self) -> anyhow::Result<()> {

@@ -78,7 +78,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     for size in options.sizes() {
         for (program, _) in programs.iter().filter(|(_, largest)| size <= *largest) {
             let (is_ours, nodes) = (matches!(program, Program::Kontiki { .. }), size.into());
-            let mut measured = Measured { is_ours, nodes, figures: Default::default() };
+            let mut measured = Measured::new(is_ours, nodes);
             let steps = async {
                 let cluster = Cluster::start(program, nodes, options.watchers).await?;
                 Steps::run(cluster, options.effort(), &mut measured).await

@@ -1,6 +1,6 @@
 //! The figures of all clusters as one table, and the goals that they are held against.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,9 @@ pub(super) enum Figure {
     Rollouts,
     Idle,
     Restart,
+    MarkedInRestart,
+    RefusedInRestart,
+    PodListsInRestart,
     Write,
     List,
     PodStart,
@@ -55,6 +58,9 @@ const ROWS: &[(Figure, &str, &[Goal])] = &[
     (Figure::Rollouts, "   rollouts during that churn", &[]),
     (Figure::Idle, "X4 idle, cores", &[AtMost(0.25)]),
     (Figure::Restart, "X5 restart until a new Deployment runs, s", &[AtMost(20.0)]),
+    (Figure::MarkedInRestart, "   nodes marked as not ready after it", &[AtMost(0.0)]),
+    (Figure::RefusedInRestart, "   requests that got 429 after it", &[]),
+    (Figure::PodListsInRestart, "   lists of pods after it, in pages", &[]),
     (Figure::Write, "X6 p99 of a write, s", &[AtMost(0.1)]),
     (Figure::List, "X6 p99 of a list of all pods, s", &[AtMost(3.0)]),
     (Figure::PodStart, "X6 p99 of a pod's start, s", &[AtMost(0.5)]),
@@ -73,9 +79,16 @@ pub(super) struct Measured {
     pub(super) is_ours: bool,
     pub(super) nodes: usize,
     pub(super) figures: BTreeMap<Figure, f64>,
+    /// The steps that failed or took too long.
+    #[serde(default)]
+    pub(super) unfinished: Vec<String>,
 }
 
 impl Measured {
+    pub(super) fn new(is_ours: bool, nodes: usize) -> Self {
+        Self { is_ours, nodes, figures: BTreeMap::new(), unfinished: Vec::new() }
+    }
+
     pub(super) fn name(&self) -> &'static str {
         if self.is_ours { "kontiki" } else { "upstream" }
     }
@@ -100,6 +113,11 @@ pub(super) fn table(clusters: &[Measured]) -> Table {
             clusters.iter().map(|cluster| number(cluster.figures.get(&figure).copied().unwrap_or(f64::NAN)));
         let verdicts: Vec<_> = goals.iter().filter_map(|&goal| verdict(clusters, figure, goal)).collect();
         table.row([what.to_owned()].into_iter().chain(cells).chain([verdicts.join("; ")]));
+    }
+    let unfinished: BTreeSet<_> = clusters.iter().flat_map(|cluster| &cluster.unfinished).collect();
+    for step in unfinished {
+        let cell = |cluster: &Measured| if cluster.unfinished.contains(step) { "unfinished" } else { "" };
+        table.row([format!("   {step}")].into_iter().chain(clusters.iter().map(cell).map(str::to_owned)));
     }
     table
 }
@@ -136,7 +154,7 @@ mod tests {
     #[test]
     fn a_ratio_to_upstream_is_taken_at_a_size_that_both_ran() {
         let cluster =
-            |is_ours, nodes, cpu| Measured { is_ours, nodes, figures: [(Figure::PodCpu, cpu)].into() };
+            |is_ours, nodes, cpu| Measured { figures: [(Figure::PodCpu, cpu)].into(), ..Measured::new(is_ours, nodes) };
         let clusters = [cluster(true, 100, 2.0), cluster(true, 5000, 4.0), cluster(false, 100, 40.0)];
         let verdict = |goal| verdict(&clusters, Figure::PodCpu, goal).unwrap();
         assert_eq!(verdict(PartOfUpstream(0.08)), "0.050 of upstream <= 0.08 met");
@@ -145,8 +163,11 @@ mod tests {
 
     #[test]
     fn a_figure_that_the_largest_cluster_lacks_is_not_judged() {
-        let small = Measured { is_ours: true, nodes: 100, figures: [(Figure::Restart, 5.0)].into() };
-        let large = Measured { is_ours: true, nodes: 5000, figures: BTreeMap::new() };
-        assert_eq!(verdict(&[small, large], Figure::Restart, AtMost(20.0)), None);
+        let small = Measured { figures: [(Figure::Restart, 5.0)].into(), ..Measured::new(true, 100) };
+        let large = Measured { unfinished: vec!["restarting".to_owned()], ..Measured::new(true, 5000) };
+        let clusters = [small, large];
+        assert_eq!(verdict(&clusters, Figure::Restart, AtMost(20.0)), None);
+        let table = table(&clusters).to_string();
+        assert_eq!(table.lines().last().unwrap().split_whitespace().collect::<Vec<_>>(), ["restarting", "unfinished"]);
     }
 }

@@ -5,8 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
+use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use http::Method;
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::sleep;
@@ -18,7 +20,7 @@ use super::{
     workloads::{self, Kind, Workload},
 };
 use crate::{
-    limits::ROLLOUTS_AT_ONCE,
+    limits::{ROLLOUTS_AT_ONCE, STEP_MAX},
     load::{self, Until},
     process,
     samples::Samples,
@@ -74,16 +76,36 @@ impl<'a> Steps<'a> {
         let load = workloads::load(cluster.nodes);
         let mut steps = Self { cluster, effort, load, idle: 0.0, measured };
         steps.create().await.context("creating the load")?;
-        steps.small_changes().await.context("making small changes")?;
-        steps.latency().await.context("measuring latency")?;
+        let outcome = bounded(STEP_MAX, steps.small_changes()).await;
+        steps.finish("making small changes", outcome);
+        let outcome = bounded(STEP_MAX, steps.latency()).await;
+        steps.finish("measuring latency", outcome);
         if steps.measured.is_ours {
-            steps.pause().await.context("pausing the server")?;
-            steps.lose_nodes().await.context("losing nodes")?;
-            steps.churn().await.context("scaling and updating")?;
-            steps.restart().await.context("restarting the server")?;
+            let outcome = bounded(STEP_MAX, steps.pause()).await;
+            steps.finish("pausing the server", outcome);
+            let outcome = bounded(STEP_MAX, steps.lose_nodes()).await;
+            steps.finish("losing nodes", outcome);
+            let outcome = bounded(STEP_MAX + effort.churn, steps.churn()).await;
+            steps.finish("scaling and updating", outcome);
+            let outcome = bounded(STEP_MAX, steps.restart()).await;
+            steps.finish("restarting the server", outcome);
         }
-        steps.delete().await.context("deleting a namespace")?;
-        steps.cluster.stop().await
+        let outcome = bounded(STEP_MAX, steps.delete()).await;
+        steps.finish("deleting a namespace", outcome);
+        steps.cluster.stop().await?;
+        ensure!(steps.measured.unfinished.is_empty(), "unfinished: {}", steps.measured.unfinished.join(", "));
+        Ok(())
+    }
+
+    /// Notes a step that failed. The next ones are taken all the same, because a large cluster takes half an hour to build.
+    fn finish(&mut self, step: &str, outcome: anyhow::Result<()>) {
+        let Err(error) = outcome else { return };
+        eprintln!("{}, {} nodes: {step}: {error:#}", self.measured.name(), self.measured.nodes);
+        self.measured.unfinished.push(step.to_owned());
+        // The step may have left a process stopped. One that has ended fails the next step.
+        for pid in self.cluster.server.pids().into_iter().chain(self.cluster.fleets[1].id()) {
+            _ = process::signal(pid, Signal::CONT);
+        }
     }
 
     async fn create(&mut self) -> anyhow::Result<()> {
@@ -223,11 +245,22 @@ impl<'a> Steps<'a> {
         Ok(())
     }
 
+    /// A restart is calm if no node is marked as not ready, which would happen only after the grace period.
     async fn restart(&mut self) -> anyhow::Result<()> {
+        let before = self.cluster.ready_since().await?;
         let begin = Instant::now();
         self.cluster.restart().await?;
+        eprintln!("the server is ready again after {:.1?}", begin.elapsed());
         self.deploy_one().await?;
         self.measured.note(Figure::Restart, begin.elapsed().as_secs_f64());
+        sleep(self.effort.loss).await;
+        let after = self.cluster.ready_since().await?;
+        let marked = before.iter().filter(|(node, since)| after.get(*node) != Some(*since)).count();
+        self.measured.note(Figure::MarkedInRestart, marked as f64);
+        let metrics = self.cluster.api.0.accepting("text/plain", Method::GET, "/metrics", Bytes::new()).await?;
+        let metrics = String::from_utf8_lossy(&metrics);
+        self.measured.note(Figure::RefusedInRestart, requests(&metrics, &[r#"code="429""#]));
+        self.measured.note(Figure::PodListsInRestart, requests(&metrics, &[r#"verb="LIST""#, r#",resource="pods""#]));
         self.cost(self.cluster.all_nodes_ready()).await.map(drop)
     }
 
@@ -301,6 +334,17 @@ impl<'a> Steps<'a> {
     }
 }
 
+async fn bounded(limit: Duration, step: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    tokio::time::timeout(limit, Box::pin(step)).await.with_context(|| format!("given up after {limit:?}"))?
+}
+
+/// How many requests with all these labels a server has answered, by the text of its metrics.
+fn requests(metrics: &str, labels: &[&str]) -> f64 {
+    let counters = metrics.lines().filter(|line| line.starts_with("apiserver_request_total{"));
+    let wanted = counters.filter(|line| labels.iter().all(|label| line.contains(label)));
+    wanted.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum::<u64>() as f64
+}
+
 fn small_deployment(namespace: &str, index: usize) -> Workload {
     Workload { kind: Kind::Deployment, namespace: namespace.to_owned(), replicas: 3, index }
 }
@@ -350,4 +394,18 @@ async fn latencies(cluster: &Cluster, period: Duration, usable: usize) -> anyhow
     };
     tokio::try_join!(pods, list)?;
     Ok([writes, lists, starts].map(RefCell::into_inner))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_are_summed_over_the_counters_with_all_labels() {
+        let metrics = r#"apiserver_request_total{verb="LIST",resource="pods",code="429"} 2
+apiserver_request_total{verb="WATCH",resource="pods",code="429"} 5
+apiserver_request_duration_seconds_count{verb="LIST",resource="pods"} 9"#;
+        assert_eq!(requests(metrics, &[r#"code="429""#]), 7.0);
+        assert_eq!(requests(metrics, &[r#"verb="LIST""#, r#",resource="pods""#]), 2.0);
+    }
 }
