@@ -69,7 +69,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn watches_that_hang_hold_up_others_for_a_limited_time() {
         let pacing = WatchPacing::default();
-        let _hanging = join_all((0..limits::RESUMING_CONFIG_WATCHES_MAX).map(|_| pacing.turn("secrets"))).await;
+        let _hanging =
+            join_all((0..limits::RESUMING_CONFIG_WATCHES_MAX).map(|_| pacing.turn("secrets"))).await;
         assert!(pacing.turn("secrets").await.is_none());
     }
 }

@@ -4,7 +4,7 @@
 //! before. S2: a write is answered after a quorum has it on disk.
 
 use async_trait::async_trait;
-use futures::stream;
+use futures::{StreamExt as _, stream};
 use store_client::{
     Error, KeyRange, Kv, Lease, LeaseId, Op, Range, RangeResult, Revision, Txn, TxnResult, Watch,
     WatchStream, validate,
@@ -58,6 +58,15 @@ impl Kv for Handle {
 
     async fn watch(&self, watch: Watch) -> Result<WatchStream, Error> {
         let subscription = self.subscribe(watch).await?;
+        if subscription.wants_prev_kv() {
+            let batches = stream::unfold(subscription, |mut subscription| async move {
+                subscription
+                    .messages_with_prev_kvs()
+                    .await
+                    .map(|messages| (stream::iter(messages), subscription))
+            });
+            return Ok(Box::pin(batches.flatten()));
+        }
         Ok(Box::pin(stream::unfold(subscription, |mut subscription| async move {
             subscription.message().await.map(|message| (message, subscription))
         })))

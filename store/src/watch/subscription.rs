@@ -414,6 +414,31 @@ impl Subscription {
         self.outcome(reading.await)
     }
 
+    /// The next messages of a subscription with previous values. While it reads history, those of many revisions are read together:
+    /// on a busy machine, the change of threads takes longer than a read.
+    pub(crate) async fn messages_with_prev_kvs(&mut self) -> Option<Vec<Result<WatchMessage, Refusal>>> {
+        let read = match self.next().await? {
+            Ok(Delivery::Created(revision)) => return Some(vec![Ok(WatchMessage::Created { revision })]),
+            Ok(Delivery::Progress(revision)) => return Some(vec![Ok(WatchMessage::Progress { revision })]),
+            Ok(Delivery::Changes(change_set)) => self.with_prev_kvs(change_set).await,
+            Err(refusal) => Err(refusal),
+        };
+        Some(match read {
+            Ok(joined) => {
+                let revisions = joined.changes.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision);
+                let message = |changes: &[Change]| WatchMessage::Changes {
+                    revision: changes[0].kv.mod_revision,
+                    changes: changes.to_vec(),
+                };
+                revisions.map(message).map(Ok).collect()
+            }
+            Err(refusal) => {
+                self.phase = Phase::Ended;
+                vec![Err(refusal)]
+            }
+        })
+    }
+
     /// The next message as callers of [`Kv`](store_client::Kv) see it.
     pub async fn message(&mut self) -> Option<Result<WatchMessage, Refusal>> {
         loop {

@@ -6,9 +6,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use store::{Error, Listeners, Options, Seams, Server};
 use store_client::testing::{list, put};
-use store_client::{KeyRange, Kv, LeaseId, Range, Revision};
+use store_client::{KeyRange, Kv, LeaseId, Range, Revision, Watch, WatchMessage};
 
 /// Small enough to wait for in tests.
 pub fn quick(options: Options) -> Options {
@@ -214,4 +215,22 @@ async fn a_page_does_not_visit_the_keys_behind_it() {
     let rest = Range { revision: first.revision, ..Range::new(KeyRange::From("k3".into())) };
     let second = kv.page(rest).await.unwrap();
     assert_eq!((&second.kvs[0].value[..], second.more), (&b"old"[..], false));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn history_with_previous_values_comes_one_revision_at_a_time() {
+    let scratch = tempfile::tempdir().unwrap();
+    let server = Server::start(quick(Options::single(scratch.path()))).await.unwrap();
+    let kv = server.handle();
+    put(&kv, "k", "0").await;
+    let revisions = [put(&kv, "k", "1").await, put(&kv, "k", "2").await, put(&kv, "k", "3").await];
+    let watch = Watch { keys: KeyRange::prefix("k"), start: revisions[0], prev_kv: true, progress: false };
+    let mut messages = kv.watch(watch).await.unwrap().skip(1);
+    for (expected, before) in revisions.into_iter().zip(["0", "1", "2"]) {
+        let Some(Ok(WatchMessage::Changes { revision, changes })) = messages.next().await else {
+            panic!("no changes at {expected:?}");
+        };
+        assert_eq!((revision, changes.len()), (expected, 1));
+        assert_eq!(changes[0].prev_kv.as_ref().unwrap().value, before);
+    }
 }

@@ -209,7 +209,8 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
         let slot = call.gateway.inflight.enter_watch(&call.who)?;
         call.gateway.registry.watch(&scope, &options).await.map(|events| (events, slot))
     };
-    let turn = stop.run_until_cancelled(wait_for_turn(&call, &what.resource, &options.resource_version)).await;
+    let turn =
+        stop.run_until_cancelled(wait_for_turn(&call, &what.resource, &options.resource_version)).await;
     let ((events, slot), record) = call.begin_lasting(&what, watch).await?;
     drop(turn);
     let held = (record.map(Box::new), Counted::new(call.gateway.metrics.watches.clone()), slot);

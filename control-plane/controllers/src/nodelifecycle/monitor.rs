@@ -157,7 +157,14 @@ impl Monitor {
         let (mut known, heard, overdue) = (std::mem::take(&mut self.records), self.clock, self.overdue);
         let listened = nodes.iter().map(|(node, lease)| {
             let (name, signs) = (refs::name(*node), Signs::of(node, *lease));
-            let new = Record { signs, heard, liveness: Liveness::Alive, asked: None, turn: Turn::None, late_at: None };
+            let new = Record {
+                signs,
+                heard,
+                liveness: Liveness::Alive,
+                asked: None,
+                turn: Turn::None,
+                late_at: None,
+            };
             match known.remove_entry(name) {
                 Some((name, old)) if old.signs == signs => (name, old),
                 Some((name, old)) => {

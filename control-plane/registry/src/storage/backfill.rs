@@ -7,7 +7,9 @@
 use std::sync::Arc;
 
 use futures::StreamExt as _;
-use store_client::{Change as StoreChange, ChangeKind, Error, KeyRange, Revision, Watch, WatchMessage, WatchStream};
+use store_client::{
+    Change as StoreChange, ChangeKind, Error, KeyRange, Revision, Watch, WatchMessage, WatchStream,
+};
 use tokio::time::Instant;
 
 use super::{Cache, Change, Storage, codec, encryption::is_sealed, history::History, selection::Selection};

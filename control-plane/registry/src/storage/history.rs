@@ -194,8 +194,9 @@ mod tests {
             }
             history
         };
-        let [all, busy, early, quiet] = ["", "spec.nodeName=busy", "spec.nodeName=early", "spec.nodeName=quiet"]
-            .map(|fields| Selection::parse(pods, "", "", fields).unwrap());
+        let [all, busy, early, quiet] =
+            ["", "spec.nodeName=busy", "spec.nodeName=early", "spec.nodeName=quiet"]
+                .map(|fields| Selection::parse(pods, "", "", fields).unwrap());
         let mut newer = history(20, &vec!["busy"; limits::HISTORY_CHANGES_MAX + 1]);
         assert_eq!([&all, &busy, &quiet].map(|one| newer.extensible_floor(17, one)), [None, None, Some(20)]);
         newer.prepend(19, history(10, &[]));

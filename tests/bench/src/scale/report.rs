@@ -153,8 +153,10 @@ mod tests {
 
     #[test]
     fn a_ratio_to_upstream_is_taken_at_a_size_that_both_ran() {
-        let cluster =
-            |is_ours, nodes, cpu| Measured { figures: [(Figure::PodCpu, cpu)].into(), ..Measured::new(is_ours, nodes) };
+        let cluster = |is_ours, nodes, cpu| Measured {
+            figures: [(Figure::PodCpu, cpu)].into(),
+            ..Measured::new(is_ours, nodes)
+        };
         let clusters = [cluster(true, 100, 2.0), cluster(true, 5000, 4.0), cluster(false, 100, 40.0)];
         let verdict = |goal| verdict(&clusters, Figure::PodCpu, goal).unwrap();
         assert_eq!(verdict(PartOfUpstream(0.08)), "0.050 of upstream <= 0.08 met");
@@ -168,6 +170,9 @@ mod tests {
         let clusters = [small, large];
         assert_eq!(verdict(&clusters, Figure::Restart, AtMost(20.0)), None);
         let table = table(&clusters).to_string();
-        assert_eq!(table.lines().last().unwrap().split_whitespace().collect::<Vec<_>>(), ["restarting", "unfinished"]);
+        assert_eq!(
+            table.lines().last().unwrap().split_whitespace().collect::<Vec<_>>(),
+            ["restarting", "unfinished"]
+        );
     }
 }

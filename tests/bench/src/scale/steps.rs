@@ -257,10 +257,12 @@ impl<'a> Steps<'a> {
         let after = self.cluster.ready_since().await?;
         let marked = before.iter().filter(|(node, since)| after.get(*node) != Some(*since)).count();
         self.measured.note(Figure::MarkedInRestart, marked as f64);
-        let metrics = self.cluster.api.0.accepting("text/plain", Method::GET, "/metrics", Bytes::new()).await?;
+        let metrics =
+            self.cluster.api.0.accepting("text/plain", Method::GET, "/metrics", Bytes::new()).await?;
         let metrics = String::from_utf8_lossy(&metrics);
         self.measured.note(Figure::RefusedInRestart, requests(&metrics, &[r#"code="429""#]));
-        self.measured.note(Figure::PodListsInRestart, requests(&metrics, &[r#"verb="LIST""#, r#",resource="pods""#]));
+        self.measured
+            .note(Figure::PodListsInRestart, requests(&metrics, &[r#"verb="LIST""#, r#",resource="pods""#]));
         self.cost(self.cluster.all_nodes_ready()).await.map(drop)
     }
 
