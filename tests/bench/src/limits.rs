@@ -6,6 +6,10 @@ use std::time::Duration;
 pub const PROGRAM_MAX: Duration = Duration::from_secs(8 * 60 * 60);
 /// Longest that a cluster may take to come up or go down: ten times what a loaded machine needs.
 pub const CLUSTER_MAX: Duration = Duration::from_secs(120);
+/// Longest that one step of `net` may take: the longest needs two minutes.
+pub const NET_STEP_MAX: Duration = Duration::from_secs(10 * 60);
+/// Time after which a series of changes of a Service ends early. With 10,000 Services, each change takes kube-proxy seconds.
+pub const CHANGES_MAX: Duration = Duration::from_secs(30);
 /// Longest that a thing asked of a running cluster may take.
 pub const ANSWER_MAX: Duration = Duration::from_secs(30);
 /// Longest that one write is waited for while a leader is being replaced; then it counts as not acknowledged.

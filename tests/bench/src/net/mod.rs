@@ -10,10 +10,12 @@ mod services;
 
 use std::time::Duration;
 
+use anyhow::Context;
 use clap::Args;
 
 use self::node::Node;
 use crate::{
+    limits::NET_STEP_MAX,
     machine, process,
     samples::{median, number},
     table::Table,
@@ -89,20 +91,27 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     }
     let mut rows = Vec::new();
     if wants("I1") {
-        rows.extend(ingress::measure(&node, effort).await?);
+        rows.extend(step("I1", ingress::measure(&node, effort)).await?);
     }
     if wants("D1") || wants("N3") || wants("N4") {
-        services::fill(&node, effort.services).await?;
+        step("creating Services", services::fill(&node, effort.services)).await?;
     }
     if wants("D1") {
-        rows.push(dns::measure(&node, effort).await?);
+        rows.push(step("D1", dns::measure(&node, effort)).await?);
     }
     if wants("N3") || wants("N4") {
-        rows.extend(services::measure(&node, effort).await?);
+        rows.extend(step("N3 and N4", services::measure(&node, effort)).await?);
     }
     let mut table =
         Table::new([&format!("with {} Services", effort.services), "ours", "peer", "ratio", "goal"]);
     rows.iter().filter(|row| wants(row.id)).for_each(|row| table.row(row.cells()));
     println!("\n{table}");
     Ok(())
+}
+
+/// Says what runs, and gives it a deadline: single requests have none.
+async fn step<T>(name: &str, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    println!("  step      {name}");
+    let done = tokio::time::timeout(NET_STEP_MAX, work).await;
+    done.with_context(|| format!("{name} did not end within {NET_STEP_MAX:?}"))?
 }

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     cluster::{self, HELLO},
+    limits::CHANGES_MAX,
     load::{self, Until},
     samples::Samples,
 };
@@ -77,7 +78,11 @@ pub async fn measure(node: &Node, effort: Effort) -> anyhow::Result<[Row; 3]> {
         });
         let _peer =
             node.spawn(&program, &["--config", &node.file("kube-proxy.json", &config.to_string())?])?;
-        note(1, turn(node, OF_POD + 1, origin, effort).await?);
+        // Its first load of many Services can take minutes. That must not cost us the other figures.
+        match turn(node, OF_POD + 1, origin, effort).await {
+            Ok(figures) => note(1, figures),
+            Err(error) => println!("  peer      kube-proxy gave no figures: {error:#}"),
+        }
     }
     Ok(rows)
 }
@@ -123,16 +128,35 @@ async fn delays(
     effort: Effort,
     set_ready: impl AsyncFn(bool) -> anyhow::Result<()>,
 ) -> anyhow::Result<Duration> {
-    let mut samples = Samples::default();
-    for _ in 0..effort.changes {
+    let change = async || {
         set_ready(false).await?;
         reached(node, port, false).await?;
         let begin = Instant::now();
         set_ready(true).await?;
         reached(node, port, true).await?;
-        samples.push(begin.elapsed());
+        Ok(begin.elapsed())
+    };
+    let mut samples = series(effort.changes, CHANGES_MAX, change).await?;
+    if samples.len() < effort.changes {
+        println!("  slow      only {} of {} changes in {:?}", samples.len(), effort.changes, CHANGES_MAX);
     }
     Ok(samples.quantile(0.99))
+}
+
+/// Takes `count` samples; fewer if the time is up before, but at least one.
+async fn series(
+    count: usize,
+    time_max: Duration,
+    sample: impl AsyncFn() -> anyhow::Result<Duration>,
+) -> anyhow::Result<Samples> {
+    let (mut samples, begin) = (Samples::default(), Instant::now());
+    for _ in 0..count {
+        samples.push(sample().await?);
+        if begin.elapsed() >= time_max {
+            break;
+        }
+    }
+    Ok(samples)
 }
 
 /// Waits until connections to a port of the node succeed, or fail.
@@ -140,4 +164,16 @@ async fn reached(node: &Node, port: u16, expect: bool) -> anyhow::Result<Duratio
     let connects =
         async || matches!(timeout(CONNECT_MAX, TcpStream::connect((node.address, port))).await, Ok(Ok(_)));
     until("the service proxy", async || connects().await == expect).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_series_ends_when_its_time_is_up() {
+        let sample = async || Ok(Duration::ZERO);
+        assert_eq!(series(100, Duration::MAX, sample).await.unwrap().len(), 100);
+        assert_eq!(series(100, Duration::ZERO, sample).await.unwrap().len(), 1);
+    }
 }
