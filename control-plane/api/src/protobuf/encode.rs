@@ -20,7 +20,7 @@ const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
 /// Number of `metadata` in every kind.
 const METADATA: u32 = 1;
 /// Number of `items` in every list.
-const ITEMS: u32 = 2;
+pub(super) const ITEMS: u32 = 2;
 
 /// Why an object has no protobuf form.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -90,6 +90,14 @@ impl Encoder {
         Ok(())
     }
 
+    /// The type of the objects, if all of each is written.
+    pub(super) fn whole_type(&self) -> Option<TypeId> {
+        match self.of {
+            Of::Type(ty) => Some(ty),
+            Of::Metadata => None,
+        }
+    }
+
     fn fields(&self, out: &mut Writer, json: &[u8]) -> Result<(), EncodeError> {
         // Checked once, and not again for every text in it.
         let text = std::str::from_utf8(json).map_err(|error| EncodeError::Json(error.to_string()))?;
@@ -141,8 +149,13 @@ fn type_of_body(out: &mut Writer, api_version: &str, kind: &str) {
     });
 }
 
-fn value<'a>(out: &'a mut Writer, path: &'a [u32], ty: TypeId) -> Value<'a> {
+pub(super) fn value<'a>(out: &'a mut Writer, path: &'a [u32], ty: TypeId) -> Value<'a> {
     Value { out, path, ty, is_message: false }
+}
+
+pub(super) fn field_value<'a>(out: &'a mut Writer, field: &'a Field) -> Value<'a> {
+    // A named list may be a message of its own.
+    Value { out, path: &field.proto, ty: field.ty, is_message: field.go.named == "v1.Verbs" }
 }
 
 /// Writes the fields of an object.
@@ -170,13 +183,7 @@ impl<'de> Visitor<'de> for Message<'_> {
         let mut next = 0;
         while let Some(field) = map.next_key_seed(FieldOf { ty: self.ty, next: &mut next })? {
             match field.filter(|field| !field.proto.is_empty()) {
-                // A named list may be a message of its own.
-                Some(field) => map.next_value_seed(Value {
-                    out: &mut *self.out,
-                    path: &field.proto,
-                    ty: field.ty,
-                    is_message: field.go.named == "v1.Verbs",
-                })?,
+                Some(field) => map.next_value_seed(field_value(&mut *self.out, field))?,
                 None => _ = map.next_value::<IgnoredAny>()?,
             }
         }
@@ -300,13 +307,13 @@ impl Visitor<'_> for Key<'_> {
 }
 
 /// Writes one value under its number, or nothing when it is null.
-struct Value<'a> {
-    out: &'a mut Writer,
+pub(super) struct Value<'a> {
+    pub(super) out: &'a mut Writer,
     /// Its number, behind those of the messages around it that JSON does not show.
-    path: &'a [u32],
-    ty: TypeId,
+    pub(super) path: &'a [u32],
+    pub(super) ty: TypeId,
     /// Whether a list is one message with its items inside.
-    is_message: bool,
+    pub(super) is_message: bool,
 }
 
 impl Value<'_> {

@@ -21,6 +21,7 @@
 
 mod decode;
 mod encode;
+mod items;
 mod special;
 #[cfg(test)]
 mod tests;
@@ -28,6 +29,7 @@ pub mod wire;
 
 pub use decode::{DecodeError, decode};
 pub use encode::{EncodeError, Encoder, around_items, watch_event};
+pub use items::ItemWriter;
 
 /// Media type of bodies.
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";

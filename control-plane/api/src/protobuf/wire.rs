@@ -86,14 +86,32 @@ impl Writer {
             self.out[open.start - 1] = length as u8;
             return;
         }
-        let mut digits = Self::default();
-        digits.varint(length as u64);
-        self.out.splice(open.start - 1..open.start, digits.out);
+        // The first byte of the length has its place. The others are written behind the message, and rotated before it.
+        self.out[open.start - 1] = length as u8 | 0x80;
+        self.varint(length as u64 >> 7);
+        let message = &mut self.out[open.start..];
+        let more = message.len() - length;
+        message.rotate_right(more);
     }
 
     /// Ends a message, or forgets that it was begun when nothing was written.
     pub fn end_unless_empty(&mut self, open: Open) {
         if self.out.len() == open.start { self.out.truncate(open.before) } else { self.end(open) }
+    }
+
+    /// Appends fields that are encoded already.
+    pub(super) fn append(&mut self, encoded: &[u8]) {
+        self.out.extend_from_slice(encoded);
+    }
+
+    /// What was written since [`Writer::len`] was `start`.
+    pub(super) fn since(&self, start: usize) -> &[u8] {
+        &self.out[start..]
+    }
+
+    /// Forgets what was written since [`Writer::len`] was `start`.
+    pub(super) fn truncate(&mut self, start: usize) {
+        self.out.truncate(start);
     }
 
     /// How many bytes were written.

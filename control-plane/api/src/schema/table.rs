@@ -6,6 +6,9 @@ use std::sync::{LazyLock, OnceLock};
 use super::shape::{Field, Shape, Type};
 use crate::GroupVersionKind;
 
+/// Fields of a type up to which one is found by a linear search; `PodSpec` has fewer.
+const LINEAR_SEARCH_FIELDS_MAX: usize = 48;
+
 /// A type within one table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TypeId(pub u32);
@@ -79,6 +82,12 @@ impl Table {
     /// A field of an object type; `None` for other shapes.
     pub fn field(&self, id: TypeId, name: &str) -> Option<&Field> {
         let Shape::Object { fields, .. } = &self.get(id).shape else { return None };
+        // Few names have the same length, so this compares fewer texts than a binary search. A schema may have thousands of fields.
+        if fields.len() <= LINEAR_SEARCH_FIELDS_MAX {
+            return fields.iter().find(|field| {
+                field.name.len() == name.len() && field.name.bytes().next() == name.bytes().next() && field.name == name
+            });
+        }
         let at = fields.binary_search_by(|f| f.name.as_str().cmp(name)).ok()?;
         Some(&fields[at])
     }

@@ -111,12 +111,24 @@ struct Pieces {
 }
 
 impl Pieces {
+    /// The bytes of the objects that fill the next frame, so that it is not copied while it grows.
+    fn frame_bytes(&self) -> usize {
+        let mut bytes = 0;
+        for item in &self.items[self.next..] {
+            if bytes >= limits::LIST_FRAME_BYTES {
+                break;
+            }
+            bytes += item.json.len();
+        }
+        bytes
+    }
+
     fn next_frame(&mut self) -> Option<Bytes> {
         if self.state == State::Done {
             return None;
         }
         let now = jiff::Timestamp::now();
-        let mut frame = Vec::with_capacity(4096);
+        let mut frame = Vec::with_capacity(self.head.len() + self.frame_bytes());
         if self.state == State::Head {
             frame.append(&mut self.head);
             self.state = State::Items;
@@ -211,8 +223,9 @@ struct Items {
 impl Items {
     fn next_frame(&mut self) -> Result<Option<Bytes>, protobuf::EncodeError> {
         let mut frame = protobuf::wire::Writer::default();
+        let mut writer = protobuf::ItemWriter::new(&self.encoder);
         while let Some(item) = self.items.get(self.next).filter(|_| frame.len() < limits::LIST_FRAME_BYTES) {
-            self.encoder.item(&mut frame, &item.json.bytes())?;
+            writer.item(&mut frame, &item.json.bytes())?;
             self.next += 1;
         }
         Ok(if frame.is_empty() { None } else { Some(frame.finish().into()) })

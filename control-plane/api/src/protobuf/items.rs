@@ -1,0 +1,225 @@
+//! The items of a list, each written with the help of the one before it.
+//!
+//! Neighbours in a list are mostly pods of one workload, and differ in a few values. A value whose JSON text is the same as in
+//! the item before is not parsed again: its bytes are copied. Objects and lists of objects that differ are taken apart here, and
+//! all other values go to the [`Encoder`], so the output is the same as without this module.
+
+use serde::de::{Deserialize as _, DeserializeSeed as _, IgnoredAny};
+
+use super::encode::{EncodeError, Encoder, ITEMS, Value, field_value, value};
+use super::wire::Writer;
+use crate::schema::{Field, Shape, Table, TypeId};
+
+/// Levels that are taken apart: enough to reach one container in the pod template of a Deployment.
+const DEPTH_MAX: usize = 6;
+/// Items of a nested list that are remembered each for itself. Further ones share the last place.
+const LIST_ITEMS_MAX: usize = 16;
+
+/// Writes items of one list. It keeps a copy of what it has written for each level, so use one for a bounded part of the list.
+pub struct ItemWriter<'a> {
+    encoder: &'a Encoder,
+    previous: Previous,
+}
+
+impl<'a> ItemWriter<'a> {
+    /// For the objects of this encoder.
+    pub fn new(encoder: &'a Encoder) -> Self {
+        Self { encoder, previous: Previous::default() }
+    }
+
+    /// Writes the same as [`Encoder::item`].
+    pub fn item(&mut self, out: &mut Writer, json: &[u8]) -> Result<(), EncodeError> {
+        if let Some(ty) = self.encoder.whole_type()
+            && let Ok(text) = std::str::from_utf8(json)
+        {
+            let (start, item) = (out.len(), out.begin(ITEMS));
+            if self.previous.object(out, text, ty, 0).is_some() {
+                out.end(item);
+                return Ok(());
+            }
+            out.truncate(start);
+        }
+        self.encoder.item(out, json)
+    }
+}
+
+/// What stood last at one place of the object.
+///
+/// The functions take a text that begins with their value, and answer what follows it. They answer `None` for anything but
+/// compact JSON with known fields.
+#[derive(Default)]
+struct Previous {
+    json: String,
+    encoded: Vec<u8>,
+    fields: Vec<(&'static Field, Previous)>,
+    items: Vec<Previous>,
+}
+
+impl Previous {
+    fn value<'t>(&mut self, to: Value<'_>, text: &'t str, depth: usize) -> Option<&'t str> {
+        let Value { out, path, ty, is_message } = to;
+        if !self.json.is_empty()
+            && let Some(rest) = text.strip_prefix(self.json.as_str())
+        {
+            out.append(&self.encoded);
+            return Some(rest);
+        }
+        let (table, start) = (Table::builtin(), out.len());
+        let is_object = |ty: TypeId| matches!(table.get(ty).shape, Shape::Object { .. });
+        let descends = depth < DEPTH_MAX && !is_message;
+        let rest = match (&table.get(ty).shape, path) {
+            (Shape::Object { .. }, &[number]) if descends && text.starts_with('{') => {
+                let open = out.begin(number);
+                let rest = self.object(out, text, ty, depth + 1)?;
+                out.end(open);
+                rest
+            }
+            (Shape::List { item, .. }, &[number]) if descends && is_object(*item) && text.starts_with('[') => {
+                self.list(out, text, number, *item, depth + 1)?
+            }
+            _ => parse(text, Some(Value { out: &mut *out, path, ty, is_message }))?,
+        };
+        self.json.clear();
+        // A number may be the beginning of a longer one.
+        if !text.starts_with(|first: char| first == '-' || first.is_ascii_digit()) {
+            self.json.push_str(&text[..text.len() - rest.len()]);
+            self.encoded.clear();
+            self.encoded.extend_from_slice(out.since(start));
+        }
+        Some(rest)
+    }
+
+    fn object<'t>(&mut self, out: &mut Writer, text: &'t str, ty: TypeId, depth: usize) -> Option<&'t str> {
+        let mut rest = text.strip_prefix('{')?;
+        if let Some(rest) = rest.strip_prefix('}') {
+            return Some(rest);
+        }
+        let mut at = 0;
+        loop {
+            rest = rest.strip_prefix('"')?;
+            at = self.place_of(rest, ty, at)?;
+            let (field, previous) = &mut self.fields[at];
+            rest = rest.get(field.name.len()..)?.strip_prefix("\":")?;
+            rest = match field.proto.is_empty() {
+                true => parse(rest, None)?,
+                false => previous.value(field_value(out, field), rest, depth)?,
+            };
+            match rest.strip_prefix(',') {
+                Some(next) => (rest, at) = (next, at + 1),
+                None => return rest.strip_prefix('}'),
+            }
+        }
+    }
+
+    /// The place in `fields` of the key with which a text begins. Mostly it is `expected`.
+    fn place_of(&mut self, text: &str, ty: TypeId, expected: usize) -> Option<usize> {
+        let is_named = |(field, _): &(&Field, Self)| {
+            text.as_bytes().get(field.name.len()) == Some(&b'"') && text.starts_with(field.name.as_str())
+        };
+        if self.fields.get(expected).is_some_and(is_named) {
+            return Some(expected);
+        }
+        if let Some(at) = self.fields.iter().position(is_named) {
+            return Some(at);
+        }
+        let field = Table::builtin().field(ty, text.split_once('"')?.0)?;
+        self.fields.insert(expected, (field, Self::default()));
+        Some(expected)
+    }
+
+    fn list<'t>(
+        &mut self,
+        out: &mut Writer,
+        text: &'t str,
+        number: u32,
+        item: TypeId,
+        depth: usize,
+    ) -> Option<&'t str> {
+        let mut rest = text.strip_prefix('[')?;
+        if let Some(rest) = rest.strip_prefix(']') {
+            return Some(rest);
+        }
+        let mut at = 0;
+        loop {
+            if at == self.items.len() {
+                self.items.push(Self::default());
+            }
+            rest = self.items[at].value(value(out, &[number], item), rest, depth)?;
+            match rest.strip_prefix(',') {
+                Some(next) => (rest, at) = (next, (at + 1).min(LIST_ITEMS_MAX - 1)),
+                None => return rest.strip_prefix(']'),
+            }
+        }
+    }
+}
+
+/// Writes or skips the value with which a text begins, and answers what follows it.
+fn parse<'t>(text: &'t str, to: Option<Value<'_>>) -> Option<&'t str> {
+    if text.starts_with(|first: char| first.is_ascii_whitespace()) {
+        return None;
+    }
+    let mut parser = serde_json::Deserializer::from_str(text);
+    match to {
+        Some(to) => to.deserialize(&mut parser).ok()?,
+        None => _ = IgnoredAny::deserialize(&mut parser).ok()?,
+    }
+    text.get(parser.into_iter::<IgnoredAny>().byte_offset()..)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::GroupVersionKind;
+
+    fn pods() -> Encoder {
+        Encoder::new(&GroupVersionKind::new("", "v1", "Pod")).unwrap()
+    }
+
+    fn pod(number: usize) -> serde_json::Value {
+        let variables: Vec<_> = (0..number % 40).map(|at| json!({"name": format!("V{at}")})).collect();
+        let mut pod = json!({"apiVersion": "v1", "kind": "Pod",
+            "metadata": {"name": format!("p\"{}", number / 2), "generation": 10_i64.pow(number as u32 % 3),
+                "labels": {"a": "b"}, "managedFields": [{"fieldsV1": {"f:spec": {}}, "time": "2026-01-02T03:04:05Z"}]},
+            "spec": {"hostPID": number.is_multiple_of(5), "securityContext": {}, "tolerations": [], "affinity": null,
+                "volumes": [{"name": "v", "hostPath": {"path": format!("/{}", number / 3)}}],
+                "containers": [{"name": "c", "args": ["x"], "env": variables, "resources": {"limits": {"cpu": "1"}},
+                    "livenessProbe": {"tcpSocket": {"port": number / 4}}}]}});
+        if number % 3 == 1 {
+            pod["spec"]["hostname"] = "h".into();
+            pod["status"] = json!({"podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}]});
+        }
+        pod
+    }
+
+    #[test]
+    fn items_are_the_same_bytes_as_when_each_is_written_alone() {
+        let encoder = pods();
+        let (mut writer, mut together, mut alone) =
+            (ItemWriter::new(&encoder), Writer::default(), Writer::default());
+        for number in 0..100 {
+            let text = match number % 10 {
+                7 => format!("{:#}", pod(number)),
+                8 => pod(number).to_string().replace("hostPID", "unknown"),
+                9 => pod(number).to_string().replace("\"generation\":", "\"generation\": "),
+                _ => pod(number).to_string(),
+            };
+            writer.item(&mut together, text.as_bytes()).unwrap();
+            encoder.item(&mut alone, text.as_bytes()).unwrap();
+        }
+        assert_eq!(together.finish(), alone.finish());
+        assert!(writer.item(&mut Writer::default(), br#"{"metadata":{"name":"a""#).is_err());
+    }
+
+    #[test]
+    fn a_value_that_repeats_is_copied() {
+        let (ty, mut previous) = (pods().whole_type().unwrap(), Previous::default());
+        assert_eq!(previous.object(&mut Writer::default(), &pod(1).to_string(), ty, 0), Some(""));
+        let spec = previous.fields.iter_mut().find(|(field, _)| field.name == "spec").unwrap();
+        spec.1.encoded = b"copied".to_vec();
+        let mut out = Writer::default();
+        previous.object(&mut out, &json!({"spec": pod(1)["spec"]}).to_string(), ty, 0).unwrap();
+        assert_eq!(out.finish(), b"copied");
+    }
+}
