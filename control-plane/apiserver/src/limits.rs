@@ -115,6 +115,12 @@ pub const HTTP2_CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
 /// The same for one request; upstream's figure. A large one that waits for a seat leaves room for the others.
 pub const HTTP2_STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 
+/// Bytes that an HTTP/2 connection gathers for one write: four TLS records, which is what rustls takes at once.
+pub const GATHERED_BYTES_MAX: usize = 64 * 1024;
+
+/// A connection that wrote less than this ago lets other tasks add frames before it writes again.
+pub const BUSY_CONNECTION_PAUSE_MAX: Duration = Duration::from_millis(1);
+
 /// Bytes of one header list.
 pub const HEADER_LIST_BYTES_MAX: u32 = 256 * 1024;
 

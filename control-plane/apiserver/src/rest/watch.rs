@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use api::{GroupVersionKind, Status, protobuf};
 use bytes::{BufMut, Bytes, BytesMut};
-use futures::{Stream, StreamExt, stream};
+use futures::{FutureExt as _, Stream, StreamExt, stream};
 use http::Request;
 use hyper::body::Incoming;
 use registry::{Event, EventKind, ListOptions, Resource, WatchStream};
@@ -53,7 +53,7 @@ pub async fn watch(
     let events = context.gateway.registry.watch(&context.what.scope(), &options).await?;
     let gauge = Counted::new(context.gateway.metrics.watches.clone());
     let closing = context.gateway.closing.clone();
-    let end = Box::pin(async move {
+    let end = only_when_woken(async move {
         tokio::select! {
             () = tokio::time::sleep(lifetime) => {}
             () = closing.cancelled() => {}
@@ -77,6 +77,11 @@ pub async fn watch(
         Encoding::Json | Encoding::Yaml => reply::JSON,
     };
     Ok(reply::stream(media, frames(writer, events).take_until(end)))
+}
+
+/// Polls a future only when it was woken itself, and not with every event of its task.
+fn only_when_woken(future: impl Future<Output = ()> + Send) -> impl Future<Output = ()> + Send + Unpin {
+    stream::FuturesUnordered::from_iter([future]).into_future().map(drop)
 }
 
 fn lifetime(context: &Context) -> Result<Duration, Status> {
@@ -273,7 +278,9 @@ fn json_of(status: &Status) -> Vec<u8> {
 }
 
 fn put_line(out: &mut BytesMut, kind: &str, object: &[u8]) {
-    for part in [b"{\"type\":\"".as_slice(), kind.as_bytes(), b"\",\"object\":", object, b"}\n"] {
+    let parts = [b"{\"type\":\"".as_slice(), kind.as_bytes(), b"\",\"object\":", object, b"}\n"];
+    out.reserve(parts.iter().map(|part| part.len()).sum());
+    for part in parts {
         out.put_slice(part);
     }
 }

@@ -16,7 +16,7 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
-use super::{connection_limits::ConnectionPermit, revocable::Revocable, tls::Settings};
+use super::{connection_limits::ConnectionPermit, gathered_writes::gather, revocable::Revocable, tls::Settings};
 use crate::{
     authn::{Identity, Peer},
     gateway::Gateway,
@@ -99,7 +99,15 @@ pub async fn serve_tls(
     if let Peer::Certificate(who) = &connection.peer {
         connection.belongs_to(who);
     }
-    serve(gateway, Revocable::new(stream, revoked), connection).await;
+    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
+    let stream = Revocable::new(stream, revoked);
+    if !is_http2 {
+        // An upgrade takes the stream to another task, where nothing would flush a buffer.
+        return Box::pin(serve(gateway, stream, connection)).await;
+    }
+    let (stream, flusher) = gather(stream);
+    let mut serving = Box::pin(serve(gateway, stream, connection));
+    flusher.drive(serving.as_mut()).await;
 }
 
 /// Waits for the client's first bytes, and says whether it has closed the connection since. A busy server that signed handshakes for

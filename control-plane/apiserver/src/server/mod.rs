@@ -2,6 +2,7 @@
 
 mod connection;
 mod connection_limits;
+mod gathered_writes;
 mod local;
 mod reload;
 mod revocable;
