@@ -14,8 +14,18 @@ use crate::{
 #[derive(Debug)]
 struct Pool {
     limit: usize,
-    share: usize,
+    share: Share,
     state: Mutex<Occupancy>,
+}
+
+/// How many places one user may hold.
+#[derive(Clone, Copy, Debug)]
+enum Share {
+    /// This many.
+    Fixed(usize),
+    /// As many as are still free, so each greedy user leaves half of what it found. The `reserved` places do not count as free: they are
+    /// for users who hold fewer than `guaranteed`.
+    Fair { reserved: usize, guaranteed: usize },
 }
 
 #[derive(Debug, Default)]
@@ -26,17 +36,22 @@ struct Occupancy {
 
 impl Pool {
     fn new(limit: usize) -> Arc<Self> {
-        Self::with_share(limit, limit.div_ceil(limits::USER_SHARE))
+        Self::with_share(limit, Share::Fixed(limit.div_ceil(limits::USER_SHARE)))
     }
 
-    fn with_share(limit: usize, share: usize) -> Arc<Self> {
+    fn with_share(limit: usize, share: Share) -> Arc<Self> {
         Arc::new(Self { limit, share, state: Mutex::default() })
     }
 
     fn enter(self: &Arc<Self>, user: &str) -> Option<Slot> {
         let mut state = self.state.lock();
         let mine = state.by_user.get(user).copied().unwrap_or(0);
-        if state.total >= self.limit || mine >= self.share {
+        let free = self.limit - state.total;
+        let share = match self.share {
+            Share::Fixed(share) => share,
+            Share::Fair { reserved, guaranteed } => free.saturating_sub(reserved).max(guaranteed),
+        };
+        if free == 0 || mine >= share {
             return None;
         }
         state.total += 1;
@@ -77,11 +92,13 @@ pub struct Inflight {
 
 impl Default for Inflight {
     fn default() -> Self {
+        let fair = Share::Fair { reserved: limits::WATCHES_RESERVED, guaranteed: limits::WATCHES_GUARANTEED };
+        let watches = || Pool::with_share(limits::WATCHES_MAX + limits::WATCHES_RESERVED, fair);
         Self {
             messages: Pool::new(limits::GRPC_MESSAGES_MAX),
-            node_watches: Pool::with_share(limits::WATCHES_OF_NODES_MAX, limits::WATCHES_PER_NODE_MAX),
-            system_watches: Pool::new(limits::WATCHES_MAX),
-            tenant_watches: Pool::new(limits::WATCHES_MAX),
+            node_watches: Pool::with_share(limits::WATCHES_OF_NODES_MAX, Share::Fixed(limits::WATCHES_PER_NODE_MAX)),
+            system_watches: watches(),
+            tenant_watches: watches(),
         }
     }
 }
@@ -138,11 +155,13 @@ mod tests {
             (0..limits::WATCHES_MAX).map_while(|_| inflight.enter_watch(&who).ok()).collect()
         };
         let first = fill(account("a:one"));
-        assert_eq!(first.len(), limits::WATCHES_MAX / limits::USER_SHARE);
+        assert_eq!(first.len(), limits::WATCHES_MAX / 2);
         assert_eq!(inflight.enter_watch(&account("a:two")).unwrap_err().code, 429);
         let second = fill(Identity::new("ann", &[]));
-        assert_eq!(second.len(), first.len());
-        assert!(inflight.enter_watch(&account("b:one")).is_err());
+        assert_eq!(second.len(), first.len() / 2);
+        let crowd: Vec<_> = (0..100).map(|number| fill(account(&format!("ns{number}:one")))).collect();
+        assert!(crowd.iter().all(|held| held.len() >= limits::WATCHES_GUARANTEED));
+        assert_eq!(fill(account("b:one")).len(), limits::WATCHES_GUARANTEED);
         let third = fill(node("n1"));
         assert_eq!(third.len(), limits::WATCHES_PER_NODE_MAX);
         for who in [node("n2"), account("kube-system:dns"), Identity::new("root", &[MASTERS])] {
@@ -150,6 +169,13 @@ mod tests {
         }
         drop(first);
         assert!(inflight.enter_watch(&account("a:two")).is_ok());
+    }
+
+    #[test]
+    fn the_guaranteed_places_end_at_the_limit() {
+        let pool = Pool::with_share(10, Share::Fair { reserved: 4, guaranteed: 2 });
+        let held: Vec<_> = (0..20).map_while(|user| pool.enter(&user.to_string())).collect();
+        assert_eq!(held.len(), 10);
     }
 
     #[test]

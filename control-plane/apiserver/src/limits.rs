@@ -52,6 +52,12 @@ pub const GRPC_WATCHES_MAX: usize = 512;
 /// for a DaemonSet with twenty on each of 5,000 nodes.
 pub const WATCHES_MAX: usize = 200_000;
 
+/// Watches that a tenant may open however many the others hold: enough for some operators.
+pub const WATCHES_GUARANTEED: usize = 200;
+
+/// Places beyond [`WATCHES_MAX`] that are kept for this: 250 tenants can use their guarantee in full.
+pub const WATCHES_RESERVED: usize = 50_000;
+
 /// Open watches of one node: 500 ConfigMaps and Secrets and what else it follows, also while its lost connections are not yet closed.
 pub const WATCHES_PER_NODE_MAX: usize = 4_096;
 
