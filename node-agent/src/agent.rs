@@ -260,7 +260,7 @@ impl Agent {
         let port = self.server.as_ref().map_or(0, Server::port);
         info!(node = shared.options.node_name, port, "the node agent begins");
         let mut parts: JoinSet<&'static str> = JoinSet::new();
-        spawn(&mut parts, "events", writer.run(shutdown.clone()));
+        spawn(&mut parts, "events", writer.lingering(limits::EVENT_LINGER).run(shutdown.clone()));
         spawn(&mut parts, "progress", progress_writer.run(shutdown.clone()));
         spawn(&mut parts, "statuses", reporter.run(client, shutdown.clone()));
         let heartbeat = lease::run(Arc::clone(&shared), self.prober, shutdown.clone());

@@ -79,6 +79,10 @@ pub const EVENTS_RETRY: Duration = Duration::from_secs(5);
 
 /// Status writes sent in one batch.
 pub const STATUS_BATCH_MAX: usize = 64;
+/// How long the status of a new pod that has no address yet is held back. Most pods have one by then.
+pub const STATUS_HOLD: Duration = Duration::from_millis(500);
+/// How long an event waits for others. A pod whose image is there makes three within this time.
+pub const EVENT_LINGER: Duration = Duration::from_millis(250);
 /// First wait after a failed status write.
 pub const STATUS_RETRY_MIN: Duration = Duration::from_millis(200);
 /// Longest wait after a failed status write.

@@ -201,9 +201,12 @@ async fn a_deleted_pod_leaves_nothing(stage: &mut Stage) {
     stage.wait_for("gone from the API", gone).await;
     let empty = async |stage: &Stage| stage.is_empty().await.then_some(());
     stage.wait_for("gone from the node", empty).await;
-    let events = stage.client.list::<Event>("default", "").await.unwrap();
     for reason in ["Pulled", "Created", "Started", "Killing"] {
-        assert!(events.iter().any(|e| e.reason.as_deref() == Some(reason)), "{reason}");
+        let reported = async |stage: &Stage| {
+            let events = stage.client.list::<Event>("default", "").await.unwrap();
+            events.iter().any(|e| e.reason.as_deref() == Some(reason)).then_some(())
+        };
+        stage.wait_for(reason, reported).await;
     }
 }
 

@@ -74,6 +74,8 @@ pub const LIVENESS_INTERVAL: Duration = Duration::from_millis(250);
 pub const LIVENESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Events waiting to be written; beyond it they are dropped and counted: they must never slow a control loop.
 pub const EVENTS_PENDING_MAX: usize = 1_000;
+/// Events that are written in one call. Each takes a seat of the API server, so more would crowd out the work that they report.
+pub const EVENT_BATCH_MAX: usize = 16;
 /// Event series remembered for counting, as client-go.
 pub const EVENT_SERIES_MAX: usize = 4_096;
 /// Events about one object in a burst, and seconds to earn another, as client-go's spam filter.

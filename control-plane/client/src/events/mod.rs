@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use api::objects::Write;
 use async_recursion::async_recursion as boxed;
 use k8s_openapi::api::core::v1::{Event, ObjectReference};
 use serde_json::json;
@@ -22,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use self::correlate::{Correlator, Outcome};
-use crate::{Client, backoff::Backoff, clock, error::chain, limits, refs, typed::Object};
+use crate::{Client, backoff::Backoff, clock, error::chain, limits, refs, typed::{Object, encode, target_of}};
 
 /// Whether an event is bad news.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -63,6 +64,7 @@ pub struct Writer {
     reports: mpsc::Receiver<Box<Report>>,
     client: Client,
     correlator: Correlator,
+    linger: Duration,
 }
 
 impl Recorder {
@@ -70,7 +72,7 @@ impl Recorder {
     /// writer that must be run for it.
     pub fn new(client: Client, component: &str, host: &str) -> (Self, Writer) {
         let (sender, reports) = mpsc::channel(limits::EVENTS_PENDING_MAX);
-        let writer = Writer { reports, client, correlator: Correlator::new(component, host) };
+        let writer = Writer { reports, client, correlator: Correlator::new(component, host), linger: Duration::ZERO };
         (Self { sender, dropped: Arc::default() }, writer)
     }
 
@@ -105,16 +107,78 @@ const TRIES_MAX: u32 = 4;
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(200), max: Duration::from_secs(5) };
 
 impl Writer {
+    /// Waits this long after a report, so that those that follow it are written in the same call.
+    #[must_use]
+    pub fn lingering(self, linger: Duration) -> Self {
+        Self { linger, ..self }
+    }
+
     /// Writes until shutdown, or until the last recorder is gone.
     #[boxed]
     pub async fn run(mut self, shutdown: CancellationToken) {
         let work = async {
             while let Some(report) = self.reports.recv().await {
-                let outcome = self.correlator.observe(&report, clock::now());
-                Box::pin(self.write(outcome)).await;
+                let mut batch = Vec::new();
+                self.observe(&report, &mut batch);
+                if !self.linger.is_zero() && self.reports.len() < limits::EVENT_BATCH_MAX {
+                    tokio::time::sleep(self.linger).await;
+                }
+                for _ in 1..limits::EVENT_BATCH_MAX {
+                    let Ok(report) = self.reports.try_recv() else { break };
+                    self.observe(&report, &mut batch);
+                }
+                Box::pin(self.write_batch(batch)).await;
             }
         };
         shutdown.run_until_cancelled(work).await;
+    }
+
+    /// Adds a report to a batch. The repeat of an event that is already in it only raises its count.
+    fn observe(&mut self, report: &Report, batch: &mut Vec<Outcome>) {
+        let outcome = self.correlator.observe(report, clock::now());
+        if let Outcome::Repeat(newer) = &outcome {
+            for earlier in batch.iter_mut() {
+                if let Outcome::Create(event) | Outcome::Repeat(event) = earlier
+                    && event.metadata == newer.metadata
+                {
+                    return event.clone_from(newer);
+                }
+            }
+        }
+        batch.push(outcome);
+    }
+
+    /// Creates the new events in one call. Repeats, and what that call did not create, are written one by one.
+    async fn write_batch(&self, batch: Vec<Outcome>) {
+        let (mut writes, mut batched, mut rest) = (Vec::new(), Vec::new(), Vec::new());
+        for outcome in batch {
+            if let Outcome::Create(event) = &outcome
+                && let Ok(body) = encode(event)
+            {
+                writes.push(Write::Create(target_of(event), body));
+                batched.push(outcome);
+            } else {
+                rest.push(outcome);
+            }
+        }
+        if !writes.is_empty() {
+            let answers = self.client.objects().batch(writes, self.client.write_options()).await;
+            let mut answers = answers.unwrap_or_default().into_iter();
+            batched.retain(|_| match answers.next() {
+                Some(Ok(_)) => false,
+                Some(Err(status)) if is_refusal(status.code) => {
+                    debug!(error = %status, "an event was refused");
+                    false
+                }
+                Some(Err(_)) | None => true,
+            });
+        }
+        if !batched.is_empty() {
+            tokio::time::sleep(BACKOFF.jittered(1)).await;
+        }
+        for outcome in batched.into_iter().chain(rest) {
+            self.write(outcome).await;
+        }
     }
 
     async fn write(&self, outcome: Outcome) {
@@ -126,8 +190,7 @@ impl Writer {
             };
             match result {
                 Ok(()) => return,
-                // Refused for good: the namespace ends, or the event was rejected.
-                Err(error) if error.status().is_some_and(|s| (400..429).contains(&s.code)) => {
+                Err(error) if error.status().is_some_and(|s| is_refusal(s.code)) => {
                     debug!(error = chain(&error), "an event was refused");
                     return;
                 }
@@ -148,6 +211,11 @@ impl Writer {
             other => other.map(|_| ()),
         }
     }
+}
+
+/// Whether an event is refused for good: its namespace ends, or it was rejected.
+fn is_refusal(code: u16) -> bool {
+    (400..429).contains(&code)
 }
 
 #[cfg(test)]
@@ -179,5 +247,26 @@ mod tests {
         assert_eq!(event.reason.as_deref(), Some("Pulled"));
         assert_eq!(event.source.unwrap().component.as_deref(), Some("tester"));
         assert_eq!(client.list::<Event>("", "").await.unwrap().len(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reports_of_a_moment_are_written_together_and_a_failed_one_again() {
+        let objects = fake::Objects::new();
+        let client = Client::new(Arc::new(objects.clone()));
+        let (recorder, writer) = Recorder::new(client.clone(), "tester", "");
+        tokio::spawn(writer.lingering(Duration::from_secs(1)).run(CancellationToken::new()));
+        let pod: Pod =
+            serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}})).unwrap();
+        let before = objects.revision();
+        objects.fail_writes(1, api::Status::unavailable("busy"));
+        for reason in ["Pulled", "Created", "Pulled", "Started"] {
+            recorder.normal(&pod, reason, "text");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(objects.revision(), before);
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        let events = client.list::<Event>("ns", "").await.unwrap();
+        assert_eq!(events.iter().filter_map(|event| event.count).sum::<i32>(), 4);
+        assert_eq!((events.len(), objects.revision() - before), (3, 3));
     }
 }
