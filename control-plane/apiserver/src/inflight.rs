@@ -96,7 +96,10 @@ impl Default for Inflight {
         let watches = || Pool::with_share(limits::WATCHES_MAX + limits::WATCHES_RESERVED, fair);
         Self {
             messages: Pool::new(limits::GRPC_MESSAGES_MAX),
-            node_watches: Pool::with_share(limits::WATCHES_OF_NODES_MAX, Share::Fixed(limits::WATCHES_PER_NODE_MAX)),
+            node_watches: Pool::with_share(
+                limits::WATCHES_OF_NODES_MAX,
+                Share::Fixed(limits::WATCHES_PER_NODE_MAX),
+            ),
             system_watches: watches(),
             tenant_watches: watches(),
         }

@@ -1,7 +1,8 @@
 //! Pods' statuses on their way to the API: the newest of each pod, in batches, again until it is written.
 //!
 //! Only fields the agent owns are patched, and only those that changed since the last write, so others' fields
-//! survive. A status that is superseded before it was sent is never sent.
+//! survive. A status that is superseded before it was sent is never sent. The first status of a new pod is held back for a moment:
+//! the next one follows soon, and each write costs the API server and everybody who watches pods.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +19,7 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
@@ -67,6 +68,8 @@ struct Entry {
     written_revision: u64,
     /// The newest copy of the pod that came while a write was due.
     observed: Option<Arc<Pod>>,
+    /// Nothing is written before this, unless the pod stops being [`is_starting`].
+    held_until: Option<Instant>,
 }
 
 /// A status as JSON text, which takes a tenth of the memory of a parsed one.
@@ -96,6 +99,17 @@ impl Entry {
     }
 }
 
+/// Whether a status says only that the containers are being created. An address is never held back: network policies wait for it.
+fn is_starting(status: &PodStatus) -> bool {
+    let mut containers = status.container_statuses.iter().flatten();
+    status.phase.as_deref() == Some("Pending")
+        && status.pod_ip.is_none()
+        && containers.all(|container| {
+            let waiting = container.state.as_ref().and_then(|state| state.waiting.as_ref());
+            waiting.and_then(|waiting| waiting.reason.as_deref()) == Some("ContainerCreating")
+        })
+}
+
 impl Handle {
     /// Reports a pod's status. What the API has according to `pod` counts as written when the pod is new here.
     pub fn report(&self, pod: &Pod, status: &PodStatus) {
@@ -108,7 +122,11 @@ impl Handle {
             desired: Encoded::default(),
             written_revision: 0,
             observed: None,
+            held_until: Some(Instant::now() + limits::STATUS_HOLD),
         });
+        if !is_starting(status) {
+            entry.held_until = None;
+        }
         if entry.desired != desired {
             entry.desired = desired;
             self.shared.work.notify_one();
@@ -151,10 +169,12 @@ impl Handle {
         let work = async {
             let mut wait = Duration::ZERO;
             loop {
-                if wait.is_zero() {
-                    self.shared.work.notified().await;
-                } else {
+                if !wait.is_zero() {
                     tokio::time::sleep(wait).await;
+                } else if let Some(end) = self.next_end_of_hold() {
+                    _ = tokio::time::timeout_at(end, self.shared.work.notified()).await;
+                } else {
+                    self.shared.work.notified().await;
                 }
                 wait = match self.write_all(&client).await {
                     true => Duration::ZERO,
@@ -163,6 +183,10 @@ impl Handle {
             }
         };
         shutdown.run_until_cancelled(work).await;
+    }
+
+    fn next_end_of_hold(&self) -> Option<Instant> {
+        self.shared.pods.lock().values().filter_map(|entry| entry.held_until).min()
     }
 
     /// Writes everything that differs; false if something is left.
@@ -194,7 +218,13 @@ impl Handle {
 
     fn next_batch(&self, tried: &BTreeSet<String>) -> Vec<(String, Encoded, Write)> {
         let mut pods = self.shared.pods.lock();
-        let fresh = pods.iter_mut().filter(|(uid, entry)| entry.is_due() && !tried.contains(*uid));
+        let now = Instant::now();
+        for entry in pods.values_mut() {
+            entry.held_until = entry.held_until.filter(|end| *end > now);
+        }
+        let fresh = pods
+            .iter_mut()
+            .filter(|(uid, entry)| entry.held_until.is_none() && entry.is_due() && !tried.contains(*uid));
         let write = |(uid, entry): (&String, &mut Entry)| {
             let Some(status) = diff(&decode(&entry.written), &decode(&entry.desired)) else {
                 // They differ only in what is not ours to write.
@@ -361,6 +391,28 @@ mod tests {
             reporter.observed("u", &pod(seen, "False"));
             reporter.settle(&uid, status, Ok(5));
             assert_eq!(reporter.next_batch(&BTreeSet::new()).len(), writes, "{seen}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_status_that_only_says_starting_is_held_until_there_is_more_or_time_is_up() {
+        let pod: Pod = serde_json::from_value(json!({"metadata": {"uid": "u"}})).unwrap();
+        let waiting = |reason: &str| -> PodStatus {
+            let container = json!({"name": "c", "state": {"waiting": {"reason": reason}}});
+            serde_json::from_value(json!({"phase": "Pending", "containerStatuses": [container]})).unwrap()
+        };
+        let starting = waiting("ContainerCreating");
+        let with_address = PodStatus { pod_ip: Some("10.0.0.1".into()), ..starting.clone() };
+        for next in [Some(with_address), Some(waiting("ErrImagePull")), None] {
+            let reporter = Handle::default();
+            reporter.report(&pod, &starting);
+            assert!(reporter.next_batch(&BTreeSet::new()).is_empty());
+            match next {
+                Some(status) => reporter.report(&pod, &status),
+                None => tokio::time::sleep_until(reporter.next_end_of_hold().unwrap()).await,
+            }
+            assert_eq!(reporter.next_batch(&BTreeSet::new()).len(), 1);
+            assert_eq!(reporter.next_end_of_hold(), None);
         }
     }
 

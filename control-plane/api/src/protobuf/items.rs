@@ -74,7 +74,9 @@ impl Previous {
                 out.end(open);
                 rest
             }
-            (Shape::List { item, .. }, &[number]) if descends && is_object(*item) && text.starts_with('[') => {
+            (Shape::List { item, .. }, &[number])
+                if descends && is_object(*item) && text.starts_with('[') =>
+            {
                 self.list(out, text, number, *item, depth + 1)?
             }
             _ => parse(text, Some(Value { out: &mut *out, path, ty, is_message }))?,

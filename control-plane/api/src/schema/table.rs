@@ -85,7 +85,9 @@ impl Table {
         // Few names have the same length, so this compares fewer texts than a binary search. A schema may have thousands of fields.
         if fields.len() <= LINEAR_SEARCH_FIELDS_MAX {
             return fields.iter().find(|field| {
-                field.name.len() == name.len() && field.name.bytes().next() == name.bytes().next() && field.name == name
+                field.name.len() == name.len()
+                    && field.name.bytes().next() == name.bytes().next()
+                    && field.name == name
             });
         }
         let at = fields.binary_search_by(|f| f.name.as_str().cmp(name)).ok()?;

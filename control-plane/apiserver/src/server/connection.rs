@@ -16,7 +16,9 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
-use super::{connection_limits::ConnectionPermit, gathered_writes::gather, revocable::Revocable, tls::Settings};
+use super::{
+    connection_limits::ConnectionPermit, gathered_writes::gather, revocable::Revocable, tls::Settings,
+};
 use crate::{
     authn::{Identity, Peer},
     gateway::Gateway,

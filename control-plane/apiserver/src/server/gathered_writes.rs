@@ -40,8 +40,14 @@ struct Buffered<S> {
 
 /// Buffers what is written to a stream.
 pub(super) fn gather<S>(stream: S) -> (Gathered<S>, Flusher<S>) {
-    let buffered =
-        Buffered { stream, buffer: Vec::new(), sent: 0, is_dirty: false, has_yielded: false, flushed_at: None };
+    let buffered = Buffered {
+        stream,
+        buffer: Vec::new(),
+        sent: 0,
+        is_dirty: false,
+        has_yielded: false,
+        flushed_at: None,
+    };
     let shared = Arc::new(Mutex::new(buffered));
     (Gathered(Arc::clone(&shared)), Flusher(shared))
 }
@@ -100,7 +106,11 @@ impl<S: AsyncWrite + Unpin> Buffered<S> {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Gathered<S> {
-    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0.lock().stream).poll_read(context, into)
     }
 }

@@ -23,7 +23,14 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use self::correlate::{Correlator, Outcome};
-use crate::{Client, backoff::Backoff, clock, error::chain, limits, refs, typed::{Object, encode, target_of}};
+use crate::{
+    Client,
+    backoff::Backoff,
+    clock,
+    error::chain,
+    limits, refs,
+    typed::{Object, encode, target_of},
+};
 
 /// Whether an event is bad news.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -72,7 +79,8 @@ impl Recorder {
     /// writer that must be run for it.
     pub fn new(client: Client, component: &str, host: &str) -> (Self, Writer) {
         let (sender, reports) = mpsc::channel(limits::EVENTS_PENDING_MAX);
-        let writer = Writer { reports, client, correlator: Correlator::new(component, host), linger: Duration::ZERO };
+        let writer =
+            Writer { reports, client, correlator: Correlator::new(component, host), linger: Duration::ZERO };
         (Self { sender, dropped: Arc::default() }, writer)
     }
 
@@ -256,7 +264,8 @@ mod tests {
         let (recorder, writer) = Recorder::new(client.clone(), "tester", "");
         tokio::spawn(writer.lingering(Duration::from_secs(1)).run(CancellationToken::new()));
         let pod: Pod =
-            serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}})).unwrap();
+            serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}}))
+                .unwrap();
         let before = objects.revision();
         objects.fail_writes(1, api::Status::unavailable("busy"));
         for reason in ["Pulled", "Created", "Pulled", "Started"] {
