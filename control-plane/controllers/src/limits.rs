@@ -75,8 +75,12 @@ pub const POD_GC_PERIOD: Duration = Duration::from_secs(20);
 pub const NODE_GONE_QUARANTINE: Duration = Duration::from_secs(40);
 /// Time until an owner that was not found is looked for again, lest a cache that lags behind be believed.
 pub const OWNER_RECHECK: Duration = Duration::from_secs(30);
-/// How long a new garbage collector waits for the caches of custom resources before it removes a finalizer without them.
+/// How long a new garbage collector waits for the caches of custom resources before it ends a foreground deletion without them.
 pub const DEPENDENTS_SYNC_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time for one page of a list of possible dependents. A conversion webhook that hangs would keep a worker for 30 s.
+pub const DEPENDENTS_LIST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time until such a list is tried again after it has timed out.
+pub const DEPENDENTS_LIST_PAUSE: Duration = Duration::from_secs(60);
 /// Objects looked at to find out whether owners wait for each other in a circle.
 pub const CIRCLE_OBJECTS: usize = 1_000;
 /// Parts a cluster CIDR may be divided into: bounds the allocation bitmap.

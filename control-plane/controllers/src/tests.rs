@@ -45,14 +45,23 @@ impl Cluster {
     }
 
     async fn start_with(options: Options) -> Self {
+        let cluster = Self::without_leader().await;
+        cluster.lead(options);
+        cluster
+    }
+
+    async fn without_leader() -> Self {
         let objects = fake::Objects::new();
         let client = Client::new(Arc::new(objects.clone()));
         let shutdown = CancellationToken::new();
-        let context = Context::new(Arc::new(objects.clone()), "test", shutdown.clone());
         let cluster = Self { objects, client, shutdown };
         cluster.create::<Namespace>(json!({"metadata": {"name": "ns"}})).await;
-        tokio::spawn(run::lead(Arc::new(options), context));
         cluster
+    }
+
+    fn lead(&self, options: Options) {
+        let context = Context::new(Arc::new(self.objects.clone()), "test", self.shutdown.clone());
+        tokio::spawn(run::lead(Arc::new(options), context));
     }
 
     /// Binds pods, makes them ready, and finishes those that are deleted.

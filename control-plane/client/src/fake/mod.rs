@@ -15,7 +15,7 @@ mod write;
 use std::{collections::BTreeMap, sync::Arc};
 
 use api::{
-    Reason, Status,
+    GroupVersionResource, Reason, Status,
     objects::{
         List, ListOptions, PatchType, Scope, Target, WatchEvent, WatchOptions, WatchStream, Write,
         WriteOptions,
@@ -82,6 +82,13 @@ impl Objects {
         self.shared.state.lock().refuses_watches = refuse;
     }
 
+    /// Whether lists of a resource fail unless they are empty, as they do while its conversion webhook is down.
+    pub fn fail_conversion(&self, resource: &GroupVersionResource, fail: bool) {
+        let unconvertible = &mut self.shared.state.lock().unconvertible;
+        unconvertible.remove(resource);
+        unconvertible.extend(fail.then(|| resource.clone()));
+    }
+
     /// How many writes have succeeded.
     pub fn revision(&self) -> u64 {
         *self.shared.revision.borrow()
@@ -141,6 +148,9 @@ impl api::objects::Objects for Objects {
     async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<List, Status> {
         let selectors = Selectors::parse(&options.label_selector, &options.field_selector)?;
         let state = self.shared.state.lock();
+        if state.unconvertible.contains(&scope.resource) && state.list(scope).next().is_some() {
+            return Err(Status::internal("the conversion webhook failed"));
+        }
         let items = state.list(scope).filter(|o| selectors.select(o)).map(encode).collect();
         Ok(List { resource_version: state.revision.to_string(), continue_token: String::new(), items })
     }

@@ -21,6 +21,8 @@ pub(super) struct State {
     /// Watches of an earlier epoch are over.
     pub(super) epoch: u64,
     pub(super) refuses_watches: bool,
+    /// Resources whose lists fail unless they are empty.
+    pub(super) unconvertible: BTreeSet<GroupVersionResource>,
     pub(super) failing: Option<(u32, Status)>,
     /// Namespaces that are gone. One that never was is taken to be there, which spares tests from creating it.
     pub(super) gone_namespaces: BTreeSet<String>,

@@ -23,7 +23,6 @@ use crate::{bare::BareObject, limits};
 impl Controller {
     pub(super) async fn apply(&self, item: &Item, meta: &ObjectMeta) -> Result<After, Error> {
         if plan::orphans_dependents(meta) {
-            self.wait_for_caches().await;
             return self.orphan(item, meta).await;
         }
         if plan::waits_for_dependents(meta) {
@@ -110,16 +109,8 @@ impl Controller {
         if !kind.is_some_and(|kind| self.graph.is_elsewhere(&kind, &owner.name, &owner.uid)) {
             return;
         }
-        let Some(own) = self.kinds.of(&item.resource) else { return };
+        let Some(about) = self.reference(item, meta) else { return };
         let namespace = &item.key.namespace;
-        let about = ObjectReference {
-            api_version: Some(own.api_version()),
-            kind: Some(own.kind),
-            namespace: meta.namespace.clone(),
-            name: meta.name.clone(),
-            uid: meta.uid.clone(),
-            ..ObjectReference::default()
-        };
         let message = format!(
             "ownerRef [{}/{}, namespace: {namespace}, name: {}, uid: {}] does not exist in namespace {namespace:?}",
             owner.api_version, owner.kind, owner.name, owner.uid
@@ -127,8 +118,21 @@ impl Controller {
         self.recorder.event(&about, EventType::Warning, "OwnerRefInvalidNamespace", message);
     }
 
-    /// The collector starts before custom resources are listed. A dependent that it does not know yet would keep its reference to
-    /// an owner that orphans it, and then be deleted.
+    /// What an event about the object refers to.
+    pub(super) fn reference(&self, item: &Item, meta: &ObjectMeta) -> Option<ObjectReference> {
+        let kind = self.kinds.of(&item.resource)?;
+        Some(ObjectReference {
+            api_version: Some(kind.api_version()),
+            kind: Some(kind.kind),
+            namespace: meta.namespace.clone(),
+            name: meta.name.clone(),
+            uid: meta.uid.clone(),
+            ..ObjectReference::default()
+        })
+    }
+
+    /// The collector starts before custom resources are listed, and a foreground deletion should wait for them too. It does not wait
+    /// for ever: a dependent that is missed is only deleted later than its owner.
     async fn wait_for_caches(&self) {
         let wait = || async move {
             let caches: Vec<_> = self.graph.followed.read().values().cloned().collect();
@@ -162,25 +166,13 @@ impl Controller {
         Ok(After::Delay(limits::OWNER_RECHECK))
     }
 
-    /// The object's dependents are to be left alone: they forget it, then it may go.
-    async fn orphan(&self, item: &Item, meta: &ObjectMeta) -> Result<After, Error> {
-        let uid = meta.uid.clone().unwrap_or_default();
-        for dependent in self.graph.dependents(&uid) {
-            if let Some(object) = self.graph.get(&dependent) {
-                self.unlink(&dependent, object.bare(), std::slice::from_ref(&uid)).await?;
-            }
-        }
-        self.remove_finalizer(item, meta, plan::ORPHAN).await?;
-        Ok(After::Change)
-    }
-
-    async fn unlink(&self, item: &Item, meta: &ObjectMeta, uids: &[String]) -> Result<(), Error> {
+    pub(super) async fn unlink(&self, item: &Item, meta: &ObjectMeta, uids: &[String]) -> Result<(), Error> {
         let left: Vec<&OwnerReference> =
             meta.owner_references.iter().flatten().filter(|o| !uids.contains(&o.uid)).collect();
         self.patch(item, meta, json!({"ownerReferences": left})).await
     }
 
-    async fn remove_finalizer(&self, item: &Item, meta: &ObjectMeta, finalizer: &str) -> Result<(), Error> {
+    pub(super) async fn remove_finalizer(&self, item: &Item, meta: &ObjectMeta, finalizer: &str) -> Result<(), Error> {
         let left: Vec<&String> = meta.finalizers.iter().flatten().filter(|f| *f != finalizer).collect();
         self.patch(item, meta, json!({"finalizers": left})).await
     }
@@ -191,8 +183,13 @@ impl Controller {
         metadata["resourceVersion"] = json!(meta.resource_version);
         let body = Bytes::from(json!({"metadata": metadata}).to_string());
         let options = self.client.write_options();
-        let outcome = self.client.objects().patch(&target(item), PatchType::Merge, body, options).await;
-        gone_is_fine(item, "patch", outcome)
+        let objects = self.client.objects();
+        let Err(status) = objects.patch(&target(item), PatchType::Merge, body, options).await else {
+            return Ok(());
+        };
+        // A server that does not serve the resource yet answers 404 for a dependent that still names its owner.
+        let is_gone = crate::kinds::proves_absence(&**objects, &item.resource, &status).await;
+        if is_gone { Ok(()) } else { Err(failed(item, "patch", status)) }
     }
 }
 

@@ -6,6 +6,7 @@
 //! not have it. Owners that wait for each other in a circle all go.
 
 mod apply;
+mod orphan;
 mod plan;
 
 use std::{
@@ -53,6 +54,7 @@ struct Controller {
     graph: Graph,
     /// Set once the caches of custom resources have been waited for.
     synced: OnceCell<()>,
+    timed_out: orphan::TimedOut,
 }
 
 pub(crate) fn start(env: &Environment) {
@@ -75,8 +77,8 @@ pub(crate) fn start(env: &Environment) {
         }
     });
     let recorder = env.recorder("garbage-collector-controller");
-    let controller =
-        Controller { client: env.client.clone(), recorder, kinds, graph, synced: OnceCell::new() };
+    let (synced, timed_out) = (OnceCell::new(), orphan::TimedOut::default());
+    let controller = Controller { client: env.client.clone(), recorder, kinds, graph, synced, timed_out };
     env.drive("garbagecollector", controller, queue);
 }
 
@@ -165,6 +167,11 @@ impl Graph {
         namespaces.into_iter().flatten().any(|namespace| {
             informer.object(&namespace.name, name).is_some_and(|o| o.bare().uid.as_deref() == Some(uid))
         })
+    }
+
+    /// Whether the cache of a resource has every write up to this revision.
+    fn has_reached(&self, resource: &GroupVersionResource, revision: u64) -> bool {
+        self.followed.read().get(resource).is_some_and(|cache| cache.seen_revision() >= revision.max(1))
     }
 
     fn get(&self, item: &Item) -> Option<Arc<dyn Bare>> {

@@ -1,5 +1,11 @@
 //! What becomes of objects with their owners.
 
+use std::time::Duration;
+
+use api::{
+    GroupVersionResource,
+    objects::{Objects as _, Target, WriteOptions},
+};
 use client::typed::{Deletion, Propagation};
 use k8s_openapi::api::{
     admissionregistration::v1::ValidatingWebhookConfiguration,
@@ -7,9 +13,117 @@ use k8s_openapi::api::{
     core::v1::{ConfigMap, Namespace, Pod},
     rbac::v1::ClusterRole,
 };
-use serde_json::json;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
 use super::{Cluster, web};
+use crate::{Options, limits};
+
+fn boats() -> GroupVersionResource {
+    GroupVersionResource::new("example.com", "v1", "boats")
+}
+
+impl Cluster {
+    /// The ConfigMap `ns/owner` owns the custom resource `ns/boat`, which the new leader cannot list.
+    async fn with_unlisted_dependent() -> Self {
+        let (cluster, options) = (Self::without_leader().await, WriteOptions::default());
+        let definitions = GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
+        let definition = json!({"metadata": {"name": "boats.example.com"}, "spec": {
+            "group": "example.com", "scope": "Namespaced", "names": {"plural": "boats", "kind": "Boat"},
+            "versions": [{"name": "v1", "served": true, "storage": true}]}});
+        let target = Target::new(definitions, "", "");
+        cluster.objects.create(&target, definition.to_string().into(), &options).await.unwrap();
+        let owner = cluster.create::<ConfigMap>(json!({"metadata": {"name": "owner", "namespace": "ns"}})).await;
+        let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.metadata.uid});
+        let boat = json!({"metadata": {"name": "boat", "namespace": "ns", "ownerReferences": [owner]}});
+        let target = Target::new(boats(), "ns", "");
+        cluster.objects.create(&target, boat.to_string().into(), &options).await.unwrap();
+        cluster.objects.fail_conversion(&boats(), true);
+        cluster.lead(Options::default());
+        cluster
+    }
+
+    async fn delete_owner(&self, namespace: &str, propagation: Propagation) {
+        let deletion = Deletion { propagation: Some(propagation), ..Deletion::default() };
+        self.client.delete::<ConfigMap>(namespace, "owner", &deletion).await.unwrap();
+    }
+
+    async fn owner_gone(&self, namespace: &str) {
+        self.wait("the owner to go", async |c| {
+            c.client.find::<ConfigMap>(namespace, "owner").await.unwrap().is_none().then_some(())
+        })
+        .await;
+    }
+
+    async fn boat(&self) -> Option<Value> {
+        let body = self.objects.get(&Target::new(boats(), "ns", "boat")).await.ok()?;
+        Some(serde_json::from_slice(&body).unwrap())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_owner_stays_until_its_custom_resources_can_be_orphaned() {
+    let cluster = Cluster::with_unlisted_dependent().await;
+    cluster.delete_owner("ns", Propagation::Orphan).await;
+    sleep(Duration::from_secs(300)).await;
+    assert!(cluster.client.find::<ConfigMap>("ns", "owner").await.unwrap().is_some());
+    assert!(cluster.messages("FailedOrphan").await[0].contains("boats.example.com"));
+
+    // A namespace without such objects is not held up.
+    cluster.create::<ConfigMap>(json!({"metadata": {"name": "owner", "namespace": "other"}})).await;
+    cluster.delete_owner("other", Propagation::Orphan).await;
+    cluster.owner_gone("other").await;
+
+    cluster.objects.fail_conversion(&boats(), false);
+    cluster.owner_gone("ns").await;
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(cluster.boat().await.unwrap()["metadata"]["ownerReferences"], json!([]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dependent_that_a_stale_cache_lacks_is_orphaned_too() {
+    let cluster = Cluster::with_unlisted_dependent().await;
+    // The informer lists the boat but gets no watch, while those of the other resources keep theirs.
+    sleep(Duration::from_secs(10)).await;
+    cluster.objects.refuse_watches(true);
+    cluster.objects.fail_conversion(&boats(), false);
+    sleep(Duration::from_secs(10)).await;
+    let owners = cluster.boat().await.unwrap()["metadata"]["ownerReferences"].clone();
+    let late = json!({"metadata": {"name": "late", "namespace": "ns", "ownerReferences": owners}});
+    let (target, options) = (Target::new(boats(), "ns", ""), WriteOptions::default());
+    cluster.objects.create(&target, late.to_string().into(), &options).await.unwrap();
+
+    cluster.delete_owner("ns", Propagation::Orphan).await;
+    cluster.owner_gone("ns").await;
+    let late = cluster.objects.get(&Target::new(boats(), "ns", "late")).await.unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&late).unwrap()["metadata"]["ownerReferences"], json!([]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_foreground_deletion_waits_only_a_while_for_custom_resources() {
+    let (cluster, began) = (Cluster::with_unlisted_dependent().await, Instant::now());
+    cluster.delete_owner("ns", Propagation::Foreground).await;
+    cluster.owner_gone("ns").await;
+    assert!(began.elapsed() >= limits::DEPENDENTS_SYNC_TIMEOUT);
+    cluster.objects.fail_conversion(&boats(), false);
+    cluster.wait("the boat to go", async |c| c.boat().await.is_none().then_some(())).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_of_another_namespace_is_no_replica() {
+    let cluster = Cluster::start().await.with_kubelet();
+    cluster.create::<Deployment>(web(2)).await;
+    cluster.rolled_out(2, "one").await;
+    let mut stranger = cluster.pods().await.remove(0).metadata;
+    // Its reference names a kind that nobody knows, so the collector leaves it alone.
+    stranger.owner_references.as_mut().unwrap()[0].api_version = "example.com/v1".into();
+    let metadata = json!({"name": "stranger", "namespace": "other", "labels": stranger.labels,
+        "ownerReferences": stranger.owner_references});
+    cluster.create::<Pod>(json!({"metadata": metadata, "spec": {"containers": []}})).await;
+    cluster.patch(json!({"spec": {"replicas": 3}})).await;
+    cluster.rolled_out(3, "one").await;
+    assert!(cluster.client.find::<Pod>("other", "stranger").await.unwrap().is_some());
+}
 
 #[tokio::test(start_paused = true)]
 async fn deleting_an_owner_deletes_what_it_owns() {

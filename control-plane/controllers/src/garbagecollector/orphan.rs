@@ -1,0 +1,115 @@
+//! Orphan deletion: the dependents forget their owner, and only then may it go.
+//!
+//! A dependent that is missed here is deleted later, because its owner is gone. So the cache of a custom resource counts only if it
+//! has reached the owner's revision. Otherwise the resource is listed, and the finalizer stays until that succeeds. Only the owner's
+//! namespace is listed: a conversion webhook that is down holds up no namespace that has nothing to convert.
+
+use std::{collections::HashMap, sync::Arc};
+
+use api::{
+    Status,
+    objects::{ListOptions, Scope},
+};
+use client::{Error, ObjectKey, driver::After, error::chain, events::EventType, refs, typed::decode};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+
+use super::{Controller, Item, plan};
+use crate::{
+    bare::{Bare, BareObject},
+    kinds::{Kinds, proves_absence},
+    limits,
+};
+
+/// When lists last timed out. They are not tried again at once, or they would occupy all workers.
+#[derive(Default)]
+pub(super) struct TimedOut(Mutex<HashMap<Scope, Instant>>);
+
+type Dependent = (Item, Arc<dyn Bare>);
+
+impl Controller {
+    pub(super) async fn orphan(&self, item: &Item, meta: &ObjectMeta) -> Result<After, Error> {
+        let uid = meta.uid.clone().unwrap_or_default();
+        let (mut cached, mut dependents): (Vec<_>, Vec<Dependent>) =
+            (Kinds::ownable().into_iter().map(|kind| kind.resource).collect(), Vec::new());
+        let definitions = self.kinds.definitions().list();
+        let custom: Vec<_> = definitions.iter().filter_map(|definition| definition.kind()).collect();
+        for kind in custom {
+            if self.graph.has_reached(&kind.resource, refs::revision(meta)) {
+                cached.push(kind.resource);
+            } else if kind.namespaced || item.key.namespace.is_empty() {
+                let scope = Scope { resource: kind.resource, namespace: item.key.namespace.clone() };
+                let listed = self.list_dependents(&scope, &uid).await;
+                dependents.extend(listed.inspect_err(|error| self.report_blocked(item, meta, error))?);
+            }
+        }
+        for dependent in self.graph.dependents(&uid) {
+            if let Some(object) = self.graph.get(&dependent).filter(|_| cached.contains(&dependent.resource)) {
+                dependents.push((dependent, object));
+            }
+        }
+        for (dependent, object) in dependents {
+            self.unlink(&dependent, object.bare(), std::slice::from_ref(&uid)).await?;
+        }
+        self.remove_finalizer(item, meta, plan::ORPHAN).await?;
+        Ok(After::Change)
+    }
+
+    /// Asks the API for the objects that name this UID among their owners.
+    async fn list_dependents(&self, scope: &Scope, uid: &str) -> Result<Vec<Dependent>, Error> {
+        // Always an internal error, since the driver takes a 404 for a cache that lags and would not log it.
+        let failed = |why: &str| Error::internal("list", scope.resource.group_resource().to_string(), why);
+        if self.timed_out.is_recent(scope) {
+            return Err(failed("the last list timed out"));
+        }
+        let objects = self.client.objects();
+        let mut options = ListOptions { limit: client::limits::LIST_PAGE, ..ListOptions::default() };
+        let mut dependents: Vec<Dependent> = Vec::new();
+        loop {
+            let listed = timeout(limits::DEPENDENTS_LIST_TIMEOUT, objects.list(scope, &options)).await;
+            let listed = listed.unwrap_or_else(|_| {
+                self.timed_out.note(scope);
+                Err(Status::unavailable("the list timed out"))
+            });
+            let page = match listed {
+                Ok(page) => page,
+                Err(status) if proves_absence(&**objects, &scope.resource, &status).await => {
+                    return Ok(Vec::new());
+                }
+                Err(status) => return Err(failed(&status.message)),
+            };
+            for body in &page.items {
+                // The collector does not see what it cannot decode, and so never deletes it.
+                let Ok(object) = decode::<BareObject>(body) else { continue };
+                if object.metadata.owner_references.iter().flatten().any(|owner| owner.uid == uid) {
+                    let item = Item { resource: scope.resource.clone(), key: ObjectKey::of(&object.metadata) };
+                    dependents.push((item, Arc::new(object)));
+                }
+            }
+            if page.continue_token.is_empty() {
+                return Ok(dependents);
+            }
+            options.continue_token = page.continue_token;
+        }
+    }
+
+    fn report_blocked(&self, item: &Item, meta: &ObjectMeta, error: &Error) {
+        if let Some(about) = self.reference(item, meta) {
+            let message = format!("The deletion waits until all dependents can be found: {}", chain(error));
+            self.recorder.event(&about, EventType::Warning, "FailedOrphan", message);
+        }
+    }
+}
+
+impl TimedOut {
+    fn note(&self, scope: &Scope) {
+        let mut all = self.0.lock();
+        all.retain(|_, at| at.elapsed() < limits::DEPENDENTS_LIST_PAUSE);
+        all.insert(scope.clone(), Instant::now());
+    }
+
+    fn is_recent(&self, scope: &Scope) -> bool {
+        self.0.lock().get(scope).is_some_and(|at| at.elapsed() < limits::DEPENDENTS_LIST_PAUSE)
+    }
+}
