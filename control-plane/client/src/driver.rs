@@ -29,6 +29,12 @@ pub trait Reconcile: Send + Sync + 'static {
 
     /// One pass. An error brings the key back after its back-off.
     async fn reconcile(&self, key: &Self::Key) -> Result<After, Error>;
+
+    /// The revision at which what the key stands for last changed. The first pass over all keys begins with the highest, because
+    /// that is where the former leader left work undone.
+    fn last_change(&self, _key: &Self::Key) -> u64 {
+        0
+    }
 }
 
 /// Runs `workers` workers over the queue until shutdown, then lets them finish what they do.
@@ -39,7 +45,7 @@ pub async fn run<R: Reconcile>(
     workers: usize,
     shutdown: CancellationToken,
 ) {
-    queue.defer_waiting();
+    queue.defer_waiting(|key| controller.last_change(key));
     let mut tasks = JoinSet::new();
     for _ in 0..workers.max(1) {
         tasks.spawn(work(name, controller.clone(), queue.clone()));
@@ -127,6 +133,30 @@ mod tests {
                 }
             }
         }
+    }
+
+    struct Ranked(mpsc::UnboundedSender<u64>);
+
+    #[async_trait]
+    impl Reconcile for Ranked {
+        type Key = u64;
+
+        async fn reconcile(&self, key: &u64) -> Result<After, Error> {
+            let _ = self.0.send(*key);
+            Ok(After::Change)
+        }
+
+        fn last_change(&self, key: &u64) -> u64 {
+            if *key == 70 { 1_000 } else { *key }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_first_pass_begins_with_what_changed_last() {
+        let ((done, mut finished), queue) = (mpsc::unbounded_channel(), Queue::default());
+        (0..200_u64).rev().for_each(|key| queue.add(key));
+        tokio::spawn(run("ranked", Arc::new(Ranked(done)), queue, 1, CancellationToken::new()));
+        assert_eq!([finished.recv().await, finished.recv().await], [Some(70), Some(199)]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -110,13 +110,14 @@ impl<K: Key> Queue<K> {
         }
     }
 
-    /// Makes the keys that wait now the backlog, if they are many. The newest of them is handed out first: it is the
-    /// most likely to come from a change and not from the first list.
-    pub fn defer_waiting(&self) {
+    /// Makes the keys that wait now the backlog, if they are many. The highest `rank` is handed out first, and of equal ones the
+    /// newest. `rank` must not use the queue.
+    pub fn defer_waiting(&self, rank: impl Fn(&K) -> u64) {
         let state = &mut *self.shared.state.lock();
         if state.ready.len() >= limits::QUEUE_BACKLOG_MIN {
             state.deferred.extend(state.ready.iter().cloned());
             state.backlog.extend(std::mem::take(&mut state.ready));
+            state.backlog.sort_by_cached_key(rank);
         }
     }
 
@@ -362,7 +363,7 @@ mod tests {
     async fn changes_go_before_the_backlog_which_still_gets_its_turns() {
         let queue = Queue::default();
         (0..200).for_each(|key| queue.add(key));
-        queue.defer_waiting();
+        queue.defer_waiting(|_| 0);
         [1_000, 7, 1_001, 1_002].into_iter().for_each(|key| queue.add(key));
         let mut order = Vec::new();
         while queue.metrics().depth > 0 {

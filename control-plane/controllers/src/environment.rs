@@ -7,6 +7,7 @@ use client::{
     driver::{self, After, Reconcile},
     events::Recorder,
     informer::{Cached, Change},
+    refs,
 };
 use futures::FutureExt as _;
 use jiff::Timestamp;
@@ -98,6 +99,13 @@ pub(crate) fn enqueue<K: Cached>(
     informer.on_change(move |change| keys(change).into_iter().for_each(|key| queue.add(key)));
 }
 
+/// The newest revision of an object and its children.
+pub(crate) fn last_change<K: Cached, C: Cached>(object: Option<Arc<K>>, children: &Informer<C>) -> u64 {
+    let Some(object) = object else { return 0 };
+    let children = children.owned_by(object.meta().uid.as_deref().unwrap_or(""));
+    children.iter().map(|child| refs::revision(child.meta())).fold(refs::revision(object.meta()), u64::max)
+}
+
 /// Keys of the controlling owners of one kind, before and after a change.
 pub(crate) fn owners<K: Cached>(change: &Change<K>, kind: &str) -> Vec<ObjectKey> {
     let states = [change.old.as_ref(), change.new.as_ref()];
@@ -111,7 +119,7 @@ fn owner_key(
     meta: &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta,
     kind: &str,
 ) -> Option<ObjectKey> {
-    let owner = client::refs::controller_of(meta).filter(|owner| owner.kind == kind)?;
+    let owner = refs::controller_of(meta).filter(|owner| owner.kind == kind)?;
     Some(ObjectKey::new(meta.namespace.as_deref().unwrap_or(""), &owner.name))
 }
 

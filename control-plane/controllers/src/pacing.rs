@@ -4,8 +4,6 @@
 //! Deployment, an EndpointSlice and the Endpoints. Such steps are collected for [`limits::PROGRESS_DELAY`]. The step
 //! with which the last pod is through does not wait, and neither does the loss of a pod.
 
-use std::time::Duration;
-
 use client::{
     Informer, ObjectKey, Queue,
     informer::{Cached, Change},
@@ -25,15 +23,15 @@ pub(crate) fn enqueue_pods(
     keys: impl Fn(&Change<Pod>) -> Vec<ObjectKey> + Send + Sync + 'static,
 ) {
     let (all, queue) = (informer.clone(), queue.clone());
-    informer.on_change(move |change| {
+    informer.on_later_change(move |change| {
         let keys = if queue.metrics().started == 0 { Vec::new() } else { keys(change) };
         if keys.is_empty() {
             return;
         }
         let owner = refs::controller_of(&change.object().metadata);
         let more_follow = owner.is_some_and(|owner| all.index_len(pods::IN_TRANSITION, &owner.uid) > 0);
-        let delay = delay(more_follow && is_progress(change));
-        keys.into_iter().for_each(|key| queue.add_after(key, delay));
+        let may_wait = more_follow && is_progress(change);
+        keys.into_iter().for_each(|key| add(&queue, key, may_wait));
     });
 }
 
@@ -46,13 +44,18 @@ pub(crate) fn enqueue_workloads<K: Cached>(informer: &Informer<K>, queue: &Queue
             let meta = state.as_deref()?.meta();
             Some((&meta.uid, meta.generation, &meta.deletion_timestamp))
         });
-        queue.add_after(change.key(), delay(old == new));
+        add(&queue, change.key(), old == new);
     });
 }
 
-/// How long a change waits.
-pub(crate) fn delay(may_wait: bool) -> Duration {
-    if may_wait { limits::PROGRESS_DELAY } else { Duration::ZERO }
+/// Puts a key into a queue, after a moment if it may wait. Nothing waits before the first pass: the keys of the first list would come
+/// back as changes, and real changes would queue behind them.
+pub(crate) fn add(queue: &Queue<ObjectKey>, key: ObjectKey, may_wait: bool) {
+    if may_wait && queue.metrics().started > 0 {
+        queue.add_after(key, limits::PROGRESS_DELAY);
+    } else {
+        queue.add(key);
+    }
 }
 
 /// Whether the pod only went on with its start, or with its end.
@@ -77,6 +80,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_key_waits_only_after_the_first_pass_has_begun() {
+        let queue = Queue::default();
+        add(&queue, ObjectKey::new("ns", "listed"), true);
+        assert_eq!(queue.metrics().depth, 1);
+        queue.next().await;
+        add(&queue, ObjectKey::new("ns", "changed"), true);
+        assert_eq!(queue.metrics().depth, 0);
+    }
 
     #[test]
     fn the_loss_of_a_pod_never_waits() {

@@ -76,22 +76,21 @@ impl Plugin for Scheduling {
 
     async fn run(self, context: Context) {
         let mut work = Work::new(self.options, &context);
-        let (mut pods, mut nodes) = (work.caches.pods.changes(), work.caches.nodes.changes());
-        let mut namespaces = work.caches.namespaces.changes();
-        let (mut claims, mut volumes) = (work.caches.claims.changes(), work.caches.volumes.changes());
-        let (mut classes, mut drivers) = (work.caches.classes.changes(), work.caches.drivers.changes());
-        let mut provisioners = work.caches.provisioners.changes();
-        let mut capacities = work.caches.capacities.changes();
-        let (mut slices, mut device_classes) =
-            (work.caches.slices.changes(), work.caches.device_classes.changes());
-        let mut workloads = work.caches.workloads.each_ref().map(|(_, informer)| informer.changes());
-        let (mut device_claims, mut pod_groups) = (work.caches.device_claims.changes(), None);
         tokio::select! {
             () = context.shutdown.cancelled() => return,
             () = context.informers.wait_synced() => {}
         }
+        let (mut pods, mut nodes) = (work.caches.pods.later_changes(), work.caches.nodes.later_changes());
+        let mut namespaces = work.caches.namespaces.later_changes();
+        let (mut claims, mut volumes) = (work.caches.claims.later_changes(), work.caches.volumes.later_changes());
+        let (mut classes, mut drivers) = (work.caches.classes.later_changes(), work.caches.drivers.later_changes());
+        let mut provisioners = work.caches.provisioners.later_changes();
+        let mut capacities = work.caches.capacities.later_changes();
+        let (mut slices, mut device_classes) =
+            (work.caches.slices.later_changes(), work.caches.device_classes.later_changes());
+        let mut workloads = work.caches.workloads.each_ref().map(|(_, informer)| informer.later_changes());
+        let (mut device_claims, mut pod_groups) = (work.caches.device_claims.later_changes(), None);
         info!("scheduler follows pods, nodes, volumes and devices");
-        pods.clear();
         work.read_all();
         let client = context.client("kube-scheduler");
         let mut bindings = FuturesUnordered::new();

@@ -266,12 +266,26 @@ impl<K: Cached> Informer<K> {
     /// Calls the handler for every object present (as new) and then for every change, in order, as long as the
     /// informer runs and the term of leadership lasts, if there is one. The handler must not block, nor register handlers itself.
     pub fn on_change(&self, handler: impl Fn(&Change<K>) + Send + Sync + 'static) {
-        self.listen(Listener { handler: Box::new(handler), alive: None, term: self.term.clone() });
+        self.listen(Listener { handler: Box::new(handler), alive: None, term: self.term.clone() }, true);
+    }
+
+    /// The same without the objects present.
+    pub fn on_later_change(&self, handler: impl Fn(&Change<K>) + Send + Sync + 'static) {
+        self.listen(Listener { handler: Box::new(handler), alive: None, term: self.term.clone() }, false);
     }
 
     /// The keys that change from now on, beginning with those present. Changes of one key that are not
     /// collected in time count once, so what waits is bounded by the number of objects.
     pub fn changes(&self) -> Changes {
+        self.collect_changes(true)
+    }
+
+    /// The same without the keys present, for a subscriber that reads all objects next.
+    pub fn later_changes(&self) -> Changes {
+        self.collect_changes(false)
+    }
+
+    fn collect_changes(&self, replays: bool) -> Changes {
         let pending = Arc::new(Pending::default());
         let weak = Arc::downgrade(&pending);
         let alive = Some(weak.clone());
@@ -281,7 +295,7 @@ impl<K: Cached> Informer<K> {
                 pending.changed.notify_one();
             }
         });
-        self.listen(Listener { handler, alive, term: self.term.clone() });
+        self.listen(Listener { handler, alive, term: self.term.clone() }, replays);
         Changes { pending }
     }
 
@@ -291,12 +305,13 @@ impl<K: Cached> Informer<K> {
         self.shared.progress().wait().await;
     }
 
-    fn listen(&self, listener: Listener<K>) {
+    fn listen(&self, listener: Listener<K>, replays: bool) {
         let mut listeners = self.shared.listeners.lock();
         if !listener.is_alive() {
             return;
         }
-        for object in self.list() {
+        let present = if replays { self.list() } else { Vec::new() };
+        for object in present {
             listener.notify(&Change { old: None, new: Some(object) });
         }
         listeners.retain(Listener::is_alive);

@@ -170,3 +170,11 @@ fn a_retry_waits_as_long_as_the_server_asks_and_longest_for_an_absent_resource()
     assert!(seconds(api::Status::no_such_resource(), 1) <= 0.1);
     assert!(seconds(api::Status::no_such_resource(), 100) >= 15.0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn later_changes_leave_out_what_is_present() {
+    let rig = rig().await;
+    let mut changes = rig.informer.later_changes();
+    rig.client.create(&config("b")).await.unwrap();
+    assert_eq!(Vec::from_iter(changes.next_batch().await), [ObjectKey::new("ns", "b")]);
+}

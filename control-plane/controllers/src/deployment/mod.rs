@@ -114,6 +114,10 @@ fn ended_pod(sets: &Informer<Packed<ReplicaSet>>, change: &Change<Pod>) -> Vec<O
 impl Reconcile for Controller {
     type Key = ObjectKey;
 
+    fn last_change(&self, key: &ObjectKey) -> u64 {
+        crate::environment::last_change(self.deployments.get(key), &self.sets)
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(deployment) = self.deployments.get(key) else { return Ok(After::Change) };
         let deployment = deployment.unpack()?;

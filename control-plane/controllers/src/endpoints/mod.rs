@@ -75,14 +75,14 @@ pub(crate) fn start(env: &Environment) {
         let (queue, written) = (queue.clone(), controller.written.clone());
         move |change| {
             for key in owners(change, "Service") {
-                let delay = pacing::delay(!written.is_awaited(&key));
-                queue.add_after(key, delay);
+                let may_wait = !written.is_awaited(&key);
+                pacing::add(&queue, key, may_wait);
             }
         }
     });
     controller.endpoints.on_change({
         let queue = queue.clone();
-        move |change| queue.add_after(change.key(), pacing::delay(change.new.is_some()))
+        move |change| pacing::add(&queue, change.key(), change.new.is_some())
     });
     pacing::enqueue_pods(&controller.pods, &queue, {
         let services = controller.services.clone();
@@ -151,6 +151,13 @@ fn facts(pod: &Pod) -> impl PartialEq + '_ {
 #[async_trait]
 impl Reconcile for Controller {
     type Key = ObjectKey;
+
+    fn last_change(&self, key: &ObjectKey) -> u64 {
+        let Some(service) = self.services.get(key) else { return 0 };
+        let selected = selector(&service).map(|labels| pods::labeled(&self.pods, &key.namespace, Some(labels)));
+        let of_pods = selected.iter().flatten().map(|pod| refs::revision(&pod.metadata));
+        of_pods.fold(refs::revision(&service.metadata), u64::max)
+    }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(service) = self.services.get(key) else {

@@ -102,6 +102,10 @@ pub(crate) fn start(env: &Environment) {
 impl Reconcile for Controller {
     type Key = ObjectKey;
 
+    fn last_change(&self, key: &ObjectKey) -> u64 {
+        crate::environment::last_change(self.jobs.get(key), &self.pods)
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(job) = self.jobs.get(key) else {
             self.control.expectations.forget(key);

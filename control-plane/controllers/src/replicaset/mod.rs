@@ -56,6 +56,10 @@ fn start_one<S: Replicated>(env: &Environment) {
 impl<S: Replicated> Reconcile for Controller<S> {
     type Key = ObjectKey;
 
+    fn last_change(&self, key: &ObjectKey) -> u64 {
+        crate::environment::last_change(self.sets.get(key), &self.pods)
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(set) = self.sets.get(key) else {
             self.control.expectations.forget(key);

@@ -67,6 +67,10 @@ pub(crate) fn start(env: &Environment) {
 impl Reconcile for Controller {
     type Key = ObjectKey;
 
+    fn last_change(&self, key: &ObjectKey) -> u64 {
+        crate::environment::last_change(self.sets.get(key), &self.pods)
+    }
+
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(set) = self.sets.get(key) else {
             self.expectations.forget(key);
