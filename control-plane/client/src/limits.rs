@@ -36,6 +36,8 @@ pub const MESSAGE_RECEIVE_BYTES_MAX: usize = 64 << 20;
 pub const MESSAGE_SEND_BYTES_MAX: usize = 16 << 20;
 /// Objects per page when a whole resource is listed: bounds what the server pins per request.
 pub const LIST_PAGE: u32 = 500;
+/// Objects of a page that an informer decodes before other tasks get a turn: about 2 ms for pods.
+pub const DECODE_OBJECTS: usize = 50;
 /// First and longest wait of an informer after a failed list or watch.
 pub const WATCH_RETRY_FIRST: Duration = Duration::from_millis(100);
 /// See [`WATCH_RETRY_FIRST`]. Short, because losing a server must not blind a plugin for long.

@@ -7,6 +7,7 @@ use api::{
     objects::{ListOptions, Objects, Scope, WatchEvent, WatchOptions},
     status::CauseType,
 };
+use bytes::Bytes;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ObjectReference;
 use serde::Deserialize;
@@ -106,25 +107,35 @@ impl<K: Cached> Reflector<K> {
         };
         // Page by page: the encoded objects of a large cluster take several times the memory of the decoded ones.
         let mut objects = Vec::new();
-        let position = loop {
-            let page = self.objects.list(&self.scope, &options).await?;
-            let share = self.informer.shared.store.read().share;
-            for mut object in page.items.iter().filter_map(|body| self.decode(body)) {
-                if let Some((share, neighbour)) = share.zip(objects.last()) {
-                    share(&mut object, neighbour);
+        let mut page = self.objects.list(&self.scope, &options).await?;
+        while !page.continue_token.is_empty() {
+            options.continue_token = std::mem::take(&mut page.continue_token);
+            // The server prepares the next page meanwhile. The request goes out while decoding yields.
+            let decode = async {
+                for bodies in page.items.chunks(limits::DECODE_OBJECTS) {
+                    tokio::task::yield_now().await;
+                    self.decode_into(&mut objects, bodies);
                 }
-                objects.push(object);
-            }
-            if page.continue_token.is_empty() {
-                break page.resource_version;
-            }
-            options.continue_token = page.continue_token;
-            options.resource_version.clear();
-        };
+            };
+            let (next, ()) = Box::pin(futures::future::join(self.objects.list(&self.scope, &options), decode)).await;
+            page = next?;
+        }
+        self.decode_into(&mut objects, &page.items);
+        let position = page.resource_version;
         let revision = position.parse().unwrap_or(0);
         self.informer.apply(|store| store.replace(objects, revision));
         self.informer.shared.synced.send_replace(true);
         Ok(position)
+    }
+
+    fn decode_into(&self, objects: &mut Vec<K>, bodies: &[Bytes]) {
+        let share = self.informer.shared.store.read().share;
+        for mut object in bodies.iter().filter_map(|body| self.decode(body)) {
+            if let Some((share, neighbour)) = share.zip(objects.last()) {
+                share(&mut object, neighbour);
+            }
+            objects.push(object);
+        }
     }
 
     /// Takes one event; answers the resource version to resume from.

@@ -94,7 +94,7 @@ impl<K: Cached> Store<K> {
             return;
         }
         let mut index = Index { values, entries: HashMap::new() };
-        self.objects.iter().for_each(|entry| index.put(None, &entry.0));
+        index.fill(&self.objects);
         self.indexes.insert(name, index);
     }
 
@@ -138,6 +138,9 @@ impl<K: Cached> Store<K> {
 
     /// Takes a complete list: what is not in it is gone.
     pub(super) fn replace(&mut self, objects: Vec<K>, revision: u64) -> Vec<Change<K>> {
+        if self.objects.is_empty() {
+            return self.fill(objects, revision);
+        }
         let present: BTreeSet<(&str, &str)> = objects.iter().map(name_of).collect();
         let gone = self.objects.iter().filter(|entry| !present.contains(&entry.name()));
         let gone: Vec<ObjectKey> = gone.map(|entry| ObjectKey::of(entry.0.meta())).collect();
@@ -148,6 +151,16 @@ impl<K: Cached> Store<K> {
         changes
     }
 
+    /// Takes the first list. A set is built from sorted objects with two comparisons for each; inserting one takes dozens.
+    fn fill(&mut self, objects: Vec<K>, revision: u64) -> Vec<Change<K>> {
+        self.objects = objects.into_iter().map(|object| Entry(Arc::new(object))).collect();
+        for index in self.indexes.values_mut() {
+            index.fill(&self.objects);
+        }
+        self.revision = revision;
+        self.objects.iter().map(|entry| Change { old: None, new: Some(entry.object()) }).collect()
+    }
+
     fn indexed(&self, index: &str, value: &str) -> Option<&BTreeSet<Entry<K>>> {
         self.indexes.get(index)?.entries.get(value)
     }
@@ -156,6 +169,16 @@ impl<K: Cached> Store<K> {
 impl<K: Cached> Index<K> {
     fn values_of(&self, object: &K) -> Vec<String> {
         isolated("indexing an object", || (self.values)(object)).unwrap_or_default()
+    }
+
+    fn fill(&mut self, objects: &BTreeSet<Entry<K>>) {
+        let mut sorted: HashMap<String, Vec<Entry<K>>> = HashMap::new();
+        for entry in objects {
+            for value in self.values_of(&entry.0) {
+                sorted.entry(value).or_default().push(Entry(entry.object()));
+            }
+        }
+        self.entries = sorted.into_iter().map(|(value, all)| (value, BTreeSet::from_iter(all))).collect();
     }
 
     fn put(&mut self, old: Option<&Arc<K>>, new: &Arc<K>) {
@@ -261,6 +284,18 @@ mod tests {
             format!("{}@{}", ObjectKey::of(&map.metadata), crate::refs::revision(&map.metadata))
         };
         objects.iter().map(show).collect()
+    }
+
+    #[test]
+    fn the_first_list_is_sorted_and_indexed() {
+        let mut store = Store::<ConfigMap>::default();
+        store.add_index("color", |map| map.data.iter().flatten().map(|(_, color)| color.clone()).collect());
+        let listed = vec![map("a-b", "x", 1, "red"), map("a", "y", 2, "blue"), map("a", "x", 3, "red")];
+        assert_eq!((store.replace(listed, 7).len(), store.revision()), (3, 7));
+        assert_eq!(shown(&store.all()), ["a/x@3", "a/y@2", "a-b/x@1"]);
+        store.put(map("a", "y", 8, "red"));
+        assert_eq!(shown(&store.by_index("color", "red")), ["a/x@3", "a/y@8", "a-b/x@1"]);
+        assert_eq!(store.index_len("color", "blue"), 0);
     }
 
     #[test]
