@@ -272,6 +272,21 @@ impl Client {
         Ok(outcomes.into_iter().map(|outcome| outcome.map(|_| ())).collect())
     }
 
+    /// Patches many objects, or a subresource of each, in one call; each has its own outcome, in order.
+    pub async fn patch_many<K: Object>(
+        &self,
+        subresource: &str,
+        kind: PatchType,
+        patches: &[(&K, Value)],
+    ) -> Result<Vec<Result<(), Error>>, Error> {
+        let write = |(object, patch): &(&K, Value)| {
+            Write::Patch(target_of(*object).subresource(subresource), kind, Bytes::from(patch.to_string()))
+        };
+        let writes: Vec<Write> = patches.iter().map(write).collect();
+        let outcomes = self.batch::<K>("patch", writes).await?;
+        Ok(outcomes.into_iter().map(|outcome| outcome.map(|_| ())).collect())
+    }
+
     async fn batch<K: Object>(
         &self,
         doing: &'static str,

@@ -39,6 +39,11 @@ impl Environment {
 
     /// Starts a controller once every informer asked for before this call is there.
     pub(crate) fn drive<R: Reconcile>(&self, name: &'static str, controller: R, queue: Queue<R::Key>) {
+        self.drive_with(self.options.workers, name, controller, queue);
+    }
+
+    /// The same with another number of workers.
+    pub(crate) fn drive_with<R: Reconcile>(&self, workers: usize, name: &'static str, controller: R, queue: Queue<R::Key>) {
         // An outage lets back-offs grow to a minute, which must not outlast it.
         let (recovered, failed) = (self.recovered.clone(), queue.clone());
         self.tasks.spawn(
@@ -52,8 +57,7 @@ impl Environment {
                 })
                 .map(|_: Option<()>| ()),
         );
-        let (synced, shutdown, workers) =
-            (self.informers.wait_synced(), self.shutdown.clone(), self.options.workers);
+        let (synced, shutdown) = (self.informers.wait_synced(), self.shutdown.clone());
         self.tasks.spawn(async move {
             if shutdown.run_until_cancelled(synced).await.is_some() {
                 driver::run(name, Arc::new(controller), queue, workers, shutdown).await;

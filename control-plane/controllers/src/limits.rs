@@ -46,9 +46,9 @@ pub const REVISION_HISTORY_CHARS: usize = 2_000;
 pub const NAMESPACE_DELETION_DELAY: Duration = Duration::from_secs(2);
 /// Time between looks at the remaining content of an ending namespace.
 pub const NAMESPACE_RECHECK: Duration = Duration::from_secs(1);
-/// Pods of a lost node that are marked as not ready at once, so that their writes share commits. With five workers these are fewer than
-/// the seats of the controllers' priority level.
-pub const NODE_POD_WRITES: usize = 16;
+/// Nodes that are worked on at once. 500 lost nodes are then marked in 16 rounds of writes, and most seats of the controllers' priority
+/// level stay free.
+pub const NODE_WORKERS: usize = 32;
 /// Time between looks at the nodes while one is in doubt, and the least time between two looks.
 pub const NODE_LOOK_MIN: Duration = Duration::from_millis(500);
 /// How late a look at the nodes may be and still count in full as their silence. The rest was the controller's own pause.

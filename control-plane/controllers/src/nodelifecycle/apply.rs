@@ -3,14 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use client::{Error, clock, events::EventType, refs, typed::Deletion};
-use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use serde_json::json;
 
 use super::{Controller, evict, health, health::Liveness, taints, taints::Eviction};
 use crate::{
     environment::patch_seen,
-    limits,
     pods::{self, BY_NODE, Pod},
 };
 
@@ -32,9 +30,8 @@ impl Controller {
                 "NodeNotReady",
                 format!("Node {} status is now: NodeNotReady", refs::name(&node)),
             );
-        }
-        if health::readiness(&node) != "True" {
-            self.mark_pods_not_ready(&node).await?;
+            // The change brings the next pass, after those of the other nodes that wait to be marked.
+            return Ok(None);
         }
         if let Some(taints) = taints::wanted(&node, eviction, now) {
             node = patch_seen(&self.client, &node, json!({"spec": {"taints": taints}})).await?;
@@ -47,32 +44,6 @@ impl Controller {
             self.evict(pod).await?;
         }
         Ok(evictions.next)
-    }
-
-    /// Services must not send anything to pods that nobody vouches for.
-    async fn mark_pods_not_ready(&self, node: &Node) -> Result<(), Error> {
-        let mut ready = self.pods.by_index(BY_NODE, refs::name(node));
-        ready.retain(|pod| pods::is_ready(pod));
-        for some in ready.chunks(limits::NODE_POD_WRITES) {
-            let writes: Vec<_> = some.iter().map(|pod| self.mark_not_ready(pod)).collect();
-            join_all(writes).await.into_iter().collect::<Result<(), Error>>()?;
-        }
-        Ok(())
-    }
-
-    async fn mark_not_ready(&self, pod: &Pod) -> Result<(), Error> {
-        let mut changed = pod.clone();
-        let conditions = changed.status.iter_mut().flat_map(|s| s.conditions.iter_mut().flatten());
-        for condition in conditions.filter(|c| c.type_ == "Ready") {
-            condition.status = "False".to_owned();
-            condition.last_transition_time = Some(clock::time());
-        }
-        match pods::write_state(&self.client, &changed).await {
-            Ok(()) => self.recorder.warning(pod, "NodeNotReady", "Node is not ready"),
-            Err(error) if error.is_not_found() => {}
-            Err(error) => return Err(error),
-        }
-        Ok(())
     }
 
     async fn evict(&self, pod: &Arc<Pod>) -> Result<(), Error> {

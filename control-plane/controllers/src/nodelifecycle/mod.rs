@@ -4,7 +4,7 @@
 //! nodes, and the eviction of pods that do not tolerate a NoExecute taint.
 //!
 //! ```text
-//!   Nodes, Leases --> watch: every few seconds --> monitor (pure) --> verdicts --> workers: conditions, taints, pods
+//!   Nodes, Leases --> watch: every few seconds --> monitor (pure) --> verdicts --> workers: conditions, taints, evictions
 //!                                                   |-- ring: who probes whom, and whom they miss
 //!                                                   `-- zones: how fast nodes may be emptied
 //! ```
@@ -17,6 +17,7 @@ mod apply;
 mod evict;
 mod health;
 mod monitor;
+mod readiness;
 mod ring;
 mod taints;
 #[cfg(test)]
@@ -44,7 +45,8 @@ use self::{
     watch::{Verdicts, Watch},
 };
 use crate::{
-    environment::{Environment, enqueue, enqueue_changes},
+    environment::{Environment, enqueue_changes},
+    limits,
     pods::{self, Pod},
 };
 
@@ -71,7 +73,10 @@ pub(crate) fn start(env: &Environment) {
     };
     let (queue, news) = (Queue::default(), Arc::new(Notify::new()));
     enqueue_changes(&controller.nodes, &queue);
-    enqueue(&controller.pods, &queue, concerned);
+    controller.pods.on_later_change({
+        let queue = queue.clone();
+        move |change| concerned(change).into_iter().for_each(|node| queue.add(node))
+    });
     let told = news.clone();
     controller.leases.on_change(move |change| {
         let [old, new] = [&change.old, &change.new]
@@ -95,17 +100,18 @@ pub(crate) fn start(env: &Environment) {
         let (watch, monitor) = (watch.clone(), Monitor::new(&options));
         async move { watch.run(monitor).await }
     });
-    env.drive("nodelifecycle", controller, queue);
+    env.drive_with(env.options.workers.max(limits::NODE_WORKERS), "nodelifecycle", controller, queue);
+    readiness::start(env);
 }
 
 /// The node of a pod that has come to it, or whose tolerations have changed.
-fn concerned(change: &Change<Pod>) -> Vec<ObjectKey> {
+fn concerned(change: &Change<Pod>) -> Option<ObjectKey> {
     let [old, new] = [&change.old, &change.new].map(|pod| {
         let pod = pod.as_deref()?;
         Some((pods::node_name(pod), &pod.metadata.uid, &pod.spec.as_ref()?.tolerations))
     });
     let node = new.filter(|(node, ..)| !node.is_empty() && old != new);
-    node.map(|(node, ..)| ObjectKey::new("", node)).into_iter().collect()
+    node.map(|(node, ..)| ObjectKey::new("", node))
 }
 
 #[async_trait]

@@ -56,9 +56,9 @@ impl Watch {
             for node in self.request_heartbeats(plan.requests).await {
                 monitor.asked(&node);
             }
-            self.assign(plan.assignments).await;
-            // The time of these writes is no silence of the nodes, but it may have been an outage.
+            // A node cannot answer before it is asked, so the time of these writes is no silence. But it may have been an outage.
             since = if began.elapsed() < limits::NODE_LOOK_OUTAGE { Instant::now() } else { began };
+            self.assign(plan.assignments).await;
             planned = if is_busy { limits::NODE_LOOK_MIN } else { self.period };
             sleep(limits::NODE_LOOK_MIN).await;
             if !is_busy {

@@ -7,7 +7,7 @@ use api::objects::PatchType;
 use client::{Client, Error, ObjectKey, clock::whole_seconds, refs, volumes::ephemeral_claim};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodCondition;
-use serde_json::json;
+use serde_json::{Value, json};
 
 pub(crate) use self::{
     cached::{Container, ContainerState, ContainerStatus, Pod, Requests, Volume},
@@ -103,17 +103,26 @@ pub(crate) fn disrupted(pod: &Pod, reason: &str, message: &str, now: Timestamp) 
 
 /// Writes the phase and the conditions of a pod; refused with a conflict if it has changed since it was read.
 pub(crate) async fn write_state(client: &Client, pod: &Pod) -> Result<(), Error> {
+    let (namespace, name) = (refs::namespace(pod), refs::name(pod));
+    client.patch::<Pod>(namespace, name, "status", PatchType::Strategic, &state_patch(pod)).await.map(drop)
+}
+
+/// The same for many pods in one call; each has its own outcome, in order.
+pub(crate) async fn write_states(client: &Client, pods: &[Pod]) -> Result<Vec<Result<(), Error>>, Error> {
+    let patches: Vec<(&Pod, Value)> = pods.iter().map(|pod| (pod, state_patch(pod))).collect();
+    client.patch_many("status", PatchType::Strategic, &patches).await
+}
+
+/// Conditions are merged by their type, so those that are not cached stay.
+fn state_patch(pod: &Pod) -> Value {
     let status = pod.status.as_ref();
-    let patch = json!({
+    json!({
         "metadata": {"uid": pod.metadata.uid, "resourceVersion": pod.metadata.resource_version},
         "status": {
             "phase": status.and_then(|status| status.phase.as_ref()),
             "conditions": status.and_then(|status| status.conditions.as_deref()).unwrap_or_default(),
         },
-    });
-    let (namespace, name) = (refs::namespace(pod), refs::name(pod));
-    // Conditions are merged by their type, so those that are not cached stay.
-    client.patch::<Pod>(namespace, name, "status", PatchType::Strategic, &patch).await.map(drop)
+    })
 }
 
 #[cfg(test)]

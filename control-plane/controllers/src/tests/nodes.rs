@@ -121,3 +121,21 @@ async fn a_node_gets_the_certificate_it_asks_for() {
     let other = cluster.client.get::<CertificateSigningRequest>("", "ann").await.unwrap();
     assert!(other.status.is_none_or(|status| status.conditions.is_none()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_pods_of_a_lost_node_are_marked_in_several_batches() {
+    let cluster = Cluster::without_leader().await;
+    let status = json!({"conditions": [{"type": "Ready", "status": "Unknown"}]});
+    cluster.create::<Node>(json!({"metadata": {"name": "lost"}, "status": status})).await;
+    for number in 0..=crate::limits::BATCH_WRITES {
+        let pod = json!({
+            "metadata": {"name": number.to_string(), "namespace": "ns"},
+            "spec": {"nodeName": "lost", "containers": [], "tolerations": [{"operator": "Exists"}]},
+            "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
+        });
+        cluster.create::<Pod>(pod).await;
+    }
+    cluster.lead(Options::default());
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    assert!(cluster.pods().await.iter().all(|pod| !pods::is_ready(&cached(pod))));
+}

@@ -1,0 +1,91 @@
+//! Marks the pods of nodes that are not ready as not ready, so that Services send them nothing.
+//!
+//! It has a queue and workers of its own: when many nodes fail, none of them waits for the pods of another.
+
+use async_trait::async_trait;
+use client::{
+    Client, Error, Informer, ObjectKey, Queue, clock,
+    driver::{After, Reconcile},
+    events::Recorder,
+};
+use k8s_openapi::api::core::v1::Node;
+
+use super::{concerned, health};
+use crate::{
+    environment::{Environment, enqueue},
+    limits,
+    pods::{self, BY_NODE, Pod},
+};
+
+struct Controller {
+    client: Client,
+    recorder: Recorder,
+    nodes: Informer<Node>,
+    pods: Informer<Pod>,
+}
+
+pub(super) fn start(env: &Environment) {
+    let controller = Controller {
+        client: env.client.clone(),
+        recorder: env.recorder("node-controller"),
+        nodes: env.informers.get(),
+        pods: pods::follow(&env.informers),
+    };
+    let queue = Queue::default();
+    // The taint that follows the condition would bring a second pass, on pods whose change the cache does not show yet.
+    enqueue(&controller.nodes, &queue, |change| {
+        let old = change.old.as_deref().map(|old| &old.status);
+        let new = change.new.as_deref().filter(|new| !is_ready(new) && old != Some(&new.status));
+        new.map(|_| change.key()).into_iter().collect()
+    });
+    controller.pods.on_later_change({
+        let (nodes, queue) = (controller.nodes.clone(), queue.clone());
+        move |change| {
+            if let Some(key) = concerned(change)
+                && nodes.get(&key).is_some_and(|node| !is_ready(&node))
+            {
+                queue.add(key);
+            }
+        }
+    });
+    env.drive("pod-readiness", controller, queue);
+}
+
+fn is_ready(node: &Node) -> bool {
+    health::readiness(node) == "True"
+}
+
+#[async_trait]
+impl Reconcile for Controller {
+    type Key = ObjectKey;
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        if self.nodes.get(key).is_none_or(|node| is_ready(&node)) {
+            return Ok(After::Change);
+        }
+        let there = self.pods.by_index(BY_NODE, &key.name);
+        let marked: Vec<Pod> = there.iter().filter(|pod| pods::is_ready(pod)).map(|pod| not_ready(pod)).collect();
+        let mut result = Ok(After::Change);
+        for batch in marked.chunks(limits::BATCH_WRITES) {
+            let outcomes = pods::write_states(&self.client, batch).await?;
+            for (pod, outcome) in batch.iter().zip(outcomes) {
+                match outcome {
+                    Ok(()) => self.recorder.warning(pod, "NodeNotReady", "Node is not ready"),
+                    Err(error) if error.is_not_found() => {}
+                    Err(error) => result = Err(error),
+                }
+            }
+        }
+        result
+    }
+}
+
+fn not_ready(pod: &Pod) -> Pod {
+    let mut pod = pod.clone();
+    let conditions = pod.status.iter_mut().flat_map(|status| status.conditions.iter_mut().flatten());
+    for condition in conditions.filter(|condition| condition.type_ == "Ready") {
+        condition.status = "False".to_owned();
+        condition.last_transition_time = Some(clock::time());
+    }
+    pod
+}
