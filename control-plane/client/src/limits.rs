@@ -72,8 +72,10 @@ pub const CAMPAIGN_CALL_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 pub const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time between two connections by which a standby checks that the leader's process runs.
 pub const LIVENESS_INTERVAL: Duration = Duration::from_millis(250);
-/// Time for one such connection. Running out of it proves nothing.
+/// Time for one such connection.
 pub const LIVENESS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Such connections in a row without an answer after which the leader's machine counts as unreachable. One may be a lost packet.
+pub const LIVENESS_UNANSWERED: u32 = 2;
 /// Events waiting to be written; beyond it they are dropped and counted: they must never slow a control loop.
 pub const EVENTS_PENDING_MAX: usize = 1_000;
 /// Events that are written in one call. Each takes a seat of the API server, so more would crowd out the work that they report.

@@ -3,7 +3,14 @@
 //! The leader writes into the Lease an address at which its process listens. The kernel takes connections there for a process that is
 //! slow or paused, and refuses them once it has ended. A wrong verdict costs a needless takeover and never makes two writers.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+};
 
 use futures::future::BoxFuture;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -15,6 +22,17 @@ const HOLDER_ADDRESS: &str = "kontiki.dev/holder-address";
 
 /// Opens a TCP connection and closes it again.
 pub type Connect = Arc<dyn Fn(SocketAddr) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
+
+/// Connections in a row that a holder's machine has left unanswered after it had taken one.
+#[derive(Clone, Default)]
+pub(super) struct Unanswered(Arc<AtomicU32>);
+
+impl Unanswered {
+    /// Whether the machine is off or cut off. A process that is only paused or slow still takes connections.
+    pub(super) fn is_unreachable(&self) -> bool {
+        self.0.load(Ordering::Relaxed) >= limits::LIVENESS_UNANSWERED
+    }
+}
 
 /// How this process shows that it runs, and finds out whether another does.
 #[derive(Clone)]
@@ -40,6 +58,7 @@ impl Liveness {
         lease: &Lease,
         holder: &str,
         is_first: bool,
+        unanswered: Unanswered,
     ) -> Option<BoxFuture<'static, ()>> {
         let published = lease.metadata.annotations.as_ref()?.get(HOLDER_ADDRESS)?;
         let address: SocketAddr = published.strip_prefix(holder)?.strip_prefix('@')?.parse().ok()?;
@@ -50,11 +69,17 @@ impl Liveness {
             if is_predecessor {
                 return;
             }
+            let mut has_answered = false;
             loop {
                 match tokio::time::timeout(limits::LIVENESS_TIMEOUT, connect(address)).await {
-                    Ok(Ok(())) => was_alive = true,
+                    Ok(Ok(())) => {
+                        (was_alive, has_answered) = (true, true);
+                        unanswered.0.store(0, Ordering::Relaxed);
+                    }
                     Ok(Err(error)) if was_alive && error.kind() == io::ErrorKind::ConnectionRefused => return,
-                    Ok(Err(_)) | Err(_) => {}
+                    Ok(Err(_)) | Err(_) => {
+                        unanswered.0.fetch_add(u32::from(has_answered), Ordering::Relaxed);
+                    }
                 }
                 tokio::time::sleep(limits::LIVENESS_INTERVAL).await;
             }

@@ -7,6 +7,7 @@
 //! a candidate without rivals never loses one. A standby takes over
 //!
 //! - at once, when the holder has released the Lease or its process has ended (see [`Liveness`]);
+//! - when the holder has missed a renewal and its machine takes no connections any more;
 //! - when the Lease has not changed for its duration. Only time in which the standby could read the Lease counts, on its own clock.
 //!
 //! Informers outlive terms and are warm on standbys. Everything else that a leader builds is dropped when its term ends.
@@ -32,6 +33,7 @@ use k8s_openapi::{
 use tokio::{runtime::Handle, sync::Notify, task::JoinSet, time::Instant};
 use tracing::{debug, info, warn};
 
+use self::liveness::Unanswered;
 pub use self::liveness::{Connect, Liveness};
 use crate::{Client, Context, Error, backoff::Backoff, clock, error::chain, limits, refs};
 
@@ -82,6 +84,8 @@ pub struct Elector {
     observed: Option<Observed>,
     /// Completes when the process of that holder has ended.
     holder_ended: Fuse<BoxFuture<'static, ()>>,
+    /// Counted while `holder_ended` is polled.
+    unanswered: Unanswered,
     /// The highest count of terms seen. It keeps fences unique when the Lease is deleted.
     transitions: i32,
     /// Whether no holder has been seen yet, ourselves included.
@@ -108,7 +112,7 @@ impl Elector {
     pub fn new(context: Context, options: Options) -> Self {
         let objects = context.election.objects.clone().unwrap_or_else(|| context.objects.clone());
         let lock = Lock { client: Client::new(objects), options };
-        Self { context, lock, observed: None, holder_ended: Fuse::terminated(), transitions: 0, is_new: true }
+        Self { context, lock, observed: None, holder_ended: Fuse::terminated(), unanswered: Unanswered::default(), transitions: 0, is_new: true }
     }
 
     /// Campaigns, and runs `lead` once per term until shutdown. Its context is fenced, and its `shutdown` ends with the term; `lead`
@@ -243,7 +247,9 @@ impl Elector {
             Some(_) => {}
             None => {
                 let liveness = self.context.election.liveness.as_ref();
-                let ended = liveness.and_then(|liveness| liveness.ended(lease, holder, self.is_new));
+                self.unanswered = Unanswered::default();
+                let unanswered = self.unanswered.clone();
+                let ended = liveness.and_then(|liveness| liveness.ended(lease, holder, self.is_new, unanswered));
                 self.holder_ended = ended.unwrap_or_else(|| futures::future::pending().boxed()).fuse();
             }
         }
@@ -251,7 +257,9 @@ impl Elector {
         self.is_new = false;
         let _ = (&mut self.holder_ended).now_or_never();
         let seconds = spec.and_then(|spec| u64::try_from(spec.lease_duration_seconds?).ok());
-        self.holder_ended.is_terminated() || silence >= seconds.map_or(options.lease, Duration::from_secs)
+        // A holder that renews is alive, whoever cannot reach it.
+        let is_cut_off = self.unanswered.is_unreachable() && silence >= options.retry * 3 / 2;
+        self.holder_ended.is_terminated() || is_cut_off || silence >= seconds.map_or(options.lease, Duration::from_secs)
     }
 }
 

@@ -27,6 +27,8 @@ struct Rig {
     client: Client,
     /// Ports that refuse connections.
     closed: Arc<Mutex<BTreeSet<u16>>>,
+    /// Ports whose machines do not answer.
+    unreachable: Arc<Mutex<BTreeSet<u16>>>,
     /// Each handler of each term holds a clone.
     handlers: Arc<()>,
     sender: mpsc::UnboundedSender<Term>,
@@ -37,13 +39,16 @@ impl Rig {
     fn new() -> Self {
         let (objects, (sender, terms)) = (fake::Objects::new(), mpsc::unbounded_channel());
         let client = Client::new(Arc::new(objects.clone()));
-        Self { objects, client, closed: Arc::default(), handlers: Arc::default(), sender, terms }
+        Self { objects, client, closed: Arc::default(), unreachable: Arc::default(), handlers: Arc::default(), sender, terms }
     }
 
     fn candidate(&self, port: u16) -> (Context, JoinHandle<()>) {
         let mut context = Context::new(Arc::new(self.objects.clone()), "test", CancellationToken::new());
-        let closed = self.closed.clone();
+        let (closed, unreachable) = (self.closed.clone(), self.unreachable.clone());
         let connect: Connect = Arc::new(move |to: SocketAddr| {
+            if unreachable.lock().contains(&to.port()) {
+                return std::future::pending::<io::Result<()>>().boxed();
+            }
             let is_closed = closed.lock().contains(&to.port());
             let outcome: io::Result<()> =
                 if is_closed { Err(io::ErrorKind::ConnectionRefused.into()) } else { Ok(()) };
@@ -143,6 +148,15 @@ async fn a_killed_leader_is_replaced_at_once_and_a_silent_one_when_its_lease_exp
     leader.abort();
     assert!(rig.term_within(Duration::from_secs(12)).await.is_none());
     assert_eq!(rig.term_within(Duration::from_secs(8)).await.unwrap().port, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_whose_machine_does_not_answer_is_replaced_once_it_misses_a_renewal() {
+    let (mut rig, _, (_, leader)) = Rig::with_standby().await;
+    rig.unreachable.lock().insert(1);
+    assert!(rig.term_within(MINUTE).await.is_none());
+    leader.abort();
+    assert_eq!(rig.term_within(Duration::from_millis(6_500)).await.unwrap().port, 2);
 }
 
 #[tokio::test(start_paused = true)]
