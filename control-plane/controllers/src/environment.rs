@@ -43,7 +43,13 @@ impl Environment {
     }
 
     /// The same with another number of workers.
-    pub(crate) fn drive_with<R: Reconcile>(&self, workers: usize, name: &'static str, controller: R, queue: Queue<R::Key>) {
+    pub(crate) fn drive_with<R: Reconcile>(
+        &self,
+        workers: usize,
+        name: &'static str,
+        controller: R,
+        queue: Queue<R::Key>,
+    ) {
         // An outage lets back-offs grow to a minute, which must not outlast it.
         let (recovered, failed) = (self.recovered.clone(), queue.clone());
         self.tasks.spawn(

@@ -82,8 +82,10 @@ impl Plugin for Scheduling {
         }
         let (mut pods, mut nodes) = (work.caches.pods.later_changes(), work.caches.nodes.later_changes());
         let mut namespaces = work.caches.namespaces.later_changes();
-        let (mut claims, mut volumes) = (work.caches.claims.later_changes(), work.caches.volumes.later_changes());
-        let (mut classes, mut drivers) = (work.caches.classes.later_changes(), work.caches.drivers.later_changes());
+        let (mut claims, mut volumes) =
+            (work.caches.claims.later_changes(), work.caches.volumes.later_changes());
+        let (mut classes, mut drivers) =
+            (work.caches.classes.later_changes(), work.caches.drivers.later_changes());
         let mut provisioners = work.caches.provisioners.later_changes();
         let mut capacities = work.caches.capacities.later_changes();
         let (mut slices, mut device_classes) =

@@ -112,7 +112,15 @@ impl Elector {
     pub fn new(context: Context, options: Options) -> Self {
         let objects = context.election.objects.clone().unwrap_or_else(|| context.objects.clone());
         let lock = Lock { client: Client::new(objects), options };
-        Self { context, lock, observed: None, holder_ended: Fuse::terminated(), unanswered: Unanswered::default(), transitions: 0, is_new: true }
+        Self {
+            context,
+            lock,
+            observed: None,
+            holder_ended: Fuse::terminated(),
+            unanswered: Unanswered::default(),
+            transitions: 0,
+            is_new: true,
+        }
     }
 
     /// Campaigns, and runs `lead` once per term until shutdown. Its context is fenced, and its `shutdown` ends with the term; `lead`
@@ -249,7 +257,8 @@ impl Elector {
                 let liveness = self.context.election.liveness.as_ref();
                 self.unanswered = Unanswered::default();
                 let unanswered = self.unanswered.clone();
-                let ended = liveness.and_then(|liveness| liveness.ended(lease, holder, self.is_new, unanswered));
+                let ended =
+                    liveness.and_then(|liveness| liveness.ended(lease, holder, self.is_new, unanswered));
                 self.holder_ended = ended.unwrap_or_else(|| futures::future::pending().boxed()).fuse();
             }
         }
@@ -259,7 +268,9 @@ impl Elector {
         let seconds = spec.and_then(|spec| u64::try_from(spec.lease_duration_seconds?).ok());
         // A holder that renews is alive, whoever cannot reach it.
         let is_cut_off = self.unanswered.is_unreachable() && silence >= options.retry * 3 / 2;
-        self.holder_ended.is_terminated() || is_cut_off || silence >= seconds.map_or(options.lease, Duration::from_secs)
+        self.holder_ended.is_terminated()
+            || is_cut_off
+            || silence >= seconds.map_or(options.lease, Duration::from_secs)
     }
 }
 

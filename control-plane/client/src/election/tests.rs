@@ -39,7 +39,15 @@ impl Rig {
     fn new() -> Self {
         let (objects, (sender, terms)) = (fake::Objects::new(), mpsc::unbounded_channel());
         let client = Client::new(Arc::new(objects.clone()));
-        Self { objects, client, closed: Arc::default(), unreachable: Arc::default(), handlers: Arc::default(), sender, terms }
+        Self {
+            objects,
+            client,
+            closed: Arc::default(),
+            unreachable: Arc::default(),
+            handlers: Arc::default(),
+            sender,
+            terms,
+        }
     }
 
     fn candidate(&self, port: u16) -> (Context, JoinHandle<()>) {

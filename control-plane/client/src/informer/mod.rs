@@ -354,11 +354,6 @@ impl Changes {
         }
     }
 
-    /// Forgets the keys changed so far, for a subscriber that is about to read all objects.
-    pub fn clear(&mut self) {
-        self.pending.keys.lock().clear();
-    }
-
     /// All keys changed so far; at least one.
     pub async fn next_batch(&mut self) -> BTreeSet<ObjectKey> {
         let first = self.next().await;

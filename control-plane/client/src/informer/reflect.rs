@@ -117,7 +117,8 @@ impl<K: Cached> Reflector<K> {
                     self.decode_into(&mut objects, bodies);
                 }
             };
-            let (next, ()) = Box::pin(futures::future::join(self.objects.list(&self.scope, &options), decode)).await;
+            let (next, ()) =
+                Box::pin(futures::future::join(self.objects.list(&self.scope, &options), decode)).await;
             page = next?;
         }
         self.decode_into(&mut objects, &page.items);

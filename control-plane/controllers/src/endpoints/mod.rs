@@ -154,7 +154,8 @@ impl Reconcile for Controller {
 
     fn last_change(&self, key: &ObjectKey) -> u64 {
         let Some(service) = self.services.get(key) else { return 0 };
-        let selected = selector(&service).map(|labels| pods::labeled(&self.pods, &key.namespace, Some(labels)));
+        let selected =
+            selector(&service).map(|labels| pods::labeled(&self.pods, &key.namespace, Some(labels)));
         let of_pods = selected.iter().flatten().map(|pod| refs::revision(&pod.metadata));
         of_pods.fold(refs::revision(&service.metadata), u64::max)
     }

@@ -172,7 +172,12 @@ impl Controller {
         self.patch(item, meta, json!({"ownerReferences": left})).await
     }
 
-    pub(super) async fn remove_finalizer(&self, item: &Item, meta: &ObjectMeta, finalizer: &str) -> Result<(), Error> {
+    pub(super) async fn remove_finalizer(
+        &self,
+        item: &Item,
+        meta: &ObjectMeta,
+        finalizer: &str,
+    ) -> Result<(), Error> {
         let left: Vec<&String> = meta.finalizers.iter().flatten().filter(|f| *f != finalizer).collect();
         self.patch(item, meta, json!({"finalizers": left})).await
     }

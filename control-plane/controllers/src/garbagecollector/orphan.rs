@@ -45,7 +45,8 @@ impl Controller {
             }
         }
         for dependent in self.graph.dependents(&uid) {
-            if let Some(object) = self.graph.get(&dependent).filter(|_| cached.contains(&dependent.resource)) {
+            if let Some(object) = self.graph.get(&dependent).filter(|_| cached.contains(&dependent.resource))
+            {
                 dependents.push((dependent, object));
             }
         }
@@ -83,7 +84,8 @@ impl Controller {
                 // The collector does not see what it cannot decode, and so never deletes it.
                 let Ok(object) = decode::<BareObject>(body) else { continue };
                 if object.metadata.owner_references.iter().flatten().any(|owner| owner.uid == uid) {
-                    let item = Item { resource: scope.resource.clone(), key: ObjectKey::of(&object.metadata) };
+                    let item =
+                        Item { resource: scope.resource.clone(), key: ObjectKey::of(&object.metadata) };
                     dependents.push((item, Arc::new(object)));
                 }
             }

@@ -64,7 +64,8 @@ impl Reconcile for Controller {
             return Ok(After::Change);
         }
         let there = self.pods.by_index(BY_NODE, &key.name);
-        let marked: Vec<Pod> = there.iter().filter(|pod| pods::is_ready(pod)).map(|pod| not_ready(pod)).collect();
+        let marked: Vec<Pod> =
+            there.iter().filter(|pod| pods::is_ready(pod)).map(|pod| not_ready(pod)).collect();
         let mut result = Ok(After::Change);
         for batch in marked.chunks(limits::BATCH_WRITES) {
             let outcomes = pods::write_states(&self.client, batch).await?;

@@ -27,14 +27,17 @@ impl Cluster {
     /// The ConfigMap `ns/owner` owns the custom resource `ns/boat`, which the new leader cannot list.
     async fn with_unlisted_dependent() -> Self {
         let (cluster, options) = (Self::without_leader().await, WriteOptions::default());
-        let definitions = GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
+        let definitions =
+            GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
         let definition = json!({"metadata": {"name": "boats.example.com"}, "spec": {
             "group": "example.com", "scope": "Namespaced", "names": {"plural": "boats", "kind": "Boat"},
             "versions": [{"name": "v1", "served": true, "storage": true}]}});
         let target = Target::new(definitions, "", "");
         cluster.objects.create(&target, definition.to_string().into(), &options).await.unwrap();
-        let owner = cluster.create::<ConfigMap>(json!({"metadata": {"name": "owner", "namespace": "ns"}})).await;
-        let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.metadata.uid});
+        let owner =
+            cluster.create::<ConfigMap>(json!({"metadata": {"name": "owner", "namespace": "ns"}})).await;
+        let owner =
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.metadata.uid});
         let boat = json!({"metadata": {"name": "boat", "namespace": "ns", "ownerReferences": [owner]}});
         let target = Target::new(boats(), "ns", "");
         cluster.objects.create(&target, boat.to_string().into(), &options).await.unwrap();
