@@ -274,6 +274,9 @@ pub const REFERENCE_POLL_PERIOD: Duration = Duration::from_secs(60);
 pub const PROBE_TURN_MAX: Duration = Duration::from_secs(1);
 /// Time until a pod whose worker panicked gets another.
 pub const WORKER_PANIC_PAUSE: Duration = Duration::from_secs(10);
+/// Leases are renewed at multiples of this on the wall clock, so that the renewals of many nodes share one commit of the store.
+/// With 5,000 nodes that makes bursts of 50.
+pub const LEASE_SLOT: Duration = Duration::from_millis(100);
 /// Time over which a node resumes its interrupted watches of ConfigMaps and Secrets: 5,000 nodes have some 100,000 of them.
 pub const REFERENCE_RESUME_SPREAD: Duration = Duration::from_secs(40);
 /// Longest pause before each of them, so that a node with few is done soon.

@@ -12,9 +12,10 @@ pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// See [`KEEP_ALIVE_INTERVAL`].
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same for a client that knows one address. It has nowhere to go, and a pause of 20 s must not make all nodes reconnect.
-pub const LONE_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// Longer than the period of a node's Lease, whose answer makes the ping unnecessary.
+pub const LONE_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(12);
 /// See [`LONE_KEEP_ALIVE_INTERVAL`].
-pub const LONE_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(30);
+pub const LONE_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(28);
 /// Least time between two new connections to a lone address that is not current: each costs the server a TLS handshake.
 pub const REDIAL_PAUSE: Duration = Duration::from_secs(10);
 /// Least time at a server before a timeout or a 503 makes a client leave it. Such failures are often the same everywhere.

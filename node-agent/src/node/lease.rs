@@ -53,7 +53,7 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
                     assigned.send_replace(client::neighbors::assigned(&lease.metadata));
                     is_owned = lease.metadata.owner_references.is_some_and(|all| !all.is_empty());
                     failures = 0;
-                    until_next_beat(interval, began.elapsed())
+                    aligned(until_next_beat(interval, began.elapsed()), shared.clock.now())
                 }
                 // It is tried again soon, long before the Lease ends.
                 Err(error) => {
@@ -75,8 +75,21 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
 /// The pause after a renewal that `took` so long. It keeps the node's phase: a server that was paused answers all nodes at the same
 /// moment, and they would renew together from then on.
 fn until_next_beat(interval: Duration, took: Duration) -> Duration {
-    let late_ns = took.as_nanos().checked_rem(interval.as_nanos()).unwrap_or(0);
-    interval.saturating_sub(Duration::from_nanos(u64::try_from(late_ns).unwrap_or(0)))
+    interval.saturating_sub(remainder(took, interval))
+}
+
+/// Shortens a pause so that it ends where a slot begins; see [`limits::LEASE_SLOT`].
+fn aligned(pause: Duration, now: jiff::Timestamp) -> Duration {
+    if pause <= limits::LEASE_SLOT {
+        return pause;
+    }
+    let end = now.as_duration().unsigned_abs().saturating_add(pause);
+    pause.saturating_sub(remainder(end, limits::LEASE_SLOT))
+}
+
+fn remainder(time: Duration, period: Duration) -> Duration {
+    let ns = time.as_nanos().checked_rem(period.as_nanos()).unwrap_or(0);
+    Duration::from_nanos(u64::try_from(ns).unwrap_or(0))
 }
 
 /// `is_owned` says that the Lease belongs to the Node already, so that it goes when that does.
@@ -136,5 +149,12 @@ mod tests {
     fn a_late_answer_does_not_shift_the_following_renewals() {
         let pause = |took_s| until_next_beat(Duration::from_secs(10), Duration::from_secs(took_s)).as_secs();
         assert_eq!([0, 3, 14, 20].map(pause), [10, 7, 6, 10]);
+    }
+
+    #[test]
+    fn a_renewal_is_moved_to_the_start_of_its_slot() {
+        let now = jiff::Timestamp::from_millisecond(1_700_000_000_030).unwrap();
+        let pause = |ms| aligned(Duration::from_millis(ms), now).as_millis();
+        assert_eq!([10_000, 9_970, 20].map(pause), [9_970, 9_970, 20]);
     }
 }
