@@ -43,7 +43,7 @@ pub const DECODE_OBJECTS: usize = 50;
 pub const WATCH_RETRY_FIRST: Duration = Duration::from_millis(100);
 /// See [`WATCH_RETRY_FIRST`]. Short, because losing a server must not blind a plugin for long.
 pub const WATCH_RETRY_MAX: Duration = Duration::from_secs(5);
-/// Longest wait of an informer whose resource is not served, such as a custom resource that is not installed. Every node asks.
+/// Longest wait of an informer for a custom resource that is usually not installed, and that every node asks for.
 pub const ABSENT_RETRY_MAX: Duration = Duration::from_secs(30);
 /// Longest wait that a server can ask of an informer with `retryAfterSeconds`, before jitter.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(15);

@@ -76,8 +76,8 @@ impl Followed {
             services: follow(informers, changed),
             slices,
             namespaces: follow(informers, changed),
-            // Where the Gateway API is not installed this stays empty, and is there as soon as it is.
-            gateway_classes: follow(informers, changed),
+            // Where the Gateway API is not installed this stays empty, and fills within half a minute once it is.
+            gateway_classes: follow(informers, changed).usually_absent(),
             informers: informers.clone(),
             changed: Arc::clone(changed),
             gateway_api: None,

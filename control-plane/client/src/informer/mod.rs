@@ -19,7 +19,10 @@ mod tests;
 use std::{
     collections::BTreeSet,
     fmt,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -171,6 +174,7 @@ struct Shared<K> {
     listeners: Mutex<Vec<Listener<K>>>,
     synced: watch::Sender<bool>,
     barrier: Barrier,
+    is_usually_absent: AtomicBool,
 }
 
 /// A local copy of one resource. Cheap to clone; clones share it.
@@ -193,6 +197,7 @@ impl<K: Cached> Informer<K> {
             listeners: Mutex::new(Vec::new()),
             synced: watch::Sender::new(false),
             barrier: Barrier::default(),
+            is_usually_absent: AtomicBool::new(false),
         };
         Self { shared: Arc::new(shared), term: None }
     }
@@ -246,6 +251,12 @@ impl<K: Cached> Informer<K> {
     /// name, one at a time. `share` saves memory by letting the first use the second's copy of equal parts.
     pub fn share_with(&self, share: fn(&mut K, &K)) {
         self.shared.store.write().share = Some(share);
+    }
+
+    /// For a custom resource that most clusters lack and every node follows: while it is not installed, it is asked for less often.
+    pub fn usually_absent(self) -> Self {
+        self.shared.is_usually_absent.store(true, Ordering::Relaxed);
+        self
     }
 
     /// How many objects there are.

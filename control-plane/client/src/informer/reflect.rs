@@ -1,6 +1,9 @@
 //! The loop that keeps a store current: list, watch, resume, back off.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use api::{
     Reason, Status,
@@ -61,8 +64,9 @@ impl<K: Cached> Reflector<K> {
             if failures == 5 {
                 info!(%resource, error = %status, "cannot follow the resource; still trying");
             }
-            let _ =
-                tokio::time::timeout(retry_delay(&status, failures), self.informer.barrier_raised()).await;
+            let is_usually_absent = self.informer.shared.is_usually_absent.load(Ordering::Relaxed);
+            let delay = retry_delay(&status, failures, is_usually_absent);
+            let _ = tokio::time::timeout(delay, self.informer.barrier_raised()).await;
         }
     }
 
@@ -189,8 +193,8 @@ fn is_absent(status: &Status) -> bool {
 }
 
 /// The wait after this many failures in a row, of which `status` is the last.
-pub(super) fn retry_delay(status: &Status, failures: u32) -> Duration {
-    if is_absent(status) {
+pub(super) fn retry_delay(status: &Status, failures: u32, is_usually_absent: bool) -> Duration {
+    if is_usually_absent && is_absent(status) {
         return Backoff { max: limits::ABSENT_RETRY_MAX, ..BACKOFF }.jittered(failures);
     }
     // A 503 has this field too, but the next server may be ready, and during an outage the transport paces the attempts.

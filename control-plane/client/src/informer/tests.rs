@@ -163,12 +163,13 @@ async fn a_polling_informer_sees_a_change_with_its_next_list() {
 
 #[test]
 fn a_retry_waits_as_long_as_the_server_asks_and_longest_for_an_absent_resource() {
-    let seconds = |status: api::Status, failures| reflect::retry_delay(&status, failures).as_secs_f64();
+    let seconds = |status: api::Status, failures| reflect::retry_delay(&status, failures, true).as_secs_f64();
     assert!((4.0..=8.0).contains(&seconds(api::Status::too_many_requests("busy", 4), 1)));
     assert!(seconds(api::Status::too_many_requests("busy", u32::MAX), 1) <= 30.0);
     assert!(seconds(api::Status::unavailable("gone"), 100) <= 5.0);
     assert!(seconds(api::Status::no_such_resource(), 1) <= 0.1);
     assert!(seconds(api::Status::no_such_resource(), 100) >= 15.0);
+    assert!(reflect::retry_delay(&api::Status::no_such_resource(), 100, false).as_secs() <= 5);
 }
 
 #[tokio::test(start_paused = true)]
