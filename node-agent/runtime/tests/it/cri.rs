@@ -170,9 +170,13 @@ fn shims_share_a_template_and_outlive_it() {
         assert_eq!(pods[1].1, template);
         assert!(std::fs::read_to_string(format!("/proc/{template}/cmdline")).unwrap().contains("template "));
         let pid = rustix::process::Pid::from_raw(template).unwrap();
-        let ended = rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty()).unwrap();
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
-        drop(tokio::io::unix::AsyncFd::new(ended).unwrap().readable().await.unwrap());
+        let runs = || {
+            std::fs::read_to_string(format!("/proc/{template}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
+        };
+        while runs() {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
 
         let third = node.run_pod(&node.pod("third")).await;
         let id = node.run_container(&pods[0].0, &node.pod("first"), shell("main", "exit 5")).await;

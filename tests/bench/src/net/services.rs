@@ -136,7 +136,7 @@ async fn delays(
         reached(node, port, true).await?;
         Ok(begin.elapsed())
     };
-    let mut samples = series(effort.changes, CHANGES_MAX, change).await?;
+    let samples = series(effort.changes, CHANGES_MAX, change).await?;
     if samples.len() < effort.changes {
         println!("  slow      only {} of {} changes in {:?}", samples.len(), effort.changes, CHANGES_MAX);
     }
