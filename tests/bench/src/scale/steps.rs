@@ -23,7 +23,7 @@ use crate::{
     limits::{ROLLOUTS_AT_ONCE, STEP_MAX},
     load::{self, Until},
     process,
-    samples::Samples,
+    samples::{Samples, median},
     watch::Watch,
     wire::Connection,
 };
@@ -31,6 +31,8 @@ use crate::{
 /// The Leases of the two elected components.
 const LEADERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 const LEADER_CHANGES: u32 = 10;
+/// Rounds of small Deployments, of which the median counts. One takes 3 s of CPU, so a compaction during it would double the figure.
+const SMALL_ROUNDS: usize = 3;
 /// With its deletion, each pod makes this 20 changes a second: the churn up to which Kubernetes' objectives hold.
 const POD_EVERY: Duration = Duration::from_millis(100);
 /// Pods that may be starting at once while latency is measured.
@@ -125,11 +127,17 @@ impl<'a> Steps<'a> {
     }
 
     async fn small_changes(&mut self) -> anyhow::Result<()> {
-        let (cluster, namespace, repeats) = (&self.cluster, self.cluster.fresh_name(), self.effort.repeats);
-        cluster.create_namespace(&namespace).await?;
-        let small: Vec<_> = (0..repeats).map(|index| small_deployment(&namespace, index)).collect();
-        let cost = self.cost(self.deploy(&small)).await?;
-        self.measured.note(Figure::SmallDeployment, cost / repeats as f64);
+        let (cluster, repeats) = (&self.cluster, self.effort.repeats);
+        let (mut namespace, mut costs) = (String::new(), Vec::new());
+        // A small cluster has no room for the pods of several rounds.
+        for _ in 0..if cluster.nodes >= repeats { SMALL_ROUNDS } else { 1 } {
+            namespace = cluster.fresh_name();
+            cluster.create_namespace(&namespace).await?;
+            let small: Vec<_> = (0..repeats).map(|index| small_deployment(&namespace, index)).collect();
+            costs.push(self.cost(self.deploy(&small)).await? / repeats as f64);
+        }
+        eprintln!("{}, {} nodes: ms for a small Deployment in each round: {costs:.1?}", self.measured.name(), cluster.nodes);
+        self.measured.note(Figure::SmallDeployment, median(&costs));
 
         let daemons = Workload { kind: Kind::DaemonSet, namespace, replicas: cluster.nodes, index: 0 };
         self.cost(cluster.deploy(&daemons)).await?;
