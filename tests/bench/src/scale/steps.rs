@@ -136,7 +136,11 @@ impl<'a> Steps<'a> {
             let small: Vec<_> = (0..repeats).map(|index| small_deployment(&namespace, index)).collect();
             costs.push(self.cost(self.deploy(&small)).await? / repeats as f64);
         }
-        eprintln!("{}, {} nodes: ms for a small Deployment in each round: {costs:.1?}", self.measured.name(), cluster.nodes);
+        eprintln!(
+            "{}, {} nodes: ms for a small Deployment in each round: {costs:.1?}",
+            self.measured.name(),
+            cluster.nodes
+        );
         self.measured.note(Figure::SmallDeployment, median(&costs));
 
         let daemons = Workload { kind: Kind::DaemonSet, namespace, replicas: cluster.nodes, index: 0 };
