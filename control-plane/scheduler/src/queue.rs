@@ -157,6 +157,18 @@ impl Queue {
         self.active.insert(rank, uid.to_owned());
     }
 
+    /// A pod that is parked or backs off gets its turn now.
+    pub fn end_wait(&mut self, uid: &str) {
+        if self.waiting.get(uid).is_some_and(|waiting| waiting.place.due().is_some()) {
+            self.activate(uid);
+        }
+    }
+
+    /// Whether a pod was tried in vain before.
+    pub fn has_failed(&self, uid: &str) -> bool {
+        self.waiting.get(uid).is_some_and(|waiting| waiting.failures > 0)
+    }
+
     /// The next pod to place.
     pub fn pop(&mut self) -> Option<Uid> {
         let (_, uid) = self.active.pop_first()?;

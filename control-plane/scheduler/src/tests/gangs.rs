@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::objects::Target;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Event, Pod};
 use serde_json::{Value, json};
 
 use super::service::Api;
@@ -47,6 +47,19 @@ async fn gangs_get_their_nodes_whole_or_not_at_all() {
         api.client.delete::<Pod>("ns", name, &now).await.unwrap();
     }
     assert_eq!(bound(&api).await, ["a4", "b1", "b2", "b3"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_gang_that_is_complete_within_a_moment_is_bound_at_once_and_never_reported() {
+    let api = Api::start().await;
+    for name in ["a1", "a2", "a3"] {
+        member(&api, name, &gang("a", 3)).await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    assert!(api.client.get::<Pod>("ns", "a1").await.unwrap().spec.unwrap().node_name.is_some());
+    assert_eq!(bound(&api).await, ["a1", "a2", "a3"]);
+    let events = api.client.list::<Event>("ns", "").await.unwrap();
+    assert_eq!(events.iter().map(|event| event.reason.as_deref()).collect::<Vec<_>>(), [Some("Scheduled"); 3]);
 }
 
 #[tokio::test(start_paused = true)]

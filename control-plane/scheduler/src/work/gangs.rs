@@ -39,6 +39,11 @@ impl Work {
             return false;
         };
         let size = self.gangs.size(&group);
+        if size < min_member && !self.queue.has_failed(&pod.uid) {
+            // The others are probably being created. A report would cost two writes for each member, just before it is bound.
+            self.queue.retry(&pod.uid, Instant::now());
+            return false;
+        }
         if size < min_member {
             self.hold_back(
                 pod,
