@@ -364,6 +364,18 @@ impl Cluster {
         self.doomed.remove(uid);
     }
 
+    /// The UIDs of the pods that wait for a node, if this placed pod is the last that goes from it to make room.
+    pub(crate) fn waiting_only_for(&self, uid: &str) -> Vec<String> {
+        let Some(&slot) = self.placed.get(uid).filter(|_| !self.nominated.is_empty()) else {
+            return Vec::new();
+        };
+        let leaving = self.nodes[slot].pods.values().filter(|pod| self.is_leaving(pod));
+        if !leaving.map(|pod| pod.uid.as_str()).eq([uid]) {
+            return Vec::new();
+        }
+        self.nominated.iter().filter(|(_, (at, _))| *at == slot).map(|(uid, _)| uid.clone()).collect()
+    }
+
     /// Whether a placed pod goes to make room.
     pub fn is_leaving(&self, pod: &Pod) -> bool {
         pod.preempted || self.doomed.contains(&pod.uid)

@@ -231,8 +231,11 @@ impl Work {
 
     /// A pod holds nothing any more.
     fn release(&mut self, uid: &str) {
+        let preemptors = self.cluster.waiting_only_for(uid);
         if self.cluster.displace(uid) {
             self.queue.help(Instant::now());
         }
+        // Their room is free now, and would stay empty for the length of a back-off.
+        preemptors.iter().for_each(|uid| self.queue.end_wait(uid));
     }
 }

@@ -59,7 +59,10 @@ async fn a_gang_that_is_complete_within_a_moment_is_bound_at_once_and_never_repo
     assert!(api.client.get::<Pod>("ns", "a1").await.unwrap().spec.unwrap().node_name.is_some());
     assert_eq!(bound(&api).await, ["a1", "a2", "a3"]);
     let events = api.client.list::<Event>("ns", "").await.unwrap();
-    assert_eq!(events.iter().map(|event| event.reason.as_deref()).collect::<Vec<_>>(), [Some("Scheduled"); 3]);
+    assert_eq!(
+        events.iter().map(|event| event.reason.as_deref()).collect::<Vec<_>>(),
+        [Some("Scheduled"); 3]
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -76,6 +76,7 @@ async fn a_pod_of_lower_priority_makes_room() {
     let api = Api::start().await;
     api.pod("low", json!({"priority": 1})).await;
     assert_eq!(api.bound("low").await, "n");
+    let begin = tokio::time::Instant::now();
     let high = api.pod("high", json!({"priority": 10})).await;
     let low = api
         .wait("the victim to end", async |api| {
@@ -102,6 +103,7 @@ async fn a_pod_of_lower_priority_makes_room() {
     let now = client::typed::Deletion { grace_seconds: Some(0), ..Default::default() };
     api.client.delete::<Pod>("ns", "low", &now).await.unwrap();
     assert_eq!(api.bound("high").await, "n");
+    assert!(begin.elapsed() < Options::default().backoff.min, "it waits for no back-off");
 }
 
 #[tokio::test(start_paused = true)]
