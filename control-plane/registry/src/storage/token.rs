@@ -16,17 +16,25 @@ pub(crate) struct Token {
     pub(crate) rv: i64,
     /// First key of the page, within the resource.
     pub(crate) start: String,
+    /// How many objects there are from `start` on, so that not every page counts them. Only the client's own count depends on it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) remaining: Option<usize>,
 }
 
 impl Token {
     /// The page from `start` on, at a revision.
     pub(crate) fn new(rv: i64, start: &str) -> Self {
-        Self { v: VERSION.into(), rv, start: start.into() }
+        Self { v: VERSION.into(), rv, start: start.into(), remaining: None }
+    }
+
+    /// With the number of objects from its start on.
+    pub(crate) fn counted(self, remaining: Option<usize>) -> Self {
+        Self { remaining, ..self }
     }
 
     /// As it goes over the wire.
     pub(crate) fn encode(&self) -> String {
-        ENGINE.encode(serde_json::to_vec(self).expect("two strings and a number encode"))
+        ENGINE.encode(serde_json::to_vec(self).expect("strings and numbers encode"))
     }
 
     /// Reads what a client sent back.

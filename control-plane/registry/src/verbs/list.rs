@@ -76,7 +76,7 @@ async fn stored(
             }
         }
     };
-    let listed = page(&snapshot.narrowed(selection), selection, &position.start, options.limit);
+    let listed = page(&snapshot.narrowed(selection), selection, &position, options.limit);
     if !listed.continue_token.is_empty() {
         cache.pin(&snapshot);
     }
@@ -94,6 +94,8 @@ enum At {
 struct Position {
     at: At,
     start: String,
+    /// Objects from `start` on, as the page before has counted them.
+    remaining: Option<usize>,
 }
 
 impl Position {
@@ -111,7 +113,7 @@ impl Position {
             }
             let token = Token::parse(&options.continue_token)?;
             let at = if token.rv < 0 { At::Newest } else { At::Exactly(token.rv) };
-            return Ok(Self { at, start: token.start });
+            return Ok(Self { at, start: token.start, remaining: token.remaining.filter(|_| token.rv > 0) });
         }
         let at = match (options.resource_version_match.as_str(), version) {
             ("", None) => At::Newest,
@@ -139,7 +141,7 @@ impl Position {
                 );
             }
         };
-        Ok(Self { at, start: String::new() })
+        Ok(Self { at, start: String::new(), remaining: None })
     }
 }
 
@@ -157,8 +159,8 @@ pub(super) fn parse_version(text: &str) -> Result<Option<i64>, Status> {
     }
 }
 
-fn page(snapshot: &Snapshot, selection: &Selection, start: &str, limit: usize) -> Listed {
-    let mut objects = snapshot.after(&selection.namespace, start);
+fn page(snapshot: &Snapshot, selection: &Selection, position: &Position, limit: usize) -> Listed {
+    let mut objects = snapshot.after(&selection.namespace, &position.start);
     let mut items: Vec<Arc<Encoded>> = Vec::new();
     if limit == 0 {
         items.extend(
@@ -182,8 +184,9 @@ fn page(snapshot: &Snapshot, selection: &Selection, start: &str, limit: usize) -
             items,
         };
     };
-    let remaining = selection.is_everything().then(|| objects.count() + 1);
-    let continue_token = Token::new(snapshot.revision(), &next).encode();
+    let known = position.remaining.filter(|before| *before > limit).map(|before| before - limit);
+    let remaining = selection.is_everything().then(|| known.unwrap_or_else(|| objects.count() + 1));
+    let continue_token = Token::new(snapshot.revision(), &next).counted(remaining).encode();
     Listed { revision: snapshot.revision(), continue_token, remaining, items }
 }
 

@@ -44,6 +44,7 @@ async fn pages_come_from_one_moment() {
         let options = ListOptions { limit: 2, continue_token: token, ..Default::default() };
         let page = world.list("configmaps", options).await.unwrap();
         assert_eq!(page.revision, first.revision);
+        assert_eq!(page.remaining, seen.is_empty().then_some(1));
         seen.extend(names(&page).into_iter().map(str::to_owned));
         token = page.continue_token;
     }
