@@ -42,8 +42,14 @@ pub fn resource_of<K: Resource>() -> GroupVersionResource {
 /// Decodes an object. Zero values that the API leaves out and the type needs are filled in.
 pub fn decode<K: DeserializeOwned>(body: &[u8]) -> Result<K, Error> {
     let what = || std::any::type_name::<K>().rsplit("::").next().unwrap_or("object").to_owned();
-    let decoded = serde_json::from_slice(body).or_else(|failure| match repair::repaired(body) {
-        Some(repaired) => serde_json::from_slice(&repaired),
+    // Checking the whole text once costs less than checking each of its strings.
+    let parse = |json: &[u8]| -> Result<K, serde_json::Error> {
+        serde_json::from_str(
+            std::str::from_utf8(json).map_err(<serde_json::Error as serde::de::Error>::custom)?,
+        )
+    };
+    let decoded = parse(body).or_else(|failure| match repair::repaired(body) {
+        Some(repaired) => parse(&repaired),
         None => Err(failure),
     });
     decoded.map_err(|source| Error::Shape { doing: "decode", what: what(), source })

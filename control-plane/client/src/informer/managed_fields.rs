@@ -1,30 +1,54 @@
 //! Cuts `metadata.managedFields` out of an encoded object. No informer keeps them, and decoding them costs as much as
 //! the rest of a pod.
 
-use std::{borrow::Cow, fmt};
+use std::{borrow::Cow, fmt, ops::Range};
 
 use serde::{
-    Deserialize, Deserializer as _,
-    de::{IgnoredAny, MapAccess, Visitor},
+    Deserialize as _, Deserializer,
+    de::{DeserializeSeed, IgnoredAny, MapAccess, Visitor},
 };
 use serde_json::value::RawValue;
 
 /// The object with `null` in their place; as it is if it has none or cannot be read.
 pub(super) fn cut(body: &[u8]) -> Cow<'_, [u8]> {
-    let mut found = None;
-    // The search stops after the metadata, which the parser reports as an error.
-    let _ = serde_json::Deserializer::from_slice(body).deserialize_map(Search(&mut found));
-    let Some(text) = found.map(RawValue::get) else { return Cow::Borrowed(body) };
-    let start = text.as_ptr().addr() - body.as_ptr().addr();
-    Cow::Owned([&body[..start], b"null".as_slice(), &body[start + text.len()..]].concat())
+    let Some(range) = std::str::from_utf8(body).ok().and_then(find) else { return Cow::Borrowed(body) };
+    Cow::Owned([&body[..range.start], b"null".as_slice(), &body[range.end..]].concat())
 }
 
-struct Search<'a, 'de>(&'a mut Option<&'de RawValue>);
+fn find(text: &str) -> Option<Range<usize>> {
+    let offset = |part: &str| part.as_ptr().addr() - text.as_ptr().addr();
+    let mut key = None;
+    // The search stops at the key, which the parser reports as an error.
+    let _ = Search { is_metadata: false, key: &mut key }
+        .deserialize(&mut serde_json::Deserializer::from_str(text));
+    let key = key?;
+    let rest = text[offset(key) + key.len()..].strip_prefix('"')?.trim_start().strip_prefix(':')?;
+    let value = match flat_list(rest) {
+        Some(list) => list,
+        None => <&RawValue>::deserialize(&mut serde_json::Deserializer::from_str(rest)).ok()?.get(),
+    };
+    Some(offset(value)..offset(value) + value.len())
+}
 
-#[derive(Deserialize)]
-struct Metadata<'a> {
-    #[serde(borrow, rename = "managedFields")]
-    managed_fields: Option<&'a RawValue>,
+/// The list with which valid JSON begins, if its end is plain without parsing: it holds no other bracket, and `name` follows, as our
+/// server writes it. That bracket cannot be inside a string, since no letter may follow the quote that would end the string.
+fn flat_list(text: &str) -> Option<&str> {
+    let (inside, after) = text.strip_prefix('[')?.split_once(']')?;
+    (after.starts_with(r#","name""#) && !inside.contains('[')).then(|| &text[..inside.len() + 2])
+}
+
+/// Looks for the key `managedFields`, in the object or in its metadata.
+struct Search<'a, 'de> {
+    is_metadata: bool,
+    key: &'a mut Option<&'de str>,
+}
+
+impl<'de> DeserializeSeed<'de> for Search<'_, 'de> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<(), D::Error> {
+        source.deserialize_map(self)
+    }
 }
 
 impl<'de> Visitor<'de> for Search<'_, 'de> {
@@ -35,10 +59,16 @@ impl<'de> Visitor<'de> for Search<'_, 'de> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
-        while let Some(name) = fields.next_key::<&str>()? {
-            if name == "metadata" {
-                *self.0 = fields.next_value::<Metadata<'de>>()?.managed_fields;
-                break;
+        while let Some(name) = fields.next_key::<&'de str>()? {
+            match (self.is_metadata, name) {
+                (false, "metadata") => {
+                    return fields.next_value_seed(Search { is_metadata: true, key: self.key });
+                }
+                (true, "managedFields") => {
+                    *self.key = Some(name);
+                    break;
+                }
+                _ => {}
             }
             fields.next_value::<IgnoredAny>()?;
         }
@@ -57,6 +87,12 @@ mod tests {
             ),
             r#"{"data":{"metadata":{"managedFields":[1]}},"metadata":{"managedFields": null,"name":"n"},"z":1}"#
         );
+        for list in
+            ["[]", r#"[{"f:a":{}}]"#, r#"[{"],\"name\"":{}}]"#, r#"[{"],":{}}]"#, r#"[{"a":[],"name":"x"}]"#]
+        {
+            let object = |list: &str| format!(r#"{{"metadata":{{"managedFields":{list},"name":"n"}}}}"#);
+            assert_eq!(cut(&object(list)), object("null"));
+        }
         for same in [r#"{"metadata":{"name":"n"}}"#, r#"{"metadata":{"managedFields":["#, "[]", ""] {
             assert_eq!(cut(same), same);
         }
