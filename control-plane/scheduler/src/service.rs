@@ -103,7 +103,7 @@ impl Plugin for Scheduling {
         // Pods whose claims are ready, and members of gangs, for which no batch was free yet.
         let mut unbound: Vec<Placed> = Vec::new();
         loop {
-            let wake = work.queue.tick(Instant::now());
+            work.queue.tick(Instant::now());
             while bindings.len() < work.options.batches_max {
                 let round = work.place_some(work.options.batch_pods_max.saturating_sub(unbound.len()));
                 claiming.extend(
@@ -125,6 +125,8 @@ impl Plugin for Scheduling {
             if pod_groups.is_none() {
                 pod_groups = work.pod_groups.as_ref().map(client::Informer::changes);
             }
+            // Placing may have begun a back-off, and nothing else need happen before it ends.
+            let wake = work.queue.tick(Instant::now());
             let ready = work.is_ready() && bindings.len() < work.options.batches_max;
             tokio::select! {
                 biased;

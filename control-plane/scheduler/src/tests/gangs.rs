@@ -66,6 +66,14 @@ async fn a_gang_that_is_complete_within_a_moment_is_bound_at_once_and_never_repo
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_incomplete_gang_is_reported_although_nothing_else_changes() {
+    let api = Api::start().await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    member(&api, "a1", &gang("a", 3)).await;
+    api.event("FailedScheduling", "fewer than its minMember").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pod_group_says_how_many_are_enough() {
     let api = Api::start().await;
     for at in 0..5 {
