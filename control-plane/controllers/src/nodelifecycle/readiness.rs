@@ -7,6 +7,8 @@ use client::{
     Client, Error, Informer, ObjectKey, Queue, clock,
     driver::{After, Reconcile},
     events::Recorder,
+    informer::Change,
+    refs,
 };
 use k8s_openapi::api::core::v1::Node;
 
@@ -41,14 +43,21 @@ pub(super) fn start(env: &Environment) {
     controller.pods.on_later_change({
         let (nodes, queue) = (controller.nodes.clone(), queue.clone());
         move |change| {
-            if let Some(key) = concerned(change)
-                && nodes.get(&key).is_some_and(|node| !is_ready(&node))
-            {
-                queue.add(key);
+            let Some(name) = change.new.as_deref().map(pods::node_name) else { return };
+            if nodes.find("", name).is_some_and(|node| needs_pass(&node, change)) {
+                queue.add(ObjectKey::new("", name));
             }
         }
     });
     env.drive("pod-readiness", controller, queue);
+}
+
+/// The cache of pods may lag, and show only after the node's pass that a pod had become ready. What an agent writes after the node's
+/// last change is left alone, or the two would overwrite each other for as long as the node is not ready.
+fn needs_pass(node: &Node, change: &Change<Pod>) -> bool {
+    let pod = change.object();
+    let was_missed = || pods::is_ready(pod) && refs::revision(&pod.metadata) < refs::revision(&node.metadata);
+    !is_ready(node) && (concerned(change).is_some() || was_missed())
 }
 
 fn is_ready(node: &Node) -> bool {
@@ -89,4 +98,34 @@ fn not_ready(pod: &Pod) -> Pod {
         condition.last_transition_time = Some(clock::time());
     }
     pod
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_pod_that_became_ready_before_its_node_was_lost_is_marked_however_late_it_is_seen() {
+        let status = |ready: &str| json!({"conditions": [{"type": "Ready", "status": ready}]});
+        let pod = |revision: &str, ready: &str| {
+            let pod = json!({"metadata": {"resourceVersion": revision}, "spec": {"nodeName": "n"}, "status": status(ready)});
+            Some(Arc::new(serde_json::from_value::<Pod>(pod).unwrap()))
+        };
+        let cases = [
+            ("Unknown", "9", "True", true),
+            ("Unknown", "9", "False", false),
+            ("False", "11", "True", false),
+            ("True", "9", "True", false),
+        ];
+        for (node_is, revision, pod_is, expected) in cases {
+            let node = json!({"metadata": {"resourceVersion": "10"}, "status": status(node_is)});
+            let node: Node = serde_json::from_value(node).unwrap();
+            let change = Change { old: pod("1", "False"), new: pod(revision, pod_is) };
+            assert_eq!(needs_pass(&node, &change), expected, "{node_is} {revision} {pod_is}");
+        }
+    }
 }
