@@ -10,7 +10,7 @@ use api::objects::Objects;
 use client::{Informer, Informers, informer::Selection};
 use k8s_openapi::api::core::v1::{ConfigMap, Container, Pod, Secret};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
@@ -102,13 +102,15 @@ struct Shared {
     objects: Arc<dyn Objects>,
     shutdown: CancellationToken,
     pacer: Arc<Pacer>,
+    /// One for each watch. A watch that was replaced in `watched` goes on for the pods that hold it.
+    slots: Arc<Semaphore>,
     watched: Mutex<HashMap<(String, Reference), Weak<Watched>>>,
 }
 
 struct Watched {
     copy: Copy,
-    /// Read again from time to time, because the node has all the watches that it may have.
-    is_polled: bool,
+    /// Without one, the object is read again from time to time, because the node has all the watches that it may have.
+    _slot: Option<OwnedSemaphorePermit>,
     source: Arc<Throttled>,
     listeners: Arc<Listeners>,
     _stop: DropGuard,
@@ -125,9 +127,9 @@ impl References {
     /// Watches over these verbs until shutdown.
     pub fn new(objects: Arc<dyn Objects>, shutdown: CancellationToken) -> Self {
         let objects = Arc::new(Throttled::new(objects, limits::REFERENCE_CALLS_MAX));
-        Self {
-            shared: Arc::new(Shared { objects, shutdown, pacer: Arc::default(), watched: Mutex::default() }),
-        }
+        let slots = Arc::new(Semaphore::new(limits::WATCHED_REFERENCES_MAX));
+        let shared = Shared { objects, shutdown, pacer: Arc::default(), slots, watched: Mutex::default() };
+        Self { shared: Arc::new(shared) }
     }
 
     /// Watches what a pod refers to as long as the answer lives, and rings `changed` whenever it changes.
@@ -138,16 +140,12 @@ impl References {
         let mut held = BTreeMap::new();
         let objects: Arc<dyn Objects> =
             Arc::new(Throttled::new(Arc::clone(&self.shared.objects), limits::POD_REFERENCE_CALLS_MAX));
-        let mut watches = watched.values().filter_map(Weak::upgrade).filter(|one| !one.is_polled).count();
         for reference in of(pod).into_iter().take(limits::POD_REFERENCES_MAX) {
             let key = (namespace.clone(), reference.clone());
             // A new pod neither waits for an interrupted watch nor starts with its old copy.
             let found = watched.get(&key).and_then(Weak::upgrade).filter(|one| !one.source.is_resuming());
             let one = found.unwrap_or_else(|| {
-                let is_polled = watches >= limits::WATCHED_REFERENCES_MAX;
-                watches += 1;
-                let one =
-                    Arc::new(self.shared.watch(Arc::clone(&objects), &namespace, &reference, is_polled));
+                let one = Arc::new(self.shared.watch(Arc::clone(&objects), &namespace, &reference));
                 watched.insert(key, Arc::downgrade(&one));
                 one
             });
@@ -169,19 +167,14 @@ impl References {
 }
 
 impl Shared {
-    fn watch(
-        &self,
-        objects: Arc<dyn Objects>,
-        namespace: &str,
-        reference: &Reference,
-        is_polled: bool,
-    ) -> Watched {
+    fn watch(&self, objects: Arc<dyn Objects>, namespace: &str, reference: &Reference) -> Watched {
+        let slot = Arc::clone(&self.slots).try_acquire_owned().ok();
         let stop = self.shutdown.child_token();
         let source = Arc::new(Throttled::paced(objects, Arc::clone(&self.pacer)));
         let objects: Arc<dyn Objects> = source.clone();
-        let informers = match is_polled {
-            true => Informers::polling(objects, stop.clone(), limits::REFERENCE_POLL_PERIOD),
-            false => Informers::new(objects, stop.clone()),
+        let informers = match &slot {
+            None => Informers::polling(objects, stop.clone(), limits::REFERENCE_POLL_PERIOD),
+            Some(_) => Informers::new(objects, stop.clone()),
         };
         let fields = format!("metadata.name={}", reference.name);
         let selection = Selection { namespace: namespace.to_owned(), fields, ..Selection::default() };
@@ -200,7 +193,7 @@ impl Shared {
                 Copy::Secret(informer)
             }
         };
-        Watched { copy, is_polled, source, listeners, _stop: stop.drop_guard() }
+        Watched { copy, _slot: slot, source, listeners, _stop: stop.drop_guard() }
     }
 }
 
@@ -295,6 +288,8 @@ mod tests {
         let second = references.hold(&pod, &Arc::default());
         second.synced().await.unwrap();
         assert_eq!((known(&first), known(&second)), (0, 20));
+        let watches = limits::WATCHED_REFERENCES_MAX - references.shared.slots.available_permits();
+        assert_eq!(watches, 40, "the replaced watches still count");
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert!((1..15).contains(&known(&first)));
         tokio::time::sleep(limits::REFERENCE_RESUME_SPREAD).await;
