@@ -116,6 +116,17 @@ impl Cluster {
         Ok(nodes.items.iter().filter_map(|node| read(node)).collect())
     }
 
+    /// When each node last renewed its Lease.
+    pub(super) async fn renewals(&self) -> anyhow::Result<BTreeMap<String, Value>> {
+        let read = |lease: &[u8]| {
+            let lease: Value = serde_json::from_slice(lease).ok()?;
+            Some((lease["metadata"]["name"].as_str()?.to_owned(), lease["spec"]["renewTime"].clone()))
+        };
+        let (scope, all) = (Kind::Lease.target("kube-node-lease", "").scope, Default::default());
+        let leases = retry(|| self.api.list(&scope, &all)).await?;
+        Ok(leases.items.iter().filter_map(|lease| read(lease)).collect())
+    }
+
     pub(super) async fn all_nodes_ready(&self) -> anyhow::Result<()> {
         until("all nodes to be ready", async || Ok(self.ready_nodes().await? == self.nodes)).await
     }

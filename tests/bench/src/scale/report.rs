@@ -58,7 +58,7 @@ const ROWS: &[(Figure, &str, &[Goal])] = &[
     (Figure::Rollouts, "   rollouts during that churn", &[]),
     (Figure::Idle, "X4 idle, cores", &[AtMost(0.25)]),
     (Figure::Restart, "X5 restart until a new Deployment runs, s", &[AtMost(20.0)]),
-    (Figure::MarkedInRestart, "   nodes marked as not ready after it", &[AtMost(0.0)]),
+    (Figure::MarkedInRestart, "   nodes not ready or silent after it", &[AtMost(0.0)]),
     (Figure::RefusedInRestart, "   requests that got 429 after it", &[]),
     (Figure::PodListsInRestart, "   lists of pods after it, in pages", &[]),
     (Figure::Write, "X6 p99 of a write, s", &[AtMost(0.1)]),

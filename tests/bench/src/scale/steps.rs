@@ -31,6 +31,8 @@ use crate::{
 /// The Leases of the two elected components.
 const LEADERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 const LEADER_CHANGES: u32 = 10;
+/// The default time after which a silent node is marked as not ready.
+const NODE_GRACE: Duration = Duration::from_secs(40);
 /// Rounds of small Deployments, of which the median counts. One takes 3 s of CPU, so a compaction during it would double the figure.
 const SMALL_ROUNDS: usize = 3;
 /// With its deletion, each pod makes this 20 changes a second: the churn up to which Kubernetes' objectives hold.
@@ -257,7 +259,8 @@ impl<'a> Steps<'a> {
         Ok(())
     }
 
-    /// A restart is calm if no node is marked as not ready, which would happen only after the grace period.
+    /// A restart is calm if no node is marked as not ready, which would happen only after the grace period. The controller
+    /// waits longer than this step while many nodes are late, so those that stay silent count too.
     async fn restart(&mut self) -> anyhow::Result<()> {
         let before = self.cluster.ready_since().await?;
         let begin = Instant::now();
@@ -265,9 +268,13 @@ impl<'a> Steps<'a> {
         eprintln!("the server is ready again after {:.1?}", begin.elapsed());
         self.deploy_one().await?;
         self.measured.note(Figure::Restart, begin.elapsed().as_secs_f64());
+        let renewed = self.cluster.renewals().await?;
         sleep(self.effort.loss).await;
-        let after = self.cluster.ready_since().await?;
-        let marked = before.iter().filter(|(node, since)| after.get(*node) != Some(*since)).count();
+        let (after, renewed_later) = (self.cluster.ready_since().await?, self.cluster.renewals().await?);
+        let is_silent =
+            |node: &str| self.effort.loss >= NODE_GRACE && renewed.get(node) == renewed_later.get(node);
+        let marked =
+            before.iter().filter(|&(node, since)| after.get(node) != Some(since) || is_silent(node)).count();
         self.measured.note(Figure::MarkedInRestart, marked as f64);
         let metrics =
             self.cluster.api.0.accepting("text/plain", Method::GET, "/metrics", Bytes::new()).await?;
