@@ -158,6 +158,12 @@ impl Authorizer {
         *self.behind.borrow() > 0
     }
 
+    /// Acts as if a watch of the rules was lost.
+    #[cfg(test)]
+    pub(crate) fn fall_behind(&self) {
+        self.behind.send_modify(|lost| *lost += 1);
+    }
+
     /// Waits until [`Authorizer::is_behind`] no longer holds.
     pub(crate) async fn caught_up(&self) {
         // The sender lives as long as `self`.

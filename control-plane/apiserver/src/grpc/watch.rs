@@ -187,10 +187,6 @@ fn ended(id: u64, status: Option<&Status>) -> wire::WatchResponse {
 }
 
 async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken) -> Result<Open, Status> {
-    // C7. The stream was let in when it was opened, which may be long ago. Its client now opens a new one.
-    if call.gateway.authorizer.is_behind() || call.gateway.registry.readiness().is_stale {
-        return Err(Status::unavailable("this server is not current"));
-    }
     let asked = convert::scope(start.resource, start.namespace)?;
     let what = Attributes::of_many("watch", &asked, &start.field_selector, &start.label_selector);
     let options = WatchOptions {
@@ -211,6 +207,10 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
     };
     let turn =
         stop.run_until_cancelled(wait_for_turn(&call, &what.resource, &options.resource_version)).await;
+    // C7. The stream was let in when it was opened, and the watch may have waited since. Its client now opens a new stream.
+    if call.gateway.authorizer.is_behind() || call.gateway.registry.readiness().is_stale {
+        return Err(Status::unavailable("this server is not current"));
+    }
     let ((events, slot), record) = call.begin_lasting(&what, watch).await?;
     drop(turn);
     let held = (record.map(Box::new), Counted::new(call.gateway.metrics.watches.clone()), slot);
@@ -248,5 +248,51 @@ fn encode(event: &Event, view: View) -> wire::WatchEvent {
         object: event.object.as_ref().map(|o| view.show(&o.json.bytes())).unwrap_or_default(),
         resource_version: if event.object.is_none() { event.revision.to_string() } else { String::new() },
         initial_events_end: event.kind == EventKind::InitialEventsEnd,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::poll_immediate;
+    use registry::Registry;
+    use store_client::memory::MemoryKv;
+
+    use super::*;
+    use crate::{
+        Options,
+        audit::Origin,
+        authn::{Authenticator, Identity, StaticTokens, revocation::Revocations},
+        authz::Authorizer,
+        gateway::Gateway,
+        grpc::Sent,
+    };
+
+    #[tokio::test]
+    async fn c7_a_watch_is_refused_if_the_rules_fell_behind_while_it_waited() {
+        let (kv, shutdown) = (Arc::new(MemoryKv::new()), CancellationToken::new());
+        let registry = Registry::start(kv, registry::Options::default(), shutdown.clone()).await.unwrap();
+        registry.ready().await.unwrap();
+        let authorizer = Authorizer::new(registry.clone(), Revocations::default());
+        let authenticator =
+            Authenticator::new(registry.clone(), StaticTokens::new([]), None, Revocations::default());
+        let gateway = Gateway::new(registry, authenticator, authorizer.clone(), None, &Options::default());
+        let origin = Origin::new(&http::Uri::default(), &http::HeaderMap::new(), None);
+        let call = Call {
+            gateway: Arc::new(gateway.unwrap()),
+            who: Identity::new("system:node:n1", &["system:nodes"]),
+            sent: Arc::new(Sent { sender: None, origin }),
+        };
+        let secrets =
+            wire::Resource { group: String::new(), version: "v1".into(), resource: "secrets".into() };
+        let start = wire::WatchStart {
+            resource: Some(secrets),
+            resource_version: "1".into(),
+            ..wire::WatchStart::default()
+        };
+        let mut opening = Box::pin(open(Arc::new(call), start, CancellationToken::new()));
+        assert!(poll_immediate(&mut opening).await.is_none());
+        authorizer.fall_behind();
+        assert_eq!(opening.await.err().map(|status| status.code), Some(503));
+        shutdown.cancel();
     }
 }
