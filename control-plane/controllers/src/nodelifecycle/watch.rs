@@ -68,11 +68,15 @@ impl Watch {
     }
 
     fn look(&self, monitor: &mut Monitor, is_current: bool) -> Option<Plan> {
-        let mut nodes = self.nodes.list();
-        nodes.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
-        let leases: Vec<_> = nodes.iter().map(|node| self.leases.find(LEASES, refs::name(&**node))).collect();
-        let observed: Vec<_> =
-            nodes.iter().zip(&leases).map(|(node, lease)| (&**node, lease.as_deref())).collect();
+        // Both are sorted by name, so one walk pairs them.
+        let (nodes, leases) = (self.nodes.list(), self.leases.in_namespace(LEASES));
+        let mut leases = leases.iter().map(Arc::as_ref).peekable();
+        let mut observed: Vec<(&Node, Option<&Lease>)> = Vec::with_capacity(nodes.len());
+        for node in nodes.iter().map(Arc::as_ref) {
+            let name = refs::name(node);
+            while leases.next_if(|lease| refs::name(*lease) < name).is_some() {}
+            observed.push((node, leases.next_if(|lease| refs::name(*lease) == name)));
+        }
         monitor.step(&observed, is_current)
     }
 
