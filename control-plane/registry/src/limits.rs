@@ -50,6 +50,9 @@ pub const DELTA_ATTEMPTS_MAX: usize = 3;
 pub const FILL_BUFFER_MAX: usize = 65_536;
 /// Keys read from the store in one chunk while filling a cache or listing at an old revision.
 pub const RANGE_CHUNK: usize = 2_000;
+/// Bytes that one list of a namespace's Events reads from the store, about 30,000 of them. A longer list is served from the
+/// cache, where concurrent lists share their objects.
+pub const UNCACHED_LIST_BYTES_MAX: usize = 32 << 20;
 /// Snapshots kept per resource for lists that are being read page by page.
 pub const PINNED_SNAPSHOTS_MAX: usize = 16;
 /// How long a snapshot is kept for the next page; upstream's store keeps five minutes of history.

@@ -123,6 +123,11 @@ impl Cache {
         *self.filled.borrow()
     }
 
+    /// Whether it is filled, or being filled.
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.is_wanted.load(Ordering::Relaxed)
+    }
+
     /// Waits until there is something to read.
     pub(crate) async fn wait_filled(&self, patience: Duration) -> Result<(), Status> {
         if self.is_filled() {

@@ -75,9 +75,7 @@ impl Storage {
         tasks.spawn(async move {
             while let Some(Some(())) = shutdown.run_until_cancelled(refills.recv()).await {
                 let all: Vec<_> = refiller.caches.by_prefix.read().values().cloned().collect();
-                let empty = all
-                    .into_iter()
-                    .filter(|cache| !cache.is_filled() && cache.is_wanted.load(Ordering::Relaxed));
+                let empty = all.into_iter().filter(|cache| !cache.is_filled() && cache.is_wanted());
                 empty.for_each(|cache| refiller.spawn_filling(cache));
             }
         });
@@ -87,7 +85,7 @@ impl Storage {
     /// The cache of a place; its filling begins on first use, and anew when the place is declared anew.
     pub(crate) fn cache(&self, location: &StorageLocation) -> Arc<Cache> {
         let cache = self.cache_as_it_is(location);
-        if !cache.is_wanted.load(Ordering::Relaxed) && !cache.is_wanted.swap(true, Ordering::Relaxed) {
+        if !cache.is_wanted() && !cache.is_wanted.swap(true, Ordering::Relaxed) {
             self.spawn_filling(Arc::clone(&cache));
         }
         cache

@@ -43,7 +43,7 @@ pub(super) async fn until_written<W: Write>(
     write: &mut W,
 ) -> Result<Option<W::Answer>, Status> {
     let (namespace, name) = (&target.scope.namespace, &target.name);
-    let cache = core.cache_for_write(row)?;
+    let cache = core.cache_on_demand(row)?;
     let mut fresh = !cache.is_filled();
     let mut current = match fresh {
         true => core.storage.read(&cache, namespace, name).await?,

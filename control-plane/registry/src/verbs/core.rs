@@ -103,8 +103,9 @@ impl Core {
         Ok(self.storage.cache(location))
     }
 
-    /// The same for a write. Events are many and seldom read, so their cache stays empty until somebody reads them.
-    pub(super) fn cache_for_write(&self, row: &Resource) -> Result<Arc<Cache>, Status> {
+    /// The same for a request that can go to the store instead. Events outnumber pods five to one and are seldom read, so their
+    /// cache stays empty until somebody watches them or lists very many.
+    pub(super) fn cache_on_demand(&self, row: &Resource) -> Result<Arc<Cache>, Status> {
         match &row.location {
             Some(location) if row.strategy.ttl_s(&self.options).is_some() => {
                 Ok(self.storage.cache_as_it_is(location))

@@ -241,7 +241,7 @@ impl attempts::Write for Removal<'_> {
                 Attempt::Done(Deleted::Terminating(write.answer(&stored, revision).await?))
             }
             Outcome::Conflict(found) => {
-                Attempt::Beaten(found.and_then(|kv| core.cache(row).ok()?.object(&kv)))
+                Attempt::Beaten(found.and_then(|kv| core.cache_on_demand(row).ok()?.object(&kv)))
             }
             Outcome::SideConflict => Attempt::Again,
         })

@@ -1,10 +1,12 @@
 //! Get.
 
+use std::sync::Arc;
+
 use api::{Status, objects::Target};
 use bytes::Bytes;
 
 use super::{Core, core::check_scope, facet::Facet};
-use crate::limits;
+use crate::{contract::Encoded, limits, storage::Cache};
 
 /// See [`crate::Registry::get`].
 pub(crate) async fn get(core: &Core, target: &Target, resource_version: &str) -> Result<Bytes, Status> {
@@ -14,20 +16,13 @@ pub(crate) async fn get(core: &Core, target: &Target, resource_version: &str) ->
         return Err(Status::method_not_allowed(&row.group_resource(), "get"));
     }
     check_scope(&row, &target.scope.namespace, true)?;
-    let cache = core.cache(&row)?;
     let version = super::list::parse_version(resource_version)?;
-    match version {
-        None => core.storage.be_current(&cache).await?,
-        Some(0) => cache.wait_filled(limits::CACHE_FILL_MAX).await?,
-        Some(_) => core.storage.be_not_older(&cache, version).await?,
-    }
-    let find = || cache.checked(cache.get(&target.scope.namespace, &target.name));
-    let mut found = find()?;
-    if found.is_none() && version.is_some() {
-        // An old copy is allowed, but clients act on "not found".
-        core.storage.be_current(&cache).await?;
-        found = find()?;
-    }
+    let cache = core.cache_on_demand(&row)?;
+    let found = if cache.is_wanted() || version.is_some_and(|revision| revision > 0) {
+        cached(core, &*core.cache(&row)?, target, version).await?
+    } else {
+        core.storage.read(&cache, &target.scope.namespace, &target.name).await?
+    };
     let found = found.ok_or_else(|| Status::not_found(&row.group_resource(), &target.name))?;
     if row.is_custom() {
         let served = core.served(&row, vec![found]).await?;
@@ -35,4 +30,25 @@ pub(crate) async fn get(core: &Core, target: &Target, resource_version: &str) ->
         return core.show(&row, facet, json).await;
     }
     core.show(&row, facet, found.json.bytes()).await
+}
+
+async fn cached(
+    core: &Core,
+    cache: &Cache,
+    target: &Target,
+    version: Option<i64>,
+) -> Result<Option<Arc<Encoded>>, Status> {
+    match version {
+        None => core.storage.be_current(cache).await?,
+        Some(0) => cache.wait_filled(limits::CACHE_FILL_MAX).await?,
+        Some(_) => core.storage.be_not_older(cache, version).await?,
+    }
+    let find = || cache.checked(cache.get(&target.scope.namespace, &target.name));
+    let found = find()?;
+    if found.is_some() || version.is_none() {
+        return Ok(found);
+    }
+    // An old copy is allowed, but clients act on "not found".
+    core.storage.be_current(cache).await?;
+    find()
 }

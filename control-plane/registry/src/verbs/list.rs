@@ -47,8 +47,11 @@ async fn stored(
     selection: &Selection,
     options: &ListOptions,
 ) -> Result<Listed, Status> {
-    let cache = core.cache(row)?;
     let position = Position::parse(options)?;
+    if let Some(listed) = uncached(core, row, selection, &position, options.limit).await? {
+        return Ok(listed);
+    }
+    let cache = core.cache(row)?;
     cache.wait_filled(limits::CACHE_FILL_MAX).await?;
     let past = match options.limit > 0 || !position.start.is_empty() {
         true => core.storage.horizon.note(core.storage.reached()),
@@ -71,7 +74,9 @@ async fn stored(
             match cache.checked(cache.pinned(revision, core.storage.reached()))? {
                 Some(snapshot) => snapshot,
                 None => {
-                    return at_revision(core, &cache, selection, &position, revision, options.limit).await;
+                    let scan = Scan { revision, limit: options.limit, bytes_max: usize::MAX };
+                    let listed = from_store(core, &cache, selection, &position, scan).await?;
+                    return Ok(listed.expect("no scan reads usize::MAX bytes"));
                 }
             }
         }
@@ -81,6 +86,29 @@ async fn stored(
         cache.pin(&snapshot);
     }
     Ok(listed)
+}
+
+/// A page of one namespace from the store, if the resource has no cache yet. Deleting a namespace and `kubectl describe` list
+/// its Events, and must not load those of the whole cluster.
+async fn uncached(
+    core: &Core,
+    row: &Resource,
+    selection: &Selection,
+    position: &Position,
+    limit: usize,
+) -> Result<Option<Listed>, Status> {
+    let cache = core.cache_on_demand(row)?;
+    if cache.is_wanted() || selection.namespace.is_empty() {
+        return Ok(None);
+    }
+    let newest = async || core.storage.request(core.storage.kv.read_revision()).await;
+    let revision = match position.at {
+        At::Newest => newest().await?.0,
+        At::NotOlderThan(revision) => newest().await?.0.max(revision),
+        At::Exactly(revision) => revision,
+    };
+    let scan = Scan { revision, limit, bytes_max: limits::UNCACHED_LIST_BYTES_MAX };
+    Box::pin(from_store(core, &cache, selection, position, scan)).await
 }
 
 /// Which moment is listed.
@@ -196,15 +224,22 @@ fn expired(start: &str) -> Status {
     Status::expired(message).with_continue(&Token::new(-1, start).encode())
 }
 
-/// A page of a moment that only the store still knows.
-async fn at_revision(
+/// What is read from the store.
+struct Scan {
+    revision: i64,
+    /// Objects in the page, or 0 for all.
+    limit: usize,
+    bytes_max: usize,
+}
+
+/// A page that the cache cannot give. `None` if that takes reading more than `bytes_max`.
+async fn from_store(
     core: &Core,
     cache: &Cache,
     selection: &Selection,
     position: &Position,
-    revision: i64,
-    limit: usize,
-) -> Result<Listed, Status> {
+    Scan { revision, limit, bytes_max }: Scan,
+) -> Result<Option<Listed>, Status> {
     let namespace = match selection.namespace.as_str() {
         "" => String::new(),
         namespace => format!("{namespace}/"),
@@ -212,8 +247,12 @@ async fn at_revision(
     let prefix = format!("{}{namespace}", cache.location.prefix);
     let start = position.start.strip_prefix(&namespace).unwrap_or_default();
     let mut items = Vec::new();
-    let mut next = None;
+    let (mut next, mut bytes) = (None, 0);
     let read = core.storage.scan(&prefix, start, Revision(revision), |kv| {
+        bytes += kv.value.len();
+        if bytes > bytes_max {
+            return false;
+        }
         let Some(object) = cache.object(kv).filter(|object| selection.matches(object)) else { return true };
         if limit > 0 && items.len() == limit {
             next = Some(cache.name_of(&kv.key));
@@ -231,5 +270,5 @@ async fn at_revision(
         Err(_) => return Err(Status::timeout("the store did not answer in time")),
     }
     let continue_token = next.map(|next| Token::new(revision, &next).encode()).unwrap_or_default();
-    Ok(Listed { revision, continue_token, remaining: None, items })
+    Ok((bytes <= bytes_max).then_some(Listed { revision, continue_token, remaining: None, items }))
 }

@@ -153,7 +153,7 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
                 Attempt::Done(Written { json, warnings, created: false })
             }
             Outcome::Conflict(found) => {
-                let cache = core.cache_for_write(row)?;
+                let cache = core.cache_on_demand(row)?;
                 Attempt::Beaten(found.and_then(|kv| cache.object(&kv)))
             }
             Outcome::SideConflict => Attempt::Again,

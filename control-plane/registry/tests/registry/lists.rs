@@ -1,10 +1,10 @@
 //! Consistent lists, pages, selectors.
 
 use api::Reason;
-use registry::ListOptions;
+use registry::{ListOptions, WatchOptions, limits::UNCACHED_LIST_BYTES_MAX};
 use serde_json::json;
 
-use crate::support::{World, config_map, names, pod, world};
+use crate::support::{World, config_map, gvr, names, next, pod, world};
 
 async fn filled(count: usize) -> World {
     let world = world().await;
@@ -155,4 +155,39 @@ async fn lists_by_node_and_by_name_follow_bindings_and_deletions_in_a_large_cach
     everywhere.namespace.clear();
     let named = ListOptions { field_selector: "metadata.name=p002".into(), ..Default::default() };
     assert_eq!(names(&world.registry.list(&everywhere, &named).await.unwrap()), ["p002"]);
+}
+
+async fn report(world: &World, name: &str, message: &str) {
+    let about = json!({"kind": "Pod", "namespace": "d", "name": "p"});
+    let event = json!({"metadata": {"name": name}, "message": message, "involvedObject": about});
+    world.create("events", event).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_events_of_a_namespace_are_read_without_caching_all_events() {
+    let world = world().await;
+    for name in ["a", "b", "c"] {
+        report(&world, name, "m").await;
+    }
+    world.get("events", "a").await.unwrap();
+    let first = world.list("events", ListOptions { limit: 2, ..Default::default() }).await.unwrap();
+    report(&world, "later", "m").await;
+    let rest = ListOptions { continue_token: first.continue_token.clone(), ..Default::default() };
+    let second = world.list("events", rest).await.unwrap();
+    assert_eq!((names(&first), names(&second)), (vec!["a", "b"], vec!["c"]));
+    assert!(world.registry.cached(&gvr("events")).is_none());
+
+    let from_list = WatchOptions { resource_version: second.revision.to_string(), ..Default::default() };
+    assert_eq!(next(&mut world.watch("events", from_list).await.unwrap()).await.1, "later");
+}
+
+#[tokio::test]
+async fn a_long_list_of_events_is_whole_and_comes_from_the_cache() {
+    let (world, message) = (world().await, "m".repeat(1 << 20));
+    let count = UNCACHED_LIST_BYTES_MAX / message.len() + 2;
+    for n in 0..count {
+        report(&world, &format!("e{n}"), &message).await;
+    }
+    assert_eq!(world.list("events", ListOptions::default()).await.unwrap().items.len(), count);
+    assert!(world.registry.cached(&gvr("events")).is_some());
 }
