@@ -168,7 +168,8 @@ fn shims_share_a_template_and_outlive_it() {
         }
         let template = pods[0].1;
         assert_eq!(pods[1].1, template);
-        assert!(std::fs::read_to_string(format!("/proc/{template}/cmdline")).unwrap().contains("template "));
+        let arguments = std::fs::read_to_string(format!("/proc/{template}/cmdline")).unwrap();
+        assert!(arguments.split('\0').any(|argument| argument == "template"), "{arguments:?}");
         let pid = rustix::process::Pid::from_raw(template).unwrap();
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap();
         let runs = || {
