@@ -2,6 +2,7 @@
 //!
 //! Owns the status of budgets, which the eviction subresource spends from.
 
+mod ages;
 mod plan;
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -18,6 +19,7 @@ use k8s_openapi::api::{
     policy::v1::PodDisruptionBudget,
 };
 
+use self::ages::Ages;
 use crate::{
     environment::{Environment, enqueue, enqueue_changes},
     label_index::{self, BY_SELECTOR},
@@ -33,6 +35,7 @@ struct Controller {
     deployments: Informer<Packed<Deployment>>,
     replica_sets: Informer<Packed<ReplicaSet>>,
     stateful_sets: Informer<StatefulSet>,
+    ages: Ages,
 }
 
 pub(crate) fn start(env: &Environment) {
@@ -43,6 +46,7 @@ pub(crate) fn start(env: &Environment) {
         deployments: packed::follow(&env.informers),
         replica_sets: packed::follow(&env.informers),
         stateful_sets: env.informers.get(),
+        ages: Ages::default(),
     };
     controller.budgets.add_index(BY_SELECTOR, |budget| {
         label_index::selector_entry(refs::namespace(budget), required_labels(budget))
@@ -103,11 +107,14 @@ impl Reconcile for Controller {
     type Key = ObjectKey;
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-        let Some(budget) = self.budgets.get(key) else { return Ok(After::Change) };
+        let budget = self.budgets.get(key);
+        let disrupted = budget.as_ref().and_then(|budget| budget.status.as_ref()?.disrupted_pods.as_ref());
+        let ages = self.ages.observe(key, disrupted);
+        let Some(budget) = budget else { return Ok(After::Change) };
         let pods = pods::labeled(&self.pods, &key.namespace, required_labels(&budget));
         let selected: Vec<Arc<Pod>> = pods.into_iter().filter(|p| selects(&budget, p)).collect();
         let wanted = self.wanted(&selected);
-        let (status, recheck) = plan::plan(&budget, &selected, wanted, clock::now());
+        let (status, recheck) = plan::plan(&budget, &selected, wanted, &ages, clock::now());
         if budget.status.as_ref() != Some(&status) {
             let changed = PodDisruptionBudget { status: Some(status), ..(*budget).clone() };
             self.client.update_status(&changed).await?;

@@ -14,19 +14,20 @@ use k8s_openapi::{
 
 use crate::pods::{self, Pod};
 
-/// Seconds an eviction that was allowed may take to show on the pod, as upstream.
-const DISRUPTION_SECONDS: i64 = 120;
+/// How long an eviction that was allowed may take to show on the pod, as upstream.
+const DISRUPTION_MAX: Duration = Duration::from_secs(120);
 
 /// The status, and when an announced disruption is given up. `wanted` is the number of pods the owners want,
-/// if all of them say so.
+/// if all of them say so. `ages` says for how long each entry of `disruptedPods` has been there.
 pub(super) fn plan(
     budget: &PodDisruptionBudget,
     selected: &[Arc<Pod>],
     wanted: Option<i32>,
+    ages: &BTreeMap<String, Duration>,
     now: Timestamp,
 ) -> (PodDisruptionBudgetStatus, Option<Duration>) {
     let before = budget.status.clone().unwrap_or_default();
-    let (disrupted, recheck) = announced(before.disrupted_pods.unwrap_or_default(), selected, now);
+    let (disrupted, recheck) = announced(before.disrupted_pods.unwrap_or_default(), selected, ages);
     let counts = |pod: &&Arc<Pod>| {
         pods::is_active(pod) && pods::is_ready(pod) && !disrupted.contains_key(refs::name(&***pod))
     };
@@ -49,15 +50,14 @@ pub(super) fn plan(
 fn announced(
     before: BTreeMap<String, Time>,
     selected: &[Arc<Pod>],
-    now: Timestamp,
+    ages: &BTreeMap<String, Duration>,
 ) -> (BTreeMap<String, Time>, Option<Duration>) {
     let mut recheck = None;
     let mut left = BTreeMap::new();
     for (name, at) in before {
         let alive = selected.iter().any(|p| refs::name(&**p) == name && !refs::is_terminating(&**p));
-        let seconds = at.0.as_second() + DISRUPTION_SECONDS - now.as_second();
-        if let Some(wait) = u64::try_from(seconds).ok().filter(|s| alive && *s > 0) {
-            let wait = Duration::from_secs(wait);
+        let wait = DISRUPTION_MAX.saturating_sub(ages.get(&name).copied().unwrap_or_default());
+        if alive && !wait.is_zero() {
             recheck = Some(recheck.map_or(wait, |other: Duration| other.min(wait)));
             left.insert(name, at);
         }
@@ -135,7 +135,7 @@ mod tests {
         };
         let pods: Vec<Arc<Pod>> = (0..all).map(pod).collect();
         let budget = serde_json::from_value(json!({"metadata": {"generation": 1}, "spec": spec})).unwrap();
-        let (status, _) = plan(&budget, &pods, wanted, Timestamp::UNIX_EPOCH);
+        let (status, _) = plan(&budget, &pods, wanted, &BTreeMap::new(), Timestamp::UNIX_EPOCH);
         (status.expected_pods.unwrap(), status.desired_healthy.unwrap(), status.disruptions_allowed.unwrap())
     }
 
@@ -167,7 +167,10 @@ mod tests {
         let pod =
             json!({"metadata": {"name": "p"}, "status": {"phase": "Running", "conditions": conditions}});
         let pods = [Arc::new(serde_json::from_value(pod).unwrap())];
-        let at = |second| plan(&budget, &pods, None, Timestamp::from_second(second).unwrap());
+        // The clock of this machine is an hour ahead of the one that wrote the entries.
+        let now = Timestamp::from_second(3600).unwrap();
+        let at =
+            |age_s| plan(&budget, &pods, None, &[("p".to_owned(), Duration::from_secs(age_s))].into(), now);
         let (early, recheck) = at(20);
         assert_eq!((early.current_healthy, recheck), (Some(0), Some(Duration::from_secs(100))));
         assert_eq!(early.disrupted_pods.unwrap().len(), 1);
