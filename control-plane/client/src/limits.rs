@@ -81,6 +81,8 @@ pub const LIVENESS_UNANSWERED: u32 = 2;
 pub const EVENTS_PENDING_MAX: usize = 1_000;
 /// Events that are written in one call. Each takes a seat of the API server, so more would crowd out the work that they report.
 pub const EVENT_BATCH_MAX: usize = 16;
+/// How long a shutdown waits for pending events. It is enough for an API server that answers, and one that does not must not hold us up.
+pub const EVENT_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 /// Event series remembered for counting, as client-go.
 pub const EVENT_SERIES_MAX: usize = 4_096;
 /// Events about one object in a burst, and seconds to earn another, as client-go's spam filter.

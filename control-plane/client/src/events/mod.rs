@@ -121,15 +121,21 @@ impl Writer {
         Self { linger, ..self }
     }
 
-    /// Writes until shutdown, or until the last recorder is gone.
+    /// Writes until shutdown, or until the last recorder is gone. What is pending at shutdown gets [`limits::EVENT_FLUSH_TIMEOUT`].
     #[boxed]
     pub async fn run(mut self, shutdown: CancellationToken) {
         let work = async {
-            while let Some(report) = self.reports.recv().await {
+            loop {
+                let report = tokio::select! {
+                    biased;
+                    report = self.reports.recv() => report,
+                    () = shutdown.cancelled() => None,
+                };
+                let Some(report) = report else { break };
                 let mut batch = Vec::new();
                 self.observe(&report, &mut batch);
                 if !self.linger.is_zero() && self.reports.len() < limits::EVENT_BATCH_MAX {
-                    tokio::time::sleep(self.linger).await;
+                    shutdown.run_until_cancelled(tokio::time::sleep(self.linger)).await;
                 }
                 for _ in 1..limits::EVENT_BATCH_MAX {
                     let Ok(report) = self.reports.try_recv() else { break };
@@ -138,7 +144,15 @@ impl Writer {
                 Box::pin(self.write_batch(batch)).await;
             }
         };
-        shutdown.run_until_cancelled(work).await;
+        let overdue = async {
+            shutdown.cancelled().await;
+            tokio::time::sleep(limits::EVENT_FLUSH_TIMEOUT).await;
+        };
+        tokio::select! {
+            biased;
+            () = work => {}
+            () = overdue => {}
+        }
     }
 
     /// Adds a report to a batch. The repeat of an event that is already in it only raises its count.
@@ -277,5 +291,26 @@ mod tests {
         let events = client.list::<Event>("ns", "").await.unwrap();
         assert_eq!(events.iter().filter_map(|event| event.count).sum::<i32>(), 4);
         assert_eq!((events.len(), objects.revision() - before), (3, 3));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn what_lingers_at_shutdown_is_written_but_not_waited_for_long() {
+        for (failures, written) in [(0, 2), (100, 0)] {
+            let objects = fake::Objects::new();
+            let client = Client::new(Arc::new(objects.clone()));
+            let (recorder, writer) = Recorder::new(client.clone(), "tester", "");
+            let shutdown = CancellationToken::new();
+            let task = tokio::spawn(writer.lingering(Duration::from_secs(60)).run(shutdown.clone()));
+            let pod: Pod =
+                serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}}))
+                    .unwrap();
+            objects.fail_writes(failures, api::Status::unavailable("busy"));
+            recorder.normal(&pod, "Pulled", "text");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            recorder.normal(&pod, "Started", "text");
+            shutdown.cancel();
+            tokio::time::timeout(limits::EVENT_FLUSH_TIMEOUT * 2, task).await.unwrap().unwrap();
+            assert_eq!(client.list::<Event>("ns", "").await.unwrap().len(), written);
+        }
     }
 }
