@@ -121,6 +121,24 @@ pub struct Fence {
     pub transitions: i64,
 }
 
+impl Fence {
+    /// The header that carries the fence of a REST request.
+    pub const HEADER: &str = "kontiki-fence";
+
+    /// The value of [`Fence::HEADER`]: `NAMESPACE/NAME/TRANSITIONS/HOLDER`. The holder is last because it may contain slashes.
+    pub fn to_header(&self) -> String {
+        format!("{}/{}/{}/{}", self.namespace, self.name, self.transitions, self.holder)
+    }
+
+    /// Reads what [`Fence::to_header`] wrote.
+    pub fn from_header(value: &[u8]) -> Option<Self> {
+        let mut parts = std::str::from_utf8(value).ok()?.splitn(4, '/');
+        let (namespace, name) = (parts.next()?.to_owned(), parts.next()?.to_owned());
+        let transitions = parts.next()?.parse().ok()?;
+        Some(Self { namespace, name, transitions, holder: parts.next()?.to_owned() })
+    }
+}
+
 /// Options of every write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteOptions {

@@ -1,6 +1,6 @@
 //! Options of the verbs, from query parameters.
 
-use api::{Status, status::Cause};
+use api::{Status, objects::Fence, status::Cause};
 use http::{HeaderMap, header};
 use registry::{FieldValidation, ListOptions, WatchOptions, WriteOptions};
 use serde_json::{Value, json};
@@ -150,7 +150,20 @@ pub fn write(query: &Query, headers: &HeaderMap, kind: &str) -> Result<WriteOpti
         }
         given => given.to_owned(),
     };
-    Ok(WriteOptions { dry_run, field_manager, field_validation, ..WriteOptions::default() })
+    let fence = fence(headers)?;
+    Ok(WriteOptions { dry_run, field_manager, field_validation, fence, ..WriteOptions::default() })
+}
+
+/// A fence that cannot be read refuses the write: to ignore it would let a former leader write (invariant C4).
+fn fence(headers: &HeaderMap) -> Result<Option<Fence>, Status> {
+    let mut values = headers.get_all(Fence::HEADER).iter();
+    let Some(value) = values.next() else { return Ok(None) };
+    match (Fence::from_header(value.as_bytes()), values.next()) {
+        (Some(fence), None) => Ok(Some(fence)),
+        _ => Err(Status::bad_request(
+            "the header Kontiki-Fence must be given once, as NAMESPACE/NAME/TRANSITIONS/HOLDER",
+        )),
+    }
 }
 
 fn manager_of_agent(headers: &HeaderMap) -> String {
@@ -191,6 +204,23 @@ mod tests {
         assert_eq!(write(&Query::default(), &agent, "CreateOptions").unwrap().field_manager, "kubectl");
         let named = Query::parse("fieldManager=me");
         assert_eq!(write(&named, &agent, "CreateOptions").unwrap().field_manager, "me");
+    }
+
+    #[test]
+    fn a_fence_is_read_from_its_header_or_refuses_the_write() {
+        let read = |values: &[&str]| {
+            let mut headers = HeaderMap::new();
+            for value in values {
+                headers.append(Fence::HEADER, value.parse().unwrap());
+            }
+            write(&Query::default(), &headers, "CreateOptions").map(|options| options.fence)
+        };
+        let fence = Fence { namespace: "n".into(), name: "l".into(), holder: "a/b".into(), transitions: 3 };
+        assert_eq!(read(&[fence.to_header().as_str()]).unwrap(), Some(fence));
+        assert_eq!(read(&[]).unwrap(), None);
+        for bad in [&[""][..], &["n/l/3"], &["n/l/x/a"], &["n/l/3/a", "n/l/4/a"]] {
+            assert_eq!(read(bad).unwrap_err().code, 400, "{bad:?}");
+        }
     }
 
     #[test]
