@@ -40,11 +40,12 @@ pub fn parse<P: Parser>() -> P {
 
 /// Parses the words. Where a flag is given several times, the last one counts, also for flags that take a list.
 fn parse_words(program: &Command, words: &[OsString]) -> Result<ArgMatches, clap::Error> {
-    let program = program.clone().args_override_self(true);
-    match program.clone().try_get_matches_from(words) {
+    // Each copy of the commands takes a megabyte, so the second is made only when it is needed.
+    let copy = || program.clone().args_override_self(true);
+    match copy().try_get_matches_from(words) {
         // This is clap's error for a value of a flag that takes none.
         Err(error) if error.kind() == ErrorKind::TooManyValues => {
-            with_boolean_values(program).try_get_matches_from(words)
+            with_boolean_values(copy()).try_get_matches_from(words)
         }
         outcome => outcome,
     }
