@@ -14,12 +14,11 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-pub use crate::agent_options::Options;
+pub use crate::{agent_options::Options, subprocess::run_subprocess};
 use crate::{
     dns_process, image_import, ingress_proxy,
     join::upkeep::{self, Upkeep},
-    local::plan,
-    peers, resolver,
+    peers, ranges, resolver,
 };
 
 /// Why a node could not start or had to stop.
@@ -111,7 +110,7 @@ impl Agent {
         let (upkeep, of, ending) = (Upkeep::new(&options, objects.clone())?, informers.clone(), stop.clone());
         parts
             .spawn(async move { ("certificate renewal", upkeep.run(of, ending).await.map_err(Error::from)) });
-        let dns_address = plan::dns_address(options.service_cidr);
+        let dns_address = ranges::dns_address(options.service_cidr);
         network::address::add(dns_address).await?;
         let (of, dns_feed) =
             (resolver::dns_options(&options, dns_address), dns::Feed::new(&informers, &options.name));
@@ -270,7 +269,7 @@ pub async fn clean_up(options: Options) -> Result<(), Error> {
         proxy.remove().await.map_err(|why| Error::Network(why.to_string()))?;
     }
     Enforcer::new(options.policy()).remove().await.map_err(|why| Error::Network(why.to_string()))?;
-    network::address::remove(plan::dns_address(options.service_cidr)).await?;
+    network::address::remove(ranges::dns_address(options.service_cidr)).await?;
     Ok(())
 }
 

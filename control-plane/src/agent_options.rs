@@ -16,7 +16,7 @@ use network::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{agent::Error, local::plan, resolver::resolv_conf};
+use crate::{agent::Error, ranges, resolver::resolv_conf};
 
 /// Options of an [`Agent`](crate::agent::Agent).
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -207,7 +207,7 @@ impl Options {
         if self.ingress_memory_limit_mib < 32 {
             return refuse("ingressMemoryLimitMiB must be 32 or more");
         }
-        crate::ranges::check(self.cluster_cidr, self.service_cidr).map_err(Error::Options)
+        ranges::check(self.cluster_cidr, self.service_cidr).map_err(|why| Error::Options(why.to_string()))
     }
 
     fn addresses(&self) -> Vec<IpAddr> {
@@ -283,7 +283,7 @@ impl Options {
             table: format!("kontiki-policies-{}", self.instance()),
             node_name: self.name.clone(),
             interface_group: network::pod::Options::new(self.instance(), PathBuf::new()).interface_group(),
-            dns_address: plan::dns_address(self.service_cidr),
+            dns_address: ranges::dns_address(self.service_cidr),
             proxy_user: ingress::process::USER,
         }
     }
@@ -297,7 +297,7 @@ impl Options {
             // Nodes in network namespaces share their machine.
             host_root: self.network_namespace.is_none().then(|| "/".into()),
             runtime_endpoint: socket,
-            cluster_dns: vec![plan::dns_address(self.service_cidr)],
+            cluster_dns: vec![ranges::dns_address(self.service_cidr)],
             cluster_domain: self.domain.clone(),
             resolv_conf: resolv_conf(),
             external_cloud_provider: self.cloud_provider.is_some(),

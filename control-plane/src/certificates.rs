@@ -9,7 +9,7 @@ use apiserver::pki::Issued;
 
 use crate::{
     control_plane::{Error, Options},
-    local::state::write_private,
+    files::write_private,
     pki::{self, Pki},
 };
 
@@ -110,7 +110,7 @@ fn addresses(options: &Options, listeners: &[SocketAddr], others: &[IpAddr]) -> 
 
 fn read(path: &Path) -> Result<String, Error> {
     let text = std::fs::read_to_string(path);
-    Ok(text.map_err(|source| crate::local::Error::File { action: "read", path: path.into(), source })?)
+    Ok(text.map_err(|source| crate::FileError { action: "read", path: path.into(), source })?)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use std::{
 };
 
 use api::Status;
+use api::{Cidrs, Family};
 use apiserver::Pem;
 use async_recursion::async_recursion as boxed;
 use client::{
@@ -18,7 +19,6 @@ use client::{
 };
 use futures::{FutureExt as _, TryFutureExt as _};
 use ipnet::Ipv4Net;
-use network::{Cidrs, Family};
 use registry::{Caller, Registry, encryption::Encryption};
 use serde::{Deserialize, Serialize};
 use store_client::{
@@ -37,7 +37,6 @@ use crate::{
     pki::{self, Pki},
     plugin_runtime::PluginRuntime,
     presence::Presence,
-    virtual_ip,
 };
 
 /// A member of the store that founds the cluster.
@@ -174,7 +173,7 @@ impl Options {
     }
 
     fn check_ranges(&self) -> Result<(), String> {
-        crate::ranges::check(self.cluster_cidr, self.service_cidr)?;
+        crate::ranges::check(self.cluster_cidr, self.service_cidr).map_err(|why| why.to_string())?;
         let (services, advertise) = (self.service_cidr.primary(), self.advertise);
         if Family::of(services.addr()) != Family::of(advertise) {
             // The Service `kubernetes` has an address of that range, and leads to the advertised one.
@@ -210,7 +209,7 @@ pub enum Error {
     Pki(#[from] pki::Error),
     /// A file of this server.
     #[error(transparent)]
-    File(#[from] crate::local::Error),
+    File(#[from] crate::FileError),
     /// The store.
     #[error("the store failed")]
     Store(#[from] store::Error),
@@ -276,7 +275,8 @@ impl ControlPlane {
             return Err(Error::Options("dataDir must be set".to_owned()));
         }
         options.check_ranges().map_err(Error::Options)?;
-        virtual_ip::check(&options).map_err(Error::Options)?;
+        #[cfg(feature = "virtual-ip")]
+        crate::virtual_ip::check(&options).map_err(Error::Options)?;
         let scheduling = crate::scheduling::options(options.scheduler_config.as_deref())?;
         let pki = Pki::open(&options.authorities())?;
         let stop = CancellationToken::new();
@@ -310,10 +310,11 @@ impl ControlPlane {
                 store,
             }));
         }
+        #[cfg(feature = "virtual-ip")]
         if let (Some(address), Some(store)) = (options.virtual_ip, store.clone()) {
             let (api, ending) = (api.clone(), stop.clone());
             parts.spawn(async move {
-                virtual_ip::run(address, store, api, ending).await;
+                crate::virtual_ip::run(address, store, api, ending).await;
                 ("the virtual address", Ok(()))
             });
         }
@@ -323,7 +324,7 @@ impl ControlPlane {
         let advertised = SocketAddr::new(options.advertise, options.listen_shared.unwrap_or(address).port());
         let presence = Presence::new(registry.clone(), &options, pki.ca(), advertised, connect);
         let (ending, ours) = (stop.clone(), registry.clone());
-        let dns_address = crate::local::plan::dns_address(options.service_cidr);
+        let dns_address = crate::ranges::dns_address(options.service_cidr);
         parts.spawn(async move {
             if ending.run_until_cancelled(bootstrap(&ours, dns_address)).await.is_some() {
                 presence.run(ending).await;

@@ -46,7 +46,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::program;
+use crate::subprocess;
 
 /// The first argument of the process.
 pub(crate) const ARGUMENT: &str = "cluster-dns";
@@ -88,7 +88,7 @@ impl Supervisor {
         shutdown: CancellationToken,
     ) -> io::Result<futures::future::BoxFuture<'static, io::Result<()>>> {
         let server = Server::new(options.clone()).map_err(io::Error::other)?;
-        if !program::has_subprocesses() {
+        if !subprocess::has_subprocesses() {
             let sockets =
                 options.listen.iter().map(|address| bind(*address)).collect::<io::Result<Vec<_>>>()?;
             return Ok(Box::pin(serve_here(server, sockets, feed, shutdown)));

@@ -7,7 +7,7 @@ use tracing::warn;
 
 use crate::{
     agent::{Error, Options},
-    program,
+    subprocess,
 };
 
 /// Time that killed proxies have to leave their cgroup.
@@ -34,9 +34,9 @@ pub(crate) fn options(of: &Options) -> ingress::Options {
 
 /// Nothing for a program that would not become the proxy when it is started again.
 fn process(of: &Options) -> Option<ingress::process::Options> {
-    if !program::has_subprocesses() {
+    if !subprocess::has_subprocesses() {
         warn!(
-            "the ingress proxy runs with the rights of this process: call kontiki::program::run_subprocess first in main"
+            "the ingress proxy runs with the rights of this process: call kontiki::agent::run_subprocess first in main"
         );
         return None;
     }

@@ -20,36 +20,49 @@
 //! identities of their own; they are authenticated, authorized and audited as if they came by network (C1), and
 //! every write they make carries the fence of their election (C4).
 
+#[cfg(feature = "node")]
 pub mod agent;
+#[cfg(feature = "node")]
 mod agent_options;
 mod certificates;
 mod cloud;
 pub mod control_plane;
-pub mod disk_reserve;
+#[cfg(feature = "node")]
 mod dns_process;
+#[doc(hidden)]
+pub mod files;
 mod host;
-mod http;
+#[doc(hidden)]
+pub mod http;
+#[cfg(feature = "node")]
 mod image_import;
+#[cfg(feature = "node")]
 mod ingress_proxy;
 pub mod join;
-pub mod local;
+#[cfg(feature = "node")]
 mod peers;
 pub mod pki;
 mod plugin_runtime;
 mod presence;
-pub mod program;
-mod ranges;
+#[doc(hidden)]
+pub mod ranges;
+#[cfg(feature = "node")]
 mod resolver;
 pub mod roles;
 mod scheduling;
-pub mod simulated;
+#[cfg(feature = "node")]
+mod subprocess;
+#[cfg(feature = "virtual-ip")]
 mod virtual_ip;
 
+#[cfg(feature = "node")]
 pub use agent::Agent;
+pub use api::Cidrs;
 pub use cloud::CloudProvider;
 pub use control_plane::{ControlPlane, Error, Options, Peer};
+pub use files::FileError;
 pub use host::Host;
-pub use network::Cidrs;
+pub use store;
 
 /// Chooses the process's cryptography. TLS stacks that find no choice, or two, panic at first use; so this is the first
 /// thing every entry point does. Doing it twice is harmless.

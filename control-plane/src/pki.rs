@@ -21,6 +21,8 @@ use apiserver::{
     pki::{self, Authority, Issued},
 };
 
+use crate::files::{FileError, write_private};
+
 /// Why keys cannot be made or read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -28,16 +30,8 @@ pub enum Error {
     #[error(transparent)]
     Pki(#[from] pki::Error),
     /// A file.
-    #[error("cannot {action} {path}", path = path.display())]
-    File {
-        /// What was being done.
-        action: &'static str,
-        /// To what.
-        path: PathBuf,
-        /// The cause.
-        #[source]
-        source: std::io::Error,
-    },
+    #[error(transparent)]
+    File(#[from] FileError),
 }
 
 /// The keys of one cluster.
@@ -69,8 +63,8 @@ impl Pki {
         }
         let made = Self::create()?;
         // The certificate comes last: its presence says that the rest is complete.
-        write(&signing, &made.signing_key)?;
-        write(&Self::encryption_path(dir), &registry::encryption::new_configuration())?;
+        write_private(&signing, made.signing_key.as_bytes())?;
+        write_private(&Self::encryption_path(dir), registry::encryption::new_configuration().as_bytes())?;
         made.store.save(&Self::store_ca_path(dir), &dir.join("store-ca.key"))?;
         made.authority.save(&certificate, &key)?;
         Ok(made)
@@ -80,7 +74,7 @@ impl Pki {
     pub fn load(dir: &Path) -> Result<Self, Error> {
         let signing = dir.join("sa.key");
         let text = std::fs::read_to_string(&signing);
-        let signing_key = text.map_err(|source| Error::File { action: "read", path: signing, source })?;
+        let signing_key = text.map_err(|source| FileError { action: "read", path: signing, source })?;
         Ok(Self {
             authority: Authority::load(&dir.join("ca.crt"), &dir.join("ca.key"))?,
             store: Authority::load(&Self::store_ca_path(dir), &dir.join("store-ca.key"))?,
@@ -156,13 +150,6 @@ impl Pki {
         let admin = self.client("kubernetes-admin", &["system:masters"])?;
         Ok(kubeconfig(self.ca(), &admin, servers))
     }
-}
-
-fn write(path: &Path, text: &str) -> Result<(), Error> {
-    crate::local::state::write_private(path, text.as_bytes()).map_err(|why| match why {
-        crate::local::Error::File { action, path, source } => Error::File { action, path, source },
-        other => Error::File { action: "write", path: path.to_owned(), source: std::io::Error::other(other) },
-    })
 }
 
 /// A kubeconfig for a client certificate, with one context per server; the first is chosen.

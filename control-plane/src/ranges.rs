@@ -1,13 +1,24 @@
 //! The ranges of pods and Services, and whether they go together.
 
+use std::net::IpAddr;
+
+use api::{Cidrs, Family};
 use ipnet::IpNet;
-use network::{Cidrs, Family};
 
 /// Fewest bits that tell Services apart: cluster DNS has the tenth address.
 const SERVICE_BITS_MIN: u8 = 4;
 
+/// Why the pod and Service CIDRs cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Error(String);
+
 /// Refuses ranges that no cluster can have, in words for whoever gave them.
-pub(crate) fn check(pods: Cidrs, services: Cidrs) -> Result<(), String> {
+pub fn check(pods: Cidrs, services: Cidrs) -> Result<(), Error> {
+    fit(pods, services).map_err(Error)
+}
+
+fn fit(pods: Cidrs, services: Cidrs) -> Result<(), String> {
     if pods.families() != services.families() {
         return Err(format!(
             "the cluster CIDR {pods} and the service CIDR {services} must have the same address families, in the same order"
@@ -29,12 +40,17 @@ pub(crate) fn check(pods: Cidrs, services: Cidrs) -> Result<(), String> {
 }
 
 /// The prefix length of what each node gets of a cluster CIDR.
-pub(crate) fn node_prefix(pods: IpNet) -> u8 {
+pub fn node_prefix(pods: IpNet) -> u8 {
     let defaults = controllers::Options::default();
     match Family::of(pods.addr()) {
         Family::V4 => defaults.node_cidr_prefix,
         Family::V6 => defaults.node_cidr_prefix_ipv6,
     }
+}
+
+/// Address of cluster DNS: the tenth of the service range, as kubeadm has it.
+pub fn dns_address(service_cidr: Cidrs) -> IpAddr {
+    service_cidr.host(10)
 }
 
 #[cfg(test)]
@@ -52,7 +68,7 @@ mod tests {
             ("10.244.0.0/16", "10.96.0.0/29", "16 addresses"),
             ("10.0.0.0/8", "10.96.0.0/16", "overlap"),
         ] {
-            assert!(check(pods, services).unwrap_err().contains(why), "{pods} {services}");
+            assert!(check(pods, services).unwrap_err().to_string().contains(why), "{pods} {services}");
         }
     }
 }

@@ -2,12 +2,12 @@
 
 use std::{path::PathBuf, sync::Arc};
 
+use api::Cidrs;
 use async_recursion::async_recursion as boxed;
 use client::{
     Context, Plugin,
     grpc::{ClientTls, Remote},
 };
-use network::Cidrs;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
@@ -65,7 +65,7 @@ impl Default for Shared {
 impl Options {
     fn read(path: &PathBuf) -> Result<Vec<u8>, control_plane::Error> {
         std::fs::read(path)
-            .map_err(|source| crate::local::Error::File { action: "read", path: path.clone(), source }.into())
+            .map_err(|source| crate::FileError { action: "read", path: path.clone(), source }.into())
     }
 
     fn context(&self, stop: &CancellationToken) -> Result<Context, control_plane::Error> {

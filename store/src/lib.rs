@@ -96,6 +96,6 @@ mod x509;
 pub use error::Error;
 pub use member::{Handle, Seams, Sizes};
 pub use options::{AllowedClients, ClusterState, Options, Tls, TlsFiles, TlsVersion, TlsVersions, TokenKind};
-pub use process::{run_to_end, runtime, stderr};
+pub use process::{run_to_end, runtime, stderr, until_asked_to_stop};
 pub use raft::LOG_FILTER as RAFT_LOG_FILTER;
 pub use server::{Listeners, Server};

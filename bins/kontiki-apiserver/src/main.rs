@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Parser;
-use kontiki::{ControlPlane, Options, program};
+use commands::program;
+use kontiki::{ControlPlane, Options};
 
 /// The Kubernetes API over a store at `etcdServers`.
 #[derive(Parser)]

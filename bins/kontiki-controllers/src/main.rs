@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Parser;
-use kontiki::{program, roles};
+use commands::program;
+use kontiki::roles;
 
 /// Runs the controllers: Deployments, endpoints, nodes and the rest.
 #[derive(Parser)]

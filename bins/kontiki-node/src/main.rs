@@ -3,10 +3,8 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Parser;
-use kontiki::{
-    agent::{Agent, Options},
-    program,
-};
+use commands::program;
+use kontiki::agent::{self, Agent, Options};
 
 /// Runs the pods of one node.
 #[derive(Parser)]
@@ -18,7 +16,7 @@ struct Command {
 }
 
 fn main() -> ExitCode {
-    if let Some(code) = program::run_subprocess() {
+    if let Some(code) = agent::run_subprocess(program::start_log) {
         return code;
     }
     match run(&Command::parse()) {

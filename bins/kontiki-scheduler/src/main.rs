@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Parser;
-use kontiki::{program, roles};
+use commands::program;
+use kontiki::roles;
 
 /// Gives every pod a node.
 #[derive(Parser)]

@@ -8,11 +8,11 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
+use commands::program;
 use kontiki::{
     Cidrs, CloudProvider,
     agent::{self, Options},
     join::node,
-    program,
 };
 use nix::sched::{CloneFlags, setns, unshare};
 

@@ -4,10 +4,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use kontiki::{
-    local::revocation::{Revocations, Revoked},
-    program,
-};
+use commands::{local, program};
+use kontiki::join::revocation::{Revocations, Revoked};
 
 use crate::{join::SERVER_DIR, token::LOCAL_DIR};
 
@@ -50,7 +48,8 @@ struct Which {
 impl Certificate {
     pub fn run(self) -> anyhow::Result<()> {
         let usual = if Path::new(LOCAL_DIR).exists() { LOCAL_DIR } else { SERVER_DIR };
-        let revocations = Revocations::of(&self.data_dir.unwrap_or_else(|| usual.into()), self.port)?;
+        let dir = self.data_dir.unwrap_or_else(|| usual.into());
+        let revocations = Revocations::of(&dir, local::api_port(&dir, self.port)?)?;
         match self.command {
             Command::Revoke(Which { file, serial, user }) => {
                 let read = |path: PathBuf| {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use kontiki::{
+use commands::{
     local::encryption::{self, KeyChange},
     program,
 };

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Subcommand;
-use kontiki::{local::images, program};
+use commands::{local::images, program};
 use runtime::image::build::{self, Recipe};
 
 /// Build, import and list container images without a registry.

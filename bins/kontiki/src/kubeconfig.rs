@@ -4,10 +4,8 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
-use kontiki::{
-    local::state::{Layout, write_private},
-    pki::{self, Pki},
-};
+use commands::local::state::{Layout, write_private};
+use kontiki::pki::{self, Pki};
 
 /// Print a kubeconfig for a user of a cluster, or write the certificates of a node.
 ///

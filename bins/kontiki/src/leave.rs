@@ -4,10 +4,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use clap::Args;
-use kontiki::{
-    join::{node, server},
-    program,
-};
+use commands::program;
+use kontiki::join::{node, server};
 
 use crate::join::{AGENT_DIR, SERVER_DIR};
 

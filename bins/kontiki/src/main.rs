@@ -75,7 +75,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    if let Some(code) = kontiki::program::run_subprocess() {
+    if let Some(code) = kontiki::agent::run_subprocess(commands::program::start_log) {
         return code;
     }
     match run(store_ctl::parse::<Cli>().command) {

@@ -7,7 +7,8 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use kontiki::{Cidrs, CloudProvider, ControlPlane, Options, Peer, join, program};
+use commands::{disk_reserve, program};
+use kontiki::{Cidrs, CloudProvider, ControlPlane, Options, Peer, join};
 
 use crate::join::{Join, SERVER_DIR};
 
@@ -155,7 +156,7 @@ impl Server {
         let listens_everywhere = self.config.is_none() && self.listen.is_none();
         let options = self.options()?;
         let data_dir = options.data_dir.clone();
-        kontiki::disk_reserve::release_if_full(&data_dir);
+        disk_reserve::release_if_full(&data_dir);
         program::block_on(async move {
             let mut options =
                 join::server::prepare(options, invitation).await.context("the server cannot join")?;
@@ -165,7 +166,7 @@ impl Server {
             }
             let stop = program::until_asked_to_stop()?;
             let server = ControlPlane::start(options).await.context("the server cannot start")?;
-            Ok(kontiki::disk_reserve::hold_during(&data_dir, server.run(stop)).await?)
+            Ok(disk_reserve::hold_during(&data_dir, server.run(stop)).await?)
         })?
     }
 

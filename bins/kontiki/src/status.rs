@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use kontiki::{join::server, local, program};
+use commands::{local, program};
+use kontiki::join::server;
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Output {

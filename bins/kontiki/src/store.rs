@@ -1,7 +1,7 @@
 //! `kontiki store`
 
 use clap::Args;
-use kontiki::program;
+use commands::program;
 
 /// Run only the replicated key-value store, with the etcd v3 API. Flags are etcd's where they mean the same.
 #[derive(Args)]

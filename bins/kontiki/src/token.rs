@@ -3,10 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use kontiki::{
-    join::tokens::{Listed, Role, SignedDuration, Timestamp, Tokens},
-    program,
-};
+use commands::{local, program};
+use kontiki::join::tokens::{Listed, Role, SignedDuration, Timestamp, Tokens};
 
 use crate::join::SERVER_DIR;
 
@@ -62,7 +60,8 @@ fn parse_ttl(text: &str) -> Result<SignedDuration, String> {
 impl Token {
     pub fn run(self) -> anyhow::Result<()> {
         let usual = if Path::new(LOCAL_DIR).exists() { LOCAL_DIR } else { SERVER_DIR };
-        let tokens = Tokens::of(&self.data_dir.unwrap_or_else(|| usual.into()), self.port)?;
+        let dir = self.data_dir.unwrap_or_else(|| usual.into());
+        let tokens = Tokens::of(&dir, local::api_port(&dir, self.port)?)?;
         match self.command {
             Command::Create { server, ttl, description, print_join_command } => {
                 let (role, hours, command) =

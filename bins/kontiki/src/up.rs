@@ -6,7 +6,8 @@ use std::{
 };
 
 use clap::Args;
-use kontiki::{Cidrs, local, program};
+use commands::{local, program};
+use kontiki::Cidrs;
 
 /// In the sources; who installed the program does not have it.
 const EXAMPLE: &str = "examples/hello.yaml";

@@ -7,6 +7,7 @@
 pub mod apply;
 pub mod bootstrap_token;
 pub mod certificates;
+mod cidrs;
 pub mod duration;
 pub mod identity;
 #[doc(hidden)]
@@ -28,6 +29,7 @@ pub mod selector;
 pub mod status;
 pub mod traffic_claims;
 
+pub use cidrs::{Cidrs, CidrsError, Family};
 pub use resource::{GroupResource, GroupVersionKind, GroupVersionResource};
 pub use status::{Reason, Status};
 

@@ -4,13 +4,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use api::Cidrs;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use network::Cidrs;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Error;
-use crate::{agent, control_plane};
+use crate::control_plane;
 
 /// Where it is read.
 pub(super) const PATH: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
@@ -54,7 +54,8 @@ impl Settings {
     }
 
     /// Gives them to a node that has joined.
-    pub(super) fn configure_node(&self, options: &mut agent::Options) {
+    #[cfg(feature = "node")]
+    pub(super) fn configure_node(&self, options: &mut crate::agent::Options) {
         options.servers = self.urls();
         options.cluster_cidr = self.cluster_cidr;
         options.service_cidr = self.service_cidr;

@@ -12,11 +12,10 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::{
-    Error, Token,
+    Error, SERVER_PORT, Token,
     cluster_info::{self, Settings},
     pinning::Pinned,
 };
-use crate::local::SERVER_PORT;
 
 /// How long a server may be away or not ready while a machine joins or leaves: it may be starting at the same time.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -11,32 +11,44 @@
 //! What a machine has learned is kept in its data directory. It needs the token once, and the address only as long as
 //! it knows no other.
 
+mod admin;
 pub(crate) mod cluster_info;
 mod invitation;
 pub(crate) mod membership;
+#[cfg(feature = "node")]
 pub mod node;
 mod pinning;
+pub mod revocation;
 pub mod server;
+#[cfg(feature = "node")]
 mod signing;
 #[cfg(test)]
+#[cfg(all(feature = "node", feature = "rocksdb"))]
 mod tests;
 mod token;
 pub mod tokens;
+#[cfg(feature = "node")]
 pub(crate) mod upkeep;
 
 use std::path::Path;
 
+#[doc(hidden)]
+pub use admin::Admin;
 pub use invitation::Invitation;
 use serde::{Serialize, de::DeserializeOwned};
 pub use token::Token;
 
-use crate::local::{self, state::write_private};
+use crate::files::{FileError, write_private};
+
+/// Port of `kontiki server` unless it was given another.
+pub const SERVER_PORT: u16 = 6443;
 
 /// The file in a data directory that says as what a machine has joined.
 const JOINED: &str = "joined.json";
 
 /// Why a machine cannot join or leave, or a token cannot be made.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// What was asked for contradicts what is there.
     #[error("{0}")]
@@ -46,13 +58,26 @@ pub enum Error {
     Server(#[from] crate::http::Error),
     /// A file of this machine.
     #[error(transparent)]
-    File(#[from] local::Error),
+    File(#[from] FileError),
     /// A key or a certificate.
     #[error(transparent)]
     Pki(#[from] apiserver::pki::Error),
+    /// The cluster CA cannot be read, or cannot issue a certificate.
+    #[error(transparent)]
+    Keys(#[from] crate::pki::Error),
     /// What a node has left in the kernel cannot be removed.
+    #[cfg(feature = "node")]
     #[error("cannot remove the containers and networks of the node")]
     CleanUp(#[source] Box<crate::agent::Error>),
+}
+
+/// The machine's name as a node name may be: lower case, DNS characters.
+pub fn hostname() -> String {
+    let name = rustix::system::uname().nodename().to_string_lossy().trim().to_ascii_lowercase();
+    let name: String =
+        name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '.' { c } else { '-' }).collect();
+    let name = name.trim_matches(['-', '.']).to_owned();
+    if name.is_empty() { "node".to_owned() } else { name }
 }
 
 /// The text of a file, or `None` if there is no such file.
@@ -60,26 +85,28 @@ fn read(path: &Path) -> Result<Option<String>, Error> {
     match std::fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(why) if why.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(local::Error::File { action: "read", path: path.to_owned(), source }.into()),
+        Err(source) => Err(FileError { action: "read", path: path.to_owned(), source }.into()),
     }
 }
 
 fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
     let parsed = read(path)?.map(|text| serde_json::from_str(&text)).transpose();
-    Ok(parsed.map_err(|why| local::Error::State { path: path.to_owned(), why: why.to_string() })?)
+    Ok(parsed.map_err(|why| FileError { action: "understand", path: path.to_owned(), source: why.into() })?)
 }
 
 fn write_json(path: &Path, value: &impl Serialize) -> Result<(), Error> {
     let text = serde_json::to_vec_pretty(value);
-    let text = text.map_err(|why| local::Error::State { path: path.to_owned(), why: why.to_string() })?;
+    let text =
+        text.map_err(|why| FileError { action: "write", path: path.to_owned(), source: why.into() })?;
     Ok(write_private(path, &text)?)
 }
 
 /// Removes a file. That it is not there is success.
+#[cfg(feature = "node")]
 fn remove(path: &Path) -> Result<(), Error> {
     match std::fs::remove_file(path) {
         Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
-            Err(local::Error::File { action: "remove", path: path.to_owned(), source }.into())
+            Err(FileError { action: "remove", path: path.to_owned(), source }.into())
         }
         Ok(()) | Err(_) => Ok(()),
     }

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{
     agent::{self, Options},
-    local::{self, machine, state::write_private},
+    files::{self, FileError, write_private},
 };
 
 const OPTIONS: &str = "options.json";
@@ -107,7 +107,7 @@ pub async fn prepare(options: Options, invitation: Option<Invitation>) -> Result
 }
 
 async fn join(options: &Options, invitation: &Invitation) -> Result<Joined, Error> {
-    let name = if options.name.is_empty() { machine::hostname() } else { options.name.clone() };
+    let name = if options.name.is_empty() { super::hostname() } else { options.name.clone() };
     let (session, cluster) = invitation.accept().await?;
     let address = match options.address {
         given if given.is_loopback() => invitation.own_address(&cluster, "--address").await?,
@@ -127,7 +127,7 @@ async fn join(options: &Options, invitation: &Invitation) -> Result<Joined, Erro
 pub fn last_options(data_dir: &Path) -> Result<Option<Options>, Error> {
     let Some(joined) = Joined::read(data_dir)? else { return Ok(None) };
     let options: Options = read_json(&data_dir.join(OPTIONS))?.unwrap_or_default();
-    let data_dir = local::state::Layout::new(data_dir).root().to_owned();
+    let data_dir = files::resolve(data_dir);
     Ok(Some(joined.configure(Options { data_dir, ..options })))
 }
 
@@ -195,7 +195,7 @@ pub(super) fn left(data_dir: &Path) -> Error {
 /// The lock that the agent holds while it runs; `None` if another process has it.
 pub(super) fn lock(data_dir: &Path) -> Result<Option<File>, Error> {
     let path = data_dir.join(LOCK);
-    let failed = |source| local::Error::File { action: "lock", path: path.clone(), source };
+    let failed = |source| FileError { action: "lock", path: path.clone(), source };
     let file = File::create(&path).map_err(failed)?;
     match file.try_lock() {
         Ok(()) => Ok(Some(file)),

@@ -13,11 +13,12 @@ use serde_json::Value;
 use tracing::info;
 
 use super::{
-    Error, Invitation, JOINED, cluster_info::Settings, membership::Admitted, read, read_json, write_json,
+    Admin, Error, Invitation, JOINED, cluster_info::Settings, membership::Admitted, read, read_json,
+    write_json,
 };
 use crate::{
     control_plane::{Options, Peer},
-    local::{Admin, machine, state::write_private},
+    files::write_private,
     pki::Pki,
 };
 
@@ -113,7 +114,7 @@ async fn join(mut options: Options, invitation: &Invitation) -> Result<Joined, E
     }
     let (session, cluster) = invitation.accept().await?;
     if options.name.is_empty() {
-        options.name = machine::hostname();
+        options.name = super::hostname();
     }
     if options.advertise.is_loopback() {
         options.advertise = invitation.own_address(&cluster, "--advertise").await?;

@@ -17,7 +17,7 @@ use super::{
     invitation::{Session, host_and_port},
     read,
 };
-use crate::{agent::Options, local::state::write_private};
+use crate::{agent::Options, files::write_private};
 
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 /// Longest wait for a certificate. It takes milliseconds, or seconds while the controllers change their server.

@@ -8,15 +8,14 @@ use k8s_openapi::api::core::v1::Node;
 use tempfile::TempDir;
 
 use super::{
-    Error, Invitation, Token, node, server,
+    Error, Invitation, Token, node,
+    revocation::{Revocations, Revoked},
+    server,
     signing::Usage,
     tokens::{Role, Tokens},
     upkeep::Upkeep,
 };
-use crate::{
-    ControlPlane, Options, agent,
-    local::revocation::{Revocations, Revoked},
-};
+use crate::{ControlPlane, Options, agent};
 
 struct Cluster {
     server: ControlPlane,

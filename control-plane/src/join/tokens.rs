@@ -10,8 +10,7 @@ pub use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{List, api::core::v1::Secret};
 use serde_json::{Value, json};
 
-use super::{Error, Token, cluster_info};
-use crate::local::Admin;
+use super::{Admin, Error, Token, cluster_info};
 
 /// What a token lets a machine become.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

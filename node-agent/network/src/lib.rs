@@ -6,7 +6,6 @@
 pub mod address;
 pub mod announce;
 mod conntrack;
-mod family;
 pub mod firewall;
 pub mod forwarding;
 mod ingress_proxy;
@@ -27,6 +26,6 @@ pub mod proxy;
 #[cfg(feature = "proxy")]
 mod tests;
 
-pub use family::{Cidrs, CidrsError, Family};
+pub use api::{Cidrs, CidrsError, Family};
 pub use ingress_proxy::IngressProxy;
 pub use outages::Outages;

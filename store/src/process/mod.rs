@@ -8,4 +8,4 @@ pub(crate) mod memory;
 mod runtime;
 pub mod stderr;
 
-pub use runtime::{run_to_end, runtime};
+pub use runtime::{run_to_end, runtime, until_asked_to_stop};

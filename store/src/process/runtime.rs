@@ -6,6 +6,8 @@ use std::thread::available_parallelism;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::{Builder, Runtime};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
 
 use crate::limits::{THREADS_END_MAX, TURNS_BETWEEN_LOOKS};
 
@@ -35,4 +37,23 @@ pub fn run_to_end<T>(runtime: Runtime, program: impl Future<Output = T>) -> T {
     // alive.
     runtime.shutdown_timeout(THREADS_END_MAX);
     ended
+}
+
+/// A token that ends at SIGINT or SIGTERM. A closed terminal (SIGHUP) ends nothing: clusters outlive it.
+pub fn until_asked_to_stop() -> io::Result<CancellationToken> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut hangup = signal(SignalKind::hangup())?;
+    let token = CancellationToken::new();
+    let stop = token.clone();
+    tokio::spawn(async move {
+        loop {
+            tokio::select! {
+                _ = interrupt.recv() => break,
+                _ = terminate.recv() => break,
+                _ = hangup.recv() => {}
+            }
+        }
+        stop.cancel();
+    });
+    Ok(token)
 }

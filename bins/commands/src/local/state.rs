@@ -2,10 +2,10 @@
 
 use std::{
     fs, io,
-    io::Write as _,
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
-    path::{Component, Path, PathBuf},
+    path::{Path, PathBuf},
 };
+
+pub use kontiki::files::{make_dir, write_private};
 
 use super::{
     Error,
@@ -21,17 +21,8 @@ pub struct Layout {
 impl Layout {
     /// The layout below a directory, which need not exist.
     pub fn new(root: &Path) -> Self {
-        let written = std::path::absolute(root).unwrap_or_else(|_| root.to_owned());
-        // Processes are known by the name of their directory: it has one, however it is written, and whether or not it is there.
-        let mut root = PathBuf::new();
-        for part in written.components() {
-            match part {
-                Component::ParentDir => drop(root.pop()),
-                part => root.push(part),
-            }
-            root = fs::canonicalize(&root).unwrap_or(root);
-        }
-        Self { root }
+        // Processes are known by the name of their directory.
+        Self { root: kontiki::files::resolve(root) }
     }
 
     /// The directory itself.
@@ -108,31 +99,6 @@ impl Layout {
     /// Writes what the cluster consists of.
     pub fn write(&self, cluster: &Cluster) -> Result<(), Error> {
         let text = serde_json::to_vec_pretty(cluster).expect("a cluster is plain data");
-        write_private(&self.cluster_file(), &text)
+        Ok(write_private(&self.cluster_file(), &text)?)
     }
-}
-
-/// Makes a directory and its parents, readable by the owner only.
-pub fn make_dir(path: &Path) -> Result<(), Error> {
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-    made.map_err(|source| Error::File { action: "make directory", path: path.to_owned(), source })
-}
-
-/// Replaces a file atomically, readable by the owner only.
-pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), Error> {
-    let failed = |source| Error::File { action: "write", path: path.to_owned(), source };
-    if let Some(dir) = path.parent() {
-        make_dir(dir)?;
-    }
-    let mut temporary = path.as_os_str().to_owned();
-    temporary.push(".new");
-    let mut file = fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)
-        .map_err(failed)?;
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(failed)?;
-    fs::rename(&temporary, path).map_err(failed)
 }

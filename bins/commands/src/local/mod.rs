@@ -30,15 +30,12 @@ pub mod images;
 pub mod machine;
 pub mod plan;
 pub mod process;
-pub mod revocation;
 pub mod state;
 
-mod admin;
 mod down;
 mod ready;
 mod up;
 
-pub(crate) use admin::{Admin, SERVER_PORT};
 pub use down::{Down, down};
 pub use up::{Request, Started, up};
 
@@ -102,6 +99,18 @@ pub enum Error {
         /// How long.
         after: Duration,
     },
+}
+
+impl From<kontiki::FileError> for Error {
+    fn from(kontiki::FileError { action, path, source }: kontiki::FileError) -> Self {
+        Self::File { action, path, source }
+    }
+}
+
+/// The port that was asked for, or else that of the cluster that `up` started in this directory, if there is one.
+pub fn api_port(data_dir: &Path, port: Option<u16>) -> Result<Option<u16>, Error> {
+    let layout = state::Layout::new(data_dir);
+    Ok(if port.is_none() && layout.exists() { Some(layout.read()?.api_port()) } else { port })
 }
 
 /// What a local cluster looks like now.

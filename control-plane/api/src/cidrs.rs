@@ -33,7 +33,7 @@ impl Family {
     }
 
     /// What nft calls its tables and its header.
-    pub(crate) fn nft(self) -> &'static str {
+    pub fn nft(self) -> &'static str {
         match self {
             Self::V4 => "ip",
             Self::V6 => "ip6",
@@ -41,7 +41,7 @@ impl Family {
     }
 
     /// What nft calls the type of its addresses.
-    pub(crate) fn nft_address(self) -> &'static str {
+    pub fn nft_address(self) -> &'static str {
         match self {
             Self::V4 => "ipv4_addr",
             Self::V6 => "ipv6_addr",

@@ -12,7 +12,7 @@ use super::{
     plan::{Cluster, Server},
     state::Layout,
 };
-use crate::pki::Pki;
+use kontiki::pki::Pki;
 
 /// Longest a server may take to answer a question about itself.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -30,7 +30,7 @@ pub struct Answer {
 
 /// An administrator's eye on the cluster.
 pub struct Probe {
-    http: crate::http::Client,
+    http: kontiki::http::Client,
     tls: ClientTls,
     store: ClientTls,
 }
@@ -52,7 +52,7 @@ impl Probe {
             cert: store.certificate.into_bytes(),
             key: store.key.into_bytes(),
         };
-        let http = crate::http::Client::new(&tls).map_err(|why| failed(&why))?;
+        let http = kontiki::http::Client::new(&tls).map_err(|why| failed(&why))?;
         Ok(Self { http, tls, store })
     }
 

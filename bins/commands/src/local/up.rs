@@ -9,6 +9,7 @@ use std::{
 
 use apiserver::pki::Issued;
 use async_recursion::async_recursion as boxed;
+use kontiki::{Peer, agent, pki::Pki};
 
 use super::{
     Error, machine,
@@ -17,13 +18,7 @@ use super::{
     ready::{self, Probe},
     state::{self, Layout},
 };
-use crate::{
-    agent,
-    control_plane::{self, Peer},
-    disk_reserve,
-    pki::Pki,
-    simulated,
-};
+use crate::{disk_reserve, simulated};
 
 /// How often a starting process is looked at.
 const POLL: Duration = Duration::from_millis(20);
@@ -305,7 +300,7 @@ fn start_server(
     let advertise = cluster.addresses(advertise)[0];
     let everywhere = if advertise.is_ipv6() { IpAddr::from([0_u8; 16]) } else { IpAddr::from([0_u8; 4]) };
     let peer = |s: &Server| Peer { name: s.name.clone(), url: s.peer_url() };
-    let options = control_plane::Options {
+    let options = kontiki::Options {
         name: server.name.clone(),
         data_dir: dir.join("data"),
         pki_dir: Some(layout.pki()),
@@ -319,7 +314,7 @@ fn start_server(
         cluster_cidr: cluster.cluster_cidr,
         service_cidr: cluster.service_cidr,
         domain: cluster.domain.clone(),
-        ..control_plane::Options::default()
+        ..kontiki::Options::default()
     };
     let config = write_config(&dir, &options)?;
     let pid = process::start(program, &["server".into(), "--config".into(), config], &dir)?;
@@ -482,6 +477,6 @@ fn check(name: &str, dir: &Path, deadline: Instant, patience: Duration) -> Resul
     Err(Error::Process { name: name.to_owned(), what, log: process::log_tail(dir) })
 }
 
-fn pki_failed(why: crate::pki::Error) -> Error {
+fn pki_failed(why: kontiki::pki::Error) -> Error {
     Error::Pki(why.to_string())
 }

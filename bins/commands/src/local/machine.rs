@@ -37,7 +37,7 @@ pub fn offer(servers: u16, agents: u16) -> Result<Offer, Error> {
         ports: free_ports(usize::from(servers > 1) + usize::from(servers) * 3, usize::from(agents))?,
         routed: routed(),
         address: own_address(),
-        hostname: hostname(),
+        hostname: kontiki::join::hostname(),
     })
 }
 
@@ -85,16 +85,6 @@ pub fn own_address() -> Ipv4Addr {
         Ok(IpAddr::V4(address)) if !address.is_unspecified() => address,
         _ => Ipv4Addr::LOCALHOST,
     }
-}
-
-/// The machine's name as a node name may be: lower case, DNS characters.
-pub fn hostname() -> String {
-    let name =
-        fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_ascii_lowercase();
-    let name: String =
-        name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '.' { c } else { '-' }).collect();
-    let name = name.trim_matches(['-', '.']).to_owned();
-    if name.is_empty() { "node".to_owned() } else { name }
 }
 
 /// Makes the bridge, and a namespace with a cable to it for each agent.

@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use async_recursion::async_recursion as boxed;
+use kontiki::{join::Admin, pki::Pki};
 pub use registry::encryption::{KeyChange, Overview};
 use registry::encryption::{Rewritten, new_configuration, with_keys_changed};
 use serde::de::DeserializeOwned;
 
 use super::{
-    Admin, Error,
+    Error,
     state::{Layout, write_private},
 };
-use crate::pki::Pki;
 
 /// Where a server answers, below its address.
 const PATH: &str = "/kontiki/encryption";
@@ -36,13 +36,13 @@ pub fn change_keys(data_dir: &Path, change: KeyChange) -> Result<PathBuf, Error>
 /// Says what is encrypted with which key.
 #[boxed]
 pub async fn overview(data_dir: &Path, port: Option<u16>) -> Result<Overview, Error> {
-    ask(&Admin::of(data_dir, port, USER)?, http::Method::GET, PATH).await
+    ask(&admin(data_dir, port)?, http::Method::GET, PATH).await
 }
 
 /// Encrypts everything anew that is not as the configuration says. Returns how many objects were written.
 #[boxed]
 pub async fn encrypt_anew(data_dir: &Path, port: Option<u16>) -> Result<u64, Error> {
-    let admin = Admin::of(data_dir, port, USER)?;
+    let admin = admin(data_dir, port)?;
     let (mut sum, mut path) = (0, PATH.to_owned());
     loop {
         let Rewritten { rewritten, next } = ask(&admin, http::Method::POST, &path).await?;
@@ -52,6 +52,11 @@ pub async fn encrypt_anew(data_dir: &Path, port: Option<u16>) -> Result<u64, Err
         }
         path = format!("{PATH}?from={next}");
     }
+}
+
+fn admin(data_dir: &Path, port: Option<u16>) -> Result<Admin, Error> {
+    let admin = Admin::of(data_dir, super::api_port(data_dir, port)?, USER);
+    admin.map_err(|why| Error::Refused(client::error::chain(&why)))
 }
 
 async fn ask<T: DeserializeOwned>(admin: &Admin, method: http::Method, path: &str) -> Result<T, Error> {

@@ -76,7 +76,7 @@ impl Cluster {
         }
         let nodes = u64::from(simulated_nodes) + self.agents.len() as u64;
         for range in self.cluster_cidr.iter() {
-            let of_node = crate::ranges::node_prefix(range);
+            let of_node = kontiki::ranges::node_prefix(range);
             let bits = node_bits(nodes);
             if range.prefix_len() + bits > of_node {
                 let needed = of_node - bits;
@@ -153,7 +153,7 @@ impl Ranges {
             "pods",
         )?;
         let services = choose(self.service_cidr, (10, 96), 16, 112, "services")?;
-        crate::ranges::check(pods, services)?;
+        kontiki::ranges::check(pods, services).map_err(|why| why.to_string())?;
         Ok((pods, services))
     }
 }
@@ -235,11 +235,6 @@ pub struct Offer {
 /// The `n`th address of a range.
 pub fn host(range: Ipv4Net, n: u32) -> Ipv4Addr {
     Ipv4Addr::from(u32::from(range.network()) + n)
-}
-
-/// Address of cluster DNS: the tenth of the service range, as kubeadm has it.
-pub fn dns_address(service_cidr: Cidrs) -> IpAddr {
-    service_cidr.host(10)
 }
 
 /// Puts a cluster together. `isolated` gives every agent a namespace of its own; several agents always have one, and so
@@ -361,7 +356,7 @@ mod tests {
             (cluster.agents[0].name.as_str(), cluster.agents[0].address),
             ("box", [192, 0, 2, 2].into())
         );
-        assert_eq!(dns_address(cluster.service_cidr), Ipv4Addr::new(10, 96, 0, 10));
+        assert_eq!(kontiki::ranges::dns_address(cluster.service_cidr), Ipv4Addr::new(10, 96, 0, 10));
     }
 
     #[test]
@@ -397,7 +392,7 @@ mod tests {
         let ranges = Ranges { cluster_cidr: "fd01::/56,10.1.0.0/16".parse().ok(), service_cidr: None };
         let cluster = cluster(1, 1, false, ranges, &offer()).unwrap();
         assert_eq!(cluster.service_cidr.to_string(), "fd00:10:96::/112,10.96.0.0/16");
-        assert_eq!(dns_address(cluster.service_cidr).to_string(), "fd00:10:96::a");
+        assert_eq!(kontiki::ranges::dns_address(cluster.service_cidr).to_string(), "fd00:10:96::a");
         let addresses: Vec<_> =
             cluster.addresses(cluster.agents[0].address).iter().map(ToString::to_string).collect();
         assert_eq!(addresses, ["fd4b:ac1e::b", "172.30.0.11"]);

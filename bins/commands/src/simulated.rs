@@ -16,16 +16,14 @@ use client::{
 };
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::{Node, Taint};
+use kontiki::{join::SERVER_PORT, pki::Pki};
 pub use node_sim::{Event, EventKind, Machine, SIMULATED, Watches, annotations};
 use serde::{Deserialize, Serialize};
 use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::{
-    local::{SERVER_PORT, plan::Server, state::Layout},
-    pki::Pki,
-};
+use crate::local::{plan::Server, state::Layout};
 
 /// Most nodes of one process: twice what Kubernetes supports.
 pub const NODES_MAX: u32 = 10_000;
@@ -101,7 +99,7 @@ pub enum Error {
     #[error(
         "cannot make certificates for the nodes; --data-dir must be the directory of a server or of `kontiki up`"
     )]
-    Pki(#[from] crate::pki::Error),
+    Pki(#[from] kontiki::pki::Error),
     /// The servers' addresses.
     #[error("cannot connect to the servers")]
     Connect(#[from] client::grpc::ConnectError),

@@ -4,22 +4,15 @@ use std::{
     future::Future,
     io,
     path::{Path, PathBuf},
-    process::ExitCode,
-    sync::atomic::{AtomicBool, Ordering},
 };
 
+use kontiki::store::{self, stderr};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::de::DeserializeOwned;
-use store::stderr;
-use tokio::{
-    runtime::{Builder, Runtime},
-    signal::unix::{SignalKind, signal},
-};
+use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::FmtSpan;
-
-use crate::dns_process;
 
 /// Largest configuration file that is read, in bytes.
 const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
@@ -54,59 +47,6 @@ pub enum Error {
     /// The async runtime or the signal handlers could not be set up.
     #[error("cannot start the async runtime")]
     Runtime(#[source] std::io::Error),
-}
-
-/// Whether `main` has called [`run_subprocess`].
-static HAS_SUBPROCESSES: AtomicBool = AtomicBool::new(false);
-
-/// A node starts its own binary again, as the shim of each pod, as cluster DNS and as the ingress proxy. If this process is one of those,
-/// this runs it and answers how it ended. To be called first in `main`, before any thread starts: the shim forks, and the
-/// others give up root.
-///
-/// ```no_run
-/// fn main() -> std::process::ExitCode {
-///     if let Some(code) = kontiki::program::run_subprocess() {
-///         return code;
-///     }
-///     // Start an `Agent`.
-///     std::process::ExitCode::SUCCESS
-/// }
-/// ```
-pub fn run_subprocess() -> Option<ExitCode> {
-    HAS_SUBPROCESSES.store(true, Ordering::Relaxed);
-    let mut arguments = std::env::args_os().skip(1);
-    match arguments.next()?.to_str()? {
-        "shim" => Some(runtime::shim::main(arguments)),
-        ingress::process::ARGUMENT => Some(exit_code("the ingress proxy", run_ingress_proxy(arguments))),
-        dns_process::ARGUMENT => Some(exit_code("cluster DNS", run_cluster_dns(arguments))),
-        _ => None,
-    }
-}
-
-fn exit_code(part: &str, ended: io::Result<()>) -> ExitCode {
-    let Err(error) = ended else { return ExitCode::SUCCESS };
-    complain(&format!("{part} failed: {}\n", client::error::chain(&error)));
-    ExitCode::FAILURE
-}
-
-pub(crate) fn has_subprocesses() -> bool {
-    HAS_SUBPROCESSES.load(Ordering::Relaxed)
-}
-
-fn run_ingress_proxy(arguments: impl Iterator<Item = std::ffi::OsString>) -> io::Result<()> {
-    let proxy = ingress::process::Child::enter(arguments)?;
-    start_log();
-    let served = block_on(async { proxy.run(until_asked_to_stop().map_err(io::Error::other)?).await });
-    served.map_err(io::Error::other)?
-}
-
-fn run_cluster_dns(arguments: impl Iterator<Item = std::ffi::OsString>) -> io::Result<()> {
-    let dns = dns_process::Child::enter(arguments)?;
-    start_log();
-    // One thread answers more queries than the pods of a node ask, and each costs less.
-    let runtime = Builder::new_current_thread().enable_all().build();
-    let served = run_on(runtime, async { dns.run(until_asked_to_stop().map_err(io::Error::other)?).await });
-    served.map_err(io::Error::other)?
 }
 
 /// Reads options from a JSON file.
@@ -166,7 +106,7 @@ pub fn block_on_store<T>(future: impl Future<Output = T>) -> Result<T, Error> {
 }
 
 fn run_on<T>(runtime: io::Result<Runtime>, future: impl Future<Output = T>) -> Result<T, Error> {
-    crate::install_crypto();
+    kontiki::install_crypto();
     let done = store::run_to_end(runtime.map_err(Error::Runtime)?, future);
     stderr::flush();
     Ok(done)
@@ -181,24 +121,9 @@ pub fn raise_file_limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// A token that ends at SIGINT or SIGTERM. A closed terminal (SIGHUP) ends nothing: clusters outlive it.
+/// A token that ends at SIGINT or SIGTERM.
 pub fn until_asked_to_stop() -> Result<CancellationToken, Error> {
-    let listen = |kind| signal(kind).map_err(Error::Runtime);
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
-    let mut hangup = listen(SignalKind::hangup())?;
-    let token = CancellationToken::new();
-    let stop = token.clone();
-    tokio::spawn(async move {
-        loop {
-            tokio::select! {
-                _ = interrupt.recv() => break,
-                _ = terminate.recv() => break,
-                _ = hangup.recv() => {}
-            }
-        }
-        stop.cancel();
-    });
-    Ok(token)
+    store::until_asked_to_stop().map_err(Error::Runtime)
 }
 
 #[cfg(test)]

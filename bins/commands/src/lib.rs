@@ -1,0 +1,18 @@
+//! What Kontiki's binaries share, and an embedder does not need.
+//!
+//! ```text
+//!   program       configuration files, the log, the runtime and signals    (every binary)
+//!   local         a whole cluster as processes of one machine              (`kontiki up`, `down`, `status`)
+//!   simulated     thousands of simulated nodes in one process              (`kontiki simulate`)
+//!   disk_reserve  space that a server gives back when its disk is full     (`kontiki server`)
+//! ```
+//!
+//! The single-role binaries use only `program`, and leave out the feature `cluster`.
+
+#[cfg(feature = "cluster")]
+pub mod disk_reserve;
+#[cfg(feature = "cluster")]
+pub mod local;
+pub mod program;
+#[cfg(feature = "cluster")]
+pub mod simulated;

@@ -1,0 +1,71 @@
+//! The processes that a node starts from its own binary.
+
+use std::{
+    io,
+    process::ExitCode,
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use store::{stderr, until_asked_to_stop};
+use tokio::runtime::Builder;
+
+use crate::dns_process;
+
+/// Whether `main` has called [`run_subprocess`].
+static HAS_SUBPROCESSES: AtomicBool = AtomicBool::new(false);
+
+/// A node starts its own binary again, as the shim of each pod, as cluster DNS and as the ingress proxy. If this process is one of those,
+/// this runs it and answers how it ended. To be called first in `main`, before any thread starts: the shim forks, and the
+/// others give up root. They call `start_log` once they have.
+///
+/// ```no_run
+/// fn main() -> std::process::ExitCode {
+///     if let Some(code) = kontiki::agent::run_subprocess(|| {}) {
+///         return code;
+///     }
+///     // Start an `Agent`.
+///     std::process::ExitCode::SUCCESS
+/// }
+/// ```
+pub fn run_subprocess(start_log: fn()) -> Option<ExitCode> {
+    HAS_SUBPROCESSES.store(true, Ordering::Relaxed);
+    let mut arguments = std::env::args_os().skip(1);
+    match arguments.next()?.to_str()? {
+        "shim" => Some(runtime::shim::main(arguments)),
+        ingress::process::ARGUMENT => {
+            Some(exit_code("the ingress proxy", run_ingress_proxy(arguments, start_log)))
+        }
+        dns_process::ARGUMENT => Some(exit_code("cluster DNS", run_cluster_dns(arguments, start_log))),
+        _ => None,
+    }
+}
+
+fn exit_code(part: &str, ended: io::Result<()>) -> ExitCode {
+    let Err(error) = ended else { return ExitCode::SUCCESS };
+    stderr::say(&format!("{part} failed: {}\n", client::error::chain(&error)));
+    ExitCode::FAILURE
+}
+
+pub(crate) fn has_subprocesses() -> bool {
+    HAS_SUBPROCESSES.load(Ordering::Relaxed)
+}
+
+fn run_ingress_proxy(arguments: impl Iterator<Item = std::ffi::OsString>, start_log: fn()) -> io::Result<()> {
+    let proxy = ingress::process::Child::enter(arguments)?;
+    start_log();
+    run_on(Builder::new_multi_thread(), async { proxy.run(until_asked_to_stop()?).await })
+}
+
+fn run_cluster_dns(arguments: impl Iterator<Item = std::ffi::OsString>, start_log: fn()) -> io::Result<()> {
+    let dns = dns_process::Child::enter(arguments)?;
+    start_log();
+    // One thread answers more queries than the pods of a node ask, and each costs less.
+    run_on(Builder::new_current_thread(), async { dns.run(until_asked_to_stop()?).await })
+}
+
+fn run_on(mut runtime: Builder, serving: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+    crate::install_crypto();
+    let served = store::run_to_end(runtime.enable_all().build()?, serving);
+    stderr::flush();
+    served
+}
