@@ -15,6 +15,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let etcd = ["etcd/rpc.proto", "etcd/lock.proto", "etcd/election.proto"];
     let out = std::env::var_os("OUT_DIR").ok_or("cargo names a directory for what is built")?;
     std::fs::write(Path::new(&out).join("etcd.bin"), protox::compile(etcd, ["."])?.encode_to_vec())?;
+    let objects = protox::compile(["kontiki/objects.proto"], ["."])?;
+    std::fs::write(Path::new(&out).join("objects.bin"), objects.encode_to_vec())?;
     let ours = ["kontiki/raft.proto", "kontiki/objects.proto"];
     let kubernetes = ["cri/runtime.proto", "csi/v1.proto", "kms/v2.proto"];
     let kubelet = [

@@ -12,6 +12,7 @@ use std::sync::{
 
 use api::{
     Status,
+    discovery::Discovery,
     objects::{
         List, ListOptions, Objects, PatchType, Scope, Target, WatchOptions, WatchStream, Write, WriteOptions,
     },
@@ -93,6 +94,10 @@ impl Objects for Throttled {
         let events = self.objects.watch(scope, options).await?;
         self.is_resuming.store(false, Ordering::Relaxed);
         Ok(events)
+    }
+
+    async fn discover(&self) -> Result<Arc<Discovery>, Status> {
+        self.objects.discover().await
     }
 
     async fn get(&self, target: &Target) -> Result<Bytes, Status> {

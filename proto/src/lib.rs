@@ -55,6 +55,9 @@ pub mod raft {
 
 /// The control plane's gRPC API.
 pub mod objects {
+    /// The encoded `FileDescriptorSet` of this API, for server reflection.
+    pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/objects.bin"));
+
     tonic::include_proto!("kontiki.objects.v1");
 }
 

@@ -8,10 +8,12 @@ pub mod apply;
 pub mod bootstrap_token;
 pub mod certificates;
 mod cidrs;
+pub mod discovery;
 pub mod duration;
 pub mod identity;
 #[doc(hidden)]
 pub mod known_bugs;
+pub mod kubeconfig;
 pub mod meta;
 pub mod objects;
 pub mod openapi;

@@ -3,13 +3,13 @@
 //! [`Objects`] is implemented by the gRPC client (control-plane/client), which is all a plugin ever sees, and
 //! by an in-memory fake for tests. Bodies are JSON. Failures are [`Status`].
 
-use std::pin::Pin;
+use std::{pin::Pin, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::Stream;
 
-use crate::{resource::GroupVersionResource, status::Status};
+use crate::{discovery::Discovery, resource::GroupVersionResource, status::Status};
 
 /// Which objects: a resource and, for namespaced ones, a namespace. An empty namespace means all of them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -58,6 +58,8 @@ pub struct ListOptions {
     pub continue_token: String,
     /// Empty for the newest (consistent), `"0"` for any.
     pub resource_version: String,
+    /// Only the metadata is needed, so the server may send `PartialObjectMetadata`.
+    pub metadata_only: bool,
 }
 
 /// One page of a list.
@@ -84,6 +86,8 @@ pub struct WatchOptions {
     pub bookmarks: bool,
     /// Send the present objects first, then [`WatchEvent::Bookmark`] with `initial_events_end`.
     pub send_initial_events: bool,
+    /// Only the metadata is needed, so the server may send `PartialObjectMetadata`.
+    pub metadata_only: bool,
 }
 
 /// One event of a watch.
@@ -182,6 +186,11 @@ pub enum Write {
 /// The verbs of the API for plugins. Reads without a resource version are consistent.
 #[async_trait]
 pub trait Objects: Send + Sync + 'static {
+    /// All served resources, and the groups that could not be discovered.
+    ///
+    /// It is cheap to poll: compare [`Discovery::tag`]. A server that predates this call answers `MethodNotAllowed`.
+    async fn discover(&self) -> Result<Arc<Discovery>, Status>;
+
     /// Reads one object, or one of its subresources.
     async fn get(&self, target: &Target) -> Result<Bytes, Status>;
 

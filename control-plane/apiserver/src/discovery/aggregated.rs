@@ -33,7 +33,7 @@ fn document(context: &Context, core: bool, version: &'static str) -> Response {
     let catalog = context.gateway.registry.catalog();
     let groups = match core {
         true => vec![(String::new(), vec!["v1".to_owned()])],
-        false => super::groups::all_groups(context),
+        false => super::groups::all_groups(&context.gateway.registry),
     };
     let items = groups.iter().map(|(group, versions)| Group {
         metadata: Metadata { name: group },

@@ -2,7 +2,7 @@
 
 use api::Status;
 use base64::{Engine, engine::general_purpose::STANDARD};
-use registry::{Catalog, Resource};
+use registry::{Catalog, Registry, Resource};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
@@ -87,9 +87,9 @@ struct ApiResource<'a> {
 }
 
 /// All groups, those of other API servers too: they come last.
-pub fn all_groups(context: &Context) -> Vec<(String, Vec<String>)> {
-    let mut all = groups(&context.gateway.registry.catalog());
-    for (group, version) in aggregation::group_versions(&context.gateway.registry) {
+pub fn all_groups(registry: &Registry) -> Vec<(String, Vec<String>)> {
+    let mut all = groups(&registry.catalog());
+    for (group, version) in aggregation::group_versions(registry) {
         match all.iter_mut().find(|(known, _)| *known == group) {
             Some((_, versions)) if versions.contains(&version) => {}
             Some((_, versions)) => versions.push(version),
@@ -135,14 +135,14 @@ pub fn core_versions(context: &Context) -> Response {
 
 /// `/apis`.
 pub fn group_list(context: &Context) -> Response {
-    let all = all_groups(context);
+    let all = all_groups(&context.gateway.registry);
     let groups = all.iter().map(|(group, versions)| described(group, versions)).collect();
     reply::json(200, &ApiGroupList { kind: "APIGroupList", api_version: "v1", groups })
 }
 
 /// `/apis/<group>`.
 pub fn group(context: &Context, wanted: &str) -> Result<Response, Status> {
-    let all = all_groups(context);
+    let all = all_groups(&context.gateway.registry);
     let (group, versions) =
         all.iter().find(|(group, _)| group == wanted).ok_or_else(Status::no_such_resource)?;
     Ok(reply::json(200, &ApiGroup { kind: "APIGroup", api_version: "v1", ..described(group, versions) }))

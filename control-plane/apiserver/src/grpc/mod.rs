@@ -4,6 +4,7 @@
 //! when it starts. Failures carry the Kubernetes `Status` as JSON in the binary metadata `kontiki-status-bin`.
 
 mod convert;
+mod discover;
 mod pod_addresses;
 mod read;
 mod service;
@@ -102,6 +103,9 @@ impl Call {
         {
             if served::depends_on_definitions(&self.gateway.registry, what) {
                 self.gateway.registry.definitions_current().await?;
+            }
+            if what.path == discover::PATH {
+                return Ok(seats);
             }
             let row = served::find(&self.gateway.registry, what).await?;
             if connect::handles(what) {

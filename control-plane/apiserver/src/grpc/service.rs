@@ -6,7 +6,7 @@ use futures::Stream;
 use proto::objects::{self as wire, objects_server};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Call, convert::failure, read, watch, write};
+use super::{Call, convert::failure, discover, read, watch, write};
 
 /// The service for one caller.
 pub struct Objects {
@@ -24,6 +24,10 @@ fn object(outcome: Result<bytes::Bytes, api::Status>) -> Answer<wire::Object> {
 impl objects_server::Objects for Objects {
     type ListStream = Chunks<wire::ListChunk>;
     type WatchStream = Chunks<wire::WatchResponse>;
+
+    async fn discover(&self, request: Request<wire::DiscoverRequest>) -> Answer<wire::DiscoverResponse> {
+        discover::discover(&self.call, request.into_inner()).await.map(Response::new).map_err(|s| failure(&s))
+    }
 
     async fn get(&self, request: Request<wire::GetRequest>) -> Answer<wire::Object> {
         object(read::get(&self.call, request.into_inner()).await)

@@ -6,6 +6,7 @@
 //! authorize; strategic merge and apply are treated as merge patch, and JSON patch is refused. Owned objects
 //! are left alone: that is the garbage collector's work.
 
+mod discovery;
 mod select;
 mod state;
 #[cfg(test)]
@@ -16,6 +17,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use api::{
     GroupVersionResource, Reason, Status,
+    discovery::{ApiResource, Discovery, FailedGroup},
     objects::{
         List, ListOptions, PatchType, Scope, Target, WatchEvent, WatchOptions, WatchStream, Write,
         WriteOptions,
@@ -59,6 +61,18 @@ impl Objects {
     /// From now on reads of this path, whatever its query, are answered with this.
     pub fn answer(&self, path: &str, answer: Value) {
         self.shared.answers.lock().insert(path.to_owned(), answer);
+    }
+
+    /// Adds a resource to discovery, which otherwise has common built-in kinds and the stored CustomResourceDefinitions.
+    pub fn serve(&self, resource: ApiResource) {
+        self.shared.state.lock().served.push(resource);
+    }
+
+    /// Whether discovery of a group version fails, as it does while its aggregated API server is down.
+    pub fn fail_discovery(&self, group: &str, version: &str, fail: bool) {
+        let failed = &mut self.shared.state.lock().failed;
+        failed.retain(|one| one.group != group || one.version != version);
+        failed.extend(fail.then(|| FailedGroup::new(group, version, "the server does not answer")));
     }
 
     /// The next writes, this many, fail with this status instead of happening.
@@ -131,6 +145,10 @@ fn encode(object: &Value) -> Bytes {
 
 #[async_trait]
 impl api::objects::Objects for Objects {
+    async fn discover(&self) -> Result<Arc<Discovery>, Status> {
+        Ok(Arc::new(discovery::discover(&self.shared.state.lock())))
+    }
+
     async fn get(&self, target: &Target) -> Result<Bytes, Status> {
         let state = self.shared.state.lock();
         let object = state.get(target)?;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use api::{
     GroupVersionResource, Status,
+    discovery::{ApiResource, FailedGroup},
     objects::{Scope, Target, WatchEvent},
 };
 use serde_json::{Value, json};
@@ -23,6 +24,9 @@ pub(super) struct State {
     pub(super) refuses_watches: bool,
     /// Resources whose lists fail unless they are empty.
     pub(super) unconvertible: BTreeSet<GroupVersionResource>,
+    /// Resources that a test has added to discovery.
+    pub(super) served: Vec<ApiResource>,
+    pub(super) failed: Vec<FailedGroup>,
     pub(super) failing: Option<(u32, Status)>,
     /// Namespaces that are gone. One that never was is taken to be there, which spares tests from creating it.
     pub(super) gone_namespaces: BTreeSet<String>,

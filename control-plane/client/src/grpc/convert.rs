@@ -2,6 +2,7 @@
 
 use api::{
     GroupVersionResource, Status,
+    discovery::{ApiResource, Discovery, FailedGroup},
     objects::{Fence, ListOptions, PatchType, Scope, Target, WatchEvent, WatchOptions, Write, WriteOptions},
 };
 use bytes::Bytes;
@@ -42,6 +43,7 @@ pub(super) fn list(scope: &Scope, options: &ListOptions) -> wire::ListRequest {
         r#continue: options.continue_token.clone(),
         resource_version: options.resource_version.clone(),
         resource_version_match: String::new(),
+        metadata_only: options.metadata_only,
     }
 }
 
@@ -54,6 +56,7 @@ pub(super) fn watch(scope: &Scope, options: &WatchOptions) -> wire::WatchStart {
         resource_version: options.resource_version.clone(),
         bookmarks: options.bookmarks,
         send_initial_events: options.send_initial_events,
+        metadata_only: options.metadata_only,
     }
 }
 
@@ -145,6 +148,21 @@ pub(super) fn write(write: Write, options: &WriteOptions) -> wire::Write {
         Write::Delete(target, body) => Request::Delete(delete(&target, body, options)),
     };
     wire::Write { request: Some(request) }
+}
+
+pub(super) fn discovery(response: wire::DiscoverResponse) -> Discovery {
+    let resources = response.resources.into_iter().map(|one| {
+        let wire::Resource { group, version, resource } = one.resource.unwrap_or_default();
+        let name = GroupVersionResource { group, version, resource };
+        let mut resource = ApiResource::new(name, &one.kind, one.namespaced, &[]);
+        (resource.verbs, resource.subresources) = (one.verbs, one.subresources);
+        (resource.storage_version, resource.aggregated) = (one.storage_version, one.aggregated);
+        resource
+    });
+    let failed = response.failed.iter().map(|one| FailedGroup::new(&one.group, &one.version, &one.message));
+    let mut discovery = Discovery::new(resources.collect(), failed.collect());
+    discovery.tag = response.tag;
+    discovery
 }
 
 pub(super) fn outcome(outcome: wire::Outcome) -> Result<Bytes, Status> {

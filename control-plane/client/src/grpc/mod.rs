@@ -23,6 +23,7 @@ use std::{
 
 use api::{
     Status,
+    discovery::Discovery,
     known_bugs::{self, Bug},
     objects::{
         List, ListOptions, Objects, PatchType, Scope, Target, WatchOptions, WatchStream, Write, WriteOptions,
@@ -48,6 +49,8 @@ pub struct Remote {
     endpoints: Arc<Endpoints>,
     /// Where the next narrow watch starts. Locked while a stream is opened, so that watches which start together share it.
     shared_stream: Arc<Mutex<Weak<SharedStream>>>,
+    /// The last answer of discovery, so that an unchanged one is not sent again.
+    discovered: Arc<parking_lot::Mutex<Option<Arc<Discovery>>>>,
 }
 
 impl Remote {
@@ -74,7 +77,7 @@ impl Remote {
     }
 
     fn of(endpoints: Endpoints) -> Self {
-        Self { endpoints: Arc::new(endpoints), shared_stream: Arc::default() }
+        Self { endpoints: Arc::new(endpoints), shared_stream: Arc::default(), discovered: Arc::default() }
     }
 
     /// Opens a stream and starts its first watch.
@@ -164,6 +167,22 @@ fn client(channel: Channel) -> ObjectsClient<Channel> {
 
 #[async_trait]
 impl Objects for Remote {
+    async fn discover(&self) -> Result<Arc<Discovery>, Status> {
+        let known = self.discovered.lock().clone();
+        let tag = known.as_ref().map(|known| known.tag.clone()).unwrap_or_default();
+        let send = |mut client: ObjectsClient<Channel>| {
+            let request = wire::DiscoverRequest { tag: tag.clone() };
+            async move { client.discover(request).await }
+        };
+        let response = self.call(Repeatable::Always, send).await?;
+        if let Some(known) = known.filter(|known| known.tag == response.tag) {
+            return Ok(known);
+        }
+        let discovery = Arc::new(convert::discovery(response));
+        *self.discovered.lock() = Some(Arc::clone(&discovery));
+        Ok(discovery)
+    }
+
     async fn get(&self, target: &Target) -> Result<Bytes, Status> {
         let request = convert::get(target);
         let send = |mut client: ObjectsClient<Channel>| {

@@ -93,6 +93,10 @@ impl Service for Server {
     type ListStream = Pin<Box<dyn Stream<Item = Result<wire::ListChunk, tonic::Status>> + Send>>;
     type WatchStream = Pin<Box<dyn Stream<Item = Result<wire::WatchResponse, tonic::Status>> + Send>>;
 
+    async fn discover(&self, _: Request<wire::DiscoverRequest>) -> Answer<wire::DiscoverResponse> {
+        Err(tonic::Status::unimplemented("as a server that predates discovery"))
+    }
+
     async fn get(&self, request: Request<wire::GetRequest>) -> Answer<wire::Object> {
         let r = request.into_inner();
         object(self.0.get(&target(r.resource, r.namespace, r.name, r.subresource)).await)

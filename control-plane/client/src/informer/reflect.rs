@@ -86,6 +86,7 @@ impl<K: Cached> Reflector<K> {
             return Ok(());
         }
         let options = WatchOptions {
+            metadata_only: false,
             label_selector: self.selection.labels.clone(),
             field_selector: self.selection.fields.clone(),
             resource_version: from,

@@ -1,9 +1,10 @@
 //! The verbs of the API over REST and JSON, so that the same simulated nodes and the same load run against kube-apiserver.
 
-use std::fmt::Write as _;
+use std::{fmt::Write as _, sync::Arc};
 
 use api::{
-    Status,
+    Reason, Status,
+    discovery::Discovery,
     objects::{
         List, ListOptions, Objects, PatchType, Scope, Target, WatchEvent, WatchOptions, WatchStream, Write,
         WriteOptions,
@@ -50,6 +51,10 @@ impl Rest {
 
 #[async_trait]
 impl Objects for Rest {
+    async fn discover(&self) -> Result<Arc<Discovery>, Status> {
+        Err(Status::failure(Reason::MethodNotAllowed, "the benchmark does not use discovery"))
+    }
+
     async fn get(&self, target: &Target) -> Result<Bytes, Status> {
         self.read(&object(target)).await
     }

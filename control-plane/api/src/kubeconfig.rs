@@ -1,0 +1,175 @@
+//! The kubeconfig format: where a server is, and the credentials for it. The caller reads the files.
+//!
+//! ```
+//! use kontiki_api::kubeconfig::Context;
+//!
+//! let text = "
+//! current-context: a
+//! contexts: [{name: a, context: {cluster: b}}]
+//! clusters: [{name: b, cluster: {server: 'https://b.example'}}]";
+//! let context = Context::parse(text, None, &|file| std::fs::read(file))?;
+//! assert_eq!(context.server, "https://b.example");
+//! # Ok::<(), kontiki_api::kubeconfig::Error>(())
+//! ```
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde::{Deserialize, de::IgnoredAny};
+
+/// One context of a kubeconfig, with its cluster and its user. Certificates and keys are PEM.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct Context {
+    /// The URL of the server.
+    pub server: String,
+    /// The CA of the server's certificate.
+    pub certificate_authority: Option<Vec<u8>>,
+    /// The name to verify in the server's certificate, if it is not the host of the URL.
+    pub tls_server_name: Option<String>,
+    /// Whether the file asks not to verify the server's certificate.
+    pub insecure_skip_tls_verify: bool,
+    /// The client certificate chain.
+    pub client_certificate: Option<Vec<u8>>,
+    /// The private key of the client certificate.
+    pub client_key: Option<Vec<u8>>,
+    /// A bearer token.
+    pub token: Option<String>,
+    /// A file with a bearer token, relative to the kubeconfig. It may be rotated, so it is not read here.
+    pub token_file: Option<String>,
+    /// The user to impersonate.
+    pub impersonate_user: Option<String>,
+    /// The groups to impersonate.
+    pub impersonate_groups: Vec<String>,
+    /// The default namespace.
+    pub namespace: Option<String>,
+    /// A field that is set and not represented here, such as `exec`. To ignore it would change the identity or the route.
+    pub unsupported: Option<&'static str>,
+}
+
+impl std::fmt::Debug for Context {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Context").field("server", &self.server).finish_non_exhaustive()
+    }
+}
+
+/// Why a kubeconfig cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// The parser's message is left out: it would show the line, and perhaps a token on it.
+    #[error("not a valid kubeconfig")]
+    Syntax,
+    /// The context of this name is missing.
+    #[error("it has no context {0:?}")]
+    NoContext(String),
+    /// The cluster of the context is missing.
+    #[error("its context names no cluster")]
+    NoCluster,
+    /// A field that ends in `-data` is malformed.
+    #[error("a certificate is not valid base64")]
+    Base64,
+    /// A file that the kubeconfig names cannot be read.
+    #[error("read {0}")]
+    File(String, #[source] std::io::Error),
+}
+
+/// Reads a file that a kubeconfig names.
+pub type ReadFile<'a> = &'a dyn Fn(&str) -> std::io::Result<Vec<u8>>;
+
+impl Context {
+    /// Finds the context `name`, or the current one, in the text of a kubeconfig.
+    pub fn parse(text: &str, name: Option<&str>, read: ReadFile<'_>) -> Result<Self, Error> {
+        let file: File = serde_saphyr::from_str(text).map_err(|_| Error::Syntax)?;
+        let name = name.unwrap_or(&file.current_context);
+        let context = named(file.contexts, name).ok_or_else(|| Error::NoContext(name.to_owned()))?.context;
+        let cluster = named(file.clusters, &context.cluster).ok_or(Error::NoCluster)?.cluster;
+        let user = named(file.users, &context.user).unwrap_or_default().user;
+        let pem = |data: Option<String>, file: Option<String>| match (data, file) {
+            (Some(data), _) => STANDARD.decode(data).map(Some).map_err(|_| Error::Base64),
+            (None, Some(file)) => read(&file).map(Some).map_err(|why| Error::File(file, why)),
+            (None, None) => Ok(None),
+        };
+        let unsupported = [
+            ("proxy-url", cluster.proxy_url.is_some()),
+            ("exec", user.exec.is_some()),
+            ("auth-provider", user.auth_provider.is_some()),
+            ("username", user.username.is_some()),
+            ("as-uid", user.as_uid.is_some()),
+            ("as-user-extra", user.as_user_extra.is_some()),
+        ];
+        Ok(Self {
+            server: cluster.server,
+            certificate_authority: pem(cluster.certificate_authority_data, cluster.certificate_authority)?,
+            tls_server_name: cluster.tls_server_name,
+            insecure_skip_tls_verify: cluster.insecure_skip_tls_verify,
+            client_certificate: pem(user.client_certificate_data, user.client_certificate)?,
+            client_key: pem(user.client_key_data, user.client_key)?,
+            token: user.token,
+            token_file: user.token_file,
+            impersonate_user: user.as_user,
+            impersonate_groups: user.as_groups,
+            namespace: context.namespace,
+            unsupported: unsupported.into_iter().find_map(|(field, is_set)| is_set.then_some(field)),
+        })
+    }
+}
+
+fn named(list: Vec<Named>, name: &str) -> Option<Named> {
+    list.into_iter().find(|one| one.name == name)
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+struct File {
+    clusters: Vec<Named>,
+    users: Vec<Named>,
+    contexts: Vec<Named>,
+    current_context: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Named {
+    name: String,
+    cluster: Cluster,
+    user: User,
+    context: References,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+struct Cluster {
+    server: String,
+    certificate_authority: Option<String>,
+    certificate_authority_data: Option<String>,
+    tls_server_name: Option<String>,
+    insecure_skip_tls_verify: bool,
+    proxy_url: Option<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+struct User {
+    client_certificate: Option<String>,
+    client_certificate_data: Option<String>,
+    client_key: Option<String>,
+    client_key_data: Option<String>,
+    token: Option<String>,
+    #[serde(rename = "tokenFile")]
+    token_file: Option<String>,
+    #[serde(rename = "as")]
+    as_user: Option<String>,
+    as_groups: Vec<String>,
+    as_uid: Option<IgnoredAny>,
+    as_user_extra: Option<IgnoredAny>,
+    username: Option<IgnoredAny>,
+    exec: Option<IgnoredAny>,
+    auth_provider: Option<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct References {
+    cluster: String,
+    user: String,
+    namespace: Option<String>,
+}

@@ -1,0 +1,115 @@
+//! Discovery in one message: what `/api` and `/apis` say over REST.
+
+use api::{
+    GroupVersionResource, Status,
+    discovery::{ApiResource, Discovery, FailedGroup},
+};
+use http::Method;
+use proto::objects as wire;
+use registry::{Conversion, Resource};
+use serde_json::Value;
+
+use super::Call;
+use crate::{aggregation, discovery::groups, request::Attributes};
+
+/// The non-resource URL as which the call is authorized and audited.
+pub const PATH: &str = "/apis";
+
+/// Everything that is served, or only its tag if the client has it already.
+pub async fn discover(call: &Call, request: wire::DiscoverRequest) -> Result<wire::DiscoverResponse, Status> {
+    let what = Attributes::of_path(&Method::GET, PATH);
+    let action = async {
+        aggregation::catch_up(&call.gateway).await;
+        let discovery = collect(call);
+        // Whoever finds a custom resource here must find its definition established.
+        call.gateway.registry.definitions_settled().await;
+        Ok(discovery)
+    };
+    let discovery = Box::pin(call.perform(&what, action)).await?;
+    if discovery.tag == request.tag {
+        return Ok(wire::DiscoverResponse { tag: request.tag, ..wire::DiscoverResponse::default() });
+    }
+    Ok(encode(discovery))
+}
+
+fn collect(call: &Call) -> Discovery {
+    let registry = &call.gateway.registry;
+    let groups = groups::all_groups(registry);
+    let catalog = registry.catalog();
+    let (mut resources, mut failed) = (Vec::new(), Vec::new());
+    for (group, versions) in std::iter::once((String::new(), vec!["v1".to_owned()])).chain(groups) {
+        for version in &versions {
+            let Some(server) = aggregation::elsewhere(registry, &format!("/apis/{group}/{version}")) else {
+                let rows = catalog.rows().iter().filter(|row| row.group == group && row.version == *version);
+                resources.extend(rows.map(|row| own(row)));
+                continue;
+            };
+            let list = aggregation::resources(&call.gateway.aggregator, &group, version);
+            match list.filter(|_| server.is_available).and_then(|list| aggregated(&list, &group, version)) {
+                Some(listed) => resources.extend(listed),
+                None => failed.push(FailedGroup::new(
+                    &group,
+                    version,
+                    "the aggregated API server is not available",
+                )),
+            }
+        }
+    }
+    Discovery::new(resources, failed)
+}
+
+fn own(row: &Resource) -> ApiResource {
+    let name = GroupVersionResource::new(&row.group, &row.version, &row.plural);
+    let mut resource = ApiResource::new(name, &row.kind, row.namespaced, &[]);
+    resource.verbs.clone_from(&row.verbs);
+    resource.subresources = row.subresources.iter().map(|sub| sub.name.clone()).collect();
+    resource.storage_version = !matches!(row.conversion, Conversion::Builtin)
+        && row.location.as_ref().is_some_and(|location| location.kind.version == row.version);
+    resource
+}
+
+/// The resources of an `APIResourceList`. `None` if it is something else: that must not pass for an empty group.
+fn aggregated(list: &Value, group: &str, version: &str) -> Option<Vec<ApiResource>> {
+    let entries = match &list["resources"] {
+        Value::Array(entries) => entries.as_slice(),
+        Value::Null if list["kind"] == "APIResourceList" => return Some(Vec::new()),
+        _ => return None,
+    };
+    let mut resources = Vec::new();
+    let mut subresources = std::collections::BTreeMap::<&str, Vec<String>>::new();
+    for entry in entries {
+        let name = entry["name"].as_str()?;
+        if let Some((parent, subresource)) = name.split_once('/') {
+            subresources.entry(parent).or_default().push(subresource.to_owned());
+            continue;
+        }
+        let verbs: Vec<&str> =
+            entry["verbs"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+        let (name, kind) = (GroupVersionResource::new(group, version, name), entry["kind"].as_str());
+        resources.push(ApiResource::new(name, kind.unwrap_or_default(), entry["namespaced"] == true, &verbs));
+    }
+    for one in &mut resources {
+        one.aggregated = true;
+        one.subresources = subresources.remove(one.resource.resource.as_str()).unwrap_or_default();
+    }
+    Some(resources)
+}
+
+fn encode(discovery: Discovery) -> wire::DiscoverResponse {
+    let resources = discovery.resources.into_iter().map(|one| {
+        let GroupVersionResource { group, version, resource } = one.resource;
+        wire::ApiResource {
+            resource: Some(wire::Resource { group, version, resource }),
+            kind: one.kind,
+            namespaced: one.namespaced,
+            verbs: one.verbs,
+            subresources: one.subresources,
+            storage_version: one.storage_version,
+            aggregated: one.aggregated,
+        }
+    });
+    let failed = discovery.failed.into_iter();
+    let failed =
+        failed.map(|one| wire::FailedGroup { group: one.group, version: one.version, message: one.message });
+    wire::DiscoverResponse { tag: discovery.tag, resources: resources.collect(), failed: failed.collect() }
+}
