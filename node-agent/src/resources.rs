@@ -117,7 +117,7 @@ pub fn is_extended(name: &str) -> bool {
     // Quotas name it with this prefix.
     !is_native
         && !name.starts_with("requests.")
-        && api::selector::is_qualified_name(&format!("requests.{name}"))
+        && api::names::is_qualified_name(&format!("requests.{name}"))
 }
 
 /// The resource of huge pages of a size, such as `hugepages-2Mi`.

@@ -3,7 +3,7 @@
 //! Invariant C6: these names are written and parsed here and nowhere else, so authentication, authorization, admission and the approver of
 //! certificates cannot disagree about who somebody is.
 
-use crate::selector::{is_dns_label, is_dns_subdomain};
+use crate::names::{is_dns_label, is_dns_subdomain};
 
 /// Group of node agents and kubelets.
 pub const NODES: &str = "system:nodes";

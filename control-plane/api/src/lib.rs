@@ -15,6 +15,7 @@ pub mod identity;
 pub mod known_bugs;
 pub mod kubeconfig;
 pub mod meta;
+pub mod names;
 pub mod objects;
 pub mod openapi;
 pub mod patch;

@@ -5,6 +5,8 @@
 
 use serde_json::Value;
 
+use crate::names::{is_label_value, is_qualified_name};
+
 /// A selector that cannot be parsed; the message is shown to the user.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -256,43 +258,6 @@ impl<'a> Parser<'a> {
             self.expect(',')?;
         }
     }
-}
-
-/// Whether `text` may be a label key: an optional DNS subdomain and slash, then a name of at most 63 characters.
-pub fn is_qualified_name(text: &str) -> bool {
-    let (prefix, name) = match text.split_once('/') {
-        Some((prefix, name)) => (Some(prefix), name),
-        None => (None, text),
-    };
-    prefix.is_none_or(is_dns_subdomain) && !name.is_empty() && is_label_value(name)
-}
-
-/// Whether `text` may be a label value: empty, or at most 63 of `[-A-Za-z0-9_.]` beginning and ending alphanumeric.
-pub fn is_label_value(text: &str) -> bool {
-    let edge = |b: Option<&u8>| b.is_none_or(u8::is_ascii_alphanumeric);
-    let bytes = text.as_bytes();
-    bytes.len() <= 63
-        && bytes.iter().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'))
-        && edge(bytes.first())
-        && edge(bytes.last())
-}
-
-/// Whether `text` is a lower-case RFC 1123 subdomain of at most 253 characters.
-pub fn is_dns_subdomain(text: &str) -> bool {
-    text.len() <= 253 && text.split('.').all(is_dns_chars)
-}
-
-/// Whether `text` is a lower-case RFC 1123 label of at most 63 characters.
-pub fn is_dns_label(text: &str) -> bool {
-    text.len() <= 63 && is_dns_chars(text)
-}
-
-fn is_dns_chars(label: &str) -> bool {
-    let lower = |b: &u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-    let bytes = label.as_bytes();
-    bytes.first().is_some_and(lower)
-        && bytes.last().is_some_and(lower)
-        && bytes.iter().all(|b| lower(b) || *b == b'-')
 }
 
 /// A conjunction of equalities on fields. The empty selector matches everything.

@@ -36,7 +36,7 @@ impl AuditAnnotations {
     pub(crate) fn add(&self, key: &str, value: impl FnOnce() -> String) {
         let Some(recorded) = &self.0 else { return };
         let mut annotations = recorded.annotations.lock();
-        let is_key = key.contains('/') && api::selector::is_qualified_name(key);
+        let is_key = key.contains('/') && api::names::is_qualified_name(key);
         if is_key && annotations.len() < limits::AUDIT_ANNOTATIONS_MAX && !annotations.contains_key(key) {
             let mut value = value();
             value.truncate(value.floor_char_boundary(limits::AUDIT_ANNOTATION_BYTES_MAX));

@@ -212,7 +212,7 @@ impl Claims {
             return;
         }
         // Anything else in an annotation could add a line to the table.
-        let is_name = |guest: &&str| *guest == "*" || api::selector::is_dns_label(guest);
+        let is_name = |guest: &&str| *guest == "*" || api::names::is_dns_label(guest);
         for guest in guests.take(limits::GUESTS_MAX).filter(is_name).filter(|guest| *guest != by.namespace) {
             let count = self.share_counts.entry(by.namespace.to_owned()).or_default();
             if *count == limits::SHARES_MAX {

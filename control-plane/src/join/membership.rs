@@ -125,7 +125,7 @@ impl Members {
 
 /// Whether a member has to be added. One that was added and has never started has no name yet, and may ask again.
 fn is_new(members: &[pb::Member], name: &str, peer_url: &str) -> Result<bool, Status> {
-    if !api::selector::is_dns_subdomain(name) {
+    if !api::names::is_dns_subdomain(name) {
         return Err(Status::bad_request(format!("{name:?} cannot be the name of a server")));
     }
     let is_there = |member: &pb::Member| member.peer_ur_ls == [peer_url];

@@ -109,7 +109,7 @@ fn step(
     if kind != "Webhook" && before.iter().any(|other| other.r#type == *kind) {
         return Err(format!("type: Duplicate value: {kind:?}"));
     }
-    if !api::selector::is_dns_subdomain(name) || before.iter().any(|other| other.name == *name) {
+    if !api::names::is_dns_subdomain(name) || before.iter().any(|other| other.name == *name) {
         return Err(format!("name: {name:?} must be a DNS subdomain that no other authorizer has"));
     }
     Ok(match (kind.as_str(), webhook) {

@@ -57,7 +57,7 @@ fn joining(name: &str, request: &SigningRequest, is_server: bool) -> Node {
 /// Makes the Node, which only one of all who ask for a name can do. The same key may ask again.
 async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> {
     let name = refs::name(node);
-    if !api::selector::is_dns_subdomain(name) {
+    if !api::names::is_dns_subdomain(name) {
         return Ok(Some(format!("{name:?} cannot be the name of a node")));
     }
     let key = |node: &Node| annotation(&node.metadata, JOIN_KEY).map(str::to_owned);

@@ -79,7 +79,7 @@ impl Controller {
         let fitting = |account: &ServiceAccount| {
             Some(refs::uid(account).to_owned()).filter(|uid| wanted.is_empty() || uid == wanted)
         };
-        if !api::selector::is_dns_subdomain(name) {
+        if !api::names::is_dns_subdomain(name) {
             return Ok(None);
         }
         match self.accounts.find(namespace, name).and_then(|account| fitting(&account)) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::selector::{is_dns_label, is_dns_subdomain};
+use api::names::{is_dns_label, is_dns_subdomain};
 
 use super::{Row, row};
 use crate::authorizer::{Check, Decision, Stage};

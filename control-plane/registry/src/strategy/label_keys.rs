@@ -4,7 +4,7 @@
 
 use serde_json::{Value, json};
 
-use super::rules::{LABEL_VALUE_BYTES_MAX, text};
+use super::rules::text;
 use crate::tree::items_mut;
 
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
@@ -34,7 +34,7 @@ fn merge(term: &mut Value, labels: &Value) {
         for key in term.get(field).and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str) {
             // Validation comes later and refuses a longer value, which must not be copied thousands of times first.
             if let Some(value) =
-                labels.get(key).filter(|value| text(value, "").len() <= LABEL_VALUE_BYTES_MAX)
+                labels.get(key).filter(|value| text(value, "").len() <= api::names::LABEL_BYTES_MAX)
             {
                 requirements.push(json!({"key": key, "operator": operator, "values": [value]}));
             }

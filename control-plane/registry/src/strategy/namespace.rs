@@ -43,7 +43,7 @@ impl Strategy for Namespace {
 
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         for (at, finalizer) in items(object.pointer("/spec/finalizers")).enumerate() {
-            if finalizer.as_str().is_none_or(|f| !api::selector::is_qualified_name(f)) {
+            if finalizer.as_str().is_none_or(|f| !api::names::is_qualified_name(f)) {
                 causes.push(Cause::invalid(
                     format!("spec.finalizers[{at}]"),
                     finalizer,

@@ -2,17 +2,12 @@
 
 use std::net::IpAddr;
 
-use api::{GroupVersionKind, pointer::Pointer as _, quantity::Quantity, status::Cause};
+use api::{GroupVersionKind, names, pointer::Pointer as _, quantity::Quantity, status::Cause};
 use serde_json::Value;
 
 use super::NameRule;
 use crate::limits;
 
-const SUBDOMAIN: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
-const LABEL: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
-const LABEL_1035: &str = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, and end with an alphanumeric character (e.g. 'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
-const QUALIFIED: &str = "name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')";
-const LABEL_VALUE: &str = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')";
 /// What an address looks like.
 pub(crate) const ADDRESS: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
 /// Upstream's word for a field that never changes.
@@ -21,16 +16,9 @@ pub(crate) const IMMUTABLE: &str = "field is immutable";
 /// What is wrong with a name, if anything.
 pub(crate) fn name_faults(rule: NameRule, name: &str) -> Vec<&'static str> {
     match rule {
-        NameRule::Subdomain => subdomain_faults(name),
-        NameRule::Label => label_faults(name),
-        NameRule::Label1035 => {
-            let mut faults = too_long(name, 63, "must be no more than 63 characters");
-            let letter_first = name.bytes().next().is_some_and(|b| b.is_ascii_lowercase());
-            if !letter_first || !is_label_shaped(name) {
-                faults.push(LABEL_1035);
-            }
-            faults
-        }
+        NameRule::Subdomain => names::dns_subdomain_faults(name),
+        NameRule::Label => names::dns_label_faults(name),
+        NameRule::Label1035 => names::dns_1035_label_faults(name),
         NameRule::Path => {
             let mut faults = Vec::new();
             match name {
@@ -57,22 +45,6 @@ pub(crate) fn name_faults(rule: NameRule, name: &str) -> Vec<&'static str> {
     }
 }
 
-fn subdomain_faults(name: &str) -> Vec<&'static str> {
-    let mut faults = too_long(name, 253, "must be no more than 253 characters");
-    if !name.split('.').all(is_label_shaped) {
-        faults.push(SUBDOMAIN);
-    }
-    faults
-}
-
-fn label_faults(name: &str) -> Vec<&'static str> {
-    let mut faults = too_long(name, 63, "must be no more than 63 characters");
-    if !is_label_shaped(name) {
-        faults.push(if name.split('.').all(is_label_shaped) { "must not contain dots" } else { LABEL });
-    }
-    faults
-}
-
 /// What is wrong with the beginning of a name, to which more is added: it may end with a dash.
 fn prefix_faults(rule: NameRule, prefix: &str) -> Vec<&'static str> {
     let kept = prefix.strip_suffix('-').filter(|kept| !kept.is_empty() && rule != NameRule::Path);
@@ -80,14 +52,6 @@ fn prefix_faults(rule: NameRule, prefix: &str) -> Vec<&'static str> {
         Some(kept) => name_faults(rule, &format!("{}a", kept.trim_end_matches('-'))),
         None => name_faults(rule, prefix),
     }
-}
-
-/// A DNS label but for its length.
-fn is_label_shaped(name: &str) -> bool {
-    let bytes = name.as_bytes();
-    let inner = |b: &u8| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'-';
-    let edge = |b: Option<&u8>| b.is_some_and(|b| inner(b) && *b != b'-');
-    edge(bytes.first()) && edge(bytes.last()) && bytes.iter().all(inner)
 }
 
 fn too_long(name: &str, max: usize, fault: &'static str) -> Vec<&'static str> {
@@ -98,7 +62,7 @@ fn too_long(name: &str, max: usize, fault: &'static str) -> Vec<&'static str> {
 pub(crate) fn dns_label(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     match value.as_str().unwrap_or("") {
         "" => causes.push(Cause::required(path, "")),
-        text => causes.extend(label_faults(text).into_iter().map(|fault| Cause::invalid(path, value, fault))),
+        text => causes.extend(names::dns_label_faults(text).into_iter().map(|fault| Cause::invalid(path, value, fault))),
     }
 }
 
@@ -107,7 +71,7 @@ pub(crate) fn dns_subdomain(path: &str, value: &Value, causes: &mut Vec<Cause>) 
     match value.as_str().unwrap_or("") {
         "" => causes.push(Cause::required(path, "")),
         text => {
-            causes.extend(subdomain_faults(text).into_iter().map(|fault| Cause::invalid(path, value, fault)))
+            causes.extend(names::dns_subdomain_faults(text).into_iter().map(|fault| Cause::invalid(path, value, fault)))
         }
     }
 }
@@ -123,27 +87,7 @@ pub(crate) fn labels(path: &str, labels: Option<&Value>, causes: &mut Vec<Cause>
 /// The value of a label.
 pub(crate) fn label_value(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     causes
-        .extend(label_value_faults(text(value, "")).into_iter().map(|why| Cause::invalid(path, value, why)));
-}
-
-/// Bytes of the value of a label.
-pub(super) const LABEL_VALUE_BYTES_MAX: usize = 63;
-
-/// What is wrong with the value of a label.
-pub(crate) fn label_value_faults(value: &str) -> Vec<&'static str> {
-    let mut faults = too_long(value, LABEL_VALUE_BYTES_MAX, "must be no more than 63 bytes");
-    if !is_name_shaped(value) {
-        faults.push(LABEL_VALUE);
-    }
-    faults
-}
-
-/// The value of a label but for its length.
-fn is_name_shaped(text: &str) -> bool {
-    let is_inner = |b: &u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
-    let is_edge = |b: Option<&u8>| b.is_none_or(u8::is_ascii_alphanumeric);
-    let bytes = text.as_bytes();
-    bytes.iter().all(is_inner) && is_edge(bytes.first()) && is_edge(bytes.last())
+        .extend(names::label_value_faults(text(value, "")).into_iter().map(|why| Cause::invalid(path, value, why)));
 }
 
 /// `matchLabels` and `matchExpressions`.
@@ -177,40 +121,9 @@ pub(crate) fn selector(path: &str, selector: Option<&Value>, causes: &mut Vec<Ca
 
 /// A key of labels, and what else is named like one.
 pub(crate) fn qualified_name(path: &str, key: &str, causes: &mut Vec<Cause>) {
-    for why in qualified_name_faults(key) {
+    for why in names::qualified_name_faults(key) {
         causes.push(Cause::invalid(path, &key.into(), &why));
     }
-}
-
-/// What is wrong with such a name.
-pub(crate) fn qualified_name_faults(key: &str) -> Vec<String> {
-    let mut faults = Vec::new();
-    let name = match key.split('/').collect::<Vec<_>>()[..] {
-        [name] => name,
-        [prefix, name] => {
-            if prefix.is_empty() {
-                faults.push("prefix part must be non-empty".to_owned());
-            } else {
-                faults.extend(subdomain_faults(prefix).iter().map(|fault| format!("prefix part {fault}")));
-            }
-            name
-        }
-        _ => {
-            let shape = QUALIFIED.trim_start_matches("name part ");
-            return vec![format!(
-                "a valid label key {shape} with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')"
-            )];
-        }
-    };
-    if name.is_empty() {
-        faults.push("name part must be non-empty".to_owned());
-    } else if name.len() > 63 {
-        faults.push("name part must be no more than 63 bytes".to_owned());
-    }
-    if name.is_empty() || !is_name_shaped(name) {
-        faults.push(QUALIFIED.to_owned());
-    }
-    faults
 }
 
 /// Everything about metadata that holds for every kind. `is_kube`: finalizers must name their domain, but for a few old ones.
@@ -257,7 +170,7 @@ fn finalizers(list: Option<&Value>, is_kube: bool, causes: &mut Vec<Cause>) {
 pub(crate) fn annotations(path: &str, annotations: Option<&Value>, causes: &mut Vec<Cause>) {
     let mut bytes = 0;
     for (key, value) in entries(annotations) {
-        for why in qualified_name_faults(&key.to_lowercase()) {
+        for why in names::qualified_name_faults(&key.to_lowercase()) {
             causes.push(Cause::invalid(path, &key.as_str().into(), &why));
         }
         bytes += key.len() + value.as_str().map_or(0, str::len);
@@ -432,7 +345,7 @@ pub(crate) fn round_up(amounts: Option<&mut Value>) {
 /// A DNS subdomain as names of services in use have it.
 pub(crate) fn subdomain_with_underscores(path: &str, name: &str, causes: &mut Vec<Cause>) {
     const SHAPE: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?(\\._?[a-z0-9]([-_a-z0-9]*[a-z0-9])?)*')";
-    let is_right = |label: &str| is_label_shaped(&label.strip_prefix('_').unwrap_or(label).replace('_', "-"));
+    let is_right = |label: &str| names::has_label_syntax(&label.strip_prefix('_').unwrap_or(label).replace('_', "-"));
     if name.len() > 253 {
         causes.push(Cause::invalid(path, &name.into(), "must be no more than 253 characters"));
     }

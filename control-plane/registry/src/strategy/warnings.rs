@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use api::{pointer::Pointer as _, quantity::Quantity};
+use api::{names::label_value_faults, pointer::Pointer as _, quantity::Quantity};
 use serde_json::Value;
 
 use super::{
     NameRule, pod_rules,
-    rules::{entries, items, label_value_faults, name_faults, text},
+    rules::{entries, items, name_faults, text},
 };
 
 /// Labels of nodes that have other names now.

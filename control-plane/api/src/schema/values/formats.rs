@@ -8,6 +8,8 @@ use std::{
 use base64::Engine as _;
 use regex::Regex;
 
+use crate::names;
+
 macro_rules! patterns {
     ($($name:ident $text:expr;)*) => {
         $(static $name: LazyLock<Regex> =
@@ -46,8 +48,8 @@ static FORMATS: &[(&str, Test)] = &[
     ("isbn", |text| is_isbn(text, 10) || is_isbn(text, 13)),
     ("isbn10", |text| is_isbn(text, 10)),
     ("isbn13", |text| is_isbn(text, 13)),
-    ("k8slongname", |text| text.len() <= 253 && text.split('.').all(is_name_part)),
-    ("k8sshortname", |text| text.len() <= 63 && is_name_part(text)),
+    ("k8slongname", names::is_dns_subdomain),
+    ("k8sshortname", names::is_dns_label),
     ("mac", |text| MAC.is_match(text)),
     ("password", |_| true),
     ("rgbcolor", is_rgb),
@@ -130,14 +132,6 @@ fn is_isbn(text: &str, length: usize) -> bool {
             10 => weighted(|at| 10 - u32::try_from(at).unwrap_or(0)) % 11 == 0,
             _ => weighted(|at| if at % 2 == 0 { 1 } else { 3 }) % 10 == 0,
         }
-}
-
-fn is_name_part(text: &str) -> bool {
-    let is_letter = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    !text.is_empty()
-        && text.bytes().all(|byte| is_letter(byte) || byte == b'-')
-        && !text.starts_with('-')
-        && !text.ends_with('-')
 }
 
 fn is_rgb(text: &str) -> bool {

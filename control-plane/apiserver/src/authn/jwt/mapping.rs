@@ -351,7 +351,7 @@ fn check_key(key: &str, field: &str, compiler: &mut Compiler<'_>) {
     let (domain, path) = key.split_once('/').unwrap_or((key, ""));
     if key.is_empty() {
         compiler.require(field, "");
-    } else if path.is_empty() || !api::selector::is_dns_subdomain(domain) {
+    } else if path.is_empty() || !api::names::is_dns_subdomain(domain) {
         compiler.refuse(field, key, "must be a domain-prefixed path (such as \"acme.io/foo\")");
     }
     if key != key.to_lowercase() {

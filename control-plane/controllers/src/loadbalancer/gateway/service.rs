@@ -5,7 +5,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use api::selector::{is_dns_label, is_label_value};
+use api::names::{is_dns_label, is_label_value};
 use client::refs;
 use k8s_openapi::api::{
     core::v1::{Node, Service},

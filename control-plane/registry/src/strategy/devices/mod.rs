@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::{
     Strategy,
-    rules::{dns_subdomain, items, qualified_name, qualified_name_faults, subdomain, text},
+    rules::{dns_subdomain, items, qualified_name, subdomain, text},
 };
 
 pub(super) use claim::{ResourceClaim, ResourceClaimTemplate};
@@ -48,7 +48,7 @@ impl Strategy for DeviceClass {
         if let Some(name) = spec["extendedResourceName"].as_str()
             && (!name.contains('/')
                 || name.contains("kubernetes.io/")
-                || !qualified_name_faults(name).is_empty())
+                || !api::names::is_qualified_name(name))
         {
             let why = "must be a valid extended resource name";
             causes.push(Cause::invalid("spec.extendedResourceName", &json!(name), why));

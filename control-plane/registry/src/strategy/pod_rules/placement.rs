@@ -217,7 +217,7 @@ pub(in crate::strategy) fn tolerations(path: &str, list: Option<&Value>, causes:
         }
         match operator {
             "" | "Equal" => {
-                let why = rules::label_value_faults(value);
+                let why = api::names::label_value_faults(value);
                 if !why.is_empty() {
                     causes.push(Cause::invalid(of("operator"), &value.into(), &why.join(";")));
                 }
