@@ -1,10 +1,12 @@
 //! Durations as Go writes them, such as `1h2m3.5s`. Pure.
 
+use std::time::Duration;
+
 /// Nanoseconds of a second.
 const NANOS: i128 = 1_000_000_000;
 
 /// Units and their nanoseconds.
-pub const UNITS: [(&str, i128); 8] = [
+const UNITS: [(&str, i128); 8] = [
     ("ns", 1),
     ("us", 1_000),
     ("µs", 1_000),
@@ -13,6 +15,24 @@ pub const UNITS: [(&str, i128); 8] = [
     ("s", NANOS),
     ("m", 60 * NANOS),
     ("h", 3600 * NANOS),
+];
+
+/// What only the format `duration` of OpenAPI knows.
+const LONG_UNITS: [(&str, i128); 8] = [
+    ("nano", 1),
+    ("micro", 1_000),
+    ("milli", 1_000_000),
+    ("sec", NANOS),
+    ("min", 60 * NANOS),
+    ("hour", 3600 * NANOS),
+    ("day", 24 * 3600 * NANOS),
+    ("week", 7 * 24 * 3600 * NANOS),
+];
+const SHORT_UNITS: [(&str, i128); 4] = [
+    ("hr", 3600 * NANOS),
+    ("d", 24 * 3600 * NANOS),
+    ("w", 7 * 24 * 3600 * NANOS),
+    ("wk", 7 * 24 * 3600 * NANOS),
 ];
 
 /// The nanoseconds of a duration; `None` if it is none, or longer than Go can count.
@@ -48,9 +68,64 @@ pub fn parse(text: &str) -> Option<i64> {
     i64::try_from(if negative { -total } else { total }).ok()
 }
 
+/// As [`parse`], but `None` for a negative duration.
+pub fn parse_unsigned(text: &str) -> Option<Duration> {
+    u64::try_from(parse(text)?).ok().map(Duration::from_nanos)
+}
+
+/// The nanoseconds of OpenAPI's format `duration`: what [`parse`] takes, or words such as `3 days`.
+pub fn parse_openapi(text: &str) -> Option<i64> {
+    if let Some(duration) = parse(text) {
+        return Some(duration);
+    }
+    let (mut total, mut found, mut rest) = (0i64, false, text);
+    while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
+        let digits = rest[start..].find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len() - start);
+        let factor: i64 = rest[start..start + digits].parse().ok()?;
+        let after = rest[start + digits..].trim_start();
+        let length = after.find(|c: char| !c.is_ascii_alphabetic() && c != 'µ').unwrap_or(after.len());
+        let unit = after[..length].to_lowercase();
+        let exact = UNITS.iter().chain(&SHORT_UNITS).find(|(name, _)| *name == unit);
+        if let Some((_, nanos)) = exact.or_else(|| LONG_UNITS.iter().find(|(name, _)| unit.starts_with(name)))
+        {
+            found = true;
+            total = total.wrapping_add(factor.wrapping_mul(i64::try_from(*nanos).ok()?));
+        }
+        rest = &after[length..];
+    }
+    found.then_some(total)
+}
+
+/// A duration as Go prints whole milliseconds: `0s`, `250ms`, `1.5s`, `1m20s`, `5m0s`.
+pub fn format(duration: Duration) -> String {
+    let (seconds, millis) = (duration.as_secs(), duration.subsec_millis());
+    let fraction = format!(".{millis:03}");
+    let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
+    match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
+        (0, 0, 0) if millis > 0 => format!("{millis}ms"),
+        (0, 0, s) => format!("{s}{fraction}s"),
+        (0, m, s) => format!("{m}m{s}{fraction}s"),
+        (h, m, s) => format!("{h}h{m}m{s}{fraction}s"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn durations_are_written_as_go_writes_them() {
+        let written = [0, 250, 1_500, 10_000, 65_004, 300_000, 3_600_010];
+        let texts = written.map(|millis| format(Duration::from_millis(millis)));
+        assert_eq!(texts, ["0s", "250ms", "1.5s", "10s", "1m5.004s", "5m0s", "1h0m0.01s"]);
+    }
+
+    #[test]
+    fn durations_of_openapi_have_longer_units() {
+        assert_eq!(parse_openapi("2 days 3 hours"), Some(51 * 3_600_000_000_000));
+        assert_eq!(parse_openapi("soon"), None);
+        assert_eq!(parse_openapi("99999999999999999999 days"), None);
+    }
 
     #[test]
     fn durations_are_read_as_go_reads_them() {

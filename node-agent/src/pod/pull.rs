@@ -13,7 +13,7 @@ use crate::{
     cri::{self, PullProgress, Reference, v1},
     env::Sources,
     limits, spec,
-    sys::clock::{go_duration, remaining},
+    sys::clock::remaining,
     volume,
 };
 
@@ -109,8 +109,8 @@ impl Start {
         };
         let text = format!(
             "Successfully pulled image {asked:?} in {} ({} including waiting). Image size: {} bytes.",
-            go_duration(self.since(begun)),
-            go_duration(self.since(waiting)),
+            api::duration::format(self.since(begun)),
+            api::duration::format(self.since(waiting)),
             image.size
         );
         events.container(&self.name, "Pulled", text);
@@ -182,7 +182,7 @@ impl Start {
 }
 
 fn progress_text(image: &str, elapsed: Duration, progress: Option<PullProgress>) -> String {
-    let elapsed = go_duration(Duration::from_secs(elapsed.as_secs()));
+    let elapsed = api::duration::format(Duration::from_secs(elapsed.as_secs()));
     let detail = match progress {
         None => String::new(),
         Some(PullProgress { total_bytes: 0, .. }) => ": waiting for the registry".to_owned(),

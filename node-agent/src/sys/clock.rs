@@ -61,28 +61,3 @@ pub fn after(at: Timestamp, delay: std::time::Duration) -> Timestamp {
 pub fn from_nanos(nanos: i64) -> Option<Timestamp> {
     if nanos <= 0 { None } else { Timestamp::from_nanosecond(i128::from(nanos)).ok() }
 }
-
-/// A duration as Go prints whole milliseconds: `0s`, `250ms`, `1.5s`, `1m20s`, `5m0s`.
-pub fn go_duration(duration: std::time::Duration) -> String {
-    let (seconds, millis) = (duration.as_secs(), duration.subsec_millis());
-    let fraction = format!(".{millis:03}");
-    let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
-    match (seconds / 3600, seconds / 60 % 60, seconds % 60) {
-        (0, 0, 0) if millis > 0 => format!("{millis}ms"),
-        (0, 0, s) => format!("{s}{fraction}s"),
-        (0, m, s) => format!("{m}m{s}{fraction}s"),
-        (h, m, s) => format!("{h}h{m}m{s}{fraction}s"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn durations_read_as_in_the_events_of_a_kubelet() {
-        let written = [0, 250, 1_500, 10_000, 65_004, 300_000, 3_600_010];
-        let texts = written.map(|millis| go_duration(std::time::Duration::from_millis(millis)));
-        assert_eq!(texts, ["0s", "250ms", "1.5s", "10s", "1m5.004s", "5m0s", "1h0m0.01s"]);
-    }
-}

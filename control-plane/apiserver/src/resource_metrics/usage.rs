@@ -1,6 +1,6 @@
 //! From two looks at a node to what it and its pods use; pure.
 
-use std::{fmt::Write, sync::Arc};
+use std::{sync::Arc, time::Duration};
 
 use api::quantity::Quantity;
 use jiff::Timestamp;
@@ -61,7 +61,7 @@ impl Used {
 
 fn object(kind: &str, used: Used, field: &str, value: Value) -> Value {
     json!({"kind": kind, "apiVersion": API_VERSION, "timestamp": time(used.until_ms),
-        "window": duration(used.until_ms - used.from_ms), field: value})
+        "window": api::duration::format(Duration::from_millis(used.until_ms.abs_diff(used.from_ms))), field: value})
 }
 
 fn between(before: Option<&Point>, last: &Point) -> Option<Used> {
@@ -87,24 +87,6 @@ fn between(before: Option<&Point>, last: &Point) -> Option<Used> {
 /// A moment as the API writes it.
 pub(super) fn time(ms: i64) -> String {
     Timestamp::from_millisecond(ms).unwrap_or_default().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
-}
-
-/// A duration as Go writes it: `1m5.25s`.
-fn duration(ms: i64) -> String {
-    if ms < 1000 {
-        return format!("{ms}ms");
-    }
-    let (hours, minutes, seconds) = (ms / 3_600_000, ms / 60_000 % 60, (ms % 60_000) as f64 / 1000.0);
-    let mut text = String::new();
-    // Writing to a String cannot fail.
-    if hours > 0 {
-        let _ = write!(text, "{hours}h");
-    }
-    if ms >= 60_000 {
-        let _ = write!(text, "{minutes}m");
-    }
-    let _ = write!(text, "{seconds}s");
-    text
 }
 
 #[cfg(test)]
@@ -157,14 +139,5 @@ mod tests {
         assert_eq!(window.of_node().unwrap()["usage"], json!({"cpu": "0", "memory": "2Ki"}));
         let stopped = Window { before: sample(10_000, &[("a", 1.0)]), last: sample(10_000, &[("a", 1.0)]) };
         assert_eq!(stopped.of_pod("ns", "p"), None);
-    }
-
-    #[test]
-    fn durations_are_gos() {
-        for (ms, text) in
-            [(500, "500ms"), (15_000, "15s"), (15_123, "15.123s"), (60_000, "1m0s"), (3_600_000, "1h0m0s")]
-        {
-            assert_eq!(duration(ms), text);
-        }
     }
 }

@@ -8,4 +8,4 @@ pub(crate) mod url;
 
 pub(crate) use api::duration::parse as go_duration;
 pub use time::Timestamp;
-pub(crate) use time::{duration_shown, parse_duration};
+pub(crate) use time::duration_shown;

@@ -3,7 +3,6 @@
 use std::cmp::Ordering;
 use std::fmt;
 
-use api::duration;
 use jiff::SignedDuration;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
@@ -176,47 +175,6 @@ fn offset(zone: &str) -> Option<Offset> {
     Offset::from_seconds(sign * (number(hours, 23)? * 3600 + number(minutes, 59)? * 60)).ok()
 }
 
-/// What only the format `duration` of OpenAPI knows.
-const LONG_UNITS: [(&str, i128); 8] = [
-    ("nano", 1),
-    ("micro", 1_000),
-    ("milli", 1_000_000),
-    ("sec", NANOS),
-    ("min", 60 * NANOS),
-    ("hour", 3600 * NANOS),
-    ("day", 24 * 3600 * NANOS),
-    ("week", 7 * 24 * 3600 * NANOS),
-];
-const SHORT_UNITS: [(&str, i128); 4] = [
-    ("hr", 3600 * NANOS),
-    ("d", 24 * 3600 * NANOS),
-    ("w", 7 * 24 * 3600 * NANOS),
-    ("wk", 7 * 24 * 3600 * NANOS),
-];
-
-/// The format `duration` of OpenAPI: as Go, or `3 days`.
-pub(crate) fn parse_duration(text: &str) -> Option<i64> {
-    if let Some(duration) = duration::parse(text) {
-        return Some(duration);
-    }
-    let (mut total, mut found, mut rest) = (0i64, false, text);
-    while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
-        let digits = rest[start..].find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len() - start);
-        let factor: i64 = rest[start..start + digits].parse().ok()?;
-        let after = rest[start + digits..].trim_start();
-        let length = after.find(|c: char| !c.is_ascii_alphabetic() && c != 'µ').unwrap_or(after.len());
-        let unit = after[..length].to_lowercase();
-        let exact = duration::UNITS.iter().chain(&SHORT_UNITS).find(|(name, _)| *name == unit);
-        if let Some((_, nanos)) = exact.or_else(|| LONG_UNITS.iter().find(|(name, _)| unit.starts_with(name)))
-        {
-            found = true;
-            total = total.wrapping_add(factor.wrapping_mul(i64::try_from(*nanos).ok()?));
-        }
-        rest = &after[length..];
-    }
-    found.then_some(total)
-}
-
 /// `5400s`, which is how CEL writes a duration.
 pub(crate) fn duration_shown(nanos: i64) -> String {
     let whole = nanos / 1_000_000_000;
@@ -228,9 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_of_openapi_have_longer_units() {
-        assert_eq!(parse_duration("2 days 3 hours"), Some(51 * 3_600_000_000_000));
-        assert_eq!(parse_duration("soon"), None);
+    fn durations_are_shown_in_seconds() {
         assert_eq!(duration_shown(5_400_000_000_000), "5400s");
         assert_eq!(duration_shown(3_723_004_000_000), "3723.004s");
     }

@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 
 use super::{Answer, Failure, List, Map, Text, Value};
 use crate::limits::TIME_BYTES_MAX;
-use crate::notation::{Timestamp, parse_duration};
+use crate::notation::Timestamp;
 use crate::types::{Form, ListKind, Schema};
 
 /// The value behind `json`. Without a schema, JSON's own types count.
@@ -61,7 +61,7 @@ fn formatted<'a>(text: &'a str, form: &Form) -> Answer<'a> {
             let bytes = STANDARD.decode(text).map_err(|_| wrong("byte"))?;
             Ok(Value::Bytes(Arc::from(bytes)))
         }
-        Form::Duration => parse_duration(text).map(Value::Duration).ok_or_else(|| {
+        Form::Duration => api::duration::parse_openapi(text).map(Value::Duration).ok_or_else(|| {
             Failure::said(format!("Invalid duration {text}: unable to parse {text} as duration"))
         }),
         Form::Date => Timestamp::date(text).map(Value::Timestamp).ok_or_else(|| wrong("date")),

@@ -95,28 +95,8 @@ fn cors(of: &Value) -> Cors {
 }
 
 fn checked_duration(text: &str) -> Result<Duration, String> {
-    duration(text).ok_or_else(|| format!("{text:?} is no duration"))
-}
-
-/// As the Gateway API writes durations: up to four numbers with h, m, s or ms.
-fn duration(text: &str) -> Option<Duration> {
-    let mut rest = text;
-    let mut sum = Duration::ZERO;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-        let number = u64::from(rest[..digits].parse::<u32>().ok()?);
-        let unit = &rest[digits..];
-        let end = unit.find(|c: char| c.is_ascii_digit()).unwrap_or(unit.len());
-        sum += match &unit[..end] {
-            "h" => Duration::from_secs(number * 3600),
-            "m" => Duration::from_secs(number * 60),
-            "s" => Duration::from_secs(number),
-            "ms" => Duration::from_millis(number),
-            _ => return None,
-        };
-        rest = &unit[end..];
-    }
-    (!text.is_empty()).then_some(sum.min(limits::TIMEOUT_MAX))
+    let duration = api::duration::parse_unsigned(text).ok_or_else(|| format!("{text:?} is no duration"))?;
+    Ok(duration.min(limits::TIMEOUT_MAX))
 }
 
 fn headers(changes: &Value) -> Result<HeaderChanges, String> {

@@ -8,7 +8,7 @@ use std::{
 use base64::Engine as _;
 use regex::Regex;
 
-use crate::names;
+use crate::{duration, names};
 
 macro_rules! patterns {
     ($($name:ident $text:expr;)*) => {
@@ -24,8 +24,6 @@ patterns! {
     RGB_COLOR r"^rgb\(\s*(\d{1,3})\s*,\s*(\d{1,3})\s*,\s*(\d{1,3})\s*\)$";
     SSN r"^\d{3}[- ]?\d{2}[- ]?\d{4}$";
     TIME "^([0-9]{2}):([0-9]{2}):([0-9]{2})(.[0-9]+)?(z|([+-][0-9]{2}:[0-9]{2}))$";
-    DURATION r"(\d+)\s*([A-Za-zµ]+)";
-    GO_DURATION r"^[-+]?(0|(([0-9]+(\.[0-9]*)?|\.[0-9]+)(ns|us|µs|μs|ms|s|m|h))+)$";
 }
 
 /// Whether a text has a format.
@@ -39,7 +37,7 @@ static FORMATS: &[(&str, Test)] = &[
     ("creditcard", |text| (13..=16).contains(&text.bytes().filter(u8::is_ascii_digit).count())),
     ("date", |text| text.parse::<jiff::civil::Date>().is_ok() && text.len() == 10),
     ("datetime", is_date_time),
-    ("duration", is_duration),
+    ("duration", |text| duration::parse_openapi(text).is_some()),
     ("email", is_email),
     ("hexcolor", |text| HEX_COLOR.is_match(text)),
     ("hostname", |text| text.len() <= 255 && HOSTNAME.is_match(text)),
@@ -94,22 +92,6 @@ fn is_date_time(text: &str) -> bool {
         && TIME.captures(time).is_some_and(|found| {
             below(found.get(1), "23") && below(found.get(2), "59") && below(found.get(3), "59")
         })
-}
-
-/// `1h30m`, or words such as `2 days`.
-fn is_duration(text: &str) -> bool {
-    const UNITS: [&str; 26] = [
-        "ns", "nano", "us", "µs", "micro", "ms", "milli", "s", "sec", "m", "min", "h", "hr", "hour", "d",
-        "day", "w", "wk", "week", "nanos", "micros", "millis", "secs", "mins", "hours", "days",
-    ];
-    const STEMS: [&str; 8] = ["nano", "micro", "milli", "sec", "min", "hour", "day", "week"];
-    if GO_DURATION.is_match(text) {
-        return true;
-    }
-    DURATION.captures_iter(text).any(|found| {
-        let unit = found[2].to_lowercase();
-        UNITS.contains(&unit.as_str()) || STEMS.iter().any(|stem| unit.starts_with(stem))
-    })
 }
 
 fn is_email(text: &str) -> bool {
