@@ -15,32 +15,67 @@ pub struct Invalid(pub String);
 /// Longest selector text that is accepted, in bytes: a selector is matched against every object of a list.
 const TEXT_BYTES_MAX: usize = 64 * 1024;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Test {
-    In(Vec<String>),
-    NotIn(Vec<String>),
+/// How a requirement of a label selector or a node selector compares a label with its values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operator {
+    /// The label has one of the values.
+    In,
+    /// The label is absent, or has none of the values.
+    NotIn,
+    /// The label is present.
     Exists,
-    Absent,
-    Greater(i64),
-    Less(i64),
+    /// The label is absent.
+    DoesNotExist,
+    /// The label is an integer above the only value.
+    Gt,
+    /// The label is an integer below the only value.
+    Lt,
+}
+
+impl Operator {
+    /// The operator that objects spell this way.
+    #[inline]
+    pub fn parse(name: &str) -> Option<Self> {
+        match name {
+            "In" => Some(Self::In),
+            "NotIn" => Some(Self::NotIn),
+            "Exists" => Some(Self::Exists),
+            "DoesNotExist" => Some(Self::DoesNotExist),
+            "Gt" => Some(Self::Gt),
+            "Lt" => Some(Self::Lt),
+            _ => None,
+        }
+    }
+
+    /// Whether a label, `None` if it is absent, satisfies the requirement. The scheduler asks this for every node.
+    #[inline]
+    pub fn matches(self, values: &[String], label: Option<&str>) -> bool {
+        let is_listed = || label.is_some_and(|label| values.iter().any(|value| value == label));
+        let numbers = || match values {
+            [bound] => label?.parse::<i64>().ok().zip(bound.parse::<i64>().ok()),
+            _ => None,
+        };
+        match self {
+            Self::In => is_listed(),
+            Self::NotIn => !is_listed(),
+            Self::Exists => label.is_some(),
+            Self::DoesNotExist => label.is_none(),
+            Self::Gt => numbers().is_some_and(|(label, bound)| label > bound),
+            Self::Lt => numbers().is_some_and(|(label, bound)| label < bound),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Requirement {
     key: String,
-    test: Test,
+    operator: Operator,
+    values: Vec<String>,
 }
 
 impl Requirement {
-    fn matches(&self, value: Option<&str>) -> bool {
-        match &self.test {
-            Test::In(values) => value.is_some_and(|v| values.iter().any(|x| x == v)),
-            Test::NotIn(values) => !value.is_some_and(|v| values.iter().any(|x| x == v)),
-            Test::Exists => value.is_some(),
-            Test::Absent => value.is_none(),
-            Test::Greater(bound) => value.and_then(|v| v.parse::<i64>().ok()).is_some_and(|v| v > *bound),
-            Test::Less(bound) => value.and_then(|v| v.parse::<i64>().ok()).is_some_and(|v| v < *bound),
-        }
+    fn equal(key: &str, value: &str) -> Self {
+        Self { key: key.to_owned(), operator: Operator::In, values: vec![value.to_owned()] }
     }
 }
 
@@ -81,7 +116,7 @@ impl LabelSelector {
         for (key, value) in selector.get("matchLabels").and_then(Value::as_object).into_iter().flatten() {
             let value =
                 value.as_str().ok_or_else(|| Invalid(format!("value of label {key:?} is no string")))?;
-            requirements.push(Requirement { key: key.clone(), test: Test::In(vec![value.to_owned()]) });
+            requirements.push(Requirement::equal(key, value));
         }
         for expression in selector.get("matchExpressions").and_then(Value::as_array).into_iter().flatten() {
             let key = expression.get("key").and_then(Value::as_str).unwrap_or_default().to_owned();
@@ -94,17 +129,14 @@ impl LabelSelector {
                 .filter_map(Value::as_str)
                 .map(str::to_owned)
                 .collect();
-            requirements.push(Requirement { key, test: operator_test(operator, values)? });
+            requirements.push(Requirement { key, operator: checked_operator(operator, &values)?, values });
         }
         Ok(Self { requirements })
     }
 
     /// The selector that demands each of these labels, as in a Service's or a replication controller's selector.
     pub fn from_map<'a>(labels: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
-        let test = |value: &str| Test::In(vec![value.to_owned()]);
-        let requirements =
-            labels.into_iter().map(|(k, v)| Requirement { key: k.to_owned(), test: test(v) }).collect();
-        Self { requirements }
+        Self { requirements: labels.into_iter().map(|(key, value)| Requirement::equal(key, value)).collect() }
     }
 
     /// Whether it matches everything.
@@ -114,7 +146,7 @@ impl LabelSelector {
 
     /// Whether labels, looked up by `get`, satisfy every requirement.
     pub fn matches_with<'a>(&self, get: impl Fn(&str) -> Option<&'a str>) -> bool {
-        self.requirements.iter().all(|r| r.matches(get(&r.key)))
+        self.requirements.iter().all(|r| r.operator.matches(&r.values, get(&r.key)))
     }
 
     /// Whether labels sorted by key satisfy every requirement.
@@ -130,31 +162,22 @@ impl LabelSelector {
     }
 }
 
-fn operator_test(operator: &str, values: Vec<String>) -> Result<Test, Invalid> {
-    match operator {
-        "In" if !values.is_empty() => Ok(Test::In(values)),
-        "NotIn" if !values.is_empty() => Ok(Test::NotIn(values)),
-        "In" | "NotIn" => Err(Invalid("for 'in', 'notin' operators, values set can't be empty".into())),
-        "Exists" | "DoesNotExist" if !values.is_empty() => {
-            Err(Invalid("values set must be empty for exists and does not exist".into()))
+fn checked_operator(name: &str, values: &[String]) -> Result<Operator, Invalid> {
+    let operator = Operator::parse(name)
+        .ok_or_else(|| Invalid(format!("{name:?} is not a valid label selector operator")))?;
+    let (is_valid, why) = match operator {
+        Operator::In | Operator::NotIn => {
+            (!values.is_empty(), "for 'in', 'notin' operators, values set can't be empty")
         }
-        "Exists" => Ok(Test::Exists),
-        "DoesNotExist" => Ok(Test::Absent),
-        "Gt" | "Lt" => {
-            let bound = match values.as_slice() {
-                [one] => one.parse().ok(),
-                _ => None,
-            };
-            let bound = bound.ok_or_else(|| {
-                Invalid(
-                    "for 'Gt', 'Lt' operators, exactly one value is required and it must be an integer"
-                        .into(),
-                )
-            })?;
-            Ok(if operator == "Gt" { Test::Greater(bound) } else { Test::Less(bound) })
+        Operator::Exists | Operator::DoesNotExist => {
+            (values.is_empty(), "values set must be empty for exists and does not exist")
         }
-        other => Err(Invalid(format!("{other:?} is not a valid label selector operator"))),
-    }
+        Operator::Gt | Operator::Lt => (
+            matches!(values, [bound] if bound.parse::<i64>().is_ok()),
+            "for 'Gt', 'Lt' operators, exactly one value is required and it must be an integer",
+        ),
+    };
+    if is_valid { Ok(operator) } else { Err(Invalid(why.into())) }
 }
 
 struct Parser<'a> {
@@ -201,27 +224,27 @@ impl<'a> Parser<'a> {
     fn requirement(&mut self) -> Result<Requirement, String> {
         if self.eat("!") {
             let key = self.key()?;
-            return Ok(Requirement { key, test: Test::Absent });
+            return Ok(Requirement { key, operator: Operator::DoesNotExist, values: Vec::new() });
         }
         let key = self.key()?;
-        let test = if self.rest.is_empty() || self.rest.starts_with(',') {
-            Test::Exists
+        let (operator, values) = if self.rest.is_empty() || self.rest.starts_with(',') {
+            (Operator::Exists, Vec::new())
         } else if self.eat("!=") {
-            Test::NotIn(vec![self.value()?])
+            (Operator::NotIn, vec![self.value()?])
         } else if self.eat("==") || self.eat("=") {
-            Test::In(vec![self.value()?])
+            (Operator::In, vec![self.value()?])
         } else if self.eat(">") {
-            Test::Greater(self.integer()?)
+            (Operator::Gt, vec![self.integer()?.to_string()])
         } else if self.eat("<") {
-            Test::Less(self.integer()?)
+            (Operator::Lt, vec![self.integer()?.to_string()])
         } else {
             match self.word() {
-                "in" => Test::In(self.values()?),
-                "notin" => Test::NotIn(self.values()?),
+                "in" => (Operator::In, self.values()?),
+                "notin" => (Operator::NotIn, self.values()?),
                 other => return Err(format!("found '{other}', expected: in, notin, =, ==, !=, gt, lt")),
             }
         };
-        Ok(Requirement { key, test })
+        Ok(Requirement { key, operator, values })
     }
 
     fn key(&mut self) -> Result<String, String> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use api::selector::Operator;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 
 /// Labels of an object.
@@ -26,15 +27,11 @@ pub fn is_empty(selector: &LabelSelector) -> bool {
 }
 
 fn requirement(requirement: &LabelSelectorRequirement, labels: Option<&Labels>) -> bool {
-    let value = labels.and_then(|l| l.get(&requirement.key));
-    let among = |value: &String| requirement.values.iter().flatten().any(|v| v == value);
-    match requirement.operator.as_str() {
-        "In" => value.is_some_and(among),
-        "NotIn" => !value.is_some_and(among),
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        _ => false,
-    }
+    let value = labels.and_then(|l| l.get(&requirement.key)).map(String::as_str);
+    // Only node selectors compare numbers.
+    Operator::parse(&requirement.operator)
+        .filter(|operator| !matches!(operator, Operator::Gt | Operator::Lt))
+        .is_some_and(|operator| operator.matches(requirement.values.as_deref().unwrap_or_default(), value))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Selectors of nodes, as affinities of pods and volumes have them.
 
+use api::selector::Operator;
 use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
 
 use crate::labels::Labels;
@@ -23,18 +24,7 @@ pub fn term_matches(term: &NodeSelectorTerm, name: &str, labels: &Labels) -> boo
 
 fn requirement_holds(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
     let values = requirement.values.as_deref().unwrap_or_default();
-    let is_listed = value.is_some_and(|value| values.iter().any(|wanted| wanted == value));
-    let number = |text: &str| text.parse::<i64>().ok();
-    let pair = || Some((number(value?)?, number(values.first()?)?));
-    match requirement.operator.as_str() {
-        "In" => is_listed,
-        "NotIn" => !is_listed,
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        "Gt" => pair().is_some_and(|(value, bound)| value > bound),
-        "Lt" => pair().is_some_and(|(value, bound)| value < bound),
-        _ => false,
-    }
+    Operator::parse(&requirement.operator).is_some_and(|operator| operator.matches(values, value))
 }
 
 #[cfg(test)]
@@ -56,6 +46,7 @@ mod tests {
             (expression("gpu", "DoesNotExist", json!([])), true),
             (expression("cores", "Gt", json!(["4"])), true),
             (expression("cores", "Lt", json!(["4"])), false),
+            (expression("cores", "Gt", json!(["4", "5"])), false),
             (field("n"), true),
             (field("m"), false),
             (json!({}), false),
