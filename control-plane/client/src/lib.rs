@@ -51,6 +51,7 @@ pub mod plugin;
 pub mod queue;
 pub mod refs;
 mod repair;
+pub mod taints;
 pub mod typed;
 pub mod volumes;
 

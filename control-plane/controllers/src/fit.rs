@@ -2,29 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use client::{nodes, refs};
-use k8s_openapi::api::core::v1::{Node, PodSpec, Taint, Toleration};
-
-/// Whether a toleration fits a taint.
-pub(crate) fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let text = |field: &Option<String>| field.clone().unwrap_or_default();
-    let (key, effect) = (text(&toleration.key), text(&toleration.effect));
-    if !effect.is_empty() && effect != taint.effect || !key.is_empty() && key != taint.key {
-        return false;
-    }
-    match toleration.operator.as_deref() {
-        Some("Exists") => true,
-        None | Some("" | "Equal") => !key.is_empty() && text(&toleration.value) == text(&taint.value),
-        Some(_) => false,
-    }
-}
+use client::{nodes, refs, taints::tolerates};
+use k8s_openapi::api::core::v1::{Node, PodSpec, Toleration};
 
 /// Whether all taints with one of these effects are tolerated.
 pub(crate) fn tolerates_all(tolerations: &[Toleration], node: &Node, effects: &[&str]) -> bool {
     let taints = node.spec.iter().flat_map(|s| s.taints.iter().flatten());
     taints
         .filter(|t| effects.contains(&t.effect.as_str()))
-        .all(|taint| tolerations.iter().any(|t| tolerates(t, taint)))
+        .all(|taint| tolerates(tolerations, taint))
 }
 
 /// Whether the pod's node name, node selector and required node affinity allow the node.

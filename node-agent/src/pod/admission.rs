@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, Taint};
 
 use super::{
     resources::{self, Qos},
@@ -93,11 +93,9 @@ fn is_crowded(pod: &Pod, pressure: &BTreeSet<Pressure>) -> bool {
         return false;
     }
     let only_memory = pressure.iter().all(|pressure| *pressure == Pressure::Memory);
-    let tolerates = spec::of(pod).tolerations.iter().flatten().any(|toleration| {
-        let key = toleration.key.as_deref().unwrap_or("");
-        let effect = toleration.effect.as_deref().unwrap_or("");
-        ["", "node.kubernetes.io/memory-pressure"].contains(&key) && ["", "NoSchedule"].contains(&effect)
-    });
+    let key = "node.kubernetes.io/memory-pressure".to_owned();
+    let taint = Taint { key, effect: "NoSchedule".to_owned(), ..Taint::default() };
+    let tolerates = client::taints::tolerates(spec::of(pod).tolerations.as_deref().unwrap_or_default(), &taint);
     !(only_memory && (resources::qos(pod) != Qos::BestEffort || tolerates))
 }
 
@@ -179,6 +177,11 @@ mod tests {
         for (spec, memory, disk) in [
             (json!({"containers": [{"name": "a"}]}), false, false),
             (modest, true, false),
+            (
+                json!({"containers": [{"name": "a"}], "tolerations": [{"key": "node.kubernetes.io/memory-pressure", "value": "x"}]}),
+                false,
+                false,
+            ),
             (json!({"containers": [{"name": "a"}], "priority": 2_000_001_000}), true, true),
             (json!({"containers": [{"name": "a"}], "tolerations": [{"operator": "Exists"}]}), true, false),
         ] {

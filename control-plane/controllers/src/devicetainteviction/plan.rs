@@ -36,20 +36,11 @@ pub(super) fn deadline(claim: &ResourceClaim, slices: &[Arc<ResourceSlice>]) -> 
 /// `None` means for ever. Of several tolerations the longest holds.
 fn tolerated_until(taint: &DeviceTaint, tolerations: &[DeviceToleration]) -> Option<Timestamp> {
     let mut longest = 0;
-    for toleration in tolerations.iter().filter(|toleration| covers(toleration, taint)) {
+    for toleration in tolerations.iter().filter(|toleration| client::taints::matches_device(toleration, taint)) {
         longest = longest.max(toleration.toleration_seconds?);
     }
     let added = taint.time_added.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0);
     added.checked_add(SignedDuration::from_secs(longest)).ok()
-}
-
-fn covers(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
-    let allows =
-        |stated: Option<&str>, found: &str| stated.is_none_or(|stated| stated.is_empty() || stated == found);
-    allows(toleration.effect.as_deref(), &taint.effect)
-        && allows(toleration.key.as_deref(), &taint.key)
-        && (toleration.operator.as_deref() == Some("Exists")
-            || toleration.value.as_deref().unwrap_or("") == taint.value.as_deref().unwrap_or(""))
 }
 
 #[cfg(test)]

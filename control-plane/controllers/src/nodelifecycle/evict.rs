@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint};
 
 use super::taints::NO_EXECUTE;
-use crate::{fit::tolerates, pods::Pod};
+use crate::pods::Pod;
 
 /// Who leaves.
 #[derive(Debug, Default, PartialEq)]
@@ -43,7 +43,7 @@ fn leaves_in(pod: &Pod, taints: &[&Taint], now: Timestamp) -> Option<i64> {
     let tolerations = pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).unwrap_or(&[]);
     let mut soonest: Option<i64> = None;
     for taint in taints {
-        let mut fitting = tolerations.iter().filter(|t| tolerates(t, taint)).peekable();
+        let mut fitting = tolerations.iter().filter(|t| client::taints::matches(t, taint)).peekable();
         if fitting.peek().is_none() {
             return Some(0);
         }

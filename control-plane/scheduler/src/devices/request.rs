@@ -5,7 +5,7 @@ use std::{cell::RefCell, collections::HashMap, sync::Arc};
 use client::ObjectKey;
 use expressions::devices::Selector;
 use k8s_openapi::api::resource::v1::{
-    CapacityRequirements, Device, DeviceClass, DeviceConstraint, DeviceSelector, DeviceTaint,
+    CapacityRequirements, Device, DeviceClass, DeviceConstraint, DeviceSelector,
     DeviceToleration, ResourceClaim,
 };
 
@@ -187,16 +187,7 @@ impl<'a> Alternative<'a> {
         let mut taints = device.taints.iter().flatten();
         taints.all(|taint| {
             !matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute")
-                || self.tolerations.iter().any(|toleration| covers(toleration, taint))
+                || self.tolerations.iter().any(|toleration| client::taints::matches_device(toleration, taint))
         })
     }
-}
-
-fn covers(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
-    let allows =
-        |stated: Option<&str>, found: &str| stated.is_none_or(|stated| stated.is_empty() || stated == found);
-    allows(toleration.effect.as_deref(), &taint.effect)
-        && allows(toleration.key.as_deref(), &taint.key)
-        && (toleration.operator.as_deref() == Some("Exists")
-            || toleration.value.as_deref().unwrap_or("") == taint.value.as_deref().unwrap_or(""))
 }

@@ -1,8 +1,9 @@
 //! NodeUnschedulable: a cordoned node takes only pods that tolerate it.
 
+use client::taints::tolerates;
 use k8s_openapi::api::core::v1::Taint;
 
-use super::{Local, Reason, taint_toleration::tolerates};
+use super::{Local, Reason};
 use crate::{cluster::Node, pod::Requirements};
 
 /// The plugin.

@@ -1,34 +1,13 @@
 //! TaintToleration: taints keep pods away that do not tolerate them.
 
-use k8s_openapi::api::core::v1::{Taint, Toleration};
+use client::taints::tolerates;
+use k8s_openapi::api::core::v1::Taint;
 
 use super::{Local, Normalize, Reason};
 use crate::{cluster::Node, pod::Requirements};
 
 /// The plugin.
 pub struct TaintToleration;
-
-/// Whether one of the tolerations covers the taint.
-pub fn tolerates(tolerations: &[Toleration], taint: &Taint) -> bool {
-    tolerations.iter().any(|toleration| covers(toleration, taint))
-}
-
-fn covers(toleration: &Toleration, taint: &Taint) -> bool {
-    let effect = toleration.effect.as_deref().unwrap_or_default();
-    let key = toleration.key.as_deref().unwrap_or_default();
-    if (!effect.is_empty() && effect != taint.effect) || (!key.is_empty() && key != taint.key) {
-        return false;
-    }
-    match toleration.operator.as_deref().unwrap_or_default() {
-        "" | "Equal" => {
-            !key.is_empty()
-                && toleration.value.as_deref().unwrap_or_default()
-                    == taint.value.as_deref().unwrap_or_default()
-        }
-        "Exists" => true,
-        _ => false,
-    }
-}
 
 impl Local for TaintToleration {
     fn name(&self) -> &'static str {

@@ -5,11 +5,12 @@ use std::{
     collections::{HashMap, HashSet},
 };
 
+use client::taints::tolerates;
 use k8s_openapi::{
     api::core::v1::TopologySpreadConstraint, apimachinery::pkg::apis::meta::v1::LabelSelector,
 };
 
-use super::{Move, Prepared, Reason, SCORE_MAX, node_affinity, taint_toleration::tolerates};
+use super::{Move, Prepared, Reason, SCORE_MAX, node_affinity};
 use crate::{
     cluster::{Cluster, Node, Slot},
     pod::Requirements,
