@@ -115,9 +115,7 @@ pub fn class_cgroup(root: &str, class: Qos) -> String {
 pub fn is_extended(name: &str) -> bool {
     let is_native = !name.contains('/') || name.contains("kubernetes.io/");
     // Quotas name it with this prefix.
-    !is_native
-        && !name.starts_with("requests.")
-        && api::names::is_qualified_name(&format!("requests.{name}"))
+    !is_native && !name.starts_with("requests.") && api::names::is_qualified_name(&format!("requests.{name}"))
 }
 
 /// The resource of huge pages of a size, such as `hugepages-2Mi`.

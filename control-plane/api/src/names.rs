@@ -61,7 +61,10 @@ pub fn dns_subdomain_faults(text: &str) -> Vec<&'static str> {
 
 /// Why `text` is no label value.
 pub fn label_value_faults(text: &str) -> Vec<&'static str> {
-    faults([(text.len() > LABEL_BYTES_MAX, "must be no more than 63 bytes"), (!has_value_syntax(text), LABEL_VALUE)])
+    faults([
+        (text.len() > LABEL_BYTES_MAX, "must be no more than 63 bytes"),
+        (!has_value_syntax(text), LABEL_VALUE),
+    ])
 }
 
 /// Why `text` is no label key.
@@ -161,6 +164,9 @@ mod tests {
     fn the_prefix_of_a_key_is_measured_in_bytes() {
         let long = "a".repeat(254);
         assert_eq!(dns_subdomain_faults(&long), ["must be no more than 253 characters"]);
-        assert_eq!(qualified_name_faults(&format!("{long}/a")), ["prefix part must be no more than 253 bytes"]);
+        assert_eq!(
+            qualified_name_faults(&format!("{long}/a")),
+            ["prefix part must be no more than 253 bytes"]
+        );
     }
 }

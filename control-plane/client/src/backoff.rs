@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// How waits grow.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backoff {
     /// Wait after the first failure.
     pub first: Duration,

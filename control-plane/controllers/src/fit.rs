@@ -8,9 +8,7 @@ use k8s_openapi::api::core::v1::{Node, PodSpec, Toleration};
 /// Whether all taints with one of these effects are tolerated.
 pub(crate) fn tolerates_all(tolerations: &[Toleration], node: &Node, effects: &[&str]) -> bool {
     let taints = node.spec.iter().flat_map(|s| s.taints.iter().flatten());
-    taints
-        .filter(|t| effects.contains(&t.effect.as_str()))
-        .all(|taint| tolerates(tolerations, taint))
+    taints.filter(|t| effects.contains(&t.effect.as_str())).all(|taint| tolerates(tolerations, taint))
 }
 
 /// Whether the pod's node name, node selector and required node affinity allow the node.

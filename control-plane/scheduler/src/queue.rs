@@ -14,35 +14,13 @@ use std::{
     time::Duration,
 };
 
+use client::backoff::Backoff;
 use tokio::time::Instant;
 
-/// First wait after a pod did not fit; doubles each time. kube-scheduler's default.
-pub const BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// Longest such wait. kube-scheduler's default.
-pub const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// How long a pod that did not fit waits before it is tried again. kube-scheduler's default.
+pub const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), max: Duration::from_secs(10) };
 /// A parked pod is tried again after this, whatever happened. kube-scheduler's default.
 pub const PARKED_MAX: Duration = Duration::from_secs(300);
-
-/// How long a pod waits between tries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Backoff {
-    /// After the first failure; doubles each time.
-    pub min: Duration,
-    /// At most.
-    pub max: Duration,
-}
-
-impl Default for Backoff {
-    fn default() -> Self {
-        Self { min: BACKOFF_MIN, max: BACKOFF_MAX }
-    }
-}
-
-impl Backoff {
-    fn after(self, failures: u32) -> Duration {
-        self.min.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(self.max)
-    }
-}
 
 /// Identity of a waiting pod.
 pub type Uid = String;
@@ -83,7 +61,7 @@ struct Waiting {
 }
 
 /// The queue.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Queue {
     waiting: HashMap<Uid, Waiting>,
     /// Highest priority first, then oldest.
@@ -97,7 +75,7 @@ pub struct Queue {
 impl Queue {
     /// An empty queue.
     pub fn new(backoff: Backoff) -> Self {
-        Self { backoff, ..Self::default() }
+        Self { waiting: HashMap::new(), active: BTreeMap::new(), next: 0, backoff, due: None }
     }
 
     /// How many pods wait, wherever.
@@ -260,7 +238,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn higher_priority_goes_first_and_then_the_older() {
-        let mut queue = Queue::default();
+        let mut queue = Queue::new(BACKOFF);
         queue.add("a", 0);
         queue.add("b", 10);
         queue.add("c", 0);
@@ -272,7 +250,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_pod_that_did_not_fit_waits_for_help_and_then_backs_off() {
-        let mut queue = Queue::default();
+        let mut queue = Queue::new(BACKOFF);
         let start = Instant::now();
         queue.add("a", 0);
         queue.pop();
@@ -280,31 +258,31 @@ mod tests {
         assert_eq!(queue.tick(start + Duration::from_secs(60)), Some(start + PARKED_MAX));
         assert!(!queue.is_ready());
         queue.help(start);
-        assert_eq!(queue.tick(start), Some(start + BACKOFF_MIN));
-        queue.tick(start + BACKOFF_MIN);
+        assert_eq!(queue.tick(start), Some(start + BACKOFF.first));
+        queue.tick(start + BACKOFF.first);
         assert_eq!(queue.pop().as_deref(), Some("a"));
     }
 
     #[tokio::test(start_paused = true)]
     async fn help_that_comes_during_the_cycle_is_not_lost() {
-        let mut queue = Queue::default();
+        let mut queue = Queue::new(BACKOFF);
         let start = Instant::now();
         queue.add("a", 0);
         queue.pop();
         queue.help(start);
         queue.park("a", start);
-        assert_eq!(queue.tick(start), Some(start + BACKOFF_MIN));
+        assert_eq!(queue.tick(start), Some(start + BACKOFF.first));
     }
 
     #[tokio::test(start_paused = true)]
     async fn backoff_doubles_up_to_its_bound() {
-        let waits: Vec<u64> = (1..=6).map(|n| Backoff::default().after(n).as_secs()).collect();
+        let waits: Vec<u64> = (1..=6).map(|n| BACKOFF.after(n).as_secs()).collect();
         assert_eq!(waits, [1, 2, 4, 8, 10, 10]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_removed_pod_is_forgotten() {
-        let mut queue = Queue::default();
+        let mut queue = Queue::new(BACKOFF);
         queue.add("a", 0);
         queue.remove("a");
         assert!(queue.pop().is_none() && queue.is_empty());

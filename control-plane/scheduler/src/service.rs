@@ -14,7 +14,6 @@ use crate::{
     evict,
     extender::{Consultation, Extender},
     profile::Profile,
-    queue::Backoff,
     reserve::Reserver,
     work::Work,
 };
@@ -27,7 +26,7 @@ pub struct Options {
     /// Who else is asked, in this order, for the pods of all profiles.
     pub extenders: Vec<Arc<Extender>>,
     /// How long a pod waits between tries.
-    pub backoff: Backoff,
+    pub backoff: client::backoff::Backoff,
     /// Most pods placed before their bindings are sent together.
     pub batch_pods_max: usize,
     /// Most batches on their way at once; beyond that placing waits.
@@ -45,7 +44,7 @@ impl Default for Options {
         Self {
             profiles: vec![Profile::default(), Profile::bin_packing()],
             extenders: Vec::new(),
-            backoff: Backoff::default(),
+            backoff: crate::queue::BACKOFF,
             batch_pods_max: 128,
             batches_max: 4,
             claiming_max: 512,

@@ -95,7 +95,8 @@ fn is_crowded(pod: &Pod, pressure: &BTreeSet<Pressure>) -> bool {
     let only_memory = pressure.iter().all(|pressure| *pressure == Pressure::Memory);
     let key = "node.kubernetes.io/memory-pressure".to_owned();
     let taint = Taint { key, effect: "NoSchedule".to_owned(), ..Taint::default() };
-    let tolerates = client::taints::tolerates(spec::of(pod).tolerations.as_deref().unwrap_or_default(), &taint);
+    let tolerates =
+        client::taints::tolerates(spec::of(pod).tolerations.as_deref().unwrap_or_default(), &taint);
     !(only_memory && (resources::qos(pod) != Qos::BestEffort || tolerates))
 }
 

@@ -3,48 +3,52 @@
 
 use std::{collections::HashMap, time::Duration};
 
+use client::backoff::Backoff;
 use jiff::Timestamp;
 
 use crate::sys::clock::after;
 
-/// Waits by key. Knows no clock: times are passed in.
+/// Consecutive failures by key, and the waits that follow from them. Knows no clock: times are passed in.
 #[derive(Clone, Debug)]
-pub struct Backoff {
-    min: Duration,
-    max: Duration,
+pub struct Retries {
+    backoff: Backoff,
     entries: HashMap<String, Entry>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {
-    delay: Duration,
+    failures: u32,
     updated: Timestamp,
 }
 
-impl Backoff {
+impl Retries {
     /// Waits from `min`, doubling to `max`.
     pub fn new(min: Duration, max: Duration) -> Self {
-        Self { min, max, entries: HashMap::new() }
+        Self { backoff: Backoff { first: min, max }, entries: HashMap::new() }
     }
 
     /// Until when to wait after something that happened at `event`; `None` when no wait is due.
     pub fn until(&self, key: &str, event: Timestamp) -> Option<Timestamp> {
         let entry = self.entries.get(key)?;
-        if self.is_stale(entry, event) { None } else { Some(after(event, entry.delay)) }
+        if self.is_stale(entry, event) {
+            None
+        } else {
+            Some(after(event, self.backoff.after(entry.failures)))
+        }
     }
 
     /// How long the wait is, for messages.
     pub fn delay(&self, key: &str) -> Duration {
-        self.entries.get(key).map_or(self.min, |entry| entry.delay)
+        self.backoff.after(self.entries.get(key).map_or(1, |entry| entry.failures))
     }
 
     /// Takes note of an attempt after something that happened at `event`: the next wait is longer.
     pub fn next(&mut self, key: &str, event: Timestamp) {
-        let delay = match self.entries.get(key) {
-            Some(entry) if !self.is_stale(entry, event) => (entry.delay * 2).min(self.max),
-            _ => self.min,
+        let failures = match self.entries.get(key) {
+            Some(entry) if !self.is_stale(entry, event) => entry.failures.saturating_add(1),
+            _ => 1,
         };
-        self.entries.insert(key.to_owned(), Entry { delay, updated: event });
+        self.entries.insert(key.to_owned(), Entry { failures, updated: event });
     }
 
     /// Forgets a key.
@@ -53,13 +57,13 @@ impl Backoff {
     }
 
     fn is_stale(&self, entry: &Entry, event: Timestamp) -> bool {
-        event > after(entry.updated, self.max * 2)
+        event > after(entry.updated, self.backoff.max * 2)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Backoff, Duration, Timestamp, after};
+    use super::{Duration, Retries, Timestamp, after};
 
     fn at(seconds: u64) -> Timestamp {
         after(Timestamp::UNIX_EPOCH, Duration::from_secs(seconds))
@@ -67,7 +71,7 @@ mod tests {
 
     #[test]
     fn the_first_failure_waits_for_nothing_and_then_waits_double() {
-        let mut backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(300));
+        let mut backoff = Retries::new(Duration::from_secs(10), Duration::from_secs(300));
         assert_eq!(backoff.until("web", at(0)), None);
         let mut waits = Vec::new();
         for _ in 0..7 {
@@ -80,7 +84,7 @@ mod tests {
 
     #[test]
     fn ten_quiet_minutes_are_forgiven() {
-        let mut backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(300));
+        let mut backoff = Retries::new(Duration::from_secs(10), Duration::from_secs(300));
         backoff.next("web", at(0));
         backoff.next("web", at(0));
         assert_eq!(backoff.until("web", at(600)), Some(at(620)));

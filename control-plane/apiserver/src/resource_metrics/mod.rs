@@ -18,7 +18,7 @@ use std::{
     sync::Arc,
 };
 
-use api::{GroupResource, GroupVersionResource, Status, objects::Scope, names::is_dns_subdomain};
+use api::{GroupResource, GroupVersionResource, Status, names::is_dns_subdomain, objects::Scope};
 use bytes::Bytes;
 use futures::future::join_all;
 use registry::{Encoded, ListOptions};

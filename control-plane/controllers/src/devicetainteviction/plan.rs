@@ -36,7 +36,9 @@ pub(super) fn deadline(claim: &ResourceClaim, slices: &[Arc<ResourceSlice>]) -> 
 /// `None` means for ever. Of several tolerations the longest holds.
 fn tolerated_until(taint: &DeviceTaint, tolerations: &[DeviceToleration]) -> Option<Timestamp> {
     let mut longest = 0;
-    for toleration in tolerations.iter().filter(|toleration| client::taints::matches_device(toleration, taint)) {
+    for toleration in
+        tolerations.iter().filter(|toleration| client::taints::matches_device(toleration, taint))
+    {
         longest = longest.max(toleration.toleration_seconds?);
     }
     let added = taint.time_added.as_ref().map_or(Timestamp::UNIX_EPOCH, |time| time.0);

@@ -62,7 +62,9 @@ fn too_long(name: &str, max: usize, fault: &'static str) -> Vec<&'static str> {
 pub(crate) fn dns_label(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     match value.as_str().unwrap_or("") {
         "" => causes.push(Cause::required(path, "")),
-        text => causes.extend(names::dns_label_faults(text).into_iter().map(|fault| Cause::invalid(path, value, fault))),
+        text => causes.extend(
+            names::dns_label_faults(text).into_iter().map(|fault| Cause::invalid(path, value, fault)),
+        ),
     }
 }
 
@@ -70,9 +72,9 @@ pub(crate) fn dns_label(path: &str, value: &Value, causes: &mut Vec<Cause>) {
 pub(crate) fn dns_subdomain(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     match value.as_str().unwrap_or("") {
         "" => causes.push(Cause::required(path, "")),
-        text => {
-            causes.extend(names::dns_subdomain_faults(text).into_iter().map(|fault| Cause::invalid(path, value, fault)))
-        }
+        text => causes.extend(
+            names::dns_subdomain_faults(text).into_iter().map(|fault| Cause::invalid(path, value, fault)),
+        ),
     }
 }
 
@@ -86,8 +88,9 @@ pub(crate) fn labels(path: &str, labels: Option<&Value>, causes: &mut Vec<Cause>
 
 /// The value of a label.
 pub(crate) fn label_value(path: &str, value: &Value, causes: &mut Vec<Cause>) {
-    causes
-        .extend(names::label_value_faults(text(value, "")).into_iter().map(|why| Cause::invalid(path, value, why)));
+    causes.extend(
+        names::label_value_faults(text(value, "")).into_iter().map(|why| Cause::invalid(path, value, why)),
+    );
 }
 
 /// `matchLabels` and `matchExpressions`.
@@ -345,7 +348,8 @@ pub(crate) fn round_up(amounts: Option<&mut Value>) {
 /// A DNS subdomain as names of services in use have it.
 pub(crate) fn subdomain_with_underscores(path: &str, name: &str, causes: &mut Vec<Cause>) {
     const SHAPE: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?(\\._?[a-z0-9]([-_a-z0-9]*[a-z0-9])?)*')";
-    let is_right = |label: &str| names::has_label_syntax(&label.strip_prefix('_').unwrap_or(label).replace('_', "-"));
+    let is_right =
+        |label: &str| names::has_label_syntax(&label.strip_prefix('_').unwrap_or(label).replace('_', "-"));
     if name.len() > 253 {
         causes.push(Cause::invalid(path, &name.into(), "must be no more than 253 characters"));
     }

@@ -16,7 +16,6 @@ use crate::{
     extender::{Extender, Transport},
     limits::EXTENDER_TIMEOUT,
     profile::Profile,
-    queue::Backoff,
 };
 
 const API_VERSION: &str = "kubescheduler.config.k8s.io/v1";
@@ -124,12 +123,12 @@ fn options(file: File, connect: Connect<'_>) -> Result<Options, String> {
         return Err(format!("expected apiVersion {API_VERSION} and kind {KIND}"));
     }
     let seconds = |written: Option<u32>, default| written.map_or(default, |s| Duration::from_secs(s.into()));
-    let default = Backoff::default();
-    let backoff = Backoff {
-        min: seconds(file.pod_initial_backoff_seconds, default.min),
+    let default = crate::queue::BACKOFF;
+    let backoff = client::backoff::Backoff {
+        first: seconds(file.pod_initial_backoff_seconds, default.first),
         max: seconds(file.pod_max_backoff_seconds, default.max),
     };
-    if backoff.min.is_zero() || backoff.max < backoff.min {
+    if backoff.first.is_zero() || backoff.max < backoff.first {
         return Err(
             "podInitialBackoffSeconds must be greater than 0, and podMaxBackoffSeconds no less".to_owned()
         );

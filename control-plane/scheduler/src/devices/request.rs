@@ -5,8 +5,8 @@ use std::{cell::RefCell, collections::HashMap, sync::Arc};
 use client::ObjectKey;
 use expressions::devices::Selector;
 use k8s_openapi::api::resource::v1::{
-    CapacityRequirements, Device, DeviceClass, DeviceConstraint, DeviceSelector,
-    DeviceToleration, ResourceClaim,
+    CapacityRequirements, Device, DeviceClass, DeviceConstraint, DeviceSelector, DeviceToleration,
+    ResourceClaim,
 };
 
 use super::{

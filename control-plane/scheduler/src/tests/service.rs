@@ -103,7 +103,7 @@ async fn a_pod_of_lower_priority_makes_room() {
     let now = client::typed::Deletion { grace_seconds: Some(0), ..Default::default() };
     api.client.delete::<Pod>("ns", "low", &now).await.unwrap();
     assert_eq!(api.bound("high").await, "n");
-    assert!(begin.elapsed() < Options::default().backoff.min, "it waits for no back-off");
+    assert!(begin.elapsed() < Options::default().backoff.first, "it waits for no back-off");
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use super::Key;
 use crate::{
     limits,
-    pod::{backoff::Backoff, resize},
+    pod::{backoff::Retries, resize},
     probe::Health,
 };
 
@@ -102,9 +102,9 @@ pub struct Memory {
     /// Starts that failed, by container.
     pub failures: BTreeMap<String, StartFailure>,
     /// Waits between restarts, by container.
-    pub restarts: Backoff,
+    pub restarts: Retries,
     /// Waits between pulls, by container.
-    pub pulls: Backoff,
+    pub pulls: Retries,
     /// Grace of the kills under way, by container id.
     pub kills: BTreeMap<String, i64>,
     /// Containers that were stopped to start again, by id.
@@ -132,7 +132,7 @@ impl Memory {
 
 impl Default for Memory {
     fn default() -> Self {
-        let waits = || Backoff::new(limits::RESTART_BACKOFF_MIN, limits::RESTART_BACKOFF_MAX);
+        let waits = || Retries::new(limits::RESTART_BACKOFF_MIN, limits::RESTART_BACKOFF_MAX);
         Self {
             busy: BTreeSet::new(),
             removed: false,

@@ -25,7 +25,7 @@ use tracing::{info, warn};
 
 use super::{
     allocation::Record,
-    backoff::Backoff,
+    backoff::Retries,
     events::Events,
     observed::{Observed, State},
     plan::{self, Context, Files, Key, Memory, Plan, Stop},
@@ -96,7 +96,7 @@ pub struct Worker {
     wake: Arc<Notify>,
     order: Order,
     memory: Memory,
-    setups: Backoff,
+    setups: Retries,
     actions: JoinSet<Outcome>,
     keys: HashMap<Id, Key>,
     cancel: CancellationToken,
@@ -135,7 +135,7 @@ impl Worker {
             last: spec::status(&pod).clone(),
             clock_read_at: shared.clock.now(),
             memory: Memory::default(),
-            setups: Backoff::new(limits::SETUP_RETRY_MIN, limits::SETUP_RETRY_MAX),
+            setups: Retries::new(limits::SETUP_RETRY_MIN, limits::SETUP_RETRY_MAX),
             actions: JoinSet::new(),
             keys: HashMap::new(),
             cancel: CancellationToken::new(),
