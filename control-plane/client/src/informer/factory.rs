@@ -1,8 +1,9 @@
 //! Informers shared by everyone in a plugin: one per resource and selection.
 
 use std::{
-    any::{Any, TypeId},
+    any::TypeId,
     collections::HashMap,
+    marker::PhantomData,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -17,9 +18,9 @@ use parking_lot::Mutex;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
-    Cached, Informer, PartialObject,
-    reflect::Reflector,
-    term::{AnyInformer, Progress, Term},
+    Cached, Informer, PartialObject, Shared,
+    reflect::{Decode, Reflector, decode_as},
+    term::{Progress, Term},
 };
 use crate::{
     Client,
@@ -51,7 +52,7 @@ pub struct Informers {
     shared: Arc<Factory>,
     term: Option<Term>,
     /// What [`Self::wait_synced`] waits for.
-    handed_out: Arc<Mutex<Vec<Arc<dyn AnyInformer>>>>,
+    handed_out: Arc<Mutex<Vec<Arc<Shared>>>>,
 }
 
 struct Factory {
@@ -61,7 +62,7 @@ struct Factory {
     poll_period: Option<Duration>,
     tasks: TaskTracker,
     recorder: Arc<LazyRecorder>,
-    running: Mutex<HashMap<Followed, Running>>,
+    running: Mutex<HashMap<Followed, Arc<Shared>>>,
 }
 
 /// Reports objects that cannot be decoded. Its task starts with the first report: a node has a factory for each ConfigMap and Secret.
@@ -84,13 +85,8 @@ impl LazyRecorder {
 
 type Followed = (TypeId, GroupVersionResource, Selection);
 
-struct Running {
-    informer: Box<dyn Any + Send + Sync>,
-    any: Arc<dyn AnyInformer>,
-}
-
 /// Drops the handlers of an informer when its task ends.
-struct HandlersGuard(Arc<dyn AnyInformer>);
+struct HandlersGuard(Arc<Shared>);
 
 impl Drop for HandlersGuard {
     fn drop(&mut self) {
@@ -143,10 +139,24 @@ impl Informers {
         Self { handed_out: Arc::default(), ..self.clone() }
     }
 
+    /// As [`Self::separate`], for the resources of aggregated API servers. Their resource versions are not the cluster's, so a new
+    /// leader does not wait for them to reach the revision of its election.
+    pub fn aggregated(&self) -> Self {
+        Self { term: self.term.clone().map(|term| Term { revision: 0, ..term }), ..self.separate() }
+    }
+
+    /// Ends the informer that holds all objects of a resource as `K`, because the resource is not served any more. This ends it for
+    /// everyone who shares it: see [`Informer::is_stopped`]. Asking for it again starts a new one.
+    pub fn stop<K: Cached>(&self, resource: &GroupVersionResource) {
+        let followed = (TypeId::of::<K>(), resource.clone(), Selection::default());
+        let Some(informer) = self.shared.running.lock().remove(&followed) else { return };
+        informer.stop.cancel();
+    }
+
     /// Frees the handlers of terms that have ended, and all that they hold.
     pub(crate) fn drop_ended_handlers(&self) {
         // Handlers may ask for informers, so this lock must not be held while theirs is taken.
-        let all: Vec<_> = self.shared.running.lock().values().map(|running| running.any.clone()).collect();
+        let all: Vec<_> = self.shared.running.lock().values().cloned().collect();
         all.iter().for_each(|informer| informer.drop_handlers(false));
     }
 
@@ -192,27 +202,28 @@ impl Informers {
     }
 
     fn start<K: Cached>(&self, resource: GroupVersionResource, selection: Selection) -> Informer<K> {
-        let informer = self.find_or_start::<K>(resource, selection);
-        let mut handed_out = self.handed_out.lock();
-        if !handed_out
-            .iter()
-            .any(|known| std::ptr::addr_eq(Arc::as_ptr(known), Arc::as_ptr(&informer.shared)))
-        {
-            handed_out.push(informer.shared.clone());
-        }
-        match &self.term {
-            Some(term) => informer.during(term),
-            None => informer,
-        }
+        let shared = self.hand_out((TypeId::of::<K>(), resource, selection), decode_as::<K>);
+        Informer { shared, term: self.term.as_ref().map(|term| term.ended.clone()), kind: PhantomData }
     }
 
-    fn find_or_start<K: Cached>(&self, resource: GroupVersionResource, selection: Selection) -> Informer<K> {
-        let followed = (TypeId::of::<K>(), resource.clone(), selection.clone());
+    fn hand_out(&self, followed: Followed, decoder: Decode) -> Arc<Shared> {
+        let informer = self.find_or_start(followed, decoder);
+        let mut handed_out = self.handed_out.lock();
+        handed_out.retain(|known| !known.stop.is_cancelled() && !Arc::ptr_eq(known, &informer));
+        handed_out.push(informer.clone());
+        if let Some(term) = &self.term {
+            informer.begin(term);
+        }
+        informer
+    }
+
+    fn find_or_start(&self, followed: Followed, decoder: Decode) -> Arc<Shared> {
         let mut running = self.shared.running.lock();
         if let Some(known) = running.get(&followed) {
-            return known.informer.downcast_ref::<Informer<K>>().expect("the key holds the type").clone();
+            return known.clone();
         }
-        let informer = Informer::<K>::empty();
+        let informer = Arc::new(Shared::default());
+        let (_, resource, selection) = followed.clone();
         let scope = Scope { resource, namespace: selection.namespace.clone() };
         let objects = self.shared.objects.clone();
         let reflector = Reflector {
@@ -220,16 +231,16 @@ impl Informers {
             scope,
             selection,
             informer: informer.clone(),
+            decoder,
             recorder: self.shared.recorder.clone(),
             poll_period: self.shared.poll_period,
         };
-        let (guard, shutdown) = (HandlersGuard(informer.shared.clone()), self.shared.shutdown.clone());
+        let (guard, shutdown) = (HandlersGuard(informer.clone()), self.shared.shutdown.clone());
         self.shared.tasks.spawn(async move {
             let _guard = guard;
             reflector.run(shutdown).await;
         });
-        running
-            .insert(followed, Running { informer: Box::new(informer.clone()), any: informer.shared.clone() });
+        running.insert(followed, informer.clone());
         informer
     }
 }

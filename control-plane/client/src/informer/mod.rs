@@ -3,7 +3,8 @@
 //! Knows how to follow a resource and index it; must not know who listens. A watch that breaks resumes after
 //! the last resource version seen; only an expired one lists again. Handlers run on the informer's task in
 //! the order of the changes, after the store has them, and must not block: they put keys into queues.
-//! Memory is one `Arc` per object, without managed fields.
+//! Memory is one `Arc` per object, without managed fields. [`Informer`] is a typed shell: what is behind it holds trait objects and is
+//! compiled once for all kinds.
 //!
 //! Invariant C5: an object that cannot be decoded is treated as deleted until it can, with a log line and an event. A
 //! handler or an index that panics over one object goes on with the next.
@@ -17,8 +18,10 @@ mod term;
 mod tests;
 
 use std::{
+    any::Any,
     collections::BTreeSet,
     fmt,
+    marker::PhantomData,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering},
@@ -33,8 +36,8 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::factory::{Informers, Selection};
 use self::{
-    store::Store,
-    term::{AnyInformer, Barrier},
+    store::{AnyChange, Store, Stored},
+    term::Barrier,
 };
 use crate::{isolation::isolated, typed::Object};
 
@@ -148,93 +151,87 @@ impl<K: Cached> Change<K> {
     }
 }
 
-type Handler<K> = Box<dyn Fn(&Change<K>) + Send + Sync>;
+type Handler<C> = Box<dyn Fn(&C) + Send + Sync>;
 
-struct Listener<K> {
-    handler: Handler<K>,
+struct Listener {
+    handler: Handler<AnyChange>,
     /// Dead once its subscriber is dropped; `None` lives as long as the informer.
     alive: Option<Weak<Pending>>,
     /// Dead once this term of leadership has ended.
     term: Option<CancellationToken>,
 }
 
-impl<K> Listener<K> {
+impl Listener {
     fn is_alive(&self) -> bool {
         self.alive.as_ref().is_none_or(|alive| alive.strong_count() > 0)
             && self.term.as_ref().is_none_or(|term| !term.is_cancelled())
     }
 
-    fn notify(&self, change: &Change<K>) {
+    fn notify(&self, change: &AnyChange) {
         isolated("handling the change of an object", || (self.handler)(change));
     }
 }
 
-struct Shared<K> {
-    store: RwLock<Store<K>>,
-    listeners: Mutex<Vec<Listener<K>>>,
+#[derive(Default)]
+struct Shared {
+    store: RwLock<Store>,
+    listeners: Mutex<Vec<Listener>>,
     synced: watch::Sender<bool>,
     barrier: Barrier,
     is_usually_absent: AtomicBool,
+    /// Ends this informer alone.
+    stop: CancellationToken,
 }
 
 /// A local copy of one resource. Cheap to clone; clones share it.
 pub struct Informer<K> {
-    shared: Arc<Shared<K>>,
+    shared: Arc<Shared>,
     /// The term of leadership with which the handlers registered through this copy end.
     term: Option<CancellationToken>,
+    kind: PhantomData<fn() -> K>,
 }
 
 impl<K> Clone for Informer<K> {
     fn clone(&self) -> Self {
-        Self { shared: self.shared.clone(), term: self.term.clone() }
+        Self { shared: self.shared.clone(), term: self.term.clone(), kind: PhantomData }
     }
 }
 
 impl<K: Cached> Informer<K> {
-    fn empty() -> Self {
-        let shared = Shared {
-            store: RwLock::new(Store::default()),
-            listeners: Mutex::new(Vec::new()),
-            synced: watch::Sender::new(false),
-            barrier: Barrier::default(),
-            is_usually_absent: AtomicBool::new(false),
-        };
-        Self { shared: Arc::new(shared), term: None }
-    }
-
     /// One object.
     pub fn get(&self, key: &ObjectKey) -> Option<Arc<K>> {
-        self.shared.store.read().get(key)
+        self.shared.store.read().get(key).map(typed)
     }
 
     /// One object.
     pub fn find(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
-        self.shared.store.read().find(namespace, name)
+        self.shared.store.read().find(namespace, name).map(typed)
     }
 
     /// All objects, by namespace and name.
     pub fn list(&self) -> Vec<Arc<K>> {
-        self.shared.store.read().all()
+        all_typed(self.shared.store.read().all())
     }
 
     /// All objects of a namespace, by name.
     pub fn in_namespace(&self, namespace: &str) -> Vec<Arc<K>> {
-        self.shared.store.read().in_namespace(namespace)
+        all_typed(self.shared.store.read().in_namespace(namespace))
     }
 
     /// All objects that name this UID among their owners.
     pub fn owned_by(&self, uid: &str) -> Vec<Arc<K>> {
-        self.shared.store.read().owned_by(uid)
+        all_typed(self.shared.store.read().owned_by(uid))
     }
 
     /// Keeps an index under a name: `values` says which entries an object has in it. Idempotent.
     pub fn add_index(&self, index: &'static str, values: fn(&K) -> Vec<String>) {
-        self.shared.store.write().add_index(index, values);
+        let values = move |object: &dyn Stored| values(typed_ref(object));
+        self.shared.store.write().add_index(index, Box::new(values));
     }
 
     /// All objects with this value in the index; none if there is no such index.
     pub fn by_index(&self, index: &'static str, value: &str) -> Vec<Arc<K>> {
-        self.shared.store.read().by_index(index, value)
+        all_typed(self.shared.store.read().by_index(index, value))
     }
 
     /// How many objects have this value in the index.
@@ -250,7 +247,11 @@ impl<K: Cached> Informer<K> {
     /// From now on, each object that arrives is passed to `share` together with its earlier state and its neighbours by
     /// name, one at a time. `share` saves memory by letting the first use the second's copy of equal parts.
     pub fn share_with(&self, share: fn(&mut K, &K)) {
-        self.shared.store.write().share = Some(share);
+        let share = move |object: &mut dyn Stored, other: &dyn Stored| {
+            let object: &mut dyn Any = object;
+            share(object.downcast_mut().expect(ONE_TYPE), typed_ref(other));
+        };
+        self.shared.store.write().share = Some(Arc::new(share));
     }
 
     /// For a custom resource that most clusters lack and every node follows: while it is not installed, it is asked for less often.
@@ -269,6 +270,11 @@ impl<K: Cached> Informer<K> {
         self.len() == 0
     }
 
+    /// Whether [`Informers::stop`] has ended it. It keeps what it has, and learns nothing new.
+    pub fn is_stopped(&self) -> bool {
+        self.shared.stop.is_cancelled()
+    }
+
     /// Everything up to this resource version is in the store.
     pub fn revision(&self) -> u64 {
         self.shared.store.read().revision()
@@ -277,37 +283,23 @@ impl<K: Cached> Informer<K> {
     /// Calls the handler for every object present (as new) and then for every change, in order, as long as the
     /// informer runs and the term of leadership lasts, if there is one. The handler must not block, nor register handlers itself.
     pub fn on_change(&self, handler: impl Fn(&Change<K>) + Send + Sync + 'static) {
-        self.listen(Listener { handler: Box::new(handler), alive: None, term: self.term.clone() }, true);
+        self.listen(Box::new(handler), true);
     }
 
     /// The same without the objects present.
     pub fn on_later_change(&self, handler: impl Fn(&Change<K>) + Send + Sync + 'static) {
-        self.listen(Listener { handler: Box::new(handler), alive: None, term: self.term.clone() }, false);
+        self.listen(Box::new(handler), false);
     }
 
     /// The keys that change from now on, beginning with those present. Changes of one key that are not
     /// collected in time count once, so what waits is bounded by the number of objects.
     pub fn changes(&self) -> Changes {
-        self.collect_changes(true)
+        self.shared.collect_changes(self.term.clone(), true)
     }
 
     /// The same without the keys present, for a subscriber that reads all objects next.
     pub fn later_changes(&self) -> Changes {
-        self.collect_changes(false)
-    }
-
-    fn collect_changes(&self, replays: bool) -> Changes {
-        let pending = Arc::new(Pending::default());
-        let weak = Arc::downgrade(&pending);
-        let alive = Some(weak.clone());
-        let handler = Box::new(move |change: &Change<K>| {
-            if let Some(pending) = weak.upgrade() {
-                pending.keys.lock().insert(change.key());
-                pending.changed.notify_one();
-            }
-        });
-        self.listen(Listener { handler, alive, term: self.term.clone() }, replays);
-        Changes { pending }
+        self.shared.collect_changes(self.term.clone(), false)
     }
 
     /// Waits until the first list is in the store and its handlers have been called; in a term of leadership also until the store has
@@ -316,29 +308,69 @@ impl<K: Cached> Informer<K> {
         self.shared.progress().wait().await;
     }
 
-    fn listen(&self, listener: Listener<K>, replays: bool) {
-        let mut listeners = self.shared.listeners.lock();
-        if !listener.is_alive() {
+    fn listen(&self, handler: Handler<Change<K>>, replays: bool) {
+        let handler = Box::new(move |change: &AnyChange| {
+            handler(&Change { old: change.old.clone().map(typed), new: change.new.clone().map(typed) });
+        });
+        self.shared.listen(Listener { handler, alive: None, term: self.term.clone() }, replays);
+    }
+}
+
+const ONE_TYPE: &str = "an informer holds objects of the type that it was started with";
+
+fn typed<K: Cached>(object: Arc<dyn Stored>) -> Arc<K> {
+    let object: Arc<dyn Any + Send + Sync> = object;
+    object.downcast().expect(ONE_TYPE)
+}
+
+fn all_typed<K: Cached>(objects: Vec<Arc<dyn Stored>>) -> Vec<Arc<K>> {
+    objects.into_iter().map(typed).collect()
+}
+
+fn typed_ref<K: Cached>(object: &dyn Stored) -> &K {
+    let object: &dyn Any = object;
+    object.downcast_ref().expect(ONE_TYPE)
+}
+
+impl Shared {
+    fn collect_changes(&self, term: Option<CancellationToken>, replays: bool) -> Changes {
+        let pending = Arc::new(Pending::default());
+        let weak = Arc::downgrade(&pending);
+        let alive = Some(weak.clone());
+        let handler = Box::new(move |change: &AnyChange| {
+            if let Some((pending, object)) = weak.upgrade().zip(change.new.as_ref().or(change.old.as_ref())) {
+                pending.keys.lock().insert(ObjectKey::of(object.stored_meta()));
+                pending.changed.notify_one();
+            }
+        });
+        self.listen(Listener { handler, alive, term }, replays);
+        Changes { pending }
+    }
+
+    fn listen(&self, listener: Listener, replays: bool) {
+        let mut listeners = self.listeners.lock();
+        if !listener.is_alive() || self.stop.is_cancelled() {
             return;
         }
-        let present = if replays { self.list() } else { Vec::new() };
+        let present = if replays { self.store.read().all() } else { Vec::new() };
         for object in present {
-            listener.notify(&Change { old: None, new: Some(object) });
+            listener.notify(&AnyChange { old: None, new: Some(object) });
         }
         listeners.retain(Listener::is_alive);
         listeners.push(listener);
     }
 
     /// Changes the store and tells everyone. The listeners' lock orders changes and registrations.
-    fn apply(&self, change: impl FnOnce(&mut Store<K>) -> Vec<Change<K>>) {
-        let listeners = self.shared.listeners.lock();
-        let changes = change(&mut self.shared.store.write());
+    fn apply(&self, change: impl FnOnce(&mut Store) -> Vec<AnyChange>) {
+        let listeners = self.listeners.lock();
+        let changes = change(&mut self.store.write());
         for change in &changes {
             for listener in listeners.iter() {
                 listener.notify(change);
             }
         }
-        self.shared.barrier.reached(self.revision());
+        let revision = self.store.read().revision();
+        self.barrier.reached(revision);
     }
 }
 

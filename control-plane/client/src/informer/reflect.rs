@@ -17,8 +17,9 @@ use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use super::{Cached, Informer, ObjectKey, Selection, factory::LazyRecorder, managed_fields};
+use super::{Cached, ObjectKey, Selection, Shared, factory::LazyRecorder, managed_fields, store::{Stored, share_unique}};
 use crate::{
+    Error,
     backoff::Backoff,
     error::chain,
     events::{EventType, Recorder},
@@ -26,21 +27,35 @@ use crate::{
     limits, typed,
 };
 
-pub(super) struct Reflector<K> {
+/// Decodes an object as the type of its informer.
+pub(super) type Decode = fn(&[u8]) -> Result<Arc<dyn Stored>, Error>;
+
+pub(super) fn decode_as<K: Cached>(body: &[u8]) -> Result<Arc<dyn Stored>, Error> {
+    let mut object = typed::decode::<K>(body)?;
+    object.meta_mut().managed_fields = None;
+    Ok(Arc::new(object.compacted()))
+}
+
+pub(super) struct Reflector {
     pub(super) objects: Arc<dyn Objects>,
     pub(super) scope: Scope,
     pub(super) selection: Selection,
-    pub(super) informer: Informer<K>,
+    pub(super) informer: Arc<Shared>,
+    pub(super) decoder: Decode,
     pub(super) recorder: Arc<LazyRecorder>,
     pub(super) poll_period: Option<Duration>,
 }
 
 const BACKOFF: Backoff = Backoff { first: limits::WATCH_RETRY_FIRST, max: limits::WATCH_RETRY_MAX };
 
-impl<K: Cached> Reflector<K> {
-    /// Follows the resource until shutdown.
+impl Reflector {
+    /// Follows the resource until shutdown, or until the informer is stopped.
     pub(super) async fn run(self, shutdown: CancellationToken) {
-        shutdown.run_until_cancelled(self.follow()).await;
+        let follow = Box::pin(self.follow());
+        if shutdown.run_until_cancelled(self.informer.stop.run_until_cancelled(follow)).await.is_some() {
+            // Nobody shall wait for a list that will not come.
+            self.informer.mark_absent();
+        }
     }
 
     async fn follow(&self) {
@@ -64,7 +79,7 @@ impl<K: Cached> Reflector<K> {
             if failures == 5 {
                 info!(%resource, error = %status, "cannot follow the resource; still trying");
             }
-            let is_usually_absent = self.informer.shared.is_usually_absent.load(Ordering::Relaxed);
+            let is_usually_absent = self.informer.is_usually_absent.load(Ordering::Relaxed);
             let delay = retry_delay(&status, failures, is_usually_absent);
             let _ = tokio::time::timeout(delay, self.informer.barrier_raised()).await;
         }
@@ -130,15 +145,15 @@ impl<K: Cached> Reflector<K> {
         let position = page.resource_version;
         let revision = position.parse().unwrap_or(0);
         self.informer.apply(|store| store.replace(objects, revision));
-        self.informer.shared.synced.send_replace(true);
+        self.informer.synced.send_replace(true);
         Ok(position)
     }
 
-    fn decode_into(&self, objects: &mut Vec<K>, bodies: &[Bytes]) {
-        let share = self.informer.shared.store.read().share;
+    fn decode_into(&self, objects: &mut Vec<Arc<dyn Stored>>, bodies: &[Bytes]) {
+        let share = self.informer.store.read().share.clone();
         for mut object in bodies.iter().filter_map(|body| self.decode(body)) {
-            if let Some((share, neighbour)) = share.zip(objects.last()) {
-                share(&mut object, neighbour);
+            if let Some((share, neighbour)) = share.as_ref().zip(objects.last()) {
+                share_unique(share, &mut object, &**neighbour);
             }
             objects.push(object);
         }
@@ -150,7 +165,7 @@ impl<K: Cached> Reflector<K> {
             WatchEvent::Added(body) | WatchEvent::Modified(body) => {
                 // An earlier copy must not stand in for what cannot be decoded.
                 let Some(object) = self.decode(&body) else { return self.remove(&body) };
-                let seen = object.meta().resource_version.clone();
+                let seen = object.stored_meta().resource_version.clone();
                 self.informer.apply(|store| store.put(object).into_iter().collect());
                 seen
             }
@@ -175,12 +190,9 @@ impl<K: Cached> Reflector<K> {
     }
 
     /// An object that is not of its type is left out: it must not blind us to all others.
-    fn decode(&self, body: &[u8]) -> Option<K> {
-        let why = match isolated("decoding an object", || typed::decode::<K>(&managed_fields::cut(body))) {
-            Some(Ok(mut object)) => {
-                object.meta_mut().managed_fields = None;
-                return Some(object.compacted());
-            }
+    fn decode(&self, body: &[u8]) -> Option<Arc<dyn Stored>> {
+        let why = match isolated("decoding an object", || (self.decoder)(&managed_fields::cut(body))) {
+            Some(Ok(object)) => return Some(object),
             Some(Err(failure)) => chain(&failure),
             None => "an internal error".to_owned(),
         };

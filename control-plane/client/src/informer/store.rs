@@ -1,9 +1,10 @@
 //! The objects of one resource and the indexes over them. Pure: no clock, no I/O.
 //!
 //! The sets hold the objects themselves, in the order of namespace and name. No key is stored, so an object costs one
-//! pointer in each set that it is in.
+//! pointer in each set that it is in. Objects are trait objects, so that this code is compiled once for all kinds.
 
 use std::{
+    any::Any,
     borrow::Borrow,
     cmp::Ordering,
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -11,61 +12,81 @@ use std::{
     sync::Arc,
 };
 
-use super::{Cached, Change, ObjectKey};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use super::{Cached, ObjectKey};
 use crate::isolation::isolated;
 
 /// The built-in index over owners' UIDs.
 const OWNER: &str = "owner";
 
 /// Lets the first object use the memory of the second for the parts in which they are equal.
-pub(super) type Share<K> = fn(&mut K, &K);
+pub(super) type Share = Arc<dyn Fn(&mut dyn Stored, &dyn Stored) + Send + Sync>;
 
-pub(super) struct Store<K> {
-    objects: BTreeSet<Entry<K>>,
-    indexes: BTreeMap<&'static str, Index<K>>,
-    pub(super) share: Option<Share<K>>,
+/// Says which entries an object has in an index.
+pub(super) type Values = Box<dyn Fn(&dyn Stored) -> Vec<String> + Send + Sync>;
+
+/// A cached object of any type.
+pub(super) trait Stored: Any + Send + Sync {
+    fn stored_meta(&self) -> &ObjectMeta;
+}
+
+impl<T: Cached> Stored for T {
+    fn stored_meta(&self) -> &ObjectMeta {
+        self.meta()
+    }
+}
+
+/// A [`super::Change`] of any type.
+pub(super) struct AnyChange {
+    pub(super) old: Option<Arc<dyn Stored>>,
+    pub(super) new: Option<Arc<dyn Stored>>,
+}
+
+pub(super) struct Store {
+    objects: BTreeSet<Entry>,
+    indexes: BTreeMap<&'static str, Index>,
+    pub(super) share: Option<Share>,
     revision: u64,
 }
 
-struct Index<K> {
-    values: fn(&K) -> Vec<String>,
-    entries: HashMap<String, BTreeSet<Entry<K>>>,
+struct Index {
+    values: Values,
+    entries: HashMap<String, BTreeSet<Entry>>,
 }
 
-impl<K: Cached> Default for Store<K> {
+impl Default for Store {
     fn default() -> Self {
         let mut store = Self { objects: BTreeSet::new(), indexes: BTreeMap::new(), share: None, revision: 0 };
-        store.add_index(OWNER, |object| {
-            object.meta().owner_references.iter().flatten().map(|owner| owner.uid.clone()).collect()
-        });
+        store.add_index(OWNER, Box::new(owner_uids));
         store
     }
 }
 
-impl<K: Cached> Store<K> {
-    pub(super) fn find(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
+impl Store {
+    pub(super) fn find(&self, namespace: &str, name: &str) -> Option<Arc<dyn Stored>> {
         self.objects.get::<dyn Named>(&(namespace, name)).map(Entry::object)
     }
 
-    pub(super) fn get(&self, key: &ObjectKey) -> Option<Arc<K>> {
+    pub(super) fn get(&self, key: &ObjectKey) -> Option<Arc<dyn Stored>> {
         self.find(&key.namespace, &key.name)
     }
 
-    pub(super) fn all(&self) -> Vec<Arc<K>> {
+    pub(super) fn all(&self) -> Vec<Arc<dyn Stored>> {
         self.objects.iter().map(Entry::object).collect()
     }
 
-    pub(super) fn in_namespace(&self, namespace: &str) -> Vec<Arc<K>> {
+    pub(super) fn in_namespace(&self, namespace: &str) -> Vec<Arc<dyn Stored>> {
         let first: &dyn Named = &(namespace, "");
         let rest = self.objects.range::<dyn Named, _>((Bound::Included(first), Bound::Unbounded));
         rest.take_while(|entry| entry.name().0 == namespace).map(Entry::object).collect()
     }
 
-    pub(super) fn owned_by(&self, uid: &str) -> Vec<Arc<K>> {
+    pub(super) fn owned_by(&self, uid: &str) -> Vec<Arc<dyn Stored>> {
         self.by_index(OWNER, uid)
     }
 
-    pub(super) fn by_index(&self, index: &str, value: &str) -> Vec<Arc<K>> {
+    pub(super) fn by_index(&self, index: &str, value: &str) -> Vec<Arc<dyn Stored>> {
         self.indexed(index, value).into_iter().flatten().map(Entry::object).collect()
     }
 
@@ -89,7 +110,7 @@ impl<K: Cached> Store<K> {
         self.revision = self.revision.max(revision);
     }
 
-    pub(super) fn add_index(&mut self, name: &'static str, values: fn(&K) -> Vec<String>) {
+    pub(super) fn add_index(&mut self, name: &'static str, values: Values) {
         if self.indexes.contains_key(name) {
             return;
         }
@@ -99,52 +120,51 @@ impl<K: Cached> Store<K> {
     }
 
     /// Takes the new state of one object. One that is not newer than what we have changes nothing.
-    pub(super) fn put(&mut self, mut object: K) -> Option<Change<K>> {
-        self.advance(crate::refs::revision(object.meta()));
-        let name: &dyn Named = &name_of(&object);
+    pub(super) fn put(&mut self, mut object: Arc<dyn Stored>) -> Option<AnyChange> {
+        self.advance(crate::refs::revision(object.stored_meta()));
+        let name: &dyn Named = &name_of(&*object);
         let before =
             self.objects.range::<dyn Named, _>((Bound::Unbounded, Bound::Included(name))).next_back();
         let old = before.filter(|entry| entry.name() == name.name()).map(Entry::object);
         if let Some(old) = &old
-            && old.meta().resource_version == object.meta().resource_version
-            && old.meta().uid == object.meta().uid
+            && old.stored_meta().resource_version == object.stored_meta().resource_version
+            && old.stored_meta().uid == object.stored_meta().uid
         {
             return None;
         }
-        if let Some(share) = self.share {
+        if let Some(share) = &self.share {
             // The children of one owner have names that begin alike, so a neighbour is usually a sibling.
             let after = self.objects.range::<dyn Named, _>((Bound::Excluded(name), Bound::Unbounded)).next();
             for other in [after, before].map(|entry| entry.map(Entry::object)).into_iter().flatten() {
-                share(&mut object, &other);
+                share_unique(share, &mut object, &*other);
             }
         }
-        let new = Arc::new(object);
         for index in self.indexes.values_mut() {
-            index.put(old.as_ref(), &new);
+            index.put(old.as_ref(), &object);
         }
-        self.objects.replace(Entry(new.clone()));
-        Some(Change { old, new: Some(new) })
+        self.objects.replace(Entry(object.clone()));
+        Some(AnyChange { old, new: Some(object) })
     }
 
     /// Forgets an object; `revision` is that of its deletion.
-    pub(super) fn remove(&mut self, key: &ObjectKey, revision: u64) -> Option<Change<K>> {
+    pub(super) fn remove(&mut self, key: &ObjectKey, revision: u64) -> Option<AnyChange> {
         self.advance(revision);
         let Entry(old) = self.objects.take::<dyn Named>(&(key.namespace.as_str(), key.name.as_str()))?;
         for index in self.indexes.values_mut() {
-            index.remove(&old, index.values_of(&old));
+            index.remove(&*old, index.values_of(&*old));
         }
-        Some(Change { old: Some(old), new: None })
+        Some(AnyChange { old: Some(old), new: None })
     }
 
     /// Takes a complete list: what is not in it is gone.
-    pub(super) fn replace(&mut self, objects: Vec<K>, revision: u64) -> Vec<Change<K>> {
+    pub(super) fn replace(&mut self, objects: Vec<Arc<dyn Stored>>, revision: u64) -> Vec<AnyChange> {
         if self.objects.is_empty() {
             return self.fill(objects, revision);
         }
-        let present: BTreeSet<(&str, &str)> = objects.iter().map(name_of).collect();
+        let present: BTreeSet<(&str, &str)> = objects.iter().map(|object| name_of(&**object)).collect();
         let gone = self.objects.iter().filter(|entry| !present.contains(&entry.name()));
-        let gone: Vec<ObjectKey> = gone.map(|entry| ObjectKey::of(entry.0.meta())).collect();
-        let mut changes: Vec<Change<K>> = gone.iter().filter_map(|key| self.remove(key, revision)).collect();
+        let gone: Vec<ObjectKey> = gone.map(|entry| ObjectKey::of(entry.0.stored_meta())).collect();
+        let mut changes: Vec<AnyChange> = gone.iter().filter_map(|key| self.remove(key, revision)).collect();
         changes.extend(objects.into_iter().filter_map(|object| self.put(object)));
         // It is lower than before only after a restore from a backup.
         self.revision = revision;
@@ -152,46 +172,46 @@ impl<K: Cached> Store<K> {
     }
 
     /// Takes the first list. A set is built from sorted objects with two comparisons for each; inserting one takes dozens.
-    fn fill(&mut self, objects: Vec<K>, revision: u64) -> Vec<Change<K>> {
-        self.objects = objects.into_iter().map(|object| Entry(Arc::new(object))).collect();
+    fn fill(&mut self, objects: Vec<Arc<dyn Stored>>, revision: u64) -> Vec<AnyChange> {
+        self.objects = objects.into_iter().map(Entry).collect();
         for index in self.indexes.values_mut() {
             index.fill(&self.objects);
         }
         self.revision = revision;
-        self.objects.iter().map(|entry| Change { old: None, new: Some(entry.object()) }).collect()
+        self.objects.iter().map(|entry| AnyChange { old: None, new: Some(entry.object()) }).collect()
     }
 
-    fn indexed(&self, index: &str, value: &str) -> Option<&BTreeSet<Entry<K>>> {
+    fn indexed(&self, index: &str, value: &str) -> Option<&BTreeSet<Entry>> {
         self.indexes.get(index)?.entries.get(value)
     }
 }
 
-impl<K: Cached> Index<K> {
-    fn values_of(&self, object: &K) -> Vec<String> {
+impl Index {
+    fn values_of(&self, object: &dyn Stored) -> Vec<String> {
         isolated("indexing an object", || (self.values)(object)).unwrap_or_default()
     }
 
-    fn fill(&mut self, objects: &BTreeSet<Entry<K>>) {
-        let mut sorted: HashMap<String, Vec<Entry<K>>> = HashMap::new();
+    fn fill(&mut self, objects: &BTreeSet<Entry>) {
+        let mut sorted: HashMap<String, Vec<Entry>> = HashMap::new();
         for entry in objects {
-            for value in self.values_of(&entry.0) {
+            for value in self.values_of(&*entry.0) {
                 sorted.entry(value).or_default().push(Entry(entry.object()));
             }
         }
         self.entries = sorted.into_iter().map(|(value, all)| (value, BTreeSet::from_iter(all))).collect();
     }
 
-    fn put(&mut self, old: Option<&Arc<K>>, new: &Arc<K>) {
-        let values = self.values_of(new);
-        if let Some(before) = old.map(|old| self.values_of(old)).filter(|before| *before != values) {
-            self.remove(new, before);
+    fn put(&mut self, old: Option<&Arc<dyn Stored>>, new: &Arc<dyn Stored>) {
+        let values = self.values_of(&**new);
+        if let Some(before) = old.map(|old| self.values_of(&**old)).filter(|before| *before != values) {
+            self.remove(&**new, before);
         }
         for value in values {
             self.entries.entry(value).or_default().replace(Entry(new.clone()));
         }
     }
 
-    fn remove(&mut self, object: &K, values: Vec<String>) {
+    fn remove(&mut self, object: &dyn Stored, values: Vec<String>) {
         for value in values {
             if let Some(entries) = self.entries.get_mut(&value) {
                 entries.remove::<dyn Named>(&name_of(object));
@@ -203,11 +223,22 @@ impl<K: Cached> Index<K> {
     }
 }
 
-/// An object that compares by namespace and name.
-struct Entry<K>(Arc<K>);
+fn owner_uids(object: &dyn Stored) -> Vec<String> {
+    object.stored_meta().owner_references.iter().flatten().map(|owner| owner.uid.clone()).collect()
+}
 
-impl<K> Entry<K> {
-    fn object(&self) -> Arc<K> {
+/// Lets an object that was just decoded, and that nobody else holds yet, use the memory of another.
+pub(super) fn share_unique(share: &Share, object: &mut Arc<dyn Stored>, other: &dyn Stored) {
+    if let Some(object) = Arc::get_mut(object) {
+        share(object, other);
+    }
+}
+
+/// An object that compares by namespace and name.
+struct Entry(Arc<dyn Stored>);
+
+impl Entry {
+    fn object(&self) -> Arc<dyn Stored> {
         self.0.clone()
     }
 }
@@ -217,12 +248,12 @@ trait Named {
     fn name(&self) -> (&str, &str);
 }
 
-fn name_of<K: Cached>(object: &K) -> (&str, &str) {
-    let meta = object.meta();
+fn name_of(object: &dyn Stored) -> (&str, &str) {
+    let meta = object.stored_meta();
     (meta.namespace.as_deref().unwrap_or(""), meta.name.as_deref().unwrap_or(""))
 }
 
-impl<K: Cached> Named for Entry<K> {
+impl Named for Entry {
     fn name(&self) -> (&str, &str) {
         name_of(&*self.0)
     }
@@ -234,7 +265,7 @@ impl Named for (&str, &str) {
     }
 }
 
-impl<'a, K: Cached> Borrow<dyn Named + 'a> for Entry<K> {
+impl<'a> Borrow<dyn Named + 'a> for Entry {
     fn borrow(&self) -> &(dyn Named + 'a) {
         self
     }
@@ -264,7 +295,7 @@ macro_rules! order_by_name {
     };
 }
 
-order_by_name!([K: Cached] Entry<K>);
+order_by_name!([] Entry);
 order_by_name!(['a] dyn Named + 'a);
 
 #[cfg(test)]
@@ -274,22 +305,28 @@ mod tests {
 
     use super::*;
 
-    fn map(namespace: &str, name: &str, version: u64, color: &str) -> ConfigMap {
+    fn map(namespace: &str, name: &str, version: u64, color: &str) -> Arc<dyn Stored> {
         let metadata = json!({"namespace": namespace, "name": name, "resourceVersion": version.to_string()});
-        serde_json::from_value(json!({"metadata": metadata, "data": {"color": color}})).unwrap()
+        let map = json!({"metadata": metadata, "data": {"color": color}});
+        Arc::new(serde_json::from_value::<ConfigMap>(map).unwrap())
     }
 
-    fn shown(objects: &[Arc<ConfigMap>]) -> Vec<String> {
-        let show = |map: &Arc<ConfigMap>| {
-            format!("{}@{}", ObjectKey::of(&map.metadata), crate::refs::revision(&map.metadata))
+    fn colors(map: &dyn Stored) -> Vec<String> {
+        let map = crate::informer::typed_ref::<ConfigMap>(map);
+        map.data.iter().flatten().map(|(_, color)| color.clone()).collect()
+    }
+
+    fn shown(objects: &[Arc<dyn Stored>]) -> Vec<String> {
+        let show = |map: &Arc<dyn Stored>| {
+            format!("{}@{}", ObjectKey::of(map.stored_meta()), crate::refs::revision(map.stored_meta()))
         };
         objects.iter().map(show).collect()
     }
 
     #[test]
     fn the_first_list_is_sorted_and_indexed() {
-        let mut store = Store::<ConfigMap>::default();
-        store.add_index("color", |map| map.data.iter().flatten().map(|(_, color)| color.clone()).collect());
+        let mut store = Store::default();
+        store.add_index("color", Box::new(colors));
         let listed = vec![map("a-b", "x", 1, "red"), map("a", "y", 2, "blue"), map("a", "x", 3, "red")];
         assert_eq!((store.replace(listed, 7).len(), store.revision()), (3, 7));
         assert_eq!(shown(&store.all()), ["a/x@3", "a/y@2", "a-b/x@1"]);
@@ -300,9 +337,9 @@ mod tests {
 
     #[test]
     fn an_index_has_the_newest_state_of_each_object_under_its_present_values() {
-        let mut store = Store::<ConfigMap>::default();
+        let mut store = Store::default();
         store.put(map("b", "x", 1, "red"));
-        store.add_index("color", |map| map.data.iter().flatten().map(|(_, color)| color.clone()).collect());
+        store.add_index("color", Box::new(colors));
         for (namespace, name, version, color) in
             [("a", "y", 2, "red"), ("a", "x", 3, "blue"), ("b", "x", 4, "red"), ("a", "x", 5, "green")]
         {

@@ -5,12 +5,14 @@
 //! informer of a quiet resource learns this from a bookmark. The server sends one as soon as a resumed watch has caught up, so the
 //! informer resumes its watch, and lists nothing.
 
+use std::sync::Arc;
+
 use api::objects::{WatchEvent, WatchStream};
 use futures::StreamExt;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::{Cached, Informer, Listener, Shared};
+use super::{Listener, Shared};
 
 /// One term of leadership.
 #[derive(Clone)]
@@ -44,25 +46,6 @@ impl Barrier {
     }
 }
 
-/// An informer of any type.
-pub(super) trait AnyInformer: Send + Sync {
-    /// Tells whether the first list is there, and which revision is still awaited.
-    fn progress(&self) -> Progress;
-
-    /// Drops the handlers whose term has ended, or all. Handlers hold informers, so neither would be freed otherwise.
-    fn drop_handlers(&self, all: bool);
-}
-
-impl<K: Cached> AnyInformer for Shared<K> {
-    fn progress(&self) -> Progress {
-        Progress { synced: self.synced.subscribe(), awaited: self.barrier.awaited.subscribe() }
-    }
-
-    fn drop_handlers(&self, all: bool) {
-        self.listeners.lock().retain(|listener: &Listener<K>| !all && listener.is_alive());
-    }
-}
-
 /// Whether an informer may be acted on.
 pub(super) struct Progress {
     synced: watch::Receiver<bool>,
@@ -77,10 +60,20 @@ impl Progress {
     }
 }
 
-impl<K: Cached> Informer<K> {
-    /// The same informer for one term, which has to reach the revision of its election.
-    pub(super) fn during(&self, term: &Term) -> Self {
-        let Shared { store, barrier, .. } = &*self.shared;
+impl Shared {
+    /// Tells whether the first list is there, and which revision is still awaited.
+    pub(super) fn progress(&self) -> Progress {
+        Progress { synced: self.synced.subscribe(), awaited: self.barrier.awaited.subscribe() }
+    }
+
+    /// Drops the handlers whose term has ended, or all. Handlers hold informers, so neither would be freed otherwise.
+    pub(super) fn drop_handlers(&self, all: bool) {
+        self.listeners.lock().retain(|listener: &Listener| !all && listener.is_alive());
+    }
+
+    /// A term begins, in which the informer has to reach the revision of the election.
+    pub(super) fn begin(&self, term: &Term) {
+        let Self { store, barrier, .. } = self;
         let raise = |awaited: &mut u64| {
             let is_behind = store.read().revision().max(*awaited) < term.revision;
             if is_behind {
@@ -91,18 +84,17 @@ impl<K: Cached> Informer<K> {
         if barrier.awaited.send_if_modified(raise) {
             barrier.raised.notify_one();
         }
-        Self { shared: self.shared.clone(), term: Some(term.ended.clone()) }
     }
 
     /// The server does not have the resource, so there is nothing to wait for.
     pub(super) fn mark_absent(&self) {
-        self.shared.barrier.reached(u64::MAX);
-        self.shared.synced.send_replace(true);
+        self.barrier.reached(u64::MAX);
+        self.synced.send_replace(true);
     }
 
     /// Returns when a new leader has begun to wait for this informer.
     pub(super) async fn barrier_raised(&self) {
-        let barrier = &self.shared.barrier;
+        let barrier = &self.barrier;
         loop {
             barrier.raised.notified().await;
             if barrier.awaited() > 0 {
@@ -112,14 +104,14 @@ impl<K: Cached> Informer<K> {
     }
 
     /// Ends a watch whenever a leader waits and only a new watch would bring a bookmark soon.
-    pub(super) fn until_behind(&self, events: WatchStream) -> WatchStream {
+    pub(super) fn until_behind(self: &Arc<Self>, events: WatchStream) -> WatchStream {
         let informer = self.clone();
         let raised = async move {
             informer.barrier_raised().await;
             // The back-off that follows is cut short too.
-            informer.shared.barrier.raised.notify_one();
+            informer.barrier.raised.notify_one();
         };
-        let state = (events.take_until(raised).boxed(), self.shared.clone(), false);
+        let state = (events.take_until(raised).boxed(), self.clone(), false);
         let events = futures::stream::unfold(state, |(mut events, shared, was_bookmark)| async move {
             // That bookmark came from a server which had not seen the election yet.
             if was_bookmark && shared.barrier.awaited() > 0 {

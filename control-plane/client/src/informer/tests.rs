@@ -94,6 +94,18 @@ async fn informers_of_a_resource_are_shared_and_indexed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stopped_informer_learns_nothing_and_its_successor_does() {
+    let rig = rig().await;
+    rig.informers.stop::<ConfigMap>(&crate::typed::resource_of::<ConfigMap>());
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    rig.client.create(&config("b")).await.unwrap();
+    let successor = rig.informers.get::<ConfigMap>();
+    rig.informers.wait_synced().await;
+    assert_eq!((rig.informer.is_stopped(), rig.informer.len()), (true, 1));
+    assert_eq!((successor.is_stopped(), successor.len()), (false, 2));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_lists_of_a_cached_object_have_no_spare_room() {
     let rig = rig().await;
     let (mut changes, mut held) = (rig.informer.changes(), config("b"));
