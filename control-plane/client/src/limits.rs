@@ -95,3 +95,5 @@ pub const EVENT_MESSAGE_BYTES_MAX: usize = 1_024;
 pub const FAKE_HISTORY_MAX: usize = 20_000;
 /// Objects an in-memory fake holds; a test that creates more has a loop.
 pub const FAKE_OBJECTS_MAX: usize = 50_000;
+/// How long a cache may lag behind our own writes before we act on it anyway, as upstream's expectations.
+pub const EXPECTATION_TIMEOUT: Duration = Duration::from_secs(300);

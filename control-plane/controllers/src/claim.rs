@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use client::{
     Client, Error, Informer, Object, ObjectKey,
+    driver::owners,
     informer::{Cached, Change},
     labels::{self, Labels},
     refs::{self, controller_of},
@@ -16,10 +17,7 @@ use k8s_openapi::{
 };
 use serde_json::{Value, json};
 
-use crate::{
-    environment::{owners, patch_seen},
-    pods::Pod,
-};
+use crate::pods::Pod;
 
 /// What can be adopted.
 pub(crate) trait Child: Object {
@@ -122,7 +120,7 @@ pub(crate) async fn settle_holding<O: Object, K: Object>(
     mine.retain(|child| child.metadata().namespace == owner.metadata().namespace);
     for child in &claim.release {
         let owners = without(child.metadata().owner_references.as_deref().unwrap_or(&[]), refs::uid(owner));
-        let released = patch_seen(client, &**child, links(&**child, owners, finalizer, false)).await;
+        let released = client.merge_seen(&**child, links(&**child, owners, finalizer, false)).await;
         if let Err(error) = released
             && !error.is_not_found()
         {
@@ -133,7 +131,7 @@ pub(crate) async fn settle_holding<O: Object, K: Object>(
         for orphan in &claim.adopt {
             let mut owners = orphan.metadata().owner_references.clone().unwrap_or_default();
             owners.push(refs::controller_reference(owner));
-            match patch_seen(client, &**orphan, links(&**orphan, owners, finalizer, true)).await {
+            match client.merge_seen(&**orphan, links(&**orphan, owners, finalizer, true)).await {
                 Ok(adopted) => mine.push(Arc::new(adopted)),
                 Err(error) if error.is_not_found() => {}
                 Err(error) => return Err(error),

@@ -3,15 +3,11 @@
 use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use client::{
-    Client, Informer, Informers, Object, ObjectKey, Queue, clock,
-    driver::{self, After, Reconcile},
+    Client, Informers, Queue,
+    driver::{self, Reconcile},
     events::Recorder,
-    informer::{Cached, Change},
-    refs,
 };
 use futures::FutureExt as _;
-use jiff::Timestamp;
-use serde_json::Value;
 use tokio::sync::Notify;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -92,59 +88,4 @@ impl Environment {
             shutdown.run_until_cancelled(work).await;
         });
     }
-}
-
-/// Puts the keys of changed objects into a queue.
-pub(crate) fn enqueue_changes<K: Cached>(informer: &Informer<K>, queue: &Queue<ObjectKey>) {
-    enqueue(informer, queue, |change| vec![change.key()]);
-}
-
-/// Puts the keys that a change concerns into a queue.
-pub(crate) fn enqueue<K: Cached>(
-    informer: &Informer<K>,
-    queue: &Queue<ObjectKey>,
-    keys: impl Fn(&Change<K>) -> Vec<ObjectKey> + Send + Sync + 'static,
-) {
-    let queue = queue.clone();
-    informer.on_change(move |change| keys(change).into_iter().for_each(|key| queue.add(key)));
-}
-
-/// The newest revision of an object and its children.
-pub(crate) fn last_change<K: Cached, C: Cached>(object: Option<Arc<K>>, children: &Informer<C>) -> u64 {
-    let Some(object) = object else { return 0 };
-    let children = children.owned_by(object.meta().uid.as_deref().unwrap_or(""));
-    children.iter().map(|child| refs::revision(child.meta())).fold(refs::revision(object.meta()), u64::max)
-}
-
-/// Keys of the controlling owners of one kind, before and after a change.
-pub(crate) fn owners<K: Cached>(change: &Change<K>, kind: &str) -> Vec<ObjectKey> {
-    let states = [change.old.as_ref(), change.new.as_ref()];
-    let mut keys: Vec<ObjectKey> =
-        states.iter().flatten().filter_map(|o| owner_key(o.meta(), kind)).collect();
-    keys.dedup();
-    keys
-}
-
-fn owner_key(
-    meta: &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta,
-    kind: &str,
-) -> Option<ObjectKey> {
-    let owner = refs::controller_of(meta).filter(|owner| owner.kind == kind)?;
-    Some(ObjectKey::new(meta.namespace.as_deref().unwrap_or(""), &owner.name))
-}
-
-/// Looks again as soon as this time is over.
-pub(crate) fn after(at: Timestamp) -> After {
-    let left = Duration::try_from(at.duration_since(clock::now())).unwrap_or_default();
-    // A moment later, so that it is over by then.
-    After::Delay(left + Duration::from_secs(1))
-}
-
-/// Merge patch of an object's own fields, refused if the object is not the one we saw.
-pub(crate) async fn patch_seen<K: Object>(
-    client: &Client,
-    seen: &K,
-    patch: Value,
-) -> Result<K, client::Error> {
-    client.merge_seen(seen, patch).await
 }

@@ -58,8 +58,6 @@ mod endpoints;
 mod endpointslicemirroring;
 mod environment;
 mod ephemeralvolume;
-mod expect;
-mod finalizer;
 mod fit;
 mod garbagecollector;
 mod history;
@@ -96,7 +94,6 @@ mod template;
 mod tests;
 mod volumeexpand;
 mod volumeprotection;
-mod written;
 
 pub use certificates::AuthorityError;
 pub use options::{NodeEviction, Options, OptionsError, Secret};

@@ -17,8 +17,6 @@ pub const CONCURRENT_WRITES: usize = 16;
 pub const CONFLICT_TRIES: u32 = 4;
 /// Finished pods that one pass notes in the status of a Job, so that it stays below 20 kB, as upstream.
 pub const UNCOUNTED_PODS: usize = 500;
-/// How long a cache may lag behind our own writes before we act on it anyway, as upstream's expectations.
-pub const EXPECTATION_TIMEOUT: Duration = Duration::from_secs(300);
 /// How soon to look again while the cache lags behind our own writes. Usually a change comes earlier.
 pub const EXPECTATION_RECHECK: Duration = Duration::from_secs(5);
 /// How long the progress of starting and terminating pods is collected before it is reported, while more is to come.

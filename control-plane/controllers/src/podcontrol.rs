@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use client::{Client, Error, Object, ObjectKey, error::chain, events::Recorder, refs};
+use client::{Client, Error, Expectations, Object, ObjectKey, error::chain, events::Recorder, refs};
 use k8s_openapi::{
     api::core::v1::{Pod as KubePod, PodTemplateSpec},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
-use crate::{expect::Expectations, limits, pods::Pod};
+use crate::{limits, pods::Pod};
 
 pub(crate) struct PodControl {
     pub(crate) client: Client,

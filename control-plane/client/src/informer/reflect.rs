@@ -17,7 +17,12 @@ use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use super::{Cached, ObjectKey, Selection, Shared, factory::LazyRecorder, managed_fields, store::{Stored, share_unique}};
+use super::{
+    Cached, ObjectKey, Selection, Shared,
+    factory::LazyRecorder,
+    managed_fields,
+    store::{Stored, share_unique},
+};
 use crate::{
     Error,
     backoff::Backoff,

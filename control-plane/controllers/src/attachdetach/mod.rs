@@ -13,7 +13,7 @@ use std::{
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, attachments,
+    Client, Error, Informer, ObjectKey, Queue, Written, attachments,
     driver::{After, Reconcile},
     events::Recorder,
     refs,
@@ -29,7 +29,6 @@ use crate::{
     environment::Environment,
     limits,
     pods::{self, Pod},
-    written::Written,
 };
 
 /// A volume and a node.

@@ -8,7 +8,7 @@ use api::bootstrap_token::{NAMESPACE, SECRET_TYPE};
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue, clock,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, after, enqueue},
     informer::Selection,
     refs,
     typed::Deletion,
@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use serde_json::json;
 
 use self::plan::Plan;
-use crate::environment::{Environment, after, enqueue};
+use crate::environment::Environment;
 
 const PUBLIC_NAMESPACE: &str = "kube-public";
 const CLUSTER_INFO: &str = "cluster-info";

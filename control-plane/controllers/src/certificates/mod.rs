@@ -13,7 +13,7 @@ use api::certificates::SigningRequest;
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue, clock,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, after, enqueue_changes},
     refs,
     typed::Deletion,
 };
@@ -32,7 +32,7 @@ pub(crate) use self::sign::Authority;
 pub use self::sign::Error as AuthorityError;
 #[cfg(test)]
 pub(crate) use self::sign::tests;
-use crate::environment::{Environment, after, enqueue_changes};
+use crate::environment::Environment;
 
 struct Controller {
     client: Client,

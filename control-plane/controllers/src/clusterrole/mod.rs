@@ -9,13 +9,13 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue},
     labels, refs,
 };
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use serde_json::json;
 
-use crate::environment::{Environment, enqueue, patch_seen};
+use crate::environment::Environment;
 
 /// Label of the roles that the server begins with.
 const DEFAULTS: &str = "kubernetes.io/bootstrapping";
@@ -77,7 +77,7 @@ impl Reconcile for Controller {
         }
         let rules = collected(&role, &self.roles.list());
         if role.rules.as_deref().unwrap_or(&[]) != rules {
-            patch_seen(&self.client, &*role, json!({"rules": rules})).await?;
+            self.client.merge_seen(&*role, json!({"rules": rules})).await?;
         }
         Ok(After::Change)
     }

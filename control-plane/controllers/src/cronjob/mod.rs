@@ -8,18 +8,14 @@ mod plan;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, clock,
-    driver::{After, Reconcile},
+    Client, Error, Informer, ObjectKey, Queue, Written, clock,
+    driver::{After, Reconcile, enqueue, enqueue_changes, owners},
     events::Recorder,
     refs,
 };
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 
-use crate::{
-    environment::{Environment, enqueue, enqueue_changes, owners},
-    limits,
-    written::Written,
-};
+use crate::{environment::Environment, limits};
 
 struct Controller {
     client: Client,

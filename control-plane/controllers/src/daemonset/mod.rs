@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue, owners},
     labels, refs,
 };
 use k8s_openapi::api::{
@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use self::survey::Survey;
 use crate::{
     claim::{claim, concerned, selects, settle},
-    environment::{Environment, enqueue, owners},
+    environment::Environment,
     limits,
     pacing::{enqueue_pods, enqueue_workloads},
     podcontrol::PodControl,

@@ -9,7 +9,7 @@ use super::{
     plan::{Action, Plan},
     revision, rolling, status,
 };
-use crate::{environment::patch_seen, podcontrol::why};
+use crate::podcontrol::why;
 
 impl Controller {
     pub(super) async fn apply(&self, deployment: &Deployment, plan: Plan) -> Result<After, Error> {
@@ -73,7 +73,7 @@ impl Controller {
             "metadata": {"annotations": set.metadata.annotations},
             "spec": {"replicas": rolling::size(set), "minReadySeconds": spec.and_then(|s| s.min_ready_seconds)},
         });
-        patch_seen(&self.client, set, patch).await?;
+        self.client.merge_seen(set, patch).await?;
         if rolling::size(set) != from {
             self.report_scaling(deployment, set, from);
         }

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue, clock,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue, enqueue_changes, owners},
     events::Recorder,
     informer::Change,
     labels, refs,
@@ -33,7 +33,7 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 
 use crate::{
     claim::{claim, settle},
-    environment::{Environment, enqueue, enqueue_changes, owners},
+    environment::Environment,
     label_index,
     pacing::enqueue_pods,
     packed::{self, Packed},
@@ -115,7 +115,7 @@ impl Reconcile for Controller {
     type Key = ObjectKey;
 
     fn last_change(&self, key: &ObjectKey) -> u64 {
-        crate::environment::last_change(self.deployments.get(key), &self.sets)
+        client::driver::last_change(self.deployments.get(key), &self.sets)
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {

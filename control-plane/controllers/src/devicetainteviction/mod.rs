@@ -5,7 +5,7 @@ mod plan;
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue, clock,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, after, enqueue, enqueue_changes},
     events::Recorder,
     refs,
     typed::Deletion,
@@ -13,7 +13,7 @@ use client::{
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceSlice};
 
 use crate::{
-    environment::{Environment, after, enqueue, enqueue_changes},
+    environment::Environment,
     pods::{self, Pod},
 };
 

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue, clock,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue, enqueue_changes},
     informer::{Cached, Change},
     labels, refs,
 };
@@ -21,7 +21,7 @@ use k8s_openapi::api::{
 
 use self::ages::Ages;
 use crate::{
-    environment::{Environment, enqueue, enqueue_changes},
+    environment::Environment,
     label_index::{self, BY_SELECTOR},
     pacing::enqueue_pods,
     packed::{self, Packed},

@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    Client, Error, Informer, ObjectKey, Queue, Written,
+    driver::{After, Reconcile, enqueue, enqueue_changes, owners},
     events::Recorder,
     informer::Change,
     labels, refs,
@@ -29,11 +29,10 @@ pub(crate) use self::{
     slices::{MANAGED_BY, SERVICE_NAME, slice_port, slice_ports},
 };
 use crate::{
-    environment::{Environment, enqueue, enqueue_changes, owners},
+    environment::Environment,
     label_index::{self, BY_SELECTOR},
     limits, pacing,
     pods::{self, Pod},
-    written::Written,
 };
 
 /// Index of the Services whose hints depend on all nodes, under the empty value.

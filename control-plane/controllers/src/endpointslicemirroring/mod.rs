@@ -8,8 +8,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    Client, Error, Informer, ObjectKey, Queue, Written,
+    driver::{After, Reconcile, enqueue, enqueue_changes},
     events::Recorder,
     refs,
     typed::Deletion,
@@ -21,9 +21,8 @@ use k8s_openapi::api::{
 
 use crate::{
     endpoints::{MANAGED_BY, SERVICE_NAME},
-    environment::{Environment, enqueue, enqueue_changes},
+    environment::Environment,
     limits,
-    written::Written,
 };
 
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";

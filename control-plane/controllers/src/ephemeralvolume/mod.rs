@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue},
     events::Recorder,
     refs, volumes,
 };
@@ -13,7 +13,7 @@ use k8s_openapi::{
 };
 
 use crate::{
-    environment::{Environment, enqueue},
+    environment::Environment,
     pods::{Pod, claim_of},
 };
 

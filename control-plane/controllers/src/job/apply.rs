@@ -20,7 +20,7 @@ use super::{
     plan::{New, Plan},
     tracking::{self, is_indexed},
 };
-use crate::{environment::patch_seen, limits, podcontrol::from_template, pods::Pod};
+use crate::{limits, podcontrol::from_template, pods::Pod};
 
 /// Labels that tie a pod to its Job, old and new spelling.
 const UID_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
@@ -86,7 +86,7 @@ impl Controller {
             let finalizers = pod.metadata.finalizers.iter().flatten();
             let left: Vec<&String> = finalizers.filter(|f| *f != tracking::FINALIZER).collect();
             tries += 1;
-            match patch_seen(&self.client, &*pod, json!({"metadata": {"finalizers": left}})).await {
+            match self.client.merge_seen(&*pod, json!({"metadata": {"finalizers": left}})).await {
                 Ok(released) => {
                     self.released.note(key, refs::revision(&released.metadata));
                     break;

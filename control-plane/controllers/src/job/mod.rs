@@ -27,8 +27,8 @@ mod tracking;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, clock,
-    driver::{After, Reconcile},
+    Client, Error, Informer, ObjectKey, Queue, Written, clock,
+    driver::{After, Reconcile, enqueue, enqueue_changes},
     events::Recorder,
     labels, refs,
 };
@@ -36,12 +36,11 @@ use k8s_openapi::api::batch::v1::Job;
 
 use crate::{
     claim::{claim, concerned, selects, settle_holding},
-    environment::{Environment, enqueue, enqueue_changes},
+    environment::Environment,
     limits,
     pacing::enqueue_pods,
     podcontrol::PodControl,
     pods::{self, Pod},
-    written::Written,
 };
 
 struct Controller {
@@ -103,7 +102,7 @@ impl Reconcile for Controller {
     type Key = ObjectKey;
 
     fn last_change(&self, key: &ObjectKey) -> u64 {
-        crate::environment::last_change(self.jobs.get(key), &self.pods)
+        client::driver::last_change(self.jobs.get(key), &self.pods)
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {

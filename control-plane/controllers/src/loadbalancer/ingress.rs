@@ -6,7 +6,7 @@ use api::objects::PatchType;
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue, enqueue_changes},
     refs,
 };
 use k8s_openapi::api::{
@@ -16,7 +16,7 @@ use k8s_openapi::api::{
 use serde_json::json;
 
 use super::plan::offered;
-use crate::environment::{Environment, enqueue, enqueue_changes};
+use crate::environment::Environment;
 
 struct Controller {
     client: Client,

@@ -19,7 +19,7 @@ use api::{
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue},
     events::Recorder,
     informer::Selection,
     refs,
@@ -32,11 +32,7 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
 use self::{plan::Answer, pools::Pools};
-use crate::{
-    endpoints::SERVICE_NAME,
-    environment::{Environment, enqueue},
-    limits,
-};
+use crate::{endpoints::SERVICE_NAME, environment::Environment, limits};
 
 /// Name of the index of slices by namespace and Service.
 const OF_SERVICE: &str = "service";

@@ -14,7 +14,7 @@ use super::{
     Controller,
     plan::{self, FINALIZER, Provision, Retire},
 };
-use crate::{environment::patch_seen, limits};
+use crate::limits;
 
 impl Controller {
     pub(super) async fn provision(&self, claim: &PersistentVolumeClaim) -> Result<After, Error> {
@@ -42,7 +42,7 @@ impl Controller {
             Provision::Elsewhere(why) => {
                 self.recorder.warning(claim, "ProvisioningFailed", refused(&why));
                 let patch = json!({"metadata": {"annotations": {SELECTED_NODE: null}}});
-                patch_seen(&self.client, claim, patch).await?;
+                self.client.merge_seen(claim, patch).await?;
             }
         }
         Ok(After::Change)
@@ -87,7 +87,7 @@ impl Controller {
         }
         let left: Vec<&String> =
             volume.metadata.finalizers.iter().flatten().filter(|finalizer| *finalizer != FINALIZER).collect();
-        match patch_seen(&self.client, &volume, json!({"metadata": {"finalizers": left}})).await {
+        match self.client.merge_seen(&volume, json!({"metadata": {"finalizers": left}})).await {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(After::Change),
         }

@@ -7,7 +7,7 @@
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue_changes},
     refs,
     typed::Deletion,
 };
@@ -17,7 +17,7 @@ use k8s_openapi::{
 };
 
 use crate::{
-    environment::{Environment, enqueue_changes},
+    environment::Environment,
     joining::{JOIN_KEY, LEAVING, LEFT_NAMESPACE},
 };
 

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue},
     events::Recorder,
     refs,
 };
@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use self::plan::Parts;
-use crate::environment::{Environment, enqueue, patch_seen};
+use crate::environment::Environment;
 
 struct Controller {
     client: Client,
@@ -94,7 +94,7 @@ impl Reconcile for Controller {
             return Err(Error::internal("allocate a pod network for node", &key.name, "none is left"));
         };
         let patch = json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
-        match patch_seen(&self.client, &*node, patch).await {
+        match self.client.merge_seen(&*node, patch).await {
             Ok(_) => tracing::info!(node = refs::name(&*node), ?cidrs, "pod network allocated"),
             // The next pass makes the same promise again.
             Err(error) => return Err(error),

@@ -7,10 +7,7 @@ use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use serde_json::json;
 
 use super::{Controller, evict, health, health::Liveness, taints, taints::Eviction};
-use crate::{
-    environment::patch_seen,
-    pods::{self, BY_NODE, Pod},
-};
+use crate::pods::{self, BY_NODE, Pod};
 
 impl Controller {
     /// Answers when the next pod must leave.
@@ -34,7 +31,7 @@ impl Controller {
             return Ok(None);
         }
         if let Some(taints) = taints::wanted(&node, eviction, now) {
-            node = patch_seen(&self.client, &node, json!({"spec": {"taints": taints}})).await?;
+            node = self.client.merge_seen(&node, json!({"spec": {"taints": taints}})).await?;
         }
         if node.spec.iter().flat_map(|s| s.taints.iter().flatten()).all(|t| t.effect != taints::NO_EXECUTE) {
             return Ok(None);

@@ -30,7 +30,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue_changes},
     events::Recorder,
     informer::Change,
     neighbors, refs,
@@ -45,7 +45,7 @@ use self::{
     watch::{Verdicts, Watch},
 };
 use crate::{
-    environment::{Environment, enqueue_changes},
+    environment::Environment,
     limits,
     pods::{self, Pod},
 };

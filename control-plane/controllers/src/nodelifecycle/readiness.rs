@@ -5,7 +5,7 @@
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue, clock,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue},
     events::Recorder,
     informer::Change,
     refs,
@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::Node;
 
 use super::{concerned, health};
 use crate::{
-    environment::{Environment, enqueue},
+    environment::Environment,
     limits,
     pods::{self, BY_NODE, Pod},
 };

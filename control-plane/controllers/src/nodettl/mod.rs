@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue_changes},
 };
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 
-use crate::environment::{Environment, enqueue_changes};
+use crate::environment::Environment;
 
 const TTL: &str = "node.alpha.kubernetes.io/ttl";
 /// Fewest and most nodes, and seconds. The sizes overlap, so that a node that comes and goes changes nothing.

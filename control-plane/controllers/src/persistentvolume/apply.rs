@@ -16,7 +16,6 @@ use super::{
     Controller, Item,
     plan::{self, ClaimStep, News, Reclaim, VolumeStep, World},
 };
-use crate::environment::patch_seen;
 
 /// Where provisioners read that they are asked; the second name is that of old ones.
 const ASKED: [&str; 2] = [PROVISIONER, "volume.beta.kubernetes.io/storage-provisioner"];
@@ -33,7 +32,7 @@ impl Controller {
             ClaimStep::Bind(volume) => self.bind(&volume, claim).await,
             ClaimStep::Classify(class) => {
                 let changed =
-                    patch_seen(&self.client, claim, json!({"spec": {"storageClassName": class}})).await?;
+                    self.client.merge_seen(claim, json!({"spec": {"storageClassName": class}})).await?;
                 self.note_claim(&changed);
                 Ok(())
             }
@@ -64,7 +63,7 @@ impl Controller {
             if !is_bound_to(&volume, claim) {
                 patch["metadata"] = json!({"annotations": {BOUND_BY_CONTROLLER: "yes"}});
             }
-            volume = patch_seen(&self.client, &volume, patch).await?;
+            volume = self.client.merge_seen(&volume, patch).await?;
             self.note_volume(&volume);
         }
         let volume = self.put_phase(&volume, "Bound", "").await?;
@@ -77,7 +76,7 @@ impl Controller {
                 patch["spec"] = json!({"volumeName": refs::name(&volume)});
                 patch["metadata"]["annotations"][BOUND_BY_CONTROLLER] = json!("yes");
             }
-            claim = patch_seen(&self.client, &claim, patch).await?;
+            claim = self.client.merge_seen(&claim, patch).await?;
             self.note_claim(&claim);
         }
         self.put_claim_status(&claim, "Bound", Some(&volume)).await.map(|_| ())
@@ -87,7 +86,7 @@ impl Controller {
         if ASKED.iter().any(|key| annotation(&claim.metadata, key) != Some(provisioner)) {
             let annotations = json!({ASKED[0]: provisioner, ASKED[1]: provisioner});
             let changed =
-                patch_seen(&self.client, claim, json!({"metadata": {"annotations": annotations}})).await?;
+                self.client.merge_seen(claim, json!({"metadata": {"annotations": annotations}})).await?;
             self.note_claim(&changed);
         }
         let message = format!(
@@ -197,7 +196,7 @@ impl Controller {
             }
             None => json!({"spec": {"claimRef": {"uid": null}}}),
         };
-        let volume = patch_seen(&self.client, volume, patch).await?;
+        let volume = self.client.merge_seen(volume, patch).await?;
         self.note_volume(&volume);
         self.put_phase(&volume, "Available", "").await.map(|_| ())
     }

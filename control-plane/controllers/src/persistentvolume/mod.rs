@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Error, Informer, ObjectKey, Queue, Written,
     driver::{After, Reconcile},
     events::Recorder,
     informer::Change,
@@ -25,7 +25,6 @@ use crate::{
     environment::Environment,
     limits,
     pods::{self, Pod},
-    written::Written,
 };
 
 /// What to look at.

@@ -29,7 +29,7 @@ use api::selector::LabelSelector;
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue, clock,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue},
     events::Recorder,
 };
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
@@ -44,11 +44,7 @@ use self::{
     sources::Sources,
     target::Size,
 };
-use crate::{
-    environment::{Environment, enqueue},
-    kinds::Kinds,
-    pods::Pod,
-};
+use crate::{environment::Environment, kinds::Kinds, pods::Pod};
 
 struct Controller {
     client: Client,

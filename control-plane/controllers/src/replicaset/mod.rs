@@ -57,7 +57,7 @@ impl<S: Replicated> Reconcile for Controller<S> {
     type Key = ObjectKey;
 
     fn last_change(&self, key: &ObjectKey) -> u64 {
-        crate::environment::last_change(self.sets.get(key), &self.pods)
+        client::driver::last_change(self.sets.get(key), &self.pods)
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {

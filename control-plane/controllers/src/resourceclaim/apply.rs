@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use api::objects::PatchType;
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey,
+    Client, Error, Informer, ObjectKey, Written,
     driver::{After, Reconcile},
     error::chain,
     events::Recorder,
@@ -19,10 +19,7 @@ use k8s_openapi::api::{
 use serde_json::{Value, json};
 
 use super::plan::{self, Need};
-use crate::{
-    pods::{self, Pod},
-    written::Written,
-};
+use crate::pods::{self, Pod};
 
 /// When to look again whether the cache shows a claim that was just made. Its arrival usually comes first.
 const CACHE_RECHECK: Duration = Duration::from_secs(1);

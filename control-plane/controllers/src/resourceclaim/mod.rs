@@ -6,14 +6,14 @@
 mod apply;
 mod plan;
 
-use client::{Informer, ObjectKey, Queue, refs};
+use client::{
+    Informer, ObjectKey, Queue, Written,
+    driver::{enqueue, enqueue_changes, owners},
+    refs,
+};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 
-use crate::{
-    environment::{Environment, enqueue, enqueue_changes, owners},
-    pods::Pod,
-    written::Written,
-};
+use crate::{environment::Environment, pods::Pod};
 
 /// Name of the index of pods by the ResourceClaims that they use.
 const BY_RESOURCE_CLAIM: &str = "resource-claim";

@@ -15,7 +15,7 @@ use api::{
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue, clock,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, after},
     informer::Change,
     refs, typed,
 };
@@ -26,11 +26,7 @@ use k8s_openapi::{
 use serde_json::Value;
 
 use self::sources::{Measured, Source, Sources};
-use crate::{
-    environment::{Environment, after},
-    kinds::Kinds,
-    limits,
-};
+use crate::{environment::Environment, kinds::Kinds, limits};
 
 /// What to measure anew.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue, enqueue_changes},
     informer::{Cached, Change, Selection},
     refs,
 };
@@ -12,7 +12,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
-use crate::environment::{Environment, enqueue, enqueue_changes};
+use crate::environment::Environment;
 
 const ACCOUNT: &str = "default";
 const ROOT_CA: &str = "kube-root-ca.crt";

@@ -9,7 +9,7 @@ use api::{
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue, enqueue_changes},
     informer::Selection,
     refs,
     typed::{self, Deletion},
@@ -20,7 +20,7 @@ use k8s_openapi::{
 };
 use serde_json::{Value, json};
 
-use crate::environment::{Environment, enqueue, enqueue_changes, patch_seen};
+use crate::environment::Environment;
 
 struct Controller {
     client: Client,
@@ -111,7 +111,7 @@ impl Controller {
             return Ok(());
         }
         let patch = json!({"metadata": {"annotations": {ACCOUNT_UID: account_uid}}, "data": data});
-        patch_seen(&self.client, secret, patch).await.map(drop)
+        self.client.merge_seen(secret, patch).await.map(drop)
     }
 
     async fn token(&self, secret: &Secret) -> Result<String, Error> {

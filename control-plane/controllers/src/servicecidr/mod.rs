@@ -10,7 +10,8 @@ use std::{net::IpAddr, time::Duration};
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue, clock,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, after, enqueue, enqueue_changes},
+    finalizer::{Due, add, due, remove},
     refs,
 };
 use k8s_openapi::api::{
@@ -18,11 +19,7 @@ use k8s_openapi::api::{
     networking::v1::{IPAddress, ServiceCIDR},
 };
 
-use crate::{
-    environment::{Environment, after, enqueue, enqueue_changes},
-    finalizer::{Due, add, due, remove},
-    limits,
-};
+use crate::{environment::Environment, limits};
 
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 /// Selects the IPAddresses of Services.

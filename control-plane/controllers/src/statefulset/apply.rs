@@ -15,7 +15,6 @@ use super::{
     plan, pod,
 };
 use crate::{
-    environment::patch_seen,
     history::{self, History},
     podcontrol::why,
     pods::{self, Pod},
@@ -138,7 +137,7 @@ impl Controller {
             };
             if let Some(owners) = owners {
                 let patch = json!({"metadata": {"ownerReferences": owners}});
-                match patch_seen(&self.client, &*claim, patch).await {
+                match self.client.merge_seen(&*claim, patch).await {
                     Err(error) if !error.is_not_found() => return Err(error),
                     _ => {}
                 }

@@ -10,8 +10,8 @@ mod pod;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    Client, Error, Expectations, Informer, ObjectKey, Queue,
+    driver::{After, Reconcile, enqueue, enqueue_changes, owners},
     events::Recorder,
     labels, refs,
 };
@@ -22,8 +22,7 @@ use k8s_openapi::api::{
 
 use crate::{
     claim::{claim, concerned, selects, settle},
-    environment::{Environment, enqueue, enqueue_changes, owners},
-    expect::Expectations,
+    environment::Environment,
     limits,
     pacing::enqueue_pods,
     pods::{self, Pod},
@@ -68,7 +67,7 @@ impl Reconcile for Controller {
     type Key = ObjectKey;
 
     fn last_change(&self, key: &ObjectKey) -> u64 {
-        crate::environment::last_change(self.sets.get(key), &self.pods)
+        client::driver::last_change(self.sets.get(key), &self.pods)
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {

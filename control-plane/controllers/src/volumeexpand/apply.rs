@@ -17,7 +17,7 @@ use super::{
     Controller,
     plan::{self, Step},
 };
-use crate::{environment::patch_seen, limits};
+use crate::limits;
 
 impl Controller {
     pub(super) async fn apply(
@@ -36,7 +36,7 @@ impl Controller {
             Step::Finish => self.finish(claim, volume).await,
             Step::Forget => {
                 let patch = json!({"metadata": {"annotations": {PRE_RESIZE_CAPACITY: null}}});
-                patch_seen(&self.client, volume, patch).await.map(|_| After::Change)
+                self.client.merge_seen(volume, patch).await.map(|_| After::Change)
             }
         }
     }
@@ -64,7 +64,7 @@ impl Controller {
             "metadata": {"annotations": {PRE_RESIZE_CAPACITY: had.unwrap_or_else(|| plan::size_text(claim))}},
             "spec": {"capacity": {"storage": size}},
         });
-        patch_seen(&self.client, volume, patch).await?;
+        self.client.merge_seen(volume, patch).await?;
         if let Some(node) = node {
             let key = format!("{GROWN}{}", refs::name(volume));
             let patch = json!({"metadata": {"annotations": {key: size}}});

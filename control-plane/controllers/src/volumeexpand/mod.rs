@@ -9,14 +9,14 @@ mod plan;
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue, enqueue_changes},
     events::Recorder,
     informer::Change,
     local_volumes,
 };
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 
-use crate::environment::{Environment, enqueue, enqueue_changes};
+use crate::environment::Environment;
 
 struct Controller {
     client: Client,

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue, enqueue_changes},
+    finalizer::{Due, add, due, remove},
     informer::{Cached, Change},
 };
 use k8s_openapi::api::{
@@ -13,10 +14,7 @@ use k8s_openapi::api::{
     storage::v1::VolumeAttributesClass,
 };
 
-use crate::{
-    environment::{Environment, enqueue, enqueue_changes},
-    finalizer::{Due, add, due, remove},
-};
+use crate::environment::Environment;
 
 const FINALIZER: &str = "kubernetes.io/vac-protection";
 

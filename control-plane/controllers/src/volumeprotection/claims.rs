@@ -3,15 +3,15 @@
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue, enqueue_changes},
+    finalizer::{Due, add, due, remove},
     informer::Change,
     refs,
 };
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
 use crate::{
-    environment::{Environment, enqueue, enqueue_changes},
-    finalizer::{Due, add, due, remove},
+    environment::Environment,
     pods::{self, Pod, claim_of},
 };
 

@@ -3,14 +3,12 @@
 use async_trait::async_trait;
 use client::{
     Client, Error, Informer, ObjectKey, Queue,
-    driver::{After, Reconcile},
+    driver::{After, Reconcile, enqueue_changes},
+    finalizer::{Due, add, due, remove},
 };
 use k8s_openapi::api::core::v1::PersistentVolume;
 
-use crate::{
-    environment::{Environment, enqueue_changes},
-    finalizer::{Due, add, due, remove},
-};
+use crate::environment::Environment;
 
 const FINALIZER: &str = "kubernetes.io/pv-protection";
 
