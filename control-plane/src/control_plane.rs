@@ -122,7 +122,7 @@ pub struct Options {
     /// Whether Services may have no new `externalIPs`; false.
     pub deny_service_external_ips: bool,
     /// What is left out of admission, by upstream's names; nothing. For an API server without nodes.
-    pub disabled_admission_plugins: Vec<registry::AdmissionPlugin>,
+    pub disabled_admission_plugins: Vec<String>,
 }
 
 impl Default for Options {

@@ -31,6 +31,11 @@ impl Caller {
             ..Self::default()
         }
     }
+
+    /// Whether it is the server itself.
+    pub(crate) fn is_server(&self) -> bool {
+        self.user == "system:apiserver" && self.groups.iter().any(|group| group == "system:masters")
+    }
 }
 
 /// One object as the watch cache holds it: the wire bytes and what many readers ask of it, parsed once.

@@ -2,7 +2,7 @@
 //!
 //! Transports (REST, gRPC) parse a request, authenticate and authorize it, and then call one of the verbs of
 //! [`Registry`]. Everything an object goes through lives here, once for all kinds and all callers; a kind adds
-//! a row to the [`catalog`] and, where it is particular, a [`strategy`].
+//! a row to the [`Catalog`] and, where it is particular, a strategy.
 //!
 //! ```text
 //!  transport --> verbs --> decode, default --> admission::mutate --> ownership, validation, claims
@@ -45,13 +45,13 @@
 //! Authentication, authorization, audit, HTTP, discovery and tables are the transport's. Objects that need a
 //! controller (endpoints, tokens, the contents of a namespace that goes) are made by controllers.
 
-mod admission;
+pub mod admission;
 mod audit;
 pub mod bootstrap;
-pub mod catalog;
+mod catalog;
 mod clock;
 mod conditions;
-pub mod contract;
+mod contract;
 mod custom;
 mod delta;
 pub mod flow_control;
@@ -64,7 +64,7 @@ mod policy;
 pub mod references;
 mod registry;
 mod storage;
-pub mod strategy;
+mod strategy;
 mod tree;
 mod verbs;
 
@@ -76,7 +76,7 @@ pub use contract::{
     PatchBody, WatchOptions, WatchStream, WriteOptions, Written,
 };
 pub use json::Json;
-pub use options::{AdmissionPlugin, Options};
+pub use options::{Apis, InvalidOptions, Options};
 pub use policy::type_warnings;
 pub use registry::{Registry, WeakRegistry};
 pub use storage::{Readiness, Snapshot, encryption};

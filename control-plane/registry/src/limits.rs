@@ -126,6 +126,8 @@ pub const GENERATE_NAME_ATTEMPTS: usize = 8;
 /// Objects of a collection that are deleted at the same time: enough to share a group commit.
 pub const DELETE_BATCH: usize = 64;
 
+/// How long a registered admission plugin may take in one phase; the same as a webhook by default. Then the request is refused.
+pub const ADMISSION_PLUGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a webhook may take that does not say; upstream's default.
 pub const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the conversion of custom resources by a webhook may take; upstream's limit for calls that name none.

@@ -3,16 +3,55 @@
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::pod_security::PodSecurityConfiguration;
+use crate::{admission, pod_security::PodSecurityConfiguration};
 
-/// What admission adds to new objects for the sake of nodes and controllers, by upstream's names. An API server that stands alone, such as one that
-/// tests of a controller talk to, can do without.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AdmissionPlugin {
-    /// Pods stay on silent nodes for [`Options::default_toleration_s`].
-    DefaultTolerationSeconds,
-    /// Pods have a ServiceAccount, which must exist, and its token.
-    ServiceAccount,
+/// Which built-in resources a control plane serves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Apis {
+    /// All of Kubernetes.
+    #[default]
+    Kubernetes,
+    /// What any control plane needs: namespaces, custom resources, RBAC, service accounts, Secrets, ConfigMaps, Leases, Events, quotas,
+    /// certificate signing requests, APIServices, reviews, and the configuration of admission and flow control. There are no pods, nodes,
+    /// Services or volumes, so webhooks must be given by URL.
+    Generic,
+}
+
+impl Apis {
+    /// Whether a built-in resource is served. The core group is `""`.
+    pub fn serves(self, group: &str, resource: &str) -> bool {
+        const CORE: [&str; 6] =
+            ["configmaps", "events", "namespaces", "resourcequotas", "secrets", "serviceaccounts"];
+        const GROUPS: [&str; 10] = [
+            "admissionregistration.k8s.io",
+            "apiextensions.k8s.io",
+            "apiregistration.k8s.io",
+            "authentication.k8s.io",
+            "authorization.k8s.io",
+            "certificates.k8s.io",
+            "coordination.k8s.io",
+            "events.k8s.io",
+            "flowcontrol.apiserver.k8s.io",
+            "rbac.authorization.k8s.io",
+        ];
+        match self {
+            Self::Kubernetes => true,
+            Self::Generic if group.is_empty() => CORE.contains(&resource),
+            Self::Generic => GROUPS.contains(&group),
+        }
+    }
+}
+
+/// What is wrong with [`Options`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{field}: {why}")]
+#[non_exhaustive]
+pub struct InvalidOptions {
+    /// The option, as a configuration file names it.
+    pub field: &'static str,
+    /// What is wrong with its value.
+    pub why: String,
 }
 
 /// Options of the registry. Every member of a cluster must be given the same.
@@ -39,8 +78,13 @@ pub struct Options {
     pub deny_service_external_ips: bool,
     /// Whether claims and volumes stay until nobody uses them; default true. A controller that removes their finalizers must run.
     pub protect_storage_in_use: bool,
-    /// What is left out of admission; default nothing.
-    pub disabled_admission_plugins: Vec<AdmissionPlugin>,
+    /// Names of admission plugins that do not run, such as `ServiceAccount`; default none.
+    pub disabled_admission_plugins: Vec<String>,
+    /// The admission plugins; default the built-in ones.
+    #[serde(skip)]
+    pub admission: admission::Registry,
+    /// Which built-in resources are served; default all of Kubernetes.
+    pub apis: Apis,
 }
 
 impl Default for Options {
@@ -58,28 +102,34 @@ impl Default for Options {
             deny_service_external_ips: false,
             protect_storage_in_use: true,
             disabled_admission_plugins: Vec::new(),
+            admission: admission::Registry::default(),
+            apis: Apis::default(),
         }
     }
 }
 
 impl Options {
     /// Checks that the options make sense together.
-    pub fn validate(&self) -> Result<(), String> {
+    pub fn validate(&self) -> Result<(), InvalidOptions> {
+        let invalid = |field: &'static str, why: &str| InvalidOptions { field, why: why.to_owned() };
         match self.service_cidrs.as_slice() {
-            [] => return Err("serviceCidrs: at least one range is needed".into()),
+            [] => return Err(invalid("serviceCidrs", "at least one range is needed")),
             [_] => {}
             [a, b] if a.addr().is_ipv4() != b.addr().is_ipv4() => {}
-            _ => return Err("serviceCidrs: at most one range per address family".into()),
+            _ => return Err(invalid("serviceCidrs", "at most one range per address family")),
         }
         if self.service_cidrs.iter().any(|cidr| cidr.max_prefix_len() - cidr.prefix_len() < 2) {
-            return Err("serviceCidrs: a range needs at least four addresses".into());
+            return Err(invalid("serviceCidrs", "a range needs at least four addresses"));
         }
         if self.node_port_min == 0 || self.node_port_min > self.node_port_max {
-            return Err("nodePortMin must be at least 1 and not above nodePortMax".into());
+            return Err(invalid("nodePortMin", "must be at least 1 and not above nodePortMax"));
         }
         if self.event_ttl_s <= 0 {
-            return Err("eventTtlS must be positive".into());
+            return Err(invalid("eventTtlS", "must be positive"));
         }
-        self.pod_security.validate().map_err(|why| format!("podSecurity.{why}"))
+        for name in &self.disabled_admission_plugins {
+            self.admission.can_disable(name).map_err(|why| invalid("disabledAdmissionPlugins", &why))?;
+        }
+        self.pod_security.validate().map_err(|why| invalid("podSecurity", &why))
     }
 }

@@ -23,9 +23,8 @@ const USER: &str = "kontiki-encryption";
 pub fn change_keys(data_dir: &Path, change: KeyChange) -> Result<PathBuf, Error> {
     let path = Pki::encryption_path(&Layout::new(data_dir).pki());
     let text = match std::fs::read_to_string(&path) {
-        Ok(text) => {
-            with_keys_changed(&text, change).map_err(|why| Error::State { path: path.clone(), why })?
-        }
+        Ok(text) => with_keys_changed(&text, change)
+            .map_err(|why| Error::State { path: path.clone(), why: why.to_string() })?,
         Err(why) if why.kind() == std::io::ErrorKind::NotFound => new_configuration(),
         Err(source) => return Err(Error::File { action: "read", path, source }),
     };

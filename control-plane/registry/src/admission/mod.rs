@@ -1,15 +1,46 @@
-//! The admission chain: what the cluster, not the kind, has to say about a write.
+//! Admission: plugins that change or refuse writes after they were authorized.
 //!
 //! ```text
-//!   draft --mutate--> Mutated --(what the kind computes, ownership, validation, claims)--> validate --> Admitted --> storage
+//!   request --> mutate --> defaults, managed fields, validation --> validate --> ResourceQuota --> storage
 //! ```
 //!
-//! Invariant C1: [`Admitted`] can only be made here, and storage takes nothing else, so a write that skips admission
-//! does not compile.
+//! Both phases run the plugins of a [`Registry`] in order: the built-in ones as kube-apiserver orders them, then those that were
+//! [registered](Registry::register), then admission policies and webhooks. So what a registered plugin changes is defaulted and
+//! validated like the client's own fields, and is seen by PodSecurity, policies, webhooks and quota.
 //!
-//! Plugins know neither the store nor its caches. What they have to know of other objects they ask for through
-//! [`Lookup`].
+//! ```
+//! # extern crate kontiki_registry as registry;
+//! use api::Status;
+//! use registry::admission::{AdmissionPlugin, Operation, Registry, Request};
+//! use serde_json::Value;
+//!
+//! struct RequireOwner;
+//!
+//! #[async_trait::async_trait]
+//! impl AdmissionPlugin for RequireOwner {
+//!     fn name(&self) -> &str {
+//!         "RequireOwner"
+//!     }
+//!
+//!     fn handles(&self, request: &Request<'_>) -> bool {
+//!         request.operation() == Operation::Create && request.is_for("apps", "deployments")
+//!     }
+//!
+//!     async fn validate(&self, request: &Request<'_>, object: &Value) -> Result<(), Status> {
+//!         match object.pointer("/metadata/labels/owner") {
+//!             Some(_) => Ok(()),
+//!             None => Err(request.forbid("the label `owner` is required")),
+//!         }
+//!     }
+//! }
+//!
+//! Registry::default().register(std::sync::Arc::new(RequireOwner)).unwrap();
+//! ```
+//!
+//! Invariant C1: storage takes only an `Admitted` object. Only `validate` makes one, and it consumes the result of `mutate`, so a
+//! write that skips or repeats a phase does not compile. That validation came between the two is asserted.
 
+mod built_in;
 mod certificates;
 mod claim_resize;
 mod default_class;
@@ -19,10 +50,12 @@ pub(crate) mod matching;
 mod namespace;
 mod node_restriction;
 mod own_addresses;
+mod plugin;
 mod pod_resize;
 pub mod pod_security;
 pub(crate) mod policies;
 mod priority;
+mod request;
 mod resource_claims;
 mod runtime_class;
 mod service_account;
@@ -37,21 +70,20 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use api::{GroupVersionKind, Status};
+use api::{GroupVersionKind, GroupVersionResource, Status, objects::Target};
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use serde_json::{Value, value::RawValue};
 
-use crate::{
-    AdmissionPlugin, Options, Resource,
-    contract::{Caller, Encoded, WriteOptions},
-    outbound::{Authorization, Webhooks},
-};
-
 use self::{
     matching::Constraints,
-    webhooks::{Half, Mutation, Subject},
+    webhooks::{Half, Subject},
 };
+pub use self::{
+    plugin::{AdmissionPlugin, DuplicatePlugin, Registry},
+    request::{Operation, Request},
+};
+use crate::{Resource, contract::Encoded};
 
 /// What plugins can learn of the cluster: other objects, of built-in resources only, and the names and versions of those that they judge.
 #[async_trait]
@@ -71,6 +103,12 @@ pub(crate) trait Lookup: Send + Sync {
 
     /// The objects of a namespace, or of all when it is empty, as far as this server has heard of them.
     fn list(&self, group: &str, plural: &str, namespace: &str) -> Vec<Arc<Encoded>>;
+
+    /// The row of a resource.
+    fn row_named(&self, resource: &GroupVersionResource) -> Option<Arc<Resource>>;
+
+    /// One object of any resource. It is found even if it was created a moment ago through another server.
+    async fn object(&self, target: &Target) -> Result<Option<Value>, Status>;
 
     /// The row that serves a kind.
     fn row_of(&self, kind: &GroupVersionKind) -> Option<Arc<Resource>>;
@@ -98,74 +136,6 @@ pub(crate) trait Lookup: Send + Sync {
         before: &Value,
         viewed: Value,
     ) -> Result<Value, Status>;
-}
-
-/// What is being done.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Operation {
-    /// An object appears.
-    Create,
-    /// An object changes.
-    Update,
-    /// An object is asked to go.
-    Delete,
-    /// A connection through an object is asked for, such as `exec`.
-    Connect,
-}
-
-impl Operation {
-    /// As rules of webhooks and policies write it.
-    pub(crate) fn word(self) -> &'static str {
-        match self {
-            Self::Create => "CREATE",
-            Self::Update => "UPDATE",
-            Self::Delete => "DELETE",
-            Self::Connect => "CONNECT",
-        }
-    }
-}
-
-/// A write, as plugins see it.
-pub(crate) struct Request<'a> {
-    pub(crate) cluster: &'a dyn Lookup,
-    pub(crate) options: &'a Options,
-    pub(crate) caller: &'a Caller,
-    pub(crate) row: &'a Resource,
-    pub(crate) namespace: &'a str,
-    pub(crate) name: &'a str,
-    pub(crate) subresource: &'a str,
-    pub(crate) operation: Operation,
-    pub(crate) old: Option<&'a Value>,
-    /// What the caller wants of the write: a dry run, a field manager.
-    pub(crate) write: &'a WriteOptions,
-    /// The `DeleteOptions` of a deletion.
-    pub(crate) deletion: Option<&'a Value>,
-    /// Whether it follows from a request that was judged already: a pod changes because of a binding.
-    pub(crate) is_judged: bool,
-    /// The means to call webhooks, once a transport has lent them.
-    pub(crate) webhooks: Option<&'a dyn Webhooks>,
-    pub(crate) warnings: &'a Warnings,
-    /// Who decides what a caller may do, once a transport has lent it.
-    pub(crate) authorizer: Option<&'a dyn Authorization>,
-}
-
-/// Answers expressions that ask what somebody may do.
-pub(crate) struct CallersRights<'a> {
-    caller: &'a Caller,
-    by: Option<&'a dyn Authorization>,
-}
-
-impl expressions::Authorizer for CallersRights<'_> {
-    fn authorize(&self, check: &expressions::Check<'_>, verb: &str) -> expressions::Decision {
-        match self.by {
-            Some(by) => by.decide(self.caller, check, verb),
-            // Without rules of access there are only those who need none.
-            None => expressions::Decision {
-                allowed: self.caller.groups.iter().any(|group| group == "system:masters"),
-                ..expressions::Decision::default()
-            },
-        }
-    }
 }
 
 /// What the caller should know although the write goes through, and whether a webhook refused it.
@@ -200,37 +170,14 @@ impl Warnings {
     }
 }
 
-impl Request<'_> {
-    /// Whether it is about this core resource itself.
-    fn is(&self, plural: &str, operation: Operation) -> bool {
-        self.is_resource(plural) && self.subresource.is_empty() && self.operation == operation
-    }
-
-    fn is_resource(&self, plural: &str) -> bool {
-        self.row.group.is_empty() && self.row.plural == plural
-    }
-
-    fn runs(&self, plugin: AdmissionPlugin) -> bool {
-        !self.options.disabled_admission_plugins.contains(&plugin)
-    }
-
-    /// For expressions that ask what the caller may do.
-    fn authorizer(&self) -> CallersRights<'_> {
-        CallersRights { caller: self.caller, by: self.authorizer }
-    }
-
-    /// 403 with the reason.
-    pub(crate) fn forbid(&self, why: &str) -> Status {
-        Status::forbidden(&self.row.group_resource(), self.name, why)
-    }
-}
-
 /// An object that went through the mutating half.
 #[derive(Debug)]
 pub(crate) struct Mutated {
     object: Value,
     /// Whether the other half has nothing more to say.
     is_judged: bool,
+    /// Whether the kind's validation has accepted it.
+    pub(crate) is_validated: bool,
     /// The text of its `managedFields`, if they are kept apart; see [`is_inspected`].
     pub(crate) managed_fields: Option<Box<RawValue>>,
 }
@@ -292,97 +239,33 @@ pub(crate) async fn is_inspected(request: &Request<'_>) -> Result<bool, Status> 
     Ok(false)
 }
 
-/// The mutating half, in upstream's order. If a webhook changes something, everybody looks at it once more: a container that it adds gets its
-/// token and its limits like the others.
+/// The mutating phase.
 pub(crate) async fn mutate(request: &Request<'_>, mut object: Value) -> Result<Mutated, Status> {
-    if request.is_judged {
-        return Ok(Mutated { object, is_judged: true, managed_fields: None });
+    if !request.is_judged {
+        request.options.admission.mutate(request, &mut object).await?;
     }
-    namespace::exists(request).await?;
-    let mut webhooks = Mutation::begin(request).await?;
-    let mut policies = policies::Mutation::begin(request).await?;
-    let mut is_first = true;
-    loop {
-        limit_ranger::apply(request, &mut object)?;
-        if request.is("pods", Operation::Create) && request.runs(AdmissionPlugin::ServiceAccount) {
-            service_account::apply(request, &mut object).await?;
-        }
-        taints::apply(request, &mut object);
-        priority::apply(request, &mut object).await?;
-        if request.runs(AdmissionPlugin::DefaultTolerationSeconds) {
-            tolerations::apply(request, &mut object);
-        }
-        default_class::apply(request, &mut object)?;
-        storage_protection::apply(request, &mut object);
-        runtime_class::apply(request, &mut object).await?;
-        topology_labels::apply(request, &mut object).await?;
-        let has_changed = policies.round(request, &mut object).await?;
-        webhooks.round(request, &mut object).await?;
-        let is_changed_first = has_changed && std::mem::take(&mut is_first);
-        if !(webhooks.again() || is_changed_first) {
-            return Ok(Mutated { object, is_judged: false, managed_fields: None });
-        }
-    }
+    Ok(Mutated { object, is_judged: request.is_judged, is_validated: false, managed_fields: None })
 }
 
-/// The validating half.
+/// The validating phase.
 pub(crate) async fn validate(request: &Request<'_>, mutated: Mutated) -> Result<Admitted, Status> {
-    let Mutated { object, is_judged, managed_fields } = mutated;
-    if is_judged {
-        return Ok(Admitted(object, managed_fields));
+    let Mutated { object, is_judged, is_validated, managed_fields } = mutated;
+    if !is_judged {
+        assert!(is_validated, "C1: an object is validated between mutating and validating admission");
+        request.options.admission.validate(request, &object).await?;
     }
-    node_restriction::check(request, Some(&object))?;
-    node_restriction::check_registration(request).await?;
-    node_restriction::check_departure_record(request).await?;
-    limit_ranger::check(request, &object)?;
-    pod_security::check(request, &object).await?;
-    priority::check(request, &object)?;
-    claim_resize::check(request, &object).await?;
-    resource_claims::check(request, &object).await?;
-    runtime_class::check(request, &object).await?;
-    external_ips::check(request, &object)?;
-    pod_resize::check(request, &object).await?;
-    own_addresses::check(request, &object).await?;
-    policies::validate(request, &object).await?;
-    certificates::check(request, &object)?;
-    certificates::check_revocation(request)?;
-    webhooks::validate(request, &object).await?;
     Ok(Admitted(object, managed_fields))
 }
 
-/// The chain of a deletion.
-pub(crate) async fn delete(request: &Request<'_>) -> Result<(), Status> {
-    namespace::deletable(request)?;
-    node_restriction::check(request, None)?;
-    node_restriction::check_departure_record(request).await?;
-    certificates::check_revocation(request)?;
-    configured(request, Value::Null).await.map(drop)
-}
-
-/// The chain of what is posted to an object and not stored: a binding, an eviction, the wish to connect.
-pub(crate) async fn posted(request: &Request<'_>, mut body: Value) -> Result<Value, Status> {
-    namespace::exists(request).await?;
-    node_restriction::check_posted(request).await?;
-    topology_labels::apply(request, &mut body).await?;
-    configured(request, body).await
-}
-
-/// The policies and webhooks of a cluster, both halves at once, for requests that store nothing. `object` is null when there is none.
-async fn configured(request: &Request<'_>, mut object: Value) -> Result<Value, Status> {
-    let mut policies = policies::Mutation::begin(request).await?;
-    let mut webhooks = Mutation::begin(request).await?;
-    let has_changed = policies.round(request, &mut object).await?;
-    webhooks.round(request, &mut object).await?;
-    if webhooks.again() || has_changed {
-        policies.round(request, &mut object).await?;
-        webhooks.round(request, &mut object).await?;
-    }
-    policies::validate(request, &object).await?;
-    webhooks::validate(request, &object).await?;
-    Ok(object)
+/// Both phases for a request that stores no object: a deletion, a binding, an eviction, a connection. `body` is null if there is none.
+pub(crate) async fn admit(request: &Request<'_>, mut body: Value) -> Result<Value, Status> {
+    assert!(!request.stores_object(), "C1: an object that is stored is validated between the phases");
+    request.options.admission.mutate(request, &mut body).await?;
+    request.options.admission.validate(request, &body).await?;
+    Ok(body)
 }
 
 /// An object that stays for a while after its deletion was admitted.
 pub(crate) fn terminating(object: Value) -> Mutated {
-    Mutated { object, is_judged: true, managed_fields: None }
+    Mutated { object, is_judged: true, is_validated: false, managed_fields: None }
 }

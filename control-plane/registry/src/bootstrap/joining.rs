@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::roles::{binding, metadata, role};
+use crate::Apis;
 
 /// Group of the bootstrap tokens that nodes join with.
 const NODE_TOKENS: (&str, &str) = ("Group", "system:bootstrappers:kontiki:nodes");
@@ -13,7 +14,7 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 const APPROVED: &str = "system:certificates.k8s.io:certificatesigningrequests";
 
 /// Every such role and binding.
-pub(super) fn all() -> Vec<Value> {
+pub(super) fn all(apis: Apis) -> Vec<Value> {
     let nodes = [("Group", "system:nodes")];
     let controllers = [("User", "system:kube-controller-manager")];
     let create = |group: &str, resource: &str| json!([{"apiGroups": [group], "resources": [resource], "verbs": ["create"]}]);
@@ -36,6 +37,7 @@ pub(super) fn all() -> Vec<Value> {
         all.extend([role(name, rules), binding(name, name, &subjects)]);
     }
     all.extend(cluster_info_readers());
+    all.retain(|object| apis == Apis::Kubernetes || !api::meta::name(object).starts_with("kontiki:node-"));
     all
 }
 

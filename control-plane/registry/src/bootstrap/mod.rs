@@ -20,7 +20,7 @@ use serde_json::Value;
 
 pub use servers::{publish_dns, publish_servers};
 
-use crate::{Caller, ListOptions, Registry, WriteOptions, limits};
+use crate::{Apis, Caller, ListOptions, Registry, WriteOptions, limits};
 
 fn write_options() -> WriteOptions {
     WriteOptions { field_manager: "kontiki".into(), ..WriteOptions::default() }
@@ -34,13 +34,16 @@ pub async fn ensure(registry: &Registry) -> Result<(), Status> {
     for object in objects::all(registry.options()) {
         create_missing(registry, object).await?;
     }
-    stream::iter(roles::all().into_iter().chain(joining::all()))
+    let apis = registry.options().apis;
+    stream::iter(roles::all(apis).into_iter().chain(joining::all(apis)))
         .map(|object| reconcile_rbac(registry, object))
         .buffer_unordered(limits::BOOTSTRAP_PARALLEL)
         .try_collect::<()>()
         .await?;
-    create_first(registry, "storage.k8s.io", "storageclasses", objects::storage_class()).await?;
-    create_first(registry, "networking.k8s.io", "ingressclasses", objects::ingress_class()).await?;
+    if apis == Apis::Kubernetes {
+        create_first(registry, "storage.k8s.io", "storageclasses", objects::storage_class()).await?;
+        create_first(registry, "networking.k8s.io", "ingressclasses", objects::ingress_class()).await?;
+    }
     publish_versions(registry).await?;
     remove_retired(registry).await?;
     registry.repair_claims().await

@@ -2,16 +2,16 @@
 
 use serde_json::{Value, json};
 
-use crate::{Options, strategy::service_cidr};
-
-const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
+use crate::{Apis, Options, strategy::service_cidr};
 
 /// In the order in which they can be created.
 pub(super) fn all(options: &Options) -> Vec<Value> {
-    let mut objects: Vec<Value> = NAMESPACES
-        .iter()
-        .map(|name| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}))
-        .collect();
+    let namespace = |name: &str| json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
+    let mut objects = Vec::from(["default", "kube-system", "kube-public"].map(namespace));
+    if options.apis == Apis::Generic {
+        return objects;
+    }
+    objects.push(namespace("kube-node-lease"));
     objects.push(priority_class(
         "system-node-critical",
         2_000_001_000,

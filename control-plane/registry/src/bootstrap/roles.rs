@@ -13,6 +13,7 @@ use api::meta;
 use serde_json::{Value, json};
 
 use crate::{
+    Apis,
     strategy::rules::{entries, items, same},
     tree::{set, set_default},
 };
@@ -27,8 +28,24 @@ const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 pub(super) const RETIRED_BINDING: &str = "kontiki:nodes";
 
 /// Every role and binding.
-pub(super) fn all() -> Vec<Value> {
-    TABLE.split("\nrole ").skip(1).flat_map(read).collect()
+pub(super) fn all(apis: Apis) -> Vec<Value> {
+    let roles = TABLE.split("\nrole ").skip(1).map(read);
+    roles.filter(|objects| is_needed(&objects[0], apis)).flatten().collect()
+}
+
+/// A role that names a resource which is not served belongs to a component that does not run. Those that serve users and all controllers stay.
+fn is_needed(role: &Value, apis: Apis) -> bool {
+    let is_served = |rule: &Value| {
+        let words = |field: &'static str| {
+            items(rule.get(field)).filter_map(Value::as_str).filter(|word| *word != "*")
+        };
+        let mut resources = words("resources").filter_map(|resource| resource.split('/').next());
+        resources.all(|resource| words("apiGroups").all(|group| apis.serves(group, resource)))
+    };
+    let name = meta::name(role);
+    name.starts_with("system:aggregate-to-")
+        || name == "system:kube-controller-manager"
+        || items(role.get("rules")).all(is_served)
 }
 
 /// One role of the table, and its binding.
@@ -162,7 +179,7 @@ mod tests {
 
     #[test]
     fn the_table_has_roles_with_their_bindings() {
-        let all = all();
+        let all = all(Apis::Kubernetes);
         let find = |kind: &str, name: &str| {
             all.iter().find(|one| one["kind"] == kind && meta::name(one) == name).unwrap()
         };

@@ -1,4 +1,5 @@
 //! The Services of the cluster itself: `default/kubernetes` with the addresses behind it, and `kube-system/kube-dns`.
+//! A control plane without Services has neither.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -7,7 +8,7 @@ use async_recursion::async_recursion as boxed;
 use serde_json::{Value, json};
 
 use super::{create_missing, target_of, unless_refused, write_options};
-use crate::{Caller, Registry, tree::set};
+use crate::{Apis, Caller, Registry, tree::set};
 
 const NAME: &str = "kubernetes";
 const NAMESPACE: &str = "default";
@@ -17,6 +18,9 @@ const DEFAULT_PORT: u16 = 6443;
 /// one address family; the port of the first is the port of all.
 #[boxed]
 pub async fn publish_servers(registry: &Registry, endpoints: &[SocketAddr]) -> Result<(), Status> {
+    if registry.options().apis == Apis::Generic {
+        return Ok(());
+    }
     let port = endpoints.first().map_or(DEFAULT_PORT, SocketAddr::port);
     create_missing(registry, service(registry, port)).await?;
     let mut addresses: Vec<IpAddr> = endpoints.iter().map(SocketAddr::ip).collect();
@@ -30,6 +34,9 @@ pub async fn publish_servers(registry: &Registry, endpoints: &[SocketAddr]) -> R
 /// has no endpoints, and a label tells service proxies to leave it alone.
 #[boxed]
 pub async fn publish_dns(registry: &Registry, address: IpAddr) -> Result<(), Status> {
+    if registry.options().apis == Apis::Generic {
+        return Ok(());
+    }
     let labels = json!({"k8s-app": "kube-dns", "kubernetes.io/cluster-service": "true", "kubernetes.io/name": "KubeDNS",
         "service.kubernetes.io/service-proxy-name": "kontiki-dns"});
     let port = |name: &str, protocol: &str| json!({"name": name, "port": 53, "protocol": protocol, "targetPort": 53});

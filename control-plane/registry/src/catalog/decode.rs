@@ -42,12 +42,18 @@ fn checked(
 ) -> Result<Vec<String>, TypeError> {
     let Some(schema) = schema else { return Ok(Vec::new()) };
     let unknown = schema::check(schema.table(), schema.ty, body, true)?;
-    match validation {
+    let outcome = match validation {
         FieldValidation::Strict => schema::strict_error(&unknown, &[])
             .map_or_else(|| Ok(Vec::new()), |message| Err(TypeError { restoring: message.clone(), message })),
         FieldValidation::Warn => Ok(unknown.iter().map(ToString::to_string).collect()),
         FieldValidation::Ignore => Ok(Vec::new()),
-    }
+    };
+    let is_silent = outcome.as_ref().is_ok_and(Vec::is_empty);
+    assert!(
+        unknown.is_empty() || !is_silent || matches!(validation, FieldValidation::Ignore),
+        "C3: a field that was pruned is reported"
+    );
+    outcome
 }
 
 /// The same for a configuration that is applied. Its unknown fields stay for the apply itself to refuse.

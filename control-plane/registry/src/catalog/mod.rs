@@ -15,7 +15,10 @@ use api::{
 
 use serde_json::Value;
 
-use crate::strategy::{self, Particulars, Selectable};
+use crate::{
+    Apis,
+    strategy::{self, Particulars, Selectable},
+};
 
 /// A subresource of a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -214,7 +217,13 @@ pub struct Catalog {
 impl Catalog {
     /// The built-in kinds.
     pub fn builtin() -> Self {
-        Self::from_rows(rows::ROWS.iter().map(|row| Arc::new(row.resource())).collect())
+        Self::of(Apis::Kubernetes)
+    }
+
+    /// The built-in kinds of one kind of control plane.
+    pub(crate) fn of(apis: Apis) -> Self {
+        let served = rows::ROWS.iter().filter(|row| apis.serves(row.group, row.plural));
+        Self::from_rows(served.map(|row| Arc::new(row.resource())).collect())
     }
 
     fn from_rows(rows: Vec<Arc<Resource>>) -> Self {

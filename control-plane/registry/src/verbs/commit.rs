@@ -83,6 +83,8 @@ impl Write<'_> {
             deletion: None,
             // A binding was judged as such before it came to change a pod.
             is_judged: Facet::of(self.row, &self.target.subresource).is_err(),
+            is_posted: false,
+            rounds: Default::default(),
             webhooks: self.core.webhooks.get().map(|webhooks| &**webhooks),
             warnings: self.warnings,
             authorizer: self.core.authorizer(),
@@ -167,7 +169,8 @@ impl Write<'_> {
     }
 
     /// Asks the kind what is wrong.
-    pub(super) fn validate(&self, old: Option<&Value>, object: &Value) -> Result<(), Status> {
+    pub(super) fn validate(&self, old: Option<&Value>, mutated: &mut Mutated) -> Result<(), Status> {
+        let object = mutated.object();
         let mut causes: Vec<Cause> = Vec::new();
         let strategy = &self.row.strategy;
         let is_kube = !self.row.is_custom() && !ANY_FINALIZER.contains(&self.row.group.as_str());
@@ -209,6 +212,7 @@ impl Write<'_> {
         let warnings = strategy.validate_declared(old, object, self.facet == Facet::Status, &mut causes);
         warnings.into_iter().for_each(|warning| self.warnings.say(warning));
         if causes.is_empty() {
+            mutated.is_validated = true;
             return Ok(());
         }
         Err(Status::invalid(&self.row.group, &self.row.kind, shown_name(object), causes))

@@ -5,7 +5,10 @@ use std::{
     time::Duration,
 };
 
-use api::{GroupVersionKind, GroupVersionResource, Status, objects::Scope};
+use api::{
+    GroupVersionKind, GroupVersionResource, Reason, Status,
+    objects::{Scope, Target},
+};
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use serde_json::Value;
@@ -54,11 +57,12 @@ pub(crate) fn ports_location() -> StorageLocation {
 
 impl Core {
     pub(crate) fn new(storage: Storage, options: Options) -> Self {
+        let catalog = ArcSwap::from_pointee(Catalog::of(options.apis));
         Self {
             storage,
             options,
             started: Instant::now(),
-            catalog: ArcSwap::from_pointee(Catalog::builtin()),
+            catalog,
             leases: Leases::default(),
             ledgers: Ledgers::default(),
             conversions: Conversions::default(),
@@ -155,6 +159,18 @@ impl Lookup for Core {
     fn list(&self, group: &str, plural: &str, namespace: &str) -> Vec<Arc<Encoded>> {
         let Some(cache) = self.cache_of(group, "v1", plural) else { return Vec::new() };
         cache.snapshot(self.storage.reached()).in_namespace(namespace).cloned().collect()
+    }
+
+    fn row_named(&self, resource: &GroupVersionResource) -> Option<Arc<Resource>> {
+        self.catalog.load().get(resource).cloned()
+    }
+
+    async fn object(&self, target: &Target) -> Result<Option<Value>, Status> {
+        match super::get::get(self, target, "0").await {
+            Ok(json) => serde_json::from_slice(&json).map(Some).map_err(Status::internal),
+            Err(status) if status.is(Reason::NotFound) => Ok(None),
+            Err(status) => Err(status),
+        }
     }
 
     fn row_of(&self, kind: &GroupVersionKind) -> Option<Arc<Resource>> {

@@ -115,7 +115,7 @@ pub(super) async fn create_object(
         let target = Target { name: meta::name(mutated.object()).to_owned(), ..target.clone() };
         let write = Write { target: &target, ..write };
         row.strategy.prepare_create(write.context(), mutated.object_mut());
-        write.validate(None, mutated.object())?;
+        write.validate(None, &mut mutated)?;
         if has_version {
             write.judge(None, mutated).await?;
             return Err(Status::bad_request("resourceVersion should not be set on objects to be created"));

@@ -220,7 +220,7 @@ impl attempts::Write for Removal<'_> {
         };
         if !wish.is_judged {
             let request = write.request(Operation::Delete, Some(&old));
-            admission::delete(&Request { deletion: Some(&wish.options), ..request }).await?;
+            admission::admit(&Request { deletion: Some(&wish.options), ..request }, Value::Null).await?;
         }
         let outcome = match marked(row, wish, &old, &now) {
             Marked::Go => write.remove(&old, current.revision, fresh).await?,

@@ -116,7 +116,7 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
         metadata::carry_over(row, &old, &mut new)?;
         let mut mutated = write.mutate(Operation::Update, Some(&old), new).await?;
         write.prepare(&old, mutated.object_mut());
-        write.validate(Some(&old), mutated.object())?;
+        write.validate(Some(&old), &mut mutated)?;
         let is_finished = is_finished(row, mutated.object());
         if is_unchanged(&old, mutated.object_mut(), applied)
             && !is_finished

@@ -36,11 +36,13 @@ pub(super) async fn admit(
         write: options,
         deletion: None,
         is_judged: false,
+        is_posted: true,
+        rounds: Default::default(),
         webhooks: core.webhooks.get().map(|webhooks| &**webhooks),
         warnings: &said,
         authorizer: core.authorizer(),
     };
-    let body = admission::posted(&request, body).await?;
+    let body = admission::admit(&request, body).await?;
     warnings.extend(said.take());
     Ok(body)
 }

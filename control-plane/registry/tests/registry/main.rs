@@ -12,6 +12,7 @@ mod deletion;
 mod devices;
 mod encryption;
 mod errors;
+mod extensions;
 mod lists;
 mod patches;
 mod plugins;

@@ -1,6 +1,6 @@
 //! What the cluster's plugins add to objects, and what they refuse.
 
-use registry::{AdmissionPlugin, Options, PatchBody};
+use registry::{Options, PatchBody};
 use serde_json::json;
 
 use crate::support::{at, pod, service, with_options, world};
@@ -131,8 +131,7 @@ async fn a_cluster_can_do_without_external_addresses() {
 
 #[tokio::test]
 async fn a_server_that_stands_alone_leaves_pods_as_they_are() {
-    let disabled_admission_plugins =
-        vec![AdmissionPlugin::ServiceAccount, AdmissionPlugin::DefaultTolerationSeconds];
+    let disabled_admission_plugins = vec!["ServiceAccount".to_owned(), "DefaultTolerationSeconds".to_owned()];
     let world = with_options(Options { disabled_admission_plugins, ..Options::default() }).await;
     world.create("namespaces", json!({"metadata": {"name": "d"}})).await.unwrap();
     // There is no ServiceAccount here that could be waited for.

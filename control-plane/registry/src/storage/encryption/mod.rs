@@ -41,7 +41,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use envelope::is_sealed;
 pub(crate) use kv::Encrypted;
 pub use report::{KeyUse, Overview, ResourceUse, Rewritten};
-pub use rotation::{KeyChange, new_configuration, with_keys_changed};
+pub use rotation::{KeyChange, RotationError, new_configuration, with_keys_changed};
 pub use service::{KeyService, KeyServiceStatus, WrappedKey};
 
 use self::{

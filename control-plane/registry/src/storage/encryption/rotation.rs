@@ -41,8 +41,17 @@ pub enum KeyChange {
     Replace,
 }
 
+/// Why the keys of a configuration cannot be changed. It never contains a secret.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct RotationError(String);
+
 /// The text of a configuration after a step of a rotation, in every rule that has keys of its own. Comments are lost.
-pub fn with_keys_changed(text: &str, change: KeyChange) -> Result<String, String> {
+pub fn with_keys_changed(text: &str, change: KeyChange) -> Result<String, RotationError> {
+    rotate(text, change).map_err(RotationError)
+}
+
+fn rotate(text: &str, change: KeyChange) -> Result<String, String> {
     let mut configuration = Configuration::parse(text)?;
     let new = new_key();
     let rules = configuration.resources.iter_mut();

@@ -1,0 +1,208 @@
+//! The built-in admission plugins: their names, their order, and which requests each of them sees.
+
+use api::{Status, identity};
+use async_trait::async_trait;
+use serde_json::Value;
+
+use super::{
+    AdmissionPlugin, Operation, Request, certificates, claim_resize, default_class, external_ips,
+    limit_ranger, namespace, node_restriction, own_addresses, pod_resize, pod_security, policies, priority,
+    resource_claims, runtime_class, service_account, storage_protection, taints, tolerations,
+    topology_labels, webhooks,
+};
+use crate::Apis;
+
+macro_rules! built_in {
+    ($($name:ident,)*) => {
+        #[derive(Clone, Copy)]
+        pub(super) enum BuiltIn {
+            $($name,)*
+        }
+
+        impl BuiltIn {
+            pub(super) const ALL: &[Self] = &[$(Self::$name,)*];
+
+            fn as_str(self) -> &'static str {
+                match self {
+                    $(Self::$name => stringify!($name),)*
+                }
+            }
+        }
+    };
+}
+
+// Names and order are those of k8s.io/kubernetes pkg/kubeapiserver/options/plugins.go (v1.36). ResourceQuota is no plugin here,
+// because it is charged in the transaction of the write.
+built_in! {
+    NamespaceLifecycle,
+    LimitRanger,
+    ServiceAccount,
+    NodeRestriction,
+    TaintNodesByCondition,
+    PodSecurity,
+    Priority,
+    DefaultTolerationSeconds,
+    DefaultStorageClass,
+    StorageObjectInUseProtection,
+    PersistentVolumeClaimResize,
+    RuntimeClass,
+    CertificateApproval,
+    CertificateSigning,
+    CertificateSubjectRestriction,
+    DefaultIngressClass,
+    DenyServiceExternalIPs,
+    PodTopologyLabels,
+    PodResizeValidator,
+    // Upstream does not have the next three.
+    CertificateRevocation,
+    ResourceClaimAuthorization,
+    ReservedAddresses,
+    MutatingAdmissionPolicy,
+    MutatingAdmissionWebhook,
+    ValidatingAdmissionPolicy,
+    ValidatingAdmissionWebhook,
+}
+
+#[async_trait]
+impl AdmissionPlugin for BuiltIn {
+    fn name(&self) -> &str {
+        self.as_str()
+    }
+
+    fn is_required(&self) -> bool {
+        matches!(
+            self,
+            Self::NamespaceLifecycle
+                | Self::NodeRestriction
+                | Self::CertificateApproval
+                | Self::CertificateSigning
+                | Self::CertificateSubjectRestriction
+                | Self::CertificateRevocation
+                | Self::ResourceClaimAuthorization
+                | Self::ReservedAddresses
+        )
+    }
+
+    fn handles(&self, request: &Request<'_>) -> bool {
+        let stores = request.stores_object();
+        let creates = request.operation() == Operation::Create;
+        let writes = |resource: &str| stores && request.is_for("", resource);
+        let writes_signing_request = |subresource: &str| {
+            stores
+                && request.is_for("certificates.k8s.io", "certificatesigningrequests")
+                && request.subresource() == subresource
+        };
+        match self {
+            Self::NamespaceLifecycle => creates || request.is_for("", "namespaces"),
+            Self::LimitRanger => writes("pods") || writes("persistentvolumeclaims"),
+            Self::ServiceAccount | Self::RuntimeClass => stores && request.is("pods", Operation::Create),
+            Self::NodeRestriction => {
+                let user = request.user();
+                identity::node_of(&user.user, &user.groups).is_some() || request.is_for("", "configmaps")
+            }
+            Self::TaintNodesByCondition => creates && writes("nodes"),
+            Self::PodSecurity => stores && request.server_options().apis == Apis::Kubernetes,
+            Self::Priority => {
+                writes("pods") || stores && request.is_for("scheduling.k8s.io", "priorityclasses")
+            }
+            Self::DefaultTolerationSeconds => writes("pods"),
+            Self::DefaultStorageClass | Self::PersistentVolumeClaimResize => writes("persistentvolumeclaims"),
+            Self::StorageObjectInUseProtection => stores && creates,
+            Self::CertificateApproval => writes_signing_request("approval"),
+            Self::CertificateSigning => writes_signing_request("status"),
+            Self::CertificateSubjectRestriction => writes_signing_request(""),
+            Self::DefaultIngressClass => stores && request.is_for("networking.k8s.io", "ingresses"),
+            Self::DenyServiceExternalIPs => writes("services"),
+            Self::PodTopologyLabels => creates && request.is_for("", "pods"),
+            Self::PodResizeValidator => writes("pods") && request.subresource() == "resize",
+            Self::CertificateRevocation => request.is_for("", "configmaps"),
+            Self::ResourceClaimAuthorization => stores && request.resource().group == "resource.k8s.io",
+            Self::ReservedAddresses => writes("services") || writes("pods"),
+            Self::MutatingAdmissionPolicy
+            | Self::MutatingAdmissionWebhook
+            | Self::ValidatingAdmissionPolicy
+            | Self::ValidatingAdmissionWebhook => true,
+        }
+    }
+
+    async fn mutate(&self, request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
+        match self {
+            Self::NamespaceLifecycle if request.operation() == Operation::Delete => {
+                namespace::deletable(request)?
+            }
+            Self::NamespaceLifecycle => namespace::exists(request).await?,
+            Self::LimitRanger => limit_ranger::apply(request, object)?,
+            Self::ServiceAccount => service_account::apply(request, object).await?,
+            Self::TaintNodesByCondition => taints::apply(request, object),
+            Self::Priority => priority::apply(request, object).await?,
+            Self::DefaultTolerationSeconds => tolerations::apply(request, object),
+            Self::DefaultStorageClass | Self::DefaultIngressClass => default_class::apply(request, object)?,
+            Self::StorageObjectInUseProtection => storage_protection::apply(request, object),
+            Self::RuntimeClass => runtime_class::apply(request, object).await?,
+            Self::PodTopologyLabels => topology_labels::apply(request, object).await?,
+            // These futures are large, and every plugin's call would be allocated at their size.
+            Self::MutatingAdmissionPolicy => Box::pin(apply_policies(request, object)).await?,
+            Self::MutatingAdmissionWebhook => Box::pin(call_webhooks(request, object)).await?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn validate(&self, request: &Request<'_>, object: &Value) -> Result<(), Status> {
+        match self {
+            Self::LimitRanger => limit_ranger::check(request, object),
+            Self::NodeRestriction => restrict_node(request, object).await,
+            Self::PodSecurity => pod_security::check(request, object).await,
+            Self::Priority => priority::check(request, object),
+            Self::PersistentVolumeClaimResize => claim_resize::check(request, object).await,
+            Self::RuntimeClass => runtime_class::check(request, object).await,
+            Self::CertificateApproval | Self::CertificateSigning | Self::CertificateSubjectRestriction => {
+                certificates::check(request, object)
+            }
+            Self::DenyServiceExternalIPs => external_ips::check(request, object),
+            Self::PodResizeValidator => pod_resize::check(request, object).await,
+            Self::CertificateRevocation => certificates::check_revocation(request),
+            Self::ResourceClaimAuthorization => resource_claims::check(request, object).await,
+            Self::ReservedAddresses => own_addresses::check(request, object).await,
+            Self::ValidatingAdmissionPolicy => Box::pin(policies::validate(request, object)).await,
+            Self::ValidatingAdmissionWebhook => Box::pin(webhooks::validate(request, object)).await,
+            _ => Ok(()),
+        }
+    }
+}
+
+async fn restrict_node(request: &Request<'_>, object: &Value) -> Result<(), Status> {
+    if request.is_posted {
+        return node_restriction::check_posted(request).await;
+    }
+    node_restriction::check(request, request.stores_object().then_some(object))?;
+    node_restriction::check_registration(request).await?;
+    node_restriction::check_departure_record(request).await
+}
+
+async fn apply_policies(request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
+    let earlier = request.rounds.policies.lock().take();
+    let mut mutation = match earlier {
+        Some(mutation) => mutation,
+        None => policies::Mutation::begin(request).await?,
+    };
+    if mutation.round(request, object).await? {
+        request.rounds.want_second();
+    }
+    *request.rounds.policies.lock() = Some(mutation);
+    Ok(())
+}
+
+async fn call_webhooks(request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
+    let earlier = request.rounds.webhooks.lock().take();
+    let mut mutation = match earlier {
+        Some(mutation) => mutation,
+        None => webhooks::Mutation::begin(request).await?,
+    };
+    mutation.round(request, object).await?;
+    if mutation.again() {
+        request.rounds.want_second();
+    }
+    *request.rounds.webhooks.lock() = Some(mutation);
+    Ok(())
+}

@@ -1,0 +1,206 @@
+//! The trait of admission plugins, and the registry that runs them in order.
+
+use std::{
+    fmt,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+};
+
+use api::Status;
+use async_trait::async_trait;
+use futures::FutureExt as _;
+use serde_json::Value;
+
+use super::{Request, built_in::BuiltIn};
+use crate::{
+    FieldValidation,
+    catalog::{Schema, decode},
+    limits, offload,
+    tree::copy,
+};
+
+/// Changes or refuses requests. See the [module](super) for an example.
+///
+/// The object is the whole object as it will be stored, also for the subresources `status` and `scale`, and may lack its
+/// `managedFields`. For a binding, an eviction or a connection it is the body of the request.
+///
+/// A write that meets a conflict is admitted again, and a later plugin may still refuse it, so avoid side effects. A plugin that
+/// panics, or waits for longer than [`limits::ADMISSION_PLUGIN_TIMEOUT`], fails that request only. It must not block its thread.
+#[async_trait]
+pub trait AdmissionPlugin: Send + Sync + 'static {
+    /// The name by which it can be disabled, in upper camel case.
+    fn name(&self) -> &str;
+
+    /// Whether it is asked about this request. This is called for every write, including those of controllers and nodes.
+    fn handles(&self, request: &Request<'_>) -> bool;
+
+    /// Changes the object. Name, namespace and what the server sets in the metadata cannot be changed. A field that the kind does not
+    /// have is dropped with a warning. A registered plugin is not called for deletions, which have no object.
+    async fn mutate(&self, _request: &Request<'_>, _object: &mut Value) -> Result<(), Status> {
+        Ok(())
+    }
+
+    /// Accepts or refuses the final object. For a deletion it is null; see [`Request::old_object`].
+    async fn validate(&self, _request: &Request<'_>, _object: &Value) -> Result<(), Status> {
+        Ok(())
+    }
+
+    /// Whether the security of the cluster depends on it, so that it cannot be disabled.
+    fn is_required(&self) -> bool {
+        false
+    }
+}
+
+/// A plugin with this name is registered already.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("there is already an admission plugin named {0:?}")]
+pub struct DuplicatePlugin(pub String);
+
+/// The admission plugins of a server, in the order in which they run. The default has the built-in ones.
+#[derive(Clone)]
+pub struct Registry {
+    entries: Vec<Entry>,
+}
+
+#[derive(Clone)]
+struct Entry {
+    plugin: Arc<dyn AdmissionPlugin>,
+    /// A built-in plugin bounds its own waits and leaves a well-formed object, so it is spared the timer and the second decoding.
+    is_built_in: bool,
+}
+
+impl Default for Registry {
+    fn default() -> Self {
+        let entry = |plugin: &BuiltIn| Entry { plugin: Arc::new(*plugin), is_built_in: true };
+        Self { entries: BuiltIn::ALL.iter().map(entry).collect() }
+    }
+}
+
+impl fmt::Debug for Registry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.names()).finish()
+    }
+}
+
+impl Registry {
+    /// Adds a plugin. It runs after the built-in plugins and those registered earlier, and before policies and webhooks. If it changes
+    /// the object, the built-in plugins run once more: a container that it adds gets its token and its default limits.
+    ///
+    /// It is not asked about what the server writes as `system:apiserver`, such as the first namespaces and roles, so it cannot keep
+    /// the server from starting.
+    pub fn register(&mut self, plugin: Arc<dyn AdmissionPlugin>) -> Result<(), DuplicatePlugin> {
+        if self.names().any(|name| name == plugin.name()) {
+            return Err(DuplicatePlugin(plugin.name().to_owned()));
+        }
+        let first_dynamic = BuiltIn::MutatingAdmissionPolicy;
+        let at = self.names().take_while(|name| *name != first_dynamic.name()).count();
+        self.entries.insert(at, Entry { plugin, is_built_in: false });
+        Ok(())
+    }
+
+    /// The names of all plugins, in order.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.entries.iter().map(|entry| entry.plugin.name())
+    }
+
+    pub(crate) fn can_disable(&self, name: &str) -> Result<(), String> {
+        match self.entries.iter().find(|entry| entry.plugin.name() == name) {
+            Some(entry) if entry.plugin.is_required() => Err(format!("{name} cannot be disabled")),
+            Some(_) => Ok(()),
+            None => Err(format!("there is no admission plugin named {name:?}")),
+        }
+    }
+
+    /// Runs the mutating phase. There are at most two rounds, as in kube-apiserver.
+    pub(super) async fn mutate(&self, request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
+        for is_second in [false, true] {
+            for entry in &self.entries {
+                if entry.is_built_in {
+                    if entry.handles(request)? {
+                        entry.isolated(entry.plugin.mutate(request, object)).await?;
+                    }
+                } else if !is_second && !object.is_null() && entry.handles(request)? {
+                    entry.bounded(request, Box::pin(entry.mutate_and_decode(request, object))).await?;
+                }
+            }
+            if !request.rounds.is_second_wanted() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the validating phase. The first refusal counts.
+    pub(super) async fn validate(&self, request: &Request<'_>, object: &Value) -> Result<(), Status> {
+        for entry in &self.entries {
+            if !entry.handles(request)? {
+                continue;
+            }
+            if entry.is_built_in {
+                entry.isolated(entry.plugin.validate(request, object)).await?;
+            } else {
+                // Called within the future, so that a panic before the plugin's first await is caught too.
+                let call = async { entry.plugin.validate(request, object).await };
+                entry.bounded(request, Box::pin(call)).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+type Call<'a> = futures::future::BoxFuture<'a, Result<(), Status>>;
+
+impl Entry {
+    fn handles(&self, request: &Request<'_>) -> Result<bool, Status> {
+        if request.options.disabled_admission_plugins.iter().any(|name| name == self.plugin.name()) {
+            return Ok(false);
+        }
+        let handles = catch_unwind(AssertUnwindSafe(|| self.plugin.handles(request)));
+        let is_exempt = || !self.is_built_in && request.caller.is_server();
+        match handles {
+            Ok(handles) => Ok(handles && !is_exempt()),
+            Err(_) if is_exempt() => Ok(false),
+            Err(_) => Err(self.failed("panicked")),
+        }
+    }
+
+    async fn isolated(&self, call: Call<'_>) -> Result<(), Status> {
+        AssertUnwindSafe(call).catch_unwind().await.unwrap_or_else(|_| Err(self.failed("panicked")))
+    }
+
+    async fn bounded(&self, request: &Request<'_>, call: Call<'_>) -> Result<(), Status> {
+        offload::before_webhook();
+        let outcome = tokio::time::timeout(limits::ADMISSION_PLUGIN_TIMEOUT, self.isolated(call)).await;
+        // The plugin is not asked again about the same state of the object.
+        outcome.unwrap_or_else(|_| Err(self.failed("timed out"))).inspect_err(|_| request.warnings.refuse())
+    }
+
+    /// Lets the plugin change the object, and makes the result what it would be if the client had sent it.
+    async fn mutate_and_decode(&self, request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
+        let mut changed = object.clone();
+        self.plugin.mutate(request, &mut changed).await?;
+        if changed == *object {
+            return Ok(());
+        }
+        let row = request.row;
+        let mut sent = request.cluster.view(request, row, &changed).await?;
+        let kind = row.subresource(request.subresource).map_or_else(|| row.gvk(), |sub| sub.kind.clone());
+        let schema = if kind == row.gvk() { row.schema.clone() } else { Schema::builtin(&kind) };
+        let warnings = decode::check(&kind, schema.as_ref(), &mut sent, FieldValidation::Warn)
+            .map_err(|why| self.failed(&format!("made the object invalid: {}", why.message)))?;
+        for warning in warnings {
+            request.warn(&format!("admission plugin {:?}: {warning}", self.plugin.name()));
+        }
+        let mut after = request.cluster.take_back(request, row, object, sent).await?;
+        copy(object, &mut after, &["metadata", "managedFields"]);
+        *object = after;
+        request.rounds.want_second();
+        Ok(())
+    }
+
+    fn failed(&self, what: &str) -> Status {
+        let message = format!("admission plugin {:?} {what}", self.plugin.name());
+        tracing::error!("{message}");
+        Status::internal(message)
+    }
+}
