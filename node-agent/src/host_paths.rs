@@ -189,7 +189,7 @@ mod tests {
         assert_eq!(fs::read_link(&link).unwrap(), Path::new("../../first"));
         match publish_logs(&first, host) {
             Err(why) if why.kind() == io::ErrorKind::PermissionDenied => {
-                return eprintln!("skipped: needs root");
+                return test_support::skip("root");
             }
             published => published.unwrap(),
         }

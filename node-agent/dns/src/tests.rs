@@ -256,7 +256,7 @@ async fn a_changed_resolv_conf_is_followed() {
     let servers = [1, 2].map(|n| std::net::Ipv4Addr::new(127, 50 + n, a, b));
     for server in servers {
         let Ok(socket) = UdpSocket::bind((server, 53)).await else {
-            return eprintln!("skipped: needs port 53");
+            return test_support::skip("the right to bind port 53");
         };
         serve(socket, server.octets());
     }

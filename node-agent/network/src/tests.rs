@@ -166,7 +166,7 @@ impl Node {
 
 fn cluster(name: &str) -> Option<(InNamespace, [Node; 3])> {
     if UdpSocket::bind("[::1]:0").is_err() {
-        eprintln!("skipped: needs IPv6");
+        test_support::skip("IPv6");
         return None;
     }
     let router = namespace(name)?;

@@ -74,9 +74,11 @@ mod tests {
         std::fs::File::create(&disk).unwrap().set_len(16 << 20).unwrap();
         std::fs::create_dir(&at).unwrap();
         let has_tools = run(Command::new("mkfs.ext4").arg("-V")).is_ok();
-        if !rustix::process::geteuid().is_root() || !Path::new("/dev/loop-control").exists() || !has_tools {
-            eprintln!("skipped: the machine lacks root, loop devices or mkfs.ext4");
-            return;
+        if !rustix::process::geteuid().is_root() || !has_tools {
+            return test_support::skip("root or mkfs.ext4");
+        }
+        if !Path::new("/dev/loop-control").exists() {
+            return test_support::skip("loop devices");
         }
         let unmount = || rustix::mount::unmount(&at, rustix::mount::UnmountFlags::empty()).unwrap();
         let options = ["loop".to_owned()];

@@ -138,7 +138,7 @@ mod tests {
             fs::create_dir(path).unwrap();
             if !limit(path, 1 << 20).unwrap() {
                 assert!(place.is_none(), "there are no quotas");
-                eprintln!("skipped: needs a file system with project quotas in KONTIKI_TEST_QUOTA_DIR");
+                test_support::skip("project quotas");
                 return;
             }
         }

@@ -294,7 +294,7 @@ mod tests {
         std::fs::create_dir_all(root.join("x")).unwrap();
         std::fs::write(root.join("x/mine"), "").unwrap();
         if let Err(why) = pinned(&Linux, &root, "x", &place) {
-            eprintln!("skipped: needs root: {why}");
+            test_support::skip(&format!("the right to mount ({why})"));
             return;
         }
         std::fs::rename(root.join("x"), root.join("y")).unwrap();

@@ -15,7 +15,7 @@ use crate::{
 pub async fn a_guaranteed_pod_has_a_cpu_to_itself(stage: &mut Stage) {
     let all = Topology::read().cpus();
     if all.len() < 2 || std::thread::available_parallelism().unwrap().get() != all.len() {
-        eprintln!("SKIPPED: exclusive CPUs need at least two, and the use of all");
+        test_support::skip("two exclusive CPUs");
         return;
     }
     let reserved = *all.first().unwrap();

@@ -59,11 +59,11 @@ impl Stage {
     /// Plays a scene on a fresh stage, or says why it cannot.
     pub fn play(name: &str, scene: impl AsyncFnOnce(&mut Stage)) {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("SKIPPED: containers need root");
+            test_support::skip("root");
             return;
         }
         if !Path::new("/bin/busybox").exists() {
-            eprintln!("SKIPPED: the image is made from /bin/busybox (package busybox-static)");
+            test_support::skip("/bin/busybox (package busybox-static)");
             return;
         }
         if std::env::var_os("STAGE_INSIDE").is_none() {

@@ -122,7 +122,7 @@ async fn curl_is_answered() {
             let answer: Value = serde_json::from_slice(&output.stdout).unwrap();
             assert_eq!(answer["header"]["revision"], json!("2"));
         }
-        Err(_) => eprintln!("skipped: curl is not installed"),
+        Err(_) => test_support::skip("curl"),
     }
     server.stop().await.unwrap();
 }
@@ -139,7 +139,7 @@ impl Etcd {
         let scratch = tempfile::tempdir().unwrap();
         let free = || std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let (address, peer) = (free(), free());
-        let mut etcd = Command::new("etcd");
+        let mut etcd = Command::new(test_support::program("etcd")?);
         etcd.arg("--data-dir").arg(scratch.path()).args(["--log-level", "error"]);
         let (client, peer) = (format!("http://{address}"), format!("http://{peer}"));
         etcd.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
@@ -207,7 +207,7 @@ fn comparable(mut value: Value) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcds_gateway_answers_the_same() {
     let Some(etcd) = tokio::task::spawn_blocking(Etcd::start).await.unwrap() else {
-        eprintln!("skipped: etcd is not installed");
+        test_support::skip("etcd");
         return;
     };
     let (server, ours, _scratch) = start().await;

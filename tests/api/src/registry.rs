@@ -113,7 +113,7 @@ impl Drop for Registry {
 /// Mirrors, certificates and passwords hold without a restart, and an image goes only to who may have it.
 pub fn images_come_from_a_real_registry(cluster: &Cluster) -> anyhow::Result<()> {
     let Some(binary) = program("docker-registry") else {
-        eprintln!("skipped: the machine lacks docker-registry");
+        harness::skip("docker-registry");
         return Ok(());
     };
     let (dir, listeners) = (cluster.data_dir().with_file_name("registry"), Listeners::of(cluster)?);

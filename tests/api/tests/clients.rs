@@ -71,7 +71,7 @@ fn go(cluster: &Cluster) -> anyhow::Result<()> {
 
 fn helm(cluster: &Cluster) -> anyhow::Result<()> {
     let Some(program) = program("helm") else {
-        eprintln!("skipped: the machine lacks helm");
+        harness::skip("helm");
         return Ok(());
     };
     let helm = |arguments: &[&str]| {

@@ -20,7 +20,7 @@ fn every_program_says_what_it_takes() {
 #[test]
 fn a_store_is_measured_and_gone_afterwards() {
     if bench::process::store().is_err() && !beside().is_file() {
-        eprintln!("skipped: the program kontiki is not built");
+        test_support::skip("the binary kontiki");
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -41,7 +41,7 @@ fn a_store_is_measured_and_gone_afterwards() {
 #[test]
 fn an_api_server_is_measured_and_gone_afterwards() {
     if bench::process::kontiki().is_err() && !beside().is_file() {
-        eprintln!("skipped: the program kontiki is not built");
+        test_support::skip("the binary kontiki");
         return;
     }
     let dir = tempfile::tempdir().unwrap();
@@ -65,7 +65,7 @@ fn an_api_server_is_measured_and_gone_afterwards() {
 #[test]
 fn a_small_cluster_is_measured_and_drawn() {
     if bench::process::kontiki().is_err() && !beside().is_file() {
-        eprintln!("skipped: the program kontiki is not built");
+        test_support::skip("the binary kontiki");
         return;
     }
     let dir = tempfile::tempdir().unwrap();

@@ -82,12 +82,12 @@ impl Running {
 
     /// The same, with what its own tool restores from a snapshot.
     pub async fn etcd_with(snapshot: Option<&Path>) -> anyhow::Result<Option<Self>> {
-        let Some(program) = find("etcd") else { return Ok(None) };
+        let Some(program) = test_support::program("etcd") else { return Ok(None) };
         let directory = directory()?;
         let (client, peer) = (free_url()?, free_url()?);
         if let Some(snapshot) = snapshot {
             // Up to 3.5 etcdctl does it; from then on etcdutl.
-            let Some(tool) = find("etcdutl").or_else(|| find("etcdctl")) else { return Ok(None) };
+            let Some(tool) = test_support::program("etcdutl").or_else(|| test_support::program("etcdctl")) else { return Ok(None) };
             let restored = Command::new(tool)
                 .env("ETCDCTL_API", "3")
                 .args(["snapshot", "restore"])
@@ -150,17 +150,4 @@ impl Running {
 fn free_url() -> anyhow::Result<String> {
     let socket = TcpListener::bind("127.0.0.1:0")?;
     Ok(format!("http://{}", socket.local_addr()?))
-}
-
-/// A program on the path, or in the folder of the variable `KONTIKI_PEERS`, where `make test` unpacks what is not to be
-/// installed because its package would start a service.
-pub fn find(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let peers = std::env::var_os("KONTIKI_PEERS").map(PathBuf::from);
-    std::env::split_paths(&path).chain(peers).map(|folder| folder.join(program)).find(|path| path.is_file())
-}
-
-/// Says what a test leaves out for want of a program.
-pub fn skipped(program: &str) {
-    eprintln!("skipped: {program} is not installed");
 }

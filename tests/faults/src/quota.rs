@@ -142,8 +142,8 @@ fn tree(quota: Quota, unified: bool) -> PathBuf {
 pub fn missing(quota: Quota) -> Option<&'static str> {
     match (Group::new(quota), quota) {
         (Ok(_), _) => None,
-        (Err(_), Quota::Cpu) => Some("control groups that limit time on a core"),
-        (Err(_), Quota::Memory) => Some("control groups that limit memory"),
+        (Err(_), Quota::Cpu) => Some("the cpu cgroup controller"),
+        (Err(_), Quota::Memory) => Some("the memory cgroup controller"),
     }
 }
 

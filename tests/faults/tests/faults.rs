@@ -16,7 +16,7 @@ const LIVES_WITHOUT_POWER: (u32, usize) = (60, 7);
 
 fn check(fault: Fault) -> anyhow::Result<()> {
     if let Some(missing) = fault.lacks() {
-        eprintln!("skipped: the machine lacks {missing}");
+        test_support::skip(missing);
         return Ok(());
     }
     let runtime = tokio::runtime::Runtime::new()?;
@@ -30,7 +30,7 @@ fn check(fault: Fault) -> anyhow::Result<()> {
 #[test]
 fn stale_reads_are_noticed() -> anyhow::Result<()> {
     if let Some(missing) = cluster::missing() {
-        eprintln!("skipped: the machine lacks {missing}");
+        test_support::skip(missing);
         return Ok(());
     }
     let runtime = tokio::runtime::Runtime::new()?;
@@ -47,7 +47,7 @@ fn stale_reads_are_noticed() -> anyhow::Result<()> {
 #[test]
 fn a_compaction_frees_a_full_disk() -> anyhow::Result<()> {
     if let Some(missing) = cluster::missing() {
-        eprintln!("skipped: the machine lacks {missing}");
+        test_support::skip(missing);
         return Ok(());
     }
     tokio::runtime::Runtime::new()?.block_on(full::freed_by_compaction(1))
@@ -56,7 +56,7 @@ fn a_compaction_frees_a_full_disk() -> anyhow::Result<()> {
 fn check_crashes(left: Left, (lives, more): (u32, usize)) -> anyhow::Result<()> {
     let power = || (left == Left::Synced).then(power::missing).flatten();
     if let Some(missing) = cluster::missing().or_else(power) {
-        eprintln!("skipped: the machine lacks {missing}");
+        test_support::skip(missing);
         return Ok(());
     }
     let ran = tokio::runtime::Runtime::new()?.block_on(crashes::after_changes(lives, more, left));
@@ -80,7 +80,7 @@ fn a_member_outlives_power_cuts_at_changes_of_its_disk() -> anyhow::Result<()> {
 #[test]
 fn reads_that_hang_hold_up_nobody_else() -> anyhow::Result<()> {
     if let Some(missing) = cluster::missing() {
-        eprintln!("skipped: the machine lacks {missing}");
+        test_support::skip(missing);
         return Ok(());
     }
     tokio::runtime::Runtime::new()?.block_on(reads::hold_up_nobody_else())
@@ -88,7 +88,7 @@ fn reads_that_hang_hold_up_nobody_else() -> anyhow::Result<()> {
 
 fn check_locks(fault: Fault, guards: Guards) -> anyhow::Result<()> {
     if let Some(missing) = cluster::missing() {
-        eprintln!("skipped: the machine lacks {missing}");
+        test_support::skip(missing);
         return Ok(());
     }
     let runtime = tokio::runtime::Runtime::new()?;
@@ -111,7 +111,7 @@ fn locks_outlive_a_paused_leader() -> anyhow::Result<()> {
 
 fn check_bank(fault: Fault) -> anyhow::Result<()> {
     if let Some(missing) = cluster::missing() {
-        eprintln!("skipped: the machine lacks {missing}");
+        test_support::skip(missing);
         return Ok(());
     }
     let ran = tokio::runtime::Runtime::new()?.block_on(bank::run(fault, 1));
@@ -136,7 +136,7 @@ fn money_outlives_a_cut() -> anyhow::Result<()> {
 #[ignore = "the judges have their own tests; this one takes its time"]
 fn writes_without_a_lock_are_noticed() -> anyhow::Result<()> {
     if let Some(missing) = cluster::missing() {
-        eprintln!("skipped: the machine lacks {missing}");
+        test_support::skip(missing);
         return Ok(());
     }
     let error = check_locks(Fault::KillFollower, Guards::Trusted).expect_err("a stranger's write was taken");

@@ -5,7 +5,7 @@
 //!
 //! | engine | finds | run by |
 //! |---|---|---|
-//! | [`mutate`]: seeded mutations of the seeds and of `corpus/TARGET/*`, the same each time | what was broken since | `make test` |
+//! | `test_support::fuzz`: seeded mutations of the seeds and of `corpus/TARGET/*`, the same each time | what was broken since | `make test` |
 //! | libFuzzer, guided by coverage | what nobody thought of | `cargo xtask fuzz` |
 //!
 //! Whatever libFuzzer finds goes into `corpus/TARGET/`, and from then on into `make test`.
@@ -16,7 +16,6 @@
 mod backup;
 mod content;
 mod machine;
-pub mod mutate;
 mod records;
 mod service;
 mod settings;

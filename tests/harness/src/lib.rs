@@ -11,6 +11,7 @@ use std::{
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
+pub use test_support::{program, skip};
 
 /// Longest that anything in a test may take to become true.
 pub const PATIENCE: Duration = Duration::from_secs(120);
@@ -30,21 +31,13 @@ pub enum Need {
     Peer(&'static str),
 }
 
-/// A program of the path, or else of the folder of the variable `KONTIKI_PEERS`, where `make test` puts other people's clients.
-pub fn program(name: &str) -> Option<PathBuf> {
-    let places = ["PATH", "KONTIKI_PEERS"].into_iter().filter_map(std::env::var_os);
-    let places: Vec<PathBuf> =
-        places.flat_map(|all| std::env::split_paths(&all).collect::<Vec<_>>()).collect();
-    places.into_iter().map(|place| place.join(name)).find(|path| path.is_file())
-}
-
 /// What `make test` installed of other people's clients beside their programs.
 pub fn peer(path: &str) -> Option<PathBuf> {
     let programs = PathBuf::from(std::env::var_os("KONTIKI_PEERS")?);
     Some(programs.ancestors().nth(2)?.join(path)).filter(|path| path.exists())
 }
 
-/// Says which of the needs the machine lacks, on standard error, so that the test can return.
+/// Whether the machine lacks one of the needs. Each that it lacks is reported with [`skip`], and the test returns.
 pub fn missing(needs: &[Need]) -> bool {
     let lacks = |need: &Need| match need {
         Need::Root => {
@@ -55,8 +48,13 @@ pub fn missing(needs: &[Need]) -> bool {
         Need::Peer(path) => peer(path).is_none(),
     };
     let missing: Vec<_> = needs.iter().filter(|need| lacks(need)).collect();
-    if !missing.is_empty() {
-        eprintln!("skipped: the machine lacks {missing:?}");
+    for need in &missing {
+        skip(match need {
+            Need::Root => "root",
+            Need::Ipv6 => "IPv6",
+            Need::Kubectl => "kubectl",
+            Need::Peer(path) => path,
+        });
     }
     !missing.is_empty()
 }

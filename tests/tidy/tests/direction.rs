@@ -5,6 +5,7 @@ use tidy::{Package, Section, packages};
 /// Package, and which of ours it may be built from. A package that is not listed may depend on anything: the front
 /// door, the binaries and the tests.
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
+    ("test-support", &[]),
     ("proto", &[]),
     ("api", &[]),
     ("raft", &["proto"]),
@@ -44,7 +45,7 @@ fn faults(package: &Package, ours: &[String]) -> Vec<String> {
     let Some(allowed) = row(MAY_DEPEND_ON, &package.name) else { return Vec::new() };
     let in_tests = row(TESTS_MAY_USE, &package.name).unwrap_or_default();
     let forbidden = |(name, section): &&(String, Section)| {
-        let tests = *section == Section::Dev && in_tests.contains(&name.as_str());
+        let tests = *section == Section::Dev && (name == "test-support" || in_tests.contains(&name.as_str()));
         ours.contains(name) && !allowed.contains(&name.as_str()) && !tests
     };
     let edges = package.dependencies.iter().filter(forbidden);

@@ -8,28 +8,28 @@ use tokio::io::AsyncWriteExt;
 use crate::harness::{Cluster, DEADLINE};
 
 struct Kubectl {
+    program: std::path::PathBuf,
     directory: tempfile::TempDir,
 }
 
 impl Kubectl {
     /// `None` when kubectl is not installed.
     fn new(cluster: &Cluster) -> Option<Self> {
-        let installed = std::process::Command::new("kubectl").arg("version").arg("--client").output();
-        if !installed.is_ok_and(|output| output.status.success()) {
-            eprintln!("kubectl is not installed: nothing is tested");
+        let Some(program) = test_support::program("kubectl") else {
+            test_support::skip("kubectl");
             return None;
-        }
+        };
         let directory = tempfile::tempdir().unwrap();
         let admin = cluster.authority.issue_client("admin", &["system:masters"]).unwrap();
         let url = format!("https://{}", cluster.address);
         let config = pki::kubeconfig("test", &url, cluster.authority.certificate(), &admin);
         std::fs::write(directory.path().join("config"), config).unwrap();
-        Some(Self { directory })
+        Some(Self { program, directory })
     }
 
     /// Runs one command line and answers what it printed; panics when it fails.
     async fn run(&self, line: &str, input: &str) -> String {
-        let mut child = tokio::process::Command::new("kubectl")
+        let mut child = tokio::process::Command::new(&self.program)
             .arg("--kubeconfig")
             .arg(self.directory.path().join("config"))
             .arg("--cache-dir")

@@ -494,7 +494,7 @@ pub(crate) fn namespace(name: &str) -> Option<InNamespace> {
     let made = std::process::Command::new("ip").args(["netns", "add", &name]).status();
     let nft = std::process::Command::new("nft").arg("--version").output();
     if !made.is_ok_and(|status| status.success()) || nft.is_err() {
-        eprintln!("skipped: needs root, ip and nft");
+        test_support::skip("root, ip or nft");
         return None;
     }
     Some(InNamespace(name))

@@ -165,12 +165,12 @@ mod tests {
     #[test]
     fn the_default_profile_compiles() {
         assert!(DEFAULT_TEXT.contains(&format!("\nprofile {DEFAULT} ")));
-        let Some(parser) = PARSERS.into_iter().map(Path::new).find(|path| path.exists()) else {
-            eprintln!("SKIPPED: this needs apparmor_parser (package apparmor)");
+        let Some(parser) = test_support::program("apparmor_parser") else {
+            test_support::skip("apparmor_parser");
             return;
         };
-        parse(parser, "--skip-kernel-load", DEFAULT_TEXT).unwrap();
-        let wrong = parse(parser, "--skip-kernel-load", "profile a { nonsense }").unwrap_err();
+        parse(&parser, "--skip-kernel-load", DEFAULT_TEXT).unwrap();
+        let wrong = parse(&parser, "--skip-kernel-load", "profile a { nonsense }").unwrap_err();
         assert!(wrong.chain().contains("syntax error"), "{wrong}");
     }
 }

@@ -97,7 +97,7 @@ mod tests {
         const NAME: &str = "trusted.label";
         let parent = tempfile::tempdir().unwrap();
         if rustix::fs::setxattr(parent.path(), NAME, b"", XattrFlags::empty()).is_err() {
-            eprintln!("SKIPPED: this needs root, and extended attributes");
+            test_support::skip("root or extended attributes");
             return;
         }
         let at = |path: &str| parent.path().join(path);

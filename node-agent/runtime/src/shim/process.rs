@@ -292,7 +292,7 @@ mod tests {
     #[test]
     fn a_working_directory_is_never_outside_of_the_root() {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("SKIPPED: another root directory needs root");
+            test_support::skip("root");
             return;
         }
         let root = tempfile::tempdir().unwrap();

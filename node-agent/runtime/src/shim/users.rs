@@ -94,7 +94,7 @@ mod tests {
     #[test]
     fn files_belong_to_the_root_of_the_pod_for_a_while() {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("SKIPPED: other owners need root");
+            test_support::skip("root");
             return;
         }
         let directory = tempfile::tempdir().unwrap();

@@ -117,7 +117,7 @@ mod tests {
     #[test]
     fn a_program_in_a_read_only_copy_cannot_be_overwritten() {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("SKIPPED: mounts need root");
+            test_support::skip("root");
             return;
         }
         let directory = tempfile::tempdir().unwrap();

@@ -235,8 +235,11 @@ mod tests {
 
     #[test]
     fn a_group_uses_no_device_that_it_is_not_given() {
-        let Some(group) = group().filter(|_| rustix::process::geteuid().is_root()) else {
-            eprintln!("SKIPPED: this needs root and control groups of version 2");
+        if !rustix::process::geteuid().is_root() {
+            return test_support::skip("root");
+        }
+        let Some(group) = group() else {
+            test_support::skip("cgroup v2");
             return;
         };
         let kernel_log = json!({"allow": true, "type": "c", "major": 1, "minor": 11, "access": "r"});

@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn what_is_mounted_in_a_directory_is_not_removed_with_it() {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("SKIPPED: mounts need root");
+            test_support::skip("root");
             return;
         }
         let parent = tempfile::tempdir().unwrap();

@@ -12,7 +12,7 @@ use kontiki_runtime::image::{Store, archive, unpack};
 fn is_root() -> bool {
     let root = rustix::process::geteuid().is_root();
     if !root {
-        eprintln!("SKIPPED: owners and device nodes need root");
+        test_support::skip("root");
     }
     root
 }

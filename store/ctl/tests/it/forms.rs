@@ -30,7 +30,7 @@ fn comparable(printed: &str) -> (Option<Value>, Vec<&str>) {
 
 async fn compare(store: &Store, line: &str) {
     let own = store.ask(line).await.unwrap().replace("http://", "");
-    let Some(theirs) = store.etcdctl(line).await else { return };
+    let Some(theirs) = store.etcdctl(line).await else { return test_support::skip("etcdctl") };
     let theirs = theirs.replace("http://", "");
     assert_eq!(comparable(&own), comparable(&theirs), "{line}");
 }

@@ -237,7 +237,7 @@ async fn etcdctl_says_the_same() {
     ];
     for (ours, theirs) in same {
         let Some(expected) = store.etcdctl(&theirs).await else {
-            eprintln!("skipped: etcdctl is not installed");
+            test_support::skip("etcdctl");
             return;
         };
         let said = store.ask(&ours).await.unwrap();
@@ -273,7 +273,7 @@ async fn alarms_are_listed_and_ended() {
     let line = "memberID:7 alarm:NOSPACE \n";
     store.check("alarm list", line).await;
     let Some(theirs) = store.etcdctl("alarm list").await else {
-        eprintln!("skipped: etcdctl is not installed");
+        test_support::skip("etcdctl");
         return;
     };
     assert_eq!(theirs, line);
@@ -325,7 +325,7 @@ async fn keys_are_printed_as_etcdctl_prints_them() {
         for format in ["simple", "json", "fields"] {
             let line = format!("{line} -w {format}");
             let Some(expected) = store.etcdctl(&line).await else {
-                eprintln!("skipped: etcdctl is not installed");
+                test_support::skip("etcdctl");
                 return;
             };
             let said = store.ask(&format!("kv {line}")).await.unwrap();
@@ -356,7 +356,7 @@ async fn transactions_are_read_and_printed_as_etcdctl_does() {
         for format in ["simple", "json", "fields"] {
             let said = store.ask_with(&["txn", "-w", format], &input).await.unwrap();
             let Some(expected) = store.etcdctl_with(&format!("txn -w {format}"), &input).await else {
-                eprintln!("skipped: etcdctl is not installed");
+                test_support::skip("etcdctl");
                 break;
             };
             assert_eq!(comparable(&said), comparable(&expected), "{format}: {input}");

@@ -49,8 +49,9 @@ async fn users_and_roles_are_managed_in_etcdctls_words() {
     for line in ["role get app", "role list", "user get ann", "user list"] {
         let (own, theirs) =
             (store.ask(&format!("{line} {root}")).await, etcdctl(&store, &format!("{line} {root}")).await);
-        if let Some(theirs) = theirs {
-            assert_eq!(own, theirs.map_err(|()| String::new()), "{line}");
+        match theirs {
+            Some(theirs) => assert_eq!(own, theirs.map_err(|()| String::new()), "{line}"),
+            None => test_support::skip("etcdctl"),
         }
     }
     // Of 3.6: before, an empty prefix was named, too.

@@ -35,7 +35,7 @@ impl Etcdctl {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_manages_users_and_roles() {
     if Command::new("etcdctl").arg("version").output().is_err() {
-        eprintln!("skipped: etcdctl is not installed");
+        test_support::skip("etcdctl");
         return;
     }
     let scratch = tempfile::tempdir().unwrap();

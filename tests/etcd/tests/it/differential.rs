@@ -2,10 +2,10 @@
 
 use etcd_tests::guarded::Guarded;
 use etcd_tests::pair::Pair;
-use etcd_tests::server::skipped;
+use test_support::skip;
 
 async fn compare(seed: u64) {
-    let Some(mut pair) = Pair::start().await.expect("both start") else { return skipped("etcd") };
+    let Some(mut pair) = Pair::start().await.expect("both start") else { return skip("etcd") };
     let compared = pair.compare(seed, 2000).await.unwrap_or_else(|difference| {
         panic!(
             "{difference:#}\nagain: cargo run -p etcd-tests --bin kontiki-etcd -- --calls 2000 --seed {seed}"
@@ -27,7 +27,7 @@ async fn other_random_calls_too() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn random_users_may_do_what_etcd_lets_them_do() {
-    let Some(mut guarded) = Guarded::start().await.expect("both start") else { return skipped("etcd") };
+    let Some(mut guarded) = Guarded::start().await.expect("both start") else { return skip("etcd") };
     let compared = guarded.compare(1, 3000).await.unwrap_or_else(|difference| {
         panic!(
             "{difference:#}\nagain: cargo run -p etcd-tests --bin kontiki-etcd -- --users --calls 3000 --seed 1"

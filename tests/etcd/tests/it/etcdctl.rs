@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use etcd_tests::server::{Running, find, skipped};
+use etcd_tests::server::Running;
+use test_support::{program, skip};
 
 /// Longest that one command may take.
 const COMMAND_MAX: Duration = Duration::from_secs(20);
@@ -198,7 +199,7 @@ fn check(name: &str, printed: &str, expected: &str) {
 
 /// Plays a script against both.
 async fn compare(name: &str) {
-    let Some(etcdctl) = find("etcdctl") else { return skipped("etcdctl") };
+    let Some(etcdctl) = program("etcdctl") else { return skip("etcdctl") };
     let (path, text) = script(name);
     let steps = steps(&text);
     let play = async |server: Running| {
@@ -215,7 +216,7 @@ async fn compare(name: &str) {
         }
         check("etcd", &printed, &script(name).1);
     } else {
-        skipped("etcd");
+        skip("etcd");
     }
     check("ours", &play(Running::ours().await.expect("our store starts")).await, &script(name).1);
 }

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use etcd_tests::server::{Running, directory, find, skipped};
+use etcd_tests::server::{Running, directory};
+use test_support::{program, skip};
 use store::{ClusterState, Listeners, Options, Server};
 
 /// Longest for something to become true.
@@ -77,7 +78,7 @@ async fn wait_until(what: &str, is_so: impl Fn() -> bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_moves_the_leadership_and_changes_members() {
-    let Some(etcdctl) = find("etcdctl") else { return skipped("etcdctl") };
+    let Some(etcdctl) = program("etcdctl") else { return skip("etcdctl") };
     let scratch = directory().expect("a directory can be made");
     let sockets = ["a", "b", "c"].map(|name| (name, Sockets::bind()));
     let mut urls: BTreeMap<_, _> =
@@ -123,7 +124,7 @@ async fn etcdctl_moves_the_leadership_and_changes_members() {
 /// Copies keys to another store until it is ended.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_mirrors_one_store_into_another() {
-    let Some(etcdctl) = find("etcdctl") else { return skipped("etcdctl") };
+    let Some(etcdctl) = program("etcdctl") else { return skip("etcdctl") };
     let (from, to) = (Running::ours().await.expect("it starts"), Running::ours().await.expect("it starts"));
     ask(&etcdctl, &from.address, "put before 1").await.expect("it is written");
     let mut mirror = Command::new(&etcdctl);

@@ -8,7 +8,8 @@ use etcd_tests::answers::{Answer, Asker};
 use etcd_tests::calls::{Call, Source};
 use etcd_tests::guarded::Guarded;
 use etcd_tests::pair::Pair;
-use etcd_tests::server::{Running, directory, find, skipped};
+use etcd_tests::server::{Running, directory};
+use test_support::{program, skip};
 
 /// Calls that etcd answers alone before the move.
 const CALLS: u64 = 1500;
@@ -42,7 +43,7 @@ async fn moved(snapshot: &Path, flags: &str) -> Running {
 
 /// etcd's tool says the same of the file as ours, where it still has that command.
 fn check_status(snapshot: &Path, ours: &str) {
-    let Some(etcdctl) = find("etcdctl") else { return skipped("etcdctl") };
+    let Some(etcdctl) = program("etcdctl") else { return skip("etcdctl") };
     let asked = std::process::Command::new(etcdctl)
         .env("ETCDCTL_API", "3")
         .args(["snapshot", "status"])
@@ -55,7 +56,7 @@ fn check_status(snapshot: &Path, ours: &str) {
         |line: &str| line.trim().trim_end_matches(',').split(", ").map(str::to_owned).collect::<Vec<_>>();
     let (ours, etcds) = (fields(ours), fields(&etcds));
     if !asked.status.success() || etcds.len() < 4 {
-        return skipped("etcdctl snapshot status");
+        return skip("etcdctl snapshot status");
     }
     // Up to 3.5 the number of keys was that of all entries.
     assert_eq!((&ours[..2], &ours[3]), (&etcds[..2], &etcds[3]));
@@ -78,7 +79,7 @@ async fn filled(side: &Running, seed: u64) -> Source {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_leases_and_history_go_on_as_they_would_have_in_etcd() {
-    let Some(etcd) = Running::etcd().await.expect("etcd starts") else { return skipped("etcd") };
+    let Some(etcd) = Running::etcd().await.expect("etcd starts") else { return skip("etcd") };
     let mut source = filled(&etcd, 3).await;
     let scratch = directory().expect("a directory can be made");
     let snapshot = scratch.path().join("snapshot.db");
@@ -112,7 +113,7 @@ async fn the_way_back_to_etcd_is_open() {
     let status = ours(&format!("snapshot status {}", snapshot.display())).await.expect("it is whole");
     check_status(&snapshot, &status);
     let restored = Running::etcd_with(Some(&snapshot)).await.expect("etcd starts with it");
-    let Some(etcd) = restored else { return skipped("etcd") };
+    let Some(etcd) = restored else { return skip("etcd") };
     let mut pair = Pair::of(ours_first, etcd).await.expect("both answer");
     let compared = pair.go_on(&mut source, 1000).await.unwrap_or_else(|difference| panic!("{difference:#}"));
     assert!(compared.events > 200 && compared.refused > 50, "too little was compared: {compared:?}");
@@ -120,7 +121,7 @@ async fn the_way_back_to_etcd_is_open() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_log_in_as_before_and_may_do_what_they_might() {
-    let Some(etcd) = Running::etcd().await.expect("etcd starts") else { return skipped("etcd") };
+    let Some(etcd) = Running::etcd().await.expect("etcd starts") else { return skip("etcd") };
     let channel = etcd.connect().await.expect("it answers");
     let mut root = Asker::new(channel.clone());
     let mut source = Source::forwards(5);

@@ -4,7 +4,8 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use etcd_tests::server::{Running, skipped};
+use etcd_tests::server::Running;
+use test_support::skip;
 
 /// Where Debian's packages are importable; another Python may come first on the path.
 const PYTHON: &str = "/usr/bin/python3";
@@ -33,11 +34,11 @@ async fn a_python_client_finds_what_it_finds_in_etcd() {
         .args(["-c", "import etcd3"])
         .output();
     if !imported.is_ok_and(|output| output.status.success()) {
-        return skipped("python3-etcd3");
+        return skip("python3-etcd3");
     }
     match Running::etcd().await.expect("etcd starts") {
         Some(etcd) => run(etcd).await,
-        None => skipped("etcd"),
+        None => skip("etcd"),
     }
     run(Running::ours().await.expect("our store starts")).await;
 }

@@ -9,7 +9,8 @@ use etcd_client::{
     Permission, PermissionType, ProclaimOptions, PutOptions, ResignOptions, RoleRevokePermissionOptions,
     SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, UserAddOptions, WatchOptions,
 };
-use etcd_tests::server::{Running, skipped};
+use etcd_tests::server::Running;
+use test_support::skip;
 use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -247,7 +248,7 @@ async fn run(server: Running) -> Result<(), Error> {
 async fn the_rust_client_finds_what_it_finds_in_etcd() {
     match Running::etcd().await.expect("etcd starts") {
         Some(etcd) => run(etcd).await.expect("etcd answers"),
-        None => skipped("etcd"),
+        None => skip("etcd"),
     }
     run(Running::ours().await.expect("our store starts")).await.expect("our store answers");
 }
@@ -256,7 +257,7 @@ async fn the_rust_client_finds_what_it_finds_in_etcd() {
 async fn the_rust_client_logs_in_as_in_etcd() {
     match Running::etcd().await.expect("etcd starts") {
         Some(etcd) => Box::pin(users(etcd)).await.expect("etcd answers"),
-        None => skipped("etcd"),
+        None => skip("etcd"),
     }
     Box::pin(users(Running::ours().await.expect("our store starts"))).await.expect("our store answers");
 }

@@ -29,11 +29,11 @@ pub struct Node {
 /// Runs a test on a fresh node, or says why it cannot.
 pub fn on_a_node<F: AsyncFnOnce(&mut Node)>(name: &str, test: F) {
     if !rustix::process::geteuid().is_root() {
-        eprintln!("SKIPPED: containers need root");
+        test_support::skip("root");
         return;
     }
     if !Path::new("/bin/busybox").exists() {
-        eprintln!("SKIPPED: the image is made from /bin/busybox (package busybox-static)");
+        test_support::skip("/bin/busybox (package busybox-static)");
         return;
     }
     // This thread only, and the processes it starts: a network of the test's own.

@@ -49,7 +49,7 @@ impl Node {
     /// A node with a driver. Nothing without the right to mount.
     async fn start(driver: Value) -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: mounts need root");
+            test_support::skip("root");
             return None;
         }
         let objects = fake::Objects::new();

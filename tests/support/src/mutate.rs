@@ -1,5 +1,8 @@
 //! Mutations that are the same each time: a plain engine for `make test`.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::{Duration, Instant};
+
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -11,21 +14,53 @@ const CHANGES_MAX: usize = 6;
 /// Numbers at which lengths and sums go wrong.
 const EDGES: [u64; 8] = [0, 1, 0x7f, 0xff, 0x7fff_ffff, 0xffff_ffff, i64::MAX as u64, u64::MAX];
 
+/// Mutations of each target, unless they take too long.
+const MUTATIONS: usize = 10_000;
+/// Time for the mutations of one target.
+const TIME: Duration = Duration::from_secs(1);
+/// The same in a long run.
+const TIME_SOAKING: Duration = Duration::from_secs(10);
+
+/// Gives `target` the seeds and then mutations of them: the same each time, and others when `KONTIKI_SOAK` has a number.
+///
+/// # Panics
+///
+/// If the target does. The message has the input.
+pub fn fuzz(seeds: Vec<Vec<u8>>, target: &dyn Fn(&[u8])) {
+    let run = |input: &[u8]| {
+        let outcome = catch_unwind(AssertUnwindSafe(|| target(input)));
+        assert!(outcome.is_ok(), "the target panicked on b\"{}\"", input.escape_ascii());
+    };
+    assert!(!seeds.is_empty(), "the target has no seeds");
+    seeds.iter().for_each(|seed| run(seed));
+    let (number, most, time) = match std::env::var("KONTIKI_SOAK") {
+        Ok(number) => (number.parse().expect("KONTIKI_SOAK is a number"), usize::MAX, TIME_SOAKING),
+        Err(_) => (1, MUTATIONS, TIME),
+    };
+    let mut mutator = Mutator::new(number, seeds);
+    let (begin, mut done) = (Instant::now(), 0);
+    while done < most && begin.elapsed() < time {
+        run(&mutator.input());
+        done += 1;
+    }
+    println!("{done} mutations in {:?}", begin.elapsed());
+}
+
 /// Makes inputs out of seeds.
-pub struct Mutator {
+struct Mutator {
     chance: StdRng,
     seeds: Vec<Vec<u8>>,
 }
 
 impl Mutator {
     /// The same numbers and seeds give the same inputs.
-    pub fn new(number: u64, mut seeds: Vec<Vec<u8>>) -> Self {
+    fn new(number: u64, mut seeds: Vec<Vec<u8>>) -> Self {
         seeds.push(Vec::new());
         Self { chance: StdRng::seed_from_u64(number), seeds }
     }
 
     /// The next input.
-    pub fn input(&mut self) -> Vec<u8> {
+    fn input(&mut self) -> Vec<u8> {
         let mut input = self.seed();
         for _ in 0..self.chance.random_range(1..=CHANGES_MAX) {
             self.change(&mut input);
@@ -76,6 +111,12 @@ impl Mutator {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[should_panic(expected = "the target panicked on")]
+    fn a_panic_that_no_seed_causes_is_found() {
+        fuzz(vec![b"some seed".to_vec()], &|input| assert_eq!(input, b"some seed"));
+    }
 
     #[test]
     fn the_same_number_makes_the_same_inputs() {

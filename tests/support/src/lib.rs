@@ -1,0 +1,9 @@
+//! What the tests of all packages share: skipping, finding tools, and fuzzing.
+//!
+//! It depends on none of our packages, so that each of them can use it.
+
+mod machine;
+mod mutate;
+
+pub use machine::{program, skip};
+pub use mutate::fuzz;
