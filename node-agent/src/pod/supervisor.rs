@@ -144,7 +144,9 @@ impl Supervisor {
     }
 
     fn take_change(&mut self, key: &ObjectKey, shutdown: &CancellationToken) {
-        let pod = self.pods.get(key);
+        // The watch selects this node's pods, but N2 must not depend on the server's filter.
+        let node = Some(self.shared.options.node_name.as_str());
+        let pod = self.pods.get(key).filter(|pod| spec::of(pod).node_name.as_deref() == node);
         if let Some(uid) = pod.as_ref().and_then(|pod| mirror::hash(pod)) {
             if let (Some(worker), Some(shown)) = (self.workers.get(uid), &pod) {
                 self.shared.reporter.observed(uid, shown);
@@ -222,11 +224,12 @@ impl Supervisor {
             return;
         }
         let node = spec::of(&pod).node_name.as_deref();
-        debug_assert_eq!(
+        assert_eq!(
             node,
             Some(self.shared.options.node_name.as_str()),
             "N2: only the pod's own node runs it"
         );
+        assert!(!self.workers.contains_key(&uid), "N2: a pod has one worker at most");
         debug!(pod = spec::full_name(&pod), "a worker begins");
         let (handle, worker) = Handle::new(Arc::clone(&self.shared), pod);
         let work = std::panic::AssertUnwindSafe(worker.run(shutdown.clone()));
@@ -339,6 +342,8 @@ impl Supervisor {
 
     /// Cleans up after a pod without a worker.
     fn tend(&mut self, uid: String, removal: impl Future<Output = ()> + Send + 'static) {
+        assert!(self.synced && self.manifests_known, "N1: no pod is an orphan before all pods are known");
+        assert!(!self.workers.contains_key(&uid), "N1: a pod that has a worker is no orphan");
         self.orphans.insert(uid.clone());
         let task = self.tasks.spawn(removal);
         self.uids.insert(task.id(), uid);
