@@ -224,11 +224,7 @@ impl Supervisor {
             return;
         }
         let node = spec::of(&pod).node_name.as_deref();
-        assert_eq!(
-            node,
-            Some(self.shared.options.node_name.as_str()),
-            "N2: only the pod's own node runs it"
-        );
+        assert_eq!(node, Some(self.shared.options.node_name.as_str()), "N2: only the pod's own node runs it");
         assert!(!self.workers.contains_key(&uid), "N2: a pod has one worker at most");
         debug!(pod = spec::full_name(&pod), "a worker begins");
         let (handle, worker) = Handle::new(Arc::clone(&self.shared), pod);

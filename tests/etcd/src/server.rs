@@ -87,7 +87,10 @@ impl Running {
         let (client, peer) = (free_url()?, free_url()?);
         if let Some(snapshot) = snapshot {
             // Up to 3.5 etcdctl does it; from then on etcdutl.
-            let Some(tool) = test_support::program("etcdutl").or_else(|| test_support::program("etcdctl")) else { return Ok(None) };
+            let Some(tool) = test_support::program("etcdutl").or_else(|| test_support::program("etcdctl"))
+            else {
+                return Ok(None);
+            };
             let restored = Command::new(tool)
                 .env("ETCDCTL_API", "3")
                 .args(["snapshot", "restore"])

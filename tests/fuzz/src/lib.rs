@@ -12,11 +12,19 @@
 //!
 //! What is checked beyond the absence of a panic is in each target: what was accepted reads back the same, revisions
 //! only grow, two state machines that were given the same agree.
+//!
+//! The parsers of CBOR, SPDY, tar and the PROXY protocol are fuzzed by the first engine only, in their own packages. Those
+//! tests are named `fuzzed_*`.
 
 mod backup;
+mod cel;
 mod content;
 mod machine;
+mod patches;
+mod paths;
+mod protobuf;
 mod records;
+mod selectors;
 mod service;
 mod settings;
 mod snapshot;
@@ -52,7 +60,20 @@ pub const TARGETS: &[Target] = &[
     Target { name: "etcd-snapshot", run: store::fuzzing::etcd::run, seeds: store::fuzzing::etcd::seeds },
     Target { name: "settings", run: settings::run, seeds: settings::seeds },
     Target { name: "machine", run: machine::run, seeds: machine::seeds },
+    Target { name: "cel", run: cel::run, seeds: cel::seeds },
+    Target { name: "protobuf", run: protobuf::run, seeds: protobuf::seeds },
+    Target { name: "json-patch", run: patches::json, seeds: patches::json_seeds },
+    Target { name: "merge-patch", run: patches::merge, seeds: patches::seeds },
+    Target { name: "strategic-merge-patch", run: patches::strategic, seeds: patches::seeds },
+    Target { name: "server-side-apply", run: patches::apply, seeds: patches::seeds },
+    Target { name: "label-selector", run: selectors::labels, seeds: selectors::label_seeds },
+    Target { name: "field-selector", run: selectors::fields, seeds: selectors::field_seeds },
+    Target { name: "ingress-path", run: paths::run, seeds: paths::seeds },
 ];
+
+fn texts(seeds: &[&str]) -> Vec<Vec<u8>> {
+    seeds.iter().map(|seed| seed.as_bytes().to_vec()).collect()
+}
 
 /// The target of this name.
 pub fn target(name: &str) -> Option<&'static Target> {

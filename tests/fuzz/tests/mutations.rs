@@ -55,4 +55,13 @@ targets! {
     snapshots_of_etcd: "etcd-snapshot",
     settings: "settings",
     machines: "machine",
+    cel: "cel",
+    protobuf: "protobuf",
+    json_patch: "json-patch",
+    merge_patch: "merge-patch",
+    strategic_merge_patch: "strategic-merge-patch",
+    server_side_apply: "server-side-apply",
+    label_selector: "label-selector",
+    field_selector: "field-selector",
+    ingress_path: "ingress-path",
 }

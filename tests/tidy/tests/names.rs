@@ -98,15 +98,18 @@ const RULES: &[Rule] = &[
 ];
 
 /// The same for tests, too.
-const RULES_OF_TESTS: &[Rule] = &[Rule {
-    tokens: &["eprintln!(\"skipped", "eprintln!(\"SKIPPED"],
-    allowed: &["tests/support/src/machine.rs"],
-    reason: "a test is skipped with test_support::skip, which fails in CI",
-}, Rule {
-    tokens: &["env!(\"CARGO_MANIFEST_DIR\")"],
-    allowed: &["tests/tidy/src/lib.rs"],
-    reason: "what was built in one clone may be run from another: ask for the variable when it is run",
-}];
+const RULES_OF_TESTS: &[Rule] = &[
+    Rule {
+        tokens: &["eprintln!(\"skipped", "eprintln!(\"SKIPPED"],
+        allowed: &["tests/support/src/machine.rs"],
+        reason: "a test is skipped with test_support::skip, which fails in CI",
+    },
+    Rule {
+        tokens: &["env!(\"CARGO_MANIFEST_DIR\")"],
+        allowed: &["tests/tidy/src/lib.rs"],
+        reason: "what was built in one clone may be run from another: ask for the variable when it is run",
+    },
+];
 
 fn faults(source: &Source) -> Vec<String> {
     let mut faults = Vec::new();

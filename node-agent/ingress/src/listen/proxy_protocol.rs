@@ -94,4 +94,28 @@ mod tests {
             assert_eq!(found.map_or("refused".to_owned(), name), expect, "{header:?}");
         }
     }
+
+    #[test]
+    fn fuzzed_headers_end_where_they_say_whatever_follows() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let parse = |mut bytes: &[u8]| {
+            let client = runtime.block_on(read(&mut bytes)).ok()?;
+            Some((client, bytes.len()))
+        };
+        let seeds = vec![
+            b"PROXY TCP4 192.0.2.1 10.0.0.1 5000 80\r\nGET /".to_vec(),
+            b"PROXY TCP6 fd00::1 fd00::2 5000 80\r\n".to_vec(),
+            b"PROXY UNKNOWN\r\n".to_vec(),
+            [&SIGNATURE[..], &[0x21, 0x11, 0, 12], &[1; 16]].concat(),
+            [&SIGNATURE[..], &[0x21, 0x21, 0, 36], &[1; 36]].concat(),
+        ];
+        test_support::fuzz(seeds, &|input| {
+            let Some((client, left)) = parse(input) else { return };
+            let header = &input[..input.len() - left];
+            // What the client sends behind the header cannot change its address.
+            let forged = b"PROXY TCP4 203.0.113.9 10.0.0.1 1 1\r\n";
+            assert_eq!(parse(&[header, &forged[..]].concat()), Some((client, forged.len())));
+            assert_eq!(parse(&header[..header.len() - 1]), None);
+        });
+    }
 }

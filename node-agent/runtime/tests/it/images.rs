@@ -118,6 +118,61 @@ fn no_archive_writes_outside_of_its_layer() {
     }
 }
 
+/// An archive from lines of `TYPE NAME CONTENT-OR-LINK`. Mutations of an archive itself mostly break its checksums.
+fn tar_of_lines(lines: &[u8]) -> Vec<u8> {
+    let text = String::from_utf8_lossy(lines);
+    let entries: Vec<_> = text
+        .lines()
+        .filter(|line| line.len() < 100)
+        .filter_map(|line| {
+            let (kind, rest) = line.split_once(' ')?;
+            let (name, content) = rest.split_once(' ').unwrap_or((rest, ""));
+            Some((name, tar::EntryType::new(kind.bytes().next()?), content))
+        })
+        .collect();
+    tar_of(&entries)
+}
+
+#[test]
+fn fuzzed_archives_change_nothing_outside_of_their_layer() {
+    if !is_root() {
+        return;
+    }
+    let lines: [&[u8]; 4] = [
+        b"5 dir/\n0 dir/file text\n1 dir/hard dir/file\n0 dir/.wh.gone\n0 dir/.wh..wh..opq\n6 pipe",
+        b"5 outside/\n2 link ../outside\n0 link/file evil\n5 link/\n0 link/.wh.file",
+        b"2 up ..\n0 up/outside/file evil\n1 hard up/outside/file\n0 up/.wh.outside",
+        b"2 file ../outside/file\n1 hard file\n0 hard evil\n5 file/\n0 ../outside/file evil",
+    ];
+    let plain = tar_of_lines(lines[0]);
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    gzip.write_all(&plain).unwrap();
+    let mut seeds = lines.map(<[u8]>::to_vec).to_vec();
+    seeds.extend([gzip.finish().unwrap(), zstd::encode_all(&plain[..], 1).unwrap(), plain]);
+
+    let parent = tempfile::tempdir().unwrap();
+    let [layer, outside, file] = ["layer", "outside", "outside/file"].map(|name| parent.path().join(name));
+    std::fs::create_dir(&outside).unwrap();
+    std::fs::write(&file, "untouched").unwrap();
+    let state = || {
+        let attributes = [&outside, &file].map(|path| {
+            let meta = path.symlink_metadata().unwrap();
+            (meta.ino(), meta.mode(), meta.uid(), meta.nlink(), meta.len(), meta.mtime())
+        });
+        let entries = [parent.path(), outside.as_path()].map(|path| path.read_dir().unwrap().count());
+        (attributes, entries)
+    };
+    let before = state();
+    test_support::fuzz(seeds, &|input| {
+        for archive in [input.to_vec(), tar_of_lines(input)] {
+            std::fs::create_dir(&layer).unwrap();
+            let _refused = unpack::unpack(&archive[..], &layer);
+            std::fs::remove_dir_all(&layer).unwrap();
+            assert_eq!(state(), before);
+        }
+    });
+}
+
 #[test]
 fn a_small_archive_cannot_fill_the_disk() {
     if !is_root() {

@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use etcd_tests::server::{Running, directory};
-use test_support::{program, skip};
 use store::{ClusterState, Listeners, Options, Server};
+use test_support::{program, skip};
 
 /// Longest for something to become true.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -72,3 +72,25 @@ fn a_hostile_body_costs_no_more_than_one_in_json() {
     let many = [vec![0x9f], vec![FALSE; limits::BODY_BYTES_MAX / 4], vec![BREAK]].concat();
     assert_eq!(to_json(&many), Err(Error::TooLarge));
 }
+
+#[test]
+fn fuzzed_bodies_become_json_that_survives_a_round_trip() {
+    let object = br#"{"metadata":{"name":"a"},"spec":[1,-300,70000,1.5,true,null,"text",{}]}"#;
+    let others = [
+        "f93e00",
+        "fa47c35000",
+        "7f657374726561646d696e67ff",
+        "bf61610161629f0203ffff",
+        "d7a1416182420102616b",
+    ];
+    let mut seeds = others.map(bytes).to_vec();
+    seeds.push(from_json(object).unwrap());
+    test_support::fuzz(seeds, &|body| {
+        let Ok(json) = to_json(body) else { return };
+        serde_json::from_slice::<serde::de::IgnoredAny>(&json).expect("the output is JSON");
+        // The parser of JSON has limits of its own.
+        let Ok(written) = from_json(&json) else { return };
+        let value = |json: &[u8]| api::schema::parse_json(json).unwrap().value;
+        assert_eq!(value(&to_json(&written).unwrap()), value(&json));
+    });
+}

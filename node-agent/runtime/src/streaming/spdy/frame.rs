@@ -274,4 +274,32 @@ mod tests {
             assert!(Frame::read(&mut &bytes[..]).await.is_err(), "{bytes:?}");
         }
     }
+
+    #[test]
+    fn fuzzed_frames_are_written_as_they_were_read() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let encoded = |frame: &Frame| {
+            let mut bytes = BytesMut::new();
+            frame.encode(&mut bytes);
+            bytes.to_vec()
+        };
+        let block = || Bytes::from_static(b"block");
+        let frames = [
+            Frame::SynStream { stream: 1, fin: false, headers: block() },
+            Frame::SynReply { stream: 1, fin: true, headers: block() },
+            Frame::Headers { stream: 1, headers: block() },
+            Frame::Data { stream: 1, fin: true, payload: block() },
+            Frame::RstStream { stream: 3, status: CANCEL },
+            Frame::WindowUpdate { stream: 1, delta: 256 },
+            Frame::GoAway { last_stream: 3, status: 0 },
+            Frame::Ping { id: 1 },
+            Frame::Settings,
+        ];
+        test_support::fuzz(frames.iter().map(encoded).collect(), &|mut input| {
+            while let Ok(Some(frame)) = runtime.block_on(Frame::read(&mut input)) {
+                let again = runtime.block_on(Frame::read(&mut &encoded(&frame)[..])).unwrap();
+                assert_eq!(again.unwrap_or(Frame::Unknown), frame);
+            }
+        });
+    }
 }

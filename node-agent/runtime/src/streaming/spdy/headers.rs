@@ -250,4 +250,16 @@ mod tests {
         let block = Encoder::default().encode(&pairs(&[("x", &bomb)]));
         assert!(block.len() < 2000 && Decoder::default().decode(&block).is_err());
     }
+
+    #[test]
+    fn fuzzed_blocks_that_are_accepted_survive_a_round_trip() {
+        let compressed = Encoder::default().encode(&pairs(&[("streamtype", "data"), ("port", "8080")]));
+        let plain = b"\0\0\0\x02\0\0\0\x04Port\0\0\0\x0280\0\0\0\x01a\0\0\0\0";
+        test_support::fuzz(vec![compressed.to_vec(), plain.to_vec()], &|input| {
+            // Few mutations get through zlib, so the parser behind it is given the input too.
+            for block in [Decoder::default().decode(input), parse(input)].into_iter().flatten() {
+                assert_eq!(Decoder::default().decode(&Encoder::default().encode(&block)).unwrap(), block);
+            }
+        });
+    }
 }

@@ -1,0 +1,166 @@
+//! The four kinds of patch, applied to one Deployment.
+
+use std::hash::{DefaultHasher, Hasher};
+
+use api::GroupVersionKind;
+use api::apply::{Manager, managed::Managers};
+use api::schema::{Table, TypeId};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use serde_json::{Value, json};
+
+const JSON_PATCHES: &[&str] = &[
+    r#"[{"op":"test","path":"/spec/replicas","value":3},{"op":"replace","path":"/spec/paused","value":true}]"#,
+    r#"[{"op":"add","path":"/metadata/labels/a~1b","value":"c"},{"op":"remove","path":"/metadata/finalizers/0"}]"#,
+    r#"[{"op":"copy","from":"/spec","path":"/spec/template/spec/containers/-"},{"op":"move","from":"/spec/template","path":""}]"#,
+];
+
+const PATCHES: &[&str] = &[
+    r#"{"metadata":{"labels":{"a":null,"c":"d"},"finalizers":["z"]},"spec":{"replicas":0}}"#,
+    r#"{"metadata":{"$deleteFromPrimitiveList/finalizers":["x"],"labels":{"$patch":"replace"}}}"#,
+    r#"{"spec":{"strategy":{"$retainKeys":["type"],"type":"Recreate"}}}"#,
+    r#"{"spec":{"template":{"spec":{"$setElementOrder/containers":[{"name":"c"},{"name":"a"}],
+        "containers":[{"name":"b","$patch":"delete"},{"name":"c","image":"j"}]}}}}"#,
+    r#"{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"d"},"spec":{"template":{"spec":{"containers":
+        [{"name":"a","args":["y"],"ports":[{"containerPort":53,"protocol":"UDP"}],"resources":{"limits":{"cpu":"0.5"}}}]}}}}"#,
+];
+
+/// Where RFC 6902 gives a result, ours is the same.
+pub fn json(input: &[u8]) {
+    let (mut object, patch) = (deployment(), document(input, JSON_PATCHES));
+    let Ok(result) = api::patch::json(&object, &patch) else { return };
+    let operations: json_patch::Patch = serde_json::from_value(patch).expect("it was accepted as a patch");
+    if json_patch::patch(&mut object, &operations).is_ok() {
+        assert_eq!(result, object);
+    }
+}
+
+/// Each operation.
+pub fn json_seeds() -> Vec<Vec<u8>> {
+    crate::texts(JSON_PATCHES)
+}
+
+/// The result is that of the definition in RFC 7396.
+pub fn merge(input: &[u8]) {
+    let patch = document(input, PATCHES);
+    let expected = patch.is_object().then(|| merged(&deployment(), &patch));
+    assert_eq!(api::patch::merge(&deployment(), &patch).ok(), expected);
+}
+
+fn merged(target: &Value, patch: &Value) -> Value {
+    let Value::Object(changes) = patch else { return patch.clone() };
+    let mut fields = target.as_object().cloned().unwrap_or_default();
+    for (name, change) in changes {
+        if change.is_null() {
+            fields.remove(name);
+        } else {
+            fields.insert(name.clone(), merged(&target[name], change));
+        }
+    }
+    Value::Object(fields)
+}
+
+/// A field that a patch does not name stays as it is, unless a directive beside it says otherwise.
+pub fn strategic(input: &[u8]) {
+    let (object, patch) = (deployment(), document(input, PATCHES));
+    let Ok(result) = api::patch::strategic::apply(Table::builtin(), ty(), &object, &patch) else { return };
+    assert_unnamed_fields_stay(&object, &patch, &result);
+}
+
+fn assert_unnamed_fields_stay(object: &Value, patch: &Value, result: &Value) {
+    let (Value::Object(fields), Value::Object(changes)) = (object, patch) else { return };
+    if changes.keys().any(|name| name.starts_with('$')) {
+        return;
+    }
+    for (name, value) in fields {
+        match changes.get(name) {
+            None => assert_eq!(&result[name], value, "{name}"),
+            // The schema may say that other fields are replaced as a whole.
+            Some(change) if name == "metadata" => assert_unnamed_fields_stay(value, change, &result[name]),
+            Some(_) => {}
+        }
+    }
+}
+
+/// Force overrides conflicts and changes nothing else, and the `managedFields` of the result can be read again.
+pub fn apply(input: &[u8]) {
+    let applied = |live: Option<&Value>, configuration: &Value, name: &str, force: bool| {
+        let manager = Manager { name, api_version: "apps/v1", subresource: "", time: "2026-01-01T00:00:00Z" };
+        api::apply::apply(Table::builtin(), ty(), live, configuration, &manager, force)
+    };
+    let live = applied(None, &deployment(), "owner", false).expect("the Deployment is valid");
+    let configuration = document(input, PATCHES);
+    // The API server refuses anything else earlier.
+    if !configuration.is_object() {
+        return;
+    }
+    let forced = applied(Some(&live), &configuration, "other", true);
+    match applied(Some(&live), &configuration, "other", false) {
+        Ok(result) => assert_eq!(forced.as_ref().ok(), Some(&result)),
+        Err(status) => assert_eq!(forced.is_ok(), status.code == 409, "{status:?}"),
+    }
+    if let Ok(result) = forced {
+        Managers::read(&result).expect("managedFields can be read again");
+        applied(Some(&result), &deployment(), "owner", true).expect("the owner can take its fields back");
+    }
+}
+
+/// Each directive of a strategic merge patch, and a configuration to apply.
+pub fn seeds() -> Vec<Vec<u8>> {
+    crate::texts(PATCHES)
+}
+
+fn ty() -> TypeId {
+    Table::builtin().kind(&GroupVersionKind::new("apps", "v1", "Deployment")).expect("it is built in")
+}
+
+fn deployment() -> Value {
+    let containers = json!([
+        {"name": "a", "image": "i", "args": ["x"], "ports": [{"containerPort": 80, "protocol": "TCP"}]},
+        {"name": "b", "image": "i"},
+    ]);
+    json!({
+        "apiVersion": "apps/v1",
+        "kind": "Deployment",
+        "metadata": {"name": "d", "labels": {"a": "b"}, "finalizers": ["x", "y"]},
+        "spec": {"replicas": 3, "strategy": {"type": "RollingUpdate"}, "template": {"spec": {"containers": containers}}},
+    })
+}
+
+/// The input as JSON. Most mutations of a text are not JSON; each of those stands for a seed with parts of other seeds grafted in.
+fn document(input: &[u8], seeds: &[&str]) -> Value {
+    if let Ok(parsed) = api::schema::parse_json(input) {
+        return parsed.value;
+    }
+    let mut hasher = DefaultHasher::new();
+    hasher.write(input);
+    let mut chance = StdRng::seed_from_u64(hasher.finish());
+    let seed = |chance: &mut StdRng| -> Value {
+        serde_json::from_str(seeds[chance.random_range(0..seeds.len())]).expect("seeds are JSON")
+    };
+    let mut document = seed(&mut chance);
+    for _ in 0..chance.random_range(1..4_u8) {
+        let mut donor = seed(&mut chance);
+        let graft = part(&mut donor, &mut chance).take();
+        match (part(&mut document, &mut chance), graft) {
+            (Value::Object(fields), Value::Object(more)) => fields.extend(more),
+            (Value::Array(items), item) => items.push(item),
+            (place, other) => *place = other,
+        }
+    }
+    document
+}
+
+/// The value, or one somewhere below it.
+fn part<'a>(value: &'a mut Value, chance: &mut StdRng) -> &'a mut Value {
+    let count = value.as_array().map(Vec::len).or(value.as_object().map(|fields| fields.len())).unwrap_or(0);
+    if count == 0 || chance.random_ratio(1, 6) {
+        return value;
+    }
+    let at = chance.random_range(0..count);
+    match value {
+        Value::Array(items) => part(&mut items[at], chance),
+        Value::Object(fields) => part(fields.values_mut().nth(at).expect("it was counted"), chance),
+        scalar => scalar,
+    }
+}

@@ -1,0 +1,29 @@
+//! Paths of requests to an Ingress or a Gateway.
+
+use routes::path::{normalize, other_readings, unmerged};
+
+/// A normalized path stays as it is, has nothing left to resolve, and is also the normal form of what a backend is sent.
+pub fn run(input: &[u8]) {
+    let path = String::from_utf8_lossy(input);
+    let Some(normal) = normalize(&path) else { return };
+    assert_eq!(normalize(&normal).as_deref(), Some(&*normal));
+    assert!(normal.bytes().all(|byte| byte.is_ascii_graphic()), "{normal}");
+    for reading in other_readings(&normal).into_iter().chain([normal.to_string()]) {
+        assert!(reading.starts_with('/') && !reading.contains("//"), "{reading}");
+        assert!(reading.split('/').all(|segment| !matches!(segment, "." | "..")), "{reading}");
+    }
+    if let Some(sent) = unmerged(&path) {
+        assert_eq!(normalize(&sent).as_deref(), Some(&*normal));
+    }
+}
+
+/// Spellings that have got past other proxies.
+pub fn seeds() -> Vec<Vec<u8>> {
+    crate::texts(&[
+        "/public/../admin/./x/",
+        "/a/%2e%2E/%252e/b%2fc",
+        "/a/..;x=1/b\\..%5Cc",
+        "/bucket//key/https://host/%7e",
+        "/caf\u{e9} %41%3a",
+    ])
+}
