@@ -11,6 +11,8 @@ PACKAGES := g++ make libclang-dev nftables iproute2 busybox-static util-linux
 # Other people's clients, for the tests that let them loose on us; without them they say what they leave out. bins/xtask/peers.sh
 # brings those that are no packages.
 PEERS    := etcd-client python3-etcd3 protobuf-compiler libprotobuf-dev
+# A ready-made storage engine where there is one. `make dist` compiles it in, because its binaries run on other machines.
+ROCKSDB  := . bins/xtask/rocksdb.sh &&
 UNPACKED := $(TARGET)/peers
 export KONTIKI_PEERS := $(UNPACKED)/usr/bin
 
@@ -31,14 +33,14 @@ status: ## Show that cluster
 	@$(SUDO) "$(KONTIKI)" status --data-dir "$(DATA_DIR)"
 
 test: deps peers ## Install what is missing and run every test
-	@cargo xtask verify
+	@$(ROCKSDB) cargo xtask verify
 
 soak: deps peers ## Go on testing with other seeds and faults for an hour, or MINUTES=N
-	@cargo xtask soak $(if $(MINUTES),--minutes $(MINUTES))
+	@$(ROCKSDB) cargo xtask soak $(if $(MINUTES),--minutes $(MINUTES))
 
 build: deps ## Build the programs
 	@[ -x "$(KONTIKI)" ] || echo "building (the first time takes about twenty minutes on two fast cores)"
-	@bins/xtask/build.sh --release -p kontiki-cli
+	@$(ROCKSDB) bins/xtask/build.sh --release -p kontiki-cli
 
 dist: PACKAGES += dpkg-dev
 dist: deps ## Make what installs on other machines: archive and Debian package
