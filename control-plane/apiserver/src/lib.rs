@@ -4,14 +4,14 @@
 //!
 //! ```text
 //! TCP ─ TLS ─ h1/h2 ─┐                       ┌─ rest ──────┐
-//!                    ├─ gateway: who? may? ──┼─ discovery  ├─ registry::Registry
-//! in-memory pipe ────┘   limits, audit       ├─ grpc ──────┘
+//!                    ├─ handler chain ───────┼─ discovery  ├─ registry::Registry
+//! in-memory pipe ────┘                       ├─ grpc ──────┘
 //!                                            └─ connect ──── node agents (logs, exec, port-forward)
 //! ```
 //!
 //! # A request
 //!
-//! [`server`] accepts a connection and learns what it says about its peer. [`gateway`] does for every request what
+//! [`server`] accepts a connection and learns what it says about its peer. Its handler chain does for every request what
 //! must be done exactly once: [`authn`] finds the identity, [`request`] reads method and path into one canonical
 //! value, [`flow_control`] gives it seats, [`authz`] decides about that value, the answer is counted and, if
 //! the policy says so, recorded by [`audit`]. Then [`rest`], [`grpc`], [`connect`] or [`discovery`] execute the same
@@ -35,13 +35,15 @@ pub mod audit;
 pub mod authn;
 pub mod authz;
 pub mod connect;
+mod context;
 mod deadline;
 pub mod discovery;
+mod filters;
 pub mod flow_control;
-pub mod gateway;
 pub mod grpc;
 pub mod inflight;
 pub mod key_service;
+mod lifecycle;
 pub mod limits;
 pub mod membership;
 pub mod metrics;
@@ -52,6 +54,7 @@ pub mod query;
 mod readiness;
 mod reconcile;
 pub mod reply;
+mod report;
 pub mod request;
 pub mod resource_metrics;
 pub mod rest;
@@ -65,4 +68,5 @@ pub mod websocket;
 
 pub use authn::Identity;
 pub use options::{ClientCertificate, Options, Pem, StaticToken};
+pub use report::Report;
 pub use server::{Error, Handle, Server, Transport};

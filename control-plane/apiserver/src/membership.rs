@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use serde_json::{Value, json};
 
 use crate::{
-    gateway::Context,
+    context::Context,
     reply::{self, Response},
 };
 
@@ -29,8 +29,7 @@ pub trait Membership: Send + Sync {
 }
 
 /// Answers a request to [`PATH`].
-pub(crate) async fn serve(context: &Context) -> Result<Response, Status> {
-    let membership = context.gateway.membership.get().ok_or_else(Status::no_such_resource)?;
+pub(crate) async fn serve(membership: &dyn Membership, context: &Context) -> Result<Response, Status> {
     let parameter = |key: &str| context.query.get(key).filter(|value| !value.is_empty());
     match (context.what.verb.as_str(), parameter("name"), parameter("peerUrl")) {
         ("get", ..) => Ok(reply::json(200, &membership.list().await?)),

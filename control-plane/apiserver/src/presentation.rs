@@ -10,7 +10,7 @@ use http_body::Body as _;
 use http_body_util::{BodyExt, Full, StreamBody};
 
 use crate::{
-    gateway::Context,
+    context::Context,
     limits,
     query::Query,
     reply::{self, Response},

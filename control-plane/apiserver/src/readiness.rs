@@ -3,22 +3,43 @@
 //! A server that is starting lets requests wait until it knows all that it serves and who may do what. A stale one refuses them at
 //! once, so that clients go elsewhere. Health and version are always answered.
 
+use std::sync::{Arc, atomic::AtomicBool};
+
 use api::{
     Status,
     known_bugs::{self, Bug},
 };
-use http::{HeaderValue, Request, Version, header};
+use registry::Registry;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
-    authz::policy,
-    gateway::Gateway,
-    grpc, limits,
-    reply::{self, Response},
+    authn::revocation::Revocations,
+    authz::{Authorizer, policy},
+    flow_control::FlowControl,
+    limits,
     request::Attributes,
-    server::Connection,
 };
 
-impl Gateway {
+/// Everything that must be current before a request is served.
+pub struct Readiness {
+    /// Says whether the watch caches are complete and current.
+    pub registry: Registry,
+    /// Says whether the access rules are current.
+    pub authorizer: Authorizer,
+    /// Says whether the revoked credentials are known.
+    pub revocations: Revocations,
+    /// Says whether its configuration is known.
+    pub flow_control: Arc<FlowControl>,
+    /// How many sources of access rules are complete.
+    pub rules_filled: watch::Sender<usize>,
+    /// Whether the server listens on the port that it shares with others, if there is one.
+    pub shared_port: Option<AtomicBool>,
+    /// Shutdown began.
+    pub closing: CancellationToken,
+}
+
+impl Readiness {
     /// Waits until requests are let in; fails if the store does not answer.
     pub async fn ready(&self) -> Result<(), Status> {
         self.registry.ready().await?;
@@ -32,7 +53,7 @@ impl Gateway {
         self.registry.readiness().is_complete
             && *self.rules_filled.borrow() >= policy::FILLED
             && *self.flow_control.is_configured.borrow()
-            && self.authenticator.revocations.are_known()
+            && self.revocations.are_known()
     }
 
     async fn started(&self) -> Result<(), Status> {
@@ -40,11 +61,11 @@ impl Gateway {
         // Both senders live as long as `self`.
         _ = self.rules_filled.subscribe().wait_for(|filled| *filled >= policy::FILLED).await;
         _ = self.flow_control.is_configured.subscribe().wait_for(|is| *is).await;
-        self.authenticator.revocations.known().await
+        self.revocations.known().await
     }
 
     /// Lets a request in, or says why not.
-    pub(crate) async fn let_in(&self, from: &Connection, what: &Attributes) -> Result<(), &'static str> {
+    pub async fn let_in(&self, is_remote: bool, what: &Attributes) -> Result<(), &'static str> {
         const STALE: &str = "this server is cut off from the store or far behind it";
         if !self.has_started() && !known_bugs::is_on(Bug::K5) {
             let start = async {
@@ -52,7 +73,7 @@ impl Gateway {
                     biased;
                     Ok(()) = self.started() => Ok(()),
                     // Plugins of this process have no other server to go to.
-                    () = self.registry.wait_until(|now| now.is_stale), if from.remote.is_some() => Err(STALE),
+                    () = self.registry.wait_until(|now| now.is_stale), if is_remote => Err(STALE),
                     () = self.closing.cancelled() => Err("this server is shutting down"),
                     () = tokio::time::sleep(limits::START_WAIT_MAX) => Err("this server is still starting"),
                 }
@@ -75,32 +96,4 @@ impl Gateway {
         }
         if self.registry.readiness().is_stale && what.path != "/metrics" { Err(STALE) } else { Ok(()) }
     }
-}
-
-/// The answer to a request that was not let in.
-pub fn refusal<B>(
-    from: &Connection,
-    request: &Request<B>,
-    what: &Attributes,
-    is_grpc: bool,
-    why: &str,
-) -> Response {
-    let retry = Status::too_many_requests(why, 1);
-    let mut unavailable = Status::unavailable(why);
-    unavailable.details.clone_from(&retry.details);
-    if is_grpc {
-        let mut answer = grpc::refusal(&unavailable);
-        // It tells our client that nothing was done, so that even a write may go to the next server.
-        answer.headers_mut().insert("kontiki-not-ready", HeaderValue::from_static("true"));
-        return answer;
-    }
-    // client-go resumes a watch after a 429. After a 503 it lists again, and all clients would at once.
-    let mut answer = reply::status(if what.verb == "watch" { &retry } else { &unavailable });
-    // A client behind a Service, a load balancer or the shared port finds another server only by a new connection.
-    if request.version() == Version::HTTP_2 {
-        from.close_gracefully();
-    } else {
-        answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-    }
-    answer
 }

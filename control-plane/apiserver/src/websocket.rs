@@ -22,7 +22,7 @@ use tokio_tungstenite::{
 use crate::{
     audit::Conversation,
     connect::tunnel,
-    gateway::Context,
+    context::Context,
     limits,
     reply::{self, Response},
 };
@@ -102,8 +102,8 @@ pub fn send(
     let mut response = reply::empty(StatusCode::SWITCHING_PROTOCOLS.as_u16());
     let conversation = Conversation::default();
     response.extensions_mut().insert(conversation.clone());
-    let closed = context.gateway.closed.clone();
-    context.gateway.tasks.spawn(async move {
+    let closed = context.lifecycle.closed.clone();
+    context.lifecycle.tasks.spawn(async move {
         tokio::select! {
             () = closed.cancelled() => {}
             () = run(upgrade, messages) => {}

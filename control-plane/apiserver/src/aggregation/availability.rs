@@ -9,10 +9,11 @@ use registry::{Caller, WriteOptions, bootstrap};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::{Asked, Backend, Served, YIELDED, api_services, identity, is_available, openapi, proxy, read};
+use super::{
+    Aggregator, Asked, Backend, Served, YIELDED, api_services, identity, is_available, openapi, proxy, read,
+};
 use crate::{
     authn::Identity,
-    gateway::Gateway,
     limits,
     webhook::{Endpoints, ServiceResolver as _},
 };
@@ -26,32 +27,32 @@ fn caller() -> Caller {
 }
 
 /// Who asks extension servers what they serve.
-pub(super) fn aggregator() -> Identity {
+pub(super) fn own_identity() -> Identity {
     Identity { caller: caller() }
 }
 
 /// Asks every extension server from time to time, until shutdown. `client_ca`: the authorities whose client certificates this server believes.
-pub async fn follow(gateway: Arc<Gateway>, client_ca: String, shutdown: CancellationToken) {
+pub async fn follow(aggregator: Arc<Aggregator>, client_ca: String, shutdown: CancellationToken) {
     let work = async {
         let mut shown_since = Instant::now();
         loop {
             let is_old = shown_since.elapsed() > limits::FRONT_PROXY_AGE_MAX;
-            if is_old || gateway.aggregator.identity.load().is_none() {
-                match identity::take_up(&gateway.registry, &caller(), &client_ca).await {
+            if is_old || aggregator.identity.load().is_none() {
+                match identity::take_up(&aggregator.registry, &caller(), &client_ca).await {
                     Ok(identity) => {
-                        gateway.aggregator.identity.store(Arc::new(Some(identity)));
-                        gateway.aggregator.clients.forget();
+                        aggregator.identity.store(Arc::new(Some(identity)));
+                        aggregator.clients.forget();
                         shown_since = Instant::now();
                     }
                     Err(why) => tracing::debug!(%why, "no certificate for extension servers yet"),
                 }
             }
-            let mut seen = revisions(&gateway);
-            restore(&gateway).await;
-            let are_well = look(&gateway, &mut seen).await;
+            let mut seen = revisions(&aggregator);
+            restore(&aggregator).await;
+            let are_well = look(&aggregator, &mut seen).await;
             let period = if are_well { limits::AVAILABILITY_PERIOD } else { limits::AVAILABILITY_RETRY };
             // Who registers an extension server waits for the condition.
-            let changed = changed(&gateway, &seen);
+            let changed = changed(&aggregator, &seen);
             let _elapsed = tokio::time::timeout(period, changed).await;
         }
     };
@@ -59,8 +60,8 @@ pub async fn follow(gateway: Arc<Gateway>, client_ca: String, shutdown: Cancella
 }
 
 /// Who uninstalls an extension server deletes its APIService. If this server serves the same group, it does so again from then on, and says so.
-async fn restore(gateway: &Gateway) {
-    let restored = bootstrap::restore_api_services(&gateway.registry, YIELDED).await;
+async fn restore(aggregator: &Aggregator) {
+    let restored = bootstrap::restore_api_services(&aggregator.registry, YIELDED).await;
     if let Err(why) = restored {
         tracing::debug!(group = YIELDED, %why, "an APIService was not made anew");
     }
@@ -69,14 +70,14 @@ async fn restore(gateway: &Gateway) {
 /// The revision of each APIService, by its name.
 type Revisions = BTreeMap<String, i64>;
 
-fn revisions(gateway: &Gateway) -> Revisions {
-    let all = gateway.registry.cached(&api_services());
+fn revisions(aggregator: &Aggregator) -> Revisions {
+    let all = aggregator.registry.cached(&api_services());
     all.iter().flat_map(|all| all.iter()).map(|one| (one.name.clone(), one.revision)).collect()
 }
 
-async fn changed(gateway: &Gateway, seen: &Revisions) {
+async fn changed(aggregator: &Aggregator, seen: &Revisions) {
     loop {
-        let all = gateway.registry.cached(&api_services());
+        let all = aggregator.registry.cached(&api_services());
         let mut now = all.iter().flat_map(|all| all.iter());
         let is_changed = all.as_ref().map_or(0, registry::Snapshot::len) != seen.len()
             || now.any(|one| seen.get(&one.name).is_none_or(|seen| *seen < one.revision));
@@ -96,8 +97,8 @@ struct Registered {
     backend: Backend,
 }
 
-fn registered(gateway: &Gateway) -> Option<Vec<Registered>> {
-    let all = gateway.registry.cached(&api_services())?;
+fn registered(aggregator: &Aggregator) -> Option<Vec<Registered>> {
+    let all = aggregator.registry.cached(&api_services())?;
     let registered = all.iter().filter_map(|found| {
         let api_service = serde_json::from_slice::<Value>(&found.json.bytes()).ok()?;
         let text = |field: &str| api_service["spec"][field].as_str().unwrap_or_default().to_owned();
@@ -108,15 +109,15 @@ fn registered(gateway: &Gateway) -> Option<Vec<Registered>> {
 }
 
 /// Asks all, and says in their APIServices what came of it; these writes count as `seen`. Whether all answer.
-async fn look(gateway: &Gateway, seen: &mut Revisions) -> bool {
-    let Some(all) = registered(gateway) else { return false };
-    gateway.aggregator.asked.lock().retain(|key, _| all.iter().any(|one| one.key == *key));
+async fn look(aggregator: &Aggregator, seen: &mut Revisions) -> bool {
+    let Some(all) = registered(aggregator) else { return false };
+    aggregator.asked.lock().retain(|key, _| all.iter().any(|one| one.key == *key));
     let look_at = |one: Registered| async move {
         // Discovery has the answer before anybody reads the condition.
-        let learned = learn(gateway, &one).await;
+        let learned = learn(aggregator, &one).await;
         let written = match &learned {
-            Ok(()) => tell(gateway, one.api_service, "True", "Passed", "all checks passed").await,
-            Err((reason, why)) => tell(gateway, one.api_service, "False", reason, why).await,
+            Ok(()) => tell(aggregator, one.api_service, "True", "Passed", "all checks passed").await,
+            Err((reason, why)) => tell(aggregator, one.api_service, "False", reason, why).await,
         };
         (learned.is_ok(), written)
     };
@@ -129,32 +130,36 @@ async fn look(gateway: &Gateway, seen: &mut Revisions) -> bool {
 
 /// Asks now those that another server has found available and this one has not asked since: a client that has read the condition expects the
 /// group in discovery, on every server.
-pub async fn catch_up(gateway: &Gateway) {
-    let mut unknown = registered(gateway).unwrap_or_default();
+pub async fn catch_up(aggregator: &Aggregator) {
+    let mut unknown = registered(aggregator).unwrap_or_default();
     unknown.retain(|one| {
         let is_known = |asked: &Asked| asked.served.is_some() || asked.revision >= one.revision;
-        is_available(&one.api_service) && !gateway.aggregator.asked.lock().get(&one.key).is_some_and(is_known)
+        is_available(&one.api_service) && !aggregator.asked.lock().get(&one.key).is_some_and(is_known)
     });
-    let ask = |one: Registered| async move { _ = learn(gateway, &one).await };
+    let ask = |one: Registered| async move { _ = learn(aggregator, &one).await };
     stream::iter(unknown).for_each_concurrent(limits::AVAILABILITY_PARALLEL, ask).await;
 }
 
 /// Asks one what it serves, and keeps the outcome.
-async fn learn(gateway: &Gateway, one: &Registered) -> Result<(), (&'static str, String)> {
+async fn learn(aggregator: &Aggregator, one: &Registered) -> Result<(), (&'static str, String)> {
     let (group, version) = &one.key;
-    let (served, outcome) = match ask(gateway, &one.backend, &format!("/apis/{group}/{version}")).await {
+    let (served, outcome) = match ask(aggregator, &one.backend, &format!("/apis/{group}/{version}")).await {
         Ok(resources) => {
-            let openapi_v3 = openapi::v3_hash(gateway, &one.backend, group, version).await;
+            let openapi_v3 = openapi::v3_hash(aggregator, &one.backend, group, version).await;
             (Some(Served { resources: Arc::new(resources), openapi_v3 }), Ok(()))
         }
         Err(why) => (None, Err(why)),
     };
-    gateway.aggregator.asked.lock().insert(one.key.clone(), Asked { revision: one.revision, served });
+    aggregator.asked.lock().insert(one.key.clone(), Asked { revision: one.revision, served });
     outcome
 }
 
 /// What an extension server says it serves, or why it cannot be asked.
-async fn ask(gateway: &Gateway, backend: &Backend, path: &str) -> Result<Value, (&'static str, String)> {
+async fn ask(
+    aggregator: &Aggregator,
+    backend: &Backend,
+    path: &str,
+) -> Result<Value, (&'static str, String)> {
     let service = &backend.service;
     let failed = |why: String| {
         let place = format!("service/{} in {:?}", service.name, service.namespace);
@@ -169,11 +174,11 @@ async fn ask(gateway: &Gateway, backend: &Backend, path: &str) -> Result<Value, 
             ("FailedDiscoveryCheck", format!("failing or missing response from {url}: {why}"))
         }
     };
-    let who = aggregator();
+    let who = own_identity();
     let work = async {
         // A connection that is still open does not tell that the Service is gone.
-        Endpoints::new(gateway.registry.downgrade()).resolve(service).await?;
-        let (code, body) = proxy::read(gateway, &who, backend, path, limits::DISCOVERY_BYTES_MAX).await?;
+        Endpoints::new(aggregator.registry.downgrade()).resolve(service).await?;
+        let (code, body) = proxy::read(aggregator, &who, backend, path, limits::DISCOVERY_BYTES_MAX).await?;
         if !code.is_success() {
             return Err(format!("bad status: {}", code.as_u16()));
         }
@@ -187,7 +192,7 @@ async fn ask(gateway: &Gateway, backend: &Backend, path: &str) -> Result<Value, 
 
 /// Sets the condition. Gives name and revision of the APIService if it has written it.
 async fn tell(
-    gateway: &Gateway,
+    aggregator: &Aggregator,
     mut api_service: Value,
     status: &str,
     reason: &str,
@@ -212,7 +217,8 @@ async fn tell(
     let name = api::meta::name(&api_service).to_owned();
     let target = Target::new(api_services(), "", &name).subresource("status");
     let options = WriteOptions { field_manager: "kube-apiserver".into(), ..WriteOptions::default() };
-    let written: Result<_, Status> = gateway.registry.update(&caller(), &target, api_service, &options).await;
+    let written: Result<_, Status> =
+        aggregator.registry.update(&caller(), &target, api_service, &options).await;
     // Other servers write the same; who was slower looks again in half a minute.
     let written = written
         .inspect_err(|why| tracing::debug!(name, %why, "the availability of an APIService was not written"));

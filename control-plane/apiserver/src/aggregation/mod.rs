@@ -33,6 +33,7 @@ use crate::webhook::{Endpoints, Service};
 
 /// What is known of aggregated API servers.
 pub struct Aggregator {
+    registry: Registry,
     clients: Clients,
     /// Read or made when the server starts; without it nobody is asked.
     identity: ArcSwap<Option<FrontProxy>>,
@@ -71,6 +72,7 @@ impl Aggregator {
     /// Finds services through the registry.
     pub fn new(registry: &Registry) -> Self {
         Self {
+            registry: registry.clone(),
             clients: Clients::new(Arc::new(Endpoints::new(registry.downgrade()))),
             identity: ArcSwap::from_pointee(None),
             asked: Mutex::default(),

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use serde_json::Value;
 
-use super::{Backend, availability::aggregator, elsewhere, proxy};
-use crate::{gateway::Gateway, limits};
+use super::{Aggregator, Backend, availability::own_identity, elsewhere, proxy};
+use crate::limits;
 
-async fn fetch(gateway: &Gateway, backend: &Backend, path: &str) -> Result<Bytes, String> {
-    let who = aggregator();
-    let read = proxy::read(gateway, &who, backend, path, limits::EXTENSION_ANSWER_BYTES_MAX);
+async fn fetch(aggregator: &Aggregator, backend: &Backend, path: &str) -> Result<Bytes, String> {
+    let who = own_identity();
+    let read = proxy::read(aggregator, &who, backend, path, limits::EXTENSION_ANSWER_BYTES_MAX);
     let answer = tokio::time::timeout(limits::AVAILABILITY_TIMEOUT, read).await;
     let (code, body) = answer.map_err(|_| "context deadline exceeded")??;
     if code.is_success() { Ok(body) } else { Err(format!("bad status: {}", code.as_u16())) }
@@ -20,20 +20,20 @@ async fn fetch(gateway: &Gateway, backend: &Backend, path: &str) -> Result<Bytes
 
 /// The hash by which a server's index names its v3 document of a group and version; none if it has no such document.
 pub(super) async fn v3_hash(
-    gateway: &Gateway,
+    aggregator: &Aggregator,
     backend: &Backend,
     group: &str,
     version: &str,
 ) -> Option<String> {
-    let index: Value = serde_json::from_slice(&fetch(gateway, backend, "/openapi/v3").await.ok()?).ok()?;
+    let index: Value = serde_json::from_slice(&fetch(aggregator, backend, "/openapi/v3").await.ok()?).ok()?;
     let url = index["paths"][format!("apis/{group}/{version}")]["serverRelativeURL"].as_str()?;
     let hash = url.split_once("hash=").map_or("", |(_, hash)| hash);
     Some(hash.chars().take_while(char::is_ascii_alphanumeric).collect())
 }
 
 /// Paths below `/openapi/v3`, and hashes, of the documents of all servers that answer.
-pub fn v3_index(gateway: &Gateway) -> Vec<(String, String)> {
-    let asked = gateway.aggregator.asked.lock();
+pub fn v3_index(aggregator: &Aggregator) -> Vec<(String, String)> {
+    let asked = aggregator.asked.lock();
     let documents = asked.iter().filter_map(|((group, version), asked)| {
         Some((format!("apis/{group}/{version}"), asked.served.as_ref()?.openapi_v3.clone()?))
     });
@@ -41,12 +41,12 @@ pub fn v3_index(gateway: &Gateway) -> Vec<(String, String)> {
 }
 
 /// The v3 document of a group and version that an extension server serves.
-pub async fn v3_document(gateway: &Gateway, group: &str, version: &str) -> Result<Bytes, Status> {
+pub async fn v3_document(aggregator: &Aggregator, group: &str, version: &str) -> Result<Bytes, Status> {
     let path = format!("apis/{group}/{version}");
-    let is_listed = v3_index(gateway).iter().any(|(listed, _)| *listed == path);
-    let to = elsewhere(&gateway.registry, &format!("/{path}")).filter(|_| is_listed);
+    let is_listed = v3_index(aggregator).iter().any(|(listed, _)| *listed == path);
+    let to = elsewhere(&aggregator.registry, &format!("/{path}")).filter(|_| is_listed);
     let to = to.ok_or_else(Status::no_such_resource)?;
-    let document = fetch(gateway, &to.backend, &format!("/openapi/v3/{path}")).await;
+    let document = fetch(aggregator, &to.backend, &format!("/openapi/v3/{path}")).await;
     document.map_err(|why| Status::unavailable(format!("error trying to reach service: {why}")))
 }
 
@@ -57,15 +57,15 @@ pub struct V2Document {
 }
 
 /// The v2 documents of all servers that answer. One that fails is left out.
-pub async fn v2_documents(gateway: &Gateway) -> Vec<V2Document> {
+pub async fn v2_documents(aggregator: &Aggregator) -> Vec<V2Document> {
     let prefixes: Vec<String> = {
-        let asked = gateway.aggregator.asked.lock();
+        let asked = aggregator.asked.lock();
         let served = asked.iter().filter(|(_, asked)| asked.served.is_some());
         served.map(|((group, version), _)| format!("/apis/{group}/{version}/")).collect()
     };
     let one = |prefix: String| async move {
-        let to = elsewhere(&gateway.registry, &prefix)?;
-        let json = fetch(gateway, &to.backend, "/openapi/v2").await;
+        let to = elsewhere(&aggregator.registry, &prefix)?;
+        let json = fetch(aggregator, &to.backend, "/openapi/v2").await;
         let json = json
             .inspect_err(|why| tracing::debug!(prefix, why, "an extension server gave no OpenAPI v2"))
             .ok()?;

@@ -8,11 +8,11 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 
-use super::{Backend, Elsewhere};
+use super::{Aggregator, Backend, Elsewhere};
 use crate::{
     authn::Identity,
     connect::{forwarding, tunnel},
-    gateway::{Context, Gateway},
+    context::Context,
     limits,
     reply::{self, Body, BoxError, Response},
     webhook::failure,
@@ -20,6 +20,7 @@ use crate::{
 
 /// Answers with what the server behind says.
 pub async fn serve(
+    aggregator: &Aggregator,
     context: &Context,
     to: &Elsewhere,
     mut request: Request<Incoming>,
@@ -33,13 +34,13 @@ pub async fn serve(
     };
     if tunnel::is_upgrade(request.headers()) {
         let client = tunnel::ask(&mut request, &mut onward)?;
-        return match send(&context.gateway, &to.backend, onward).await {
+        return match send(aggregator, &to.backend, onward).await {
             Ok(answer) => tunnel::joined(context, client, answer).await,
             Err(why) => Ok(plain(503, &why)),
         };
     }
     let onward = onward.map(|_| request.into_body().map_err(BoxError::from).boxed_unsync());
-    let (mut parts, body) = match send(&context.gateway, &to.backend, onward).await {
+    let (mut parts, body) = match send(aggregator, &to.backend, onward).await {
         Ok(answer) => answer.into_parts(),
         Err(why) => return Ok(plain(503, &format!("error trying to reach service: {why}"))),
     };
@@ -80,8 +81,13 @@ fn request(method: Method, backend: &Backend, path: &str, who: &Identity) -> Res
 }
 
 /// Reads a path of the server behind for somebody.
-pub async fn get(gateway: &Gateway, who: &Identity, backend: &Backend, path: &str) -> Result<Bytes, Status> {
-    let answered = read(gateway, who, backend, path, limits::EXTENSION_ANSWER_BYTES_MAX).await;
+pub async fn get(
+    aggregator: &Aggregator,
+    who: &Identity,
+    backend: &Backend,
+    path: &str,
+) -> Result<Bytes, Status> {
+    let answered = read(aggregator, who, backend, path, limits::EXTENSION_ANSWER_BYTES_MAX).await;
     let (code, body) = answered.map_err(|why| {
         tracing::debug!(host = host(backend), why, "an aggregated API server did not answer");
         Status::unavailable("service unavailable")
@@ -95,7 +101,7 @@ pub async fn get(gateway: &Gateway, who: &Identity, backend: &Backend, path: &st
 
 /// Reads what is not longer than so many bytes.
 pub(super) async fn read(
-    gateway: &Gateway,
+    aggregator: &Aggregator,
     who: &Identity,
     backend: &Backend,
     path: &str,
@@ -103,7 +109,7 @@ pub(super) async fn read(
 ) -> Result<(http::StatusCode, Bytes), String> {
     let mut request = request(Method::GET, backend, path, who)?;
     request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(reply::JSON));
-    let answer = send(gateway, backend, request).await?;
+    let answer = send(aggregator, backend, request).await?;
     let code = answer.status();
     let body = Limited::new(answer.into_body(), bytes_max).collect().await;
     Ok((code, body.map_err(|why| format!("reading the answer: {why}"))?.to_bytes()))
@@ -115,11 +121,10 @@ fn host(backend: &Backend) -> String {
 
 /// Sends a request on a connection that shows who we are, and waits for the head of the answer.
 async fn send(
-    gateway: &Gateway,
+    aggregator: &Aggregator,
     backend: &Backend,
     request: Request<Body>,
 ) -> Result<http::Response<Incoming>, String> {
-    let aggregator = &gateway.aggregator;
     let identity = aggregator.identity.load_full();
     let identity =
         identity.as_ref().as_ref().ok_or("this server has no certificate for extension servers yet")?;

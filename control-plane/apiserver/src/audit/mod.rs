@@ -1,7 +1,7 @@
 //! Who did what, when, and what came of it: one JSON object a line, as upstream's `audit.k8s.io/v1` has it.
 //!
 //! ```text
-//!   gateway, grpc --begin--> Entry --answered--> Event --line--> log      a file with a bound, see [`log`]
+//!         filters --begin--> Entry --answered--> Event --line--> log      a file with a bound, see [`log`]
 //!                              ^                            '--> webhook  batches for a service, see [`webhook`]
 //!             handlers --Objects (only when the policy wants them)
 //! ```
@@ -322,9 +322,25 @@ impl Entry<'_> {
         self.objects.clone()
     }
 
+    /// The user as whom the request acts.
+    pub fn user(&self) -> &Identity {
+        self.acting.unwrap_or(self.sender)
+    }
+
+    /// What the request asks for.
+    pub fn attributes(&self) -> &Attributes {
+        self.what
+    }
+
+    /// Whether the authorizers have allowed the request.
+    pub fn is_allowed(&self) -> bool {
+        self.authorization.get().is_some_and(authz::Decision::is_allowed)
+    }
+
     /// Notes what the authorizers have decided, and refuses the request unless they allow it.
     pub fn authorized(&self, decision: authz::Decision) -> Result<(), Status> {
-        self.authorization.get_or_init(|| decision).require(self.acting.unwrap_or(self.sender), self.what)
+        assert!(self.authorization.get().is_none(), "C1: a request is authorized once");
+        self.authorization.get_or_init(|| decision).require(self.user(), self.what)
     }
 
     /// Ends with the code of the answer, and the failure if it was one. Returns how long it took.

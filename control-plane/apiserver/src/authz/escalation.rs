@@ -5,8 +5,6 @@
 //! after it was merged, so a patch is tried as a dry run at a fixed resource version, checked, and performed at
 //! the same resource version.
 
-use std::sync::Arc;
-
 use api::{Reason, Status, meta, objects::Target};
 use registry::{PatchBody, WriteOptions, Written};
 use serde_json::{Value, json};
@@ -15,7 +13,7 @@ use super::{
     Authorizer,
     rbac::{Role, RoleRef, Rule},
 };
-use crate::{authn::Identity, authn::MASTERS, gateway::Gateway, request::Attributes};
+use crate::{authn::Identity, authn::MASTERS, request::Attributes};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
@@ -44,7 +42,7 @@ pub async fn check_create(
 
 /// Checks what is about to replace an object. A checked body is pinned to the state it was compared with.
 pub async fn check_update(
-    gateway: &Arc<Gateway>,
+    authorizer: &Authorizer,
     who: &Identity,
     target: &Target,
     mut body: Value,
@@ -52,8 +50,8 @@ pub async fn check_update(
     if !concerns(target) || who.is_in(MASTERS) {
         return Ok(body);
     }
-    let current = current(gateway, target).await?;
-    check(&gateway.authorizer, who, target, current.as_ref(), &body).await?;
+    let current = current(authorizer, target).await?;
+    check(authorizer, who, target, current.as_ref(), &body).await?;
     if let (Some(current), true) = (&current, meta::resource_version(&body).is_empty()) {
         body["metadata"]["resourceVersion"] = meta::resource_version(current).into();
     }
@@ -62,26 +60,26 @@ pub async fn check_update(
 
 /// Patches a role or binding and checks the outcome before it is stored.
 pub async fn patch(
-    gateway: &Arc<Gateway>,
+    authorizer: &Authorizer,
     who: &Identity,
     target: &Target,
     patch: PatchBody,
     options: &WriteOptions,
 ) -> Result<Written, Status> {
-    let registry = &gateway.registry;
+    let registry = &authorizer.registry;
     if who.is_in(MASTERS) {
         return registry.patch(&who.caller, target, patch, options).await;
     }
     let mut attempt = 0;
     loop {
         attempt += 1;
-        let current = current(gateway, target).await?;
+        let current = current(authorizer, target).await?;
         let pinned = pin(patch.clone(), current.as_ref());
         let trial = WriteOptions { dry_run: true, ..options.clone() };
         let outcome = match registry.patch(&who.caller, target, pinned.clone(), &trial).await {
             Ok(tried) => {
                 let result: Value = serde_json::from_slice(&tried.json).map_err(Status::internal)?;
-                check(&gateway.authorizer, who, target, current.as_ref(), &result).await?;
+                check(authorizer, who, target, current.as_ref(), &result).await?;
                 registry.patch(&who.caller, target, pinned, options).await
             }
             Err(status) => Err(status),
@@ -94,8 +92,8 @@ pub async fn patch(
     }
 }
 
-async fn current(gateway: &Arc<Gateway>, target: &Target) -> Result<Option<Value>, Status> {
-    match gateway.registry.get(target, "").await {
+async fn current(authorizer: &Authorizer, target: &Target) -> Result<Option<Value>, Status> {
+    match authorizer.registry.get(target, "").await {
         Ok(json) => serde_json::from_slice(&json).map(Some).map_err(Status::internal),
         Err(status) if status.is(Reason::NotFound) => Ok(None),
         Err(status) => Err(status),

@@ -3,16 +3,17 @@
 
 use api::{Reason, Status, objects::Target};
 
-use crate::{authn::Identity, gateway::Gateway, request::Attributes};
+use super::Authorizer;
+use crate::{authn::Identity, request::Attributes};
 
 /// Refuses unless the object exists or the caller may create it.
-pub async fn check(gateway: &Gateway, who: &Identity, target: &Target) -> Result<(), Status> {
+pub async fn check(authorizer: &Authorizer, who: &Identity, target: &Target) -> Result<(), Status> {
     if !target.subresource.is_empty() {
         return Ok(());
     }
     let what = Attributes::of("create", target);
-    let Err(refusal) = gateway.authorizer.require(who, &what).await else { return Ok(()) };
-    match gateway.registry.get(target, "").await {
+    let Err(refusal) = authorizer.require(who, &what).await else { return Ok(()) };
+    match authorizer.registry.get(target, "").await {
         Ok(_) => Ok(()),
         Err(status) if status.is(Reason::NotFound) => Err(refusal),
         Err(status) => Err(status),

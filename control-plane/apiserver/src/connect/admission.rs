@@ -3,14 +3,14 @@
 use api::Status;
 use serde_json::{Value, json};
 
-use crate::{gateway::Context, query::Query};
+use crate::{context::Context, query::Query};
 
 /// Asks admission whether the connection may be made.
 pub async fn admit(context: &Context) -> Result<(), Status> {
     let what = &context.what;
     let options = options(&what.resource, &what.subresource, &context.query, &what.rest);
     let audit = context.audit.annotations();
-    context.gateway.registry.admit_connect(&context.who.caller, &what.target(), options, audit).await
+    context.registry.admit_connect(&context.who.caller, &what.target(), options, audit).await
 }
 
 fn options(resource: &str, subresource: &str, asked: &Query, path: &str) -> Value {

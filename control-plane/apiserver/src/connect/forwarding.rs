@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, Request, header};
 
-use crate::{gateway::Context, websocket::BEARER};
+use crate::{context::Context, websocket::BEARER};
 
 /// What ends at this server: credentials, and what the next connection says anew.
 const OURS: [HeaderName; 4] = [header::AUTHORIZATION, header::COOKIE, header::HOST, header::CONTENT_LENGTH];

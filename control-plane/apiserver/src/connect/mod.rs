@@ -19,7 +19,8 @@ use api::Status;
 use http::Request;
 use hyper::body::Incoming;
 
-use crate::{gateway::Context, reply::Response, request::Attributes};
+use self::node::NodeClient;
+use crate::{authz::Authorizer, context::Context, reply::Response, request::Attributes};
 
 /// Whether a request ends here.
 pub fn handles(what: &Attributes) -> bool {
@@ -31,41 +32,46 @@ pub fn handles(what: &Attributes) -> bool {
 }
 
 /// Connects.
-pub async fn dispatch(context: &Context, request: Request<Incoming>) -> Result<Response, Status> {
+pub async fn dispatch(
+    nodes: &NodeClient,
+    authorizer: &Authorizer,
+    context: &Context,
+    request: Request<Incoming>,
+) -> Result<Response, Status> {
     let what = &context.what;
     match (what.resource.as_str(), what.subresource.as_str()) {
-        ("pods", "log") => pod::log(context, request).await,
+        ("pods", "log") => pod::log(nodes, context, request).await,
         ("pods", "exec" | "attach" | "portforward") => {
-            require_create(context).await?;
+            require_create(authorizer, context).await?;
             admission::admit(context).await?;
-            pod::stream(context, request).await
+            pod::stream(nodes, context, request).await
         }
         ("pods" | "services", "proxy") => {
             // Opening a connection to an application is a read when it is asked for by GET, as upstream has it.
             if context.what.verb != "get" && tunnel::is_upgrade(request.headers()) {
-                require_create(context).await?;
+                require_create(authorizer, context).await?;
             }
             admission::admit(context).await?;
             match what.resource.as_str() {
-                "pods" => proxy::pod(context, request).await,
-                _ => proxy::service(context, request).await,
+                "pods" => proxy::pod(nodes, context, request).await,
+                _ => proxy::service(nodes, context, request).await,
             }
         }
         ("nodes", "proxy") => {
             // Metrics are read; commands need a connection.
             if tunnel::is_upgrade(request.headers()) {
-                require_create(context).await?;
+                require_create(authorizer, context).await?;
             }
             admission::admit(context).await?;
-            proxy::node(context, request).await
+            proxy::node(nodes, context, request).await
         }
         _ => Err(Status::no_such_resource()),
     }
 }
 
 /// A WebSocket opens with GET, yet running a command is no read: whatever the method, the right to create is needed.
-async fn require_create(context: &Context) -> Result<(), Status> {
+async fn require_create(authorizer: &Authorizer, context: &Context) -> Result<(), Status> {
     let mut what = context.what.clone();
     what.verb = "create".into();
-    context.gateway.authorizer.require(&context.who, &what).await
+    authorizer.require(&context.who, &what).await
 }

@@ -6,9 +6,13 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use serde_json::Value;
 
-use super::{container, node, tunnel};
+use super::{
+    container,
+    node::{self, NodeClient},
+    tunnel,
+};
 use crate::{
-    gateway::Context,
+    context::Context,
     limits,
     query::{self, Query},
     reply::{self, BoxError, Response},
@@ -18,7 +22,7 @@ use crate::{
 async fn read(context: &Context) -> Result<Value, Status> {
     let what = &context.what;
     let target = Target::new(what.gvr(), &what.namespace, &what.name);
-    let json = context.gateway.registry.get(&target, "").await?;
+    let json = context.registry.get(&target, "").await?;
     serde_json::from_slice(&json).map_err(Status::internal)
 }
 
@@ -33,7 +37,11 @@ fn path(kind: &str, pod: &Value, container: Option<&str>) -> String {
 }
 
 /// `pods/log`, as text or as messages of a WebSocket.
-pub async fn log(context: &Context, request: Request<Incoming>) -> Result<Response, Status> {
+pub async fn log(
+    nodes: &NodeClient,
+    context: &Context,
+    request: Request<Incoming>,
+) -> Result<Response, Status> {
     let pod = read(context).await?;
     let asked = &context.query;
     let container = container::choose(&pod, asked.get("container").unwrap_or_default())?;
@@ -47,9 +55,9 @@ pub async fn log(context: &Context, request: Request<Incoming>) -> Result<Respon
             Ok(reply::text(200, ""))
         };
     }
-    let address = node::locate(&context.gateway.registry, node_of(&pod)).await?;
+    let address = node::locate(&context.registry, node_of(&pod)).await?;
     let uri = format!("{}?{}", path("containerLogs", &pod, Some(&container)), query.encode());
-    let mut sender = context.gateway.nodes.connect(&address).await?;
+    let mut sender = nodes.connect(&address).await?;
     let onward = tunnel::request(Method::GET, &uri, &address.ip.to_string())?;
     let answer = node::send(&mut sender, onward).await?;
     if !answer.status().is_success() {
@@ -110,7 +118,11 @@ async fn failure(answer: http::Response<Incoming>) -> Status {
 }
 
 /// `pods/exec`, `pods/attach` and `pods/portforward`.
-pub async fn stream(context: &Context, request: Request<Incoming>) -> Result<Response, Status> {
+pub async fn stream(
+    nodes: &NodeClient,
+    context: &Context,
+    request: Request<Incoming>,
+) -> Result<Response, Status> {
     let pod = read(context).await?;
     let subresource = context.what.subresource.as_str();
     let (path, query) = match subresource {
@@ -123,8 +135,8 @@ pub async fn stream(context: &Context, request: Request<Incoming>) -> Result<Res
     if node_of(&pod).is_empty() {
         return Err(Status::bad_request(format!("pod {} does not have a host assigned", meta::name(&pod))));
     }
-    let address = node::locate(&context.gateway.registry, node_of(&pod)).await?;
-    let sender = context.gateway.nodes.connect(&address).await?;
+    let address = node::locate(&context.registry, node_of(&pod)).await?;
+    let sender = nodes.connect(&address).await?;
     let uri = format!("{path}?{}", query.encode());
     tunnel::upgrade(context, request, sender, &uri, &address.ip.to_string()).await
 }

@@ -12,9 +12,13 @@ use hyper::{body::Incoming, client::conn::http1::SendRequest};
 use registry::ListOptions;
 use serde_json::Value;
 
-use super::{forwarding, links, node, tunnel};
+use super::{
+    forwarding, links,
+    node::{self, NodeClient},
+    tunnel,
+};
 use crate::{
-    gateway::Context,
+    context::Context,
     reply::{self, Body, BoxError, Response},
 };
 
@@ -36,7 +40,11 @@ fn parse(text: &str) -> Result<Named<'_>, Status> {
 }
 
 /// Proxies to a pod.
-pub async fn pod(context: &Context, request: Request<Incoming>) -> Result<Response, Status> {
+pub async fn pod(
+    nodes: &NodeClient,
+    context: &Context,
+    request: Request<Incoming>,
+) -> Result<Response, Status> {
     let named = parse(&context.what.name)?;
     let pod = get(context, "pods", named.name).await?;
     let ip = pod.pointer("/status/podIP").and_then(Value::as_str).unwrap_or_default();
@@ -45,7 +53,7 @@ pub async fn pod(context: &Context, request: Request<Incoming>) -> Result<Respon
         "" => first_container_port(&pod).unwrap_or(80),
         text => text.parse().map_err(|_| Status::bad_request(format!("invalid port {text:?}")))?,
     };
-    to_pod(context, request, &named, ip, port).await
+    to_pod(nodes, context, request, &named, ip, port).await
 }
 
 fn first_container_port(pod: &Value) -> Option<u16> {
@@ -55,7 +63,11 @@ fn first_container_port(pod: &Value) -> Option<u16> {
 }
 
 /// Proxies to an endpoint of a service that is ready.
-pub async fn service(context: &Context, request: Request<Incoming>) -> Result<Response, Status> {
+pub async fn service(
+    nodes: &NodeClient,
+    context: &Context,
+    request: Request<Incoming>,
+) -> Result<Response, Status> {
     let named = parse(&context.what.name)?;
     let service = get(context, "services", named.name).await?;
     let ports = service.pointer("/spec/ports").and_then(Value::as_array).cloned().unwrap_or_default();
@@ -69,7 +81,7 @@ pub async fn service(context: &Context, request: Request<Incoming>) -> Result<Re
     })?;
     let port_name = wanted.get("name").and_then(Value::as_str).unwrap_or_default();
     let (ip, port) = endpoint(context, named.name, port_name).await?;
-    to_pod(context, request, &named, ip, port).await
+    to_pod(nodes, context, request, &named, ip, port).await
 }
 
 async fn endpoint(context: &Context, service: &str, port_name: &str) -> Result<(IpAddr, u16), Status> {
@@ -81,7 +93,7 @@ async fn endpoint(context: &Context, service: &str, port_name: &str) -> Result<(
         label_selector: format!("kubernetes.io/service-name={service}"),
         ..ListOptions::default()
     };
-    let listed = context.gateway.registry.list(&scope, &options).await?;
+    let listed = context.registry.list(&scope, &options).await?;
     for slice in &listed.items {
         let slice: Value = serde_json::from_slice(&slice.json.bytes()).map_err(Status::internal)?;
         if let Some(found) = ready_endpoint(&slice, port_name) {
@@ -104,20 +116,25 @@ fn ready_endpoint(slice: &Value, port_name: &str) -> Option<(IpAddr, u16)> {
 }
 
 /// Proxies to a node agent.
-pub async fn node(context: &Context, request: Request<Incoming>) -> Result<Response, Status> {
+pub async fn node(
+    nodes: &NodeClient,
+    context: &Context,
+    request: Request<Incoming>,
+) -> Result<Response, Status> {
     let named = parse(&context.what.name)?;
-    let address = node::locate(&context.gateway.registry, named.name).await?;
+    let address = node::locate(&context.registry, named.name).await?;
     if !named.port.is_empty() && named.port != address.port.to_string() {
         return Err(Status::bad_request("only the agent's own port of a node can be reached"));
     }
     if let Some(elsewhere) = without_slash(context, &request) {
         return Ok(elsewhere);
     }
-    let sender = context.gateway.nodes.connect(&address).await.map_err(unreached)?;
+    let sender = nodes.connect(&address).await.map_err(unreached)?;
     forward(context, request, sender, &address.ip.to_string()).await
 }
 
 async fn to_pod(
+    nodes: &NodeClient,
     context: &Context,
     request: Request<Incoming>,
     named: &Named<'_>,
@@ -130,7 +147,6 @@ async fn to_pod(
     if let Some(elsewhere) = without_slash(context, &request) {
         return Ok(elsewhere);
     }
-    let nodes = &context.gateway.nodes;
     let sender = match named.scheme {
         "https" => nodes.connect_unverified(ip, port).await,
         _ => nodes.connect_plain(ip, port).await,
@@ -171,7 +187,7 @@ fn without_slash(context: &Context, request: &Request<Incoming>) -> Option<Respo
 
 async fn get(context: &Context, resource: &str, name: &str) -> Result<Value, Status> {
     let target = Target::new(GroupVersionResource::new("", "v1", resource), &context.what.namespace, name);
-    let json = context.gateway.registry.get(&target, "").await?;
+    let json = context.registry.get(&target, "").await?;
     serde_json::from_slice(&json).map_err(Status::internal)
 }
 

@@ -10,7 +10,7 @@ use hyper_util::rt::TokioIo;
 use super::{forwarding, node};
 use crate::{
     audit::Conversation,
-    gateway::Context,
+    context::Context,
     limits,
     reply::{self, Body, BoxError, Response},
 };
@@ -68,8 +68,8 @@ pub async fn joined(
     *response.headers_mut() = answer.headers().clone();
     let conversation = Conversation::default();
     response.extensions_mut().insert(conversation.clone());
-    let closed = context.gateway.closed.clone();
-    context.gateway.tasks.spawn(async move {
+    let closed = context.lifecycle.closed.clone();
+    context.lifecycle.tasks.spawn(async move {
         tokio::select! {
             () = closed.cancelled() => {}
             () = join(client, backend) => {}

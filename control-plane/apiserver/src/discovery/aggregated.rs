@@ -6,18 +6,28 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{digest, tagged};
-use crate::{aggregation, gateway::Context, reply::Response, rest::negotiate};
+use crate::{
+    aggregation::{self, Aggregator},
+    context::Context,
+    reply::Response,
+    rest::negotiate,
+};
 
 /// The aggregated form when the client prefers it, else `plain`.
-pub fn or(context: &Context, plain: fn(&Context) -> Response, core: bool) -> Result<Response, Status> {
+pub fn or(
+    aggregator: &Aggregator,
+    context: &Context,
+    plain: fn(&Context) -> Response,
+    core: bool,
+) -> Result<Response, Status> {
     for range in negotiate::accepted(&context.headers) {
         let aggregated = range.parameter("as") == "APIGroupDiscoveryList"
             && range.parameter("g") == "apidiscovery.k8s.io"
             && matches!(range.media.as_str(), "application/json" | "*/*");
         if aggregated {
             match range.parameter("v") {
-                "v2" => return Ok(document(context, core, "v2")),
-                "v2beta1" => return Ok(document(context, core, "v2beta1")),
+                "v2" => return Ok(document(aggregator, context, core, "v2")),
+                "v2beta1" => return Ok(document(aggregator, context, core, "v2beta1")),
                 _ => {}
             }
         } else if range.parameters.is_empty()
@@ -29,15 +39,15 @@ pub fn or(context: &Context, plain: fn(&Context) -> Response, core: bool) -> Res
     Ok(plain(context))
 }
 
-fn document(context: &Context, core: bool, version: &'static str) -> Response {
-    let catalog = context.gateway.registry.catalog();
+fn document(aggregator: &Aggregator, context: &Context, core: bool, version: &'static str) -> Response {
+    let catalog = context.registry.catalog();
     let groups = match core {
         true => vec![(String::new(), vec!["v1".to_owned()])],
-        false => super::groups::all_groups(&context.gateway.registry),
+        false => super::groups::all_groups(&context.registry),
     };
     let items = groups.iter().map(|(group, versions)| Group {
         metadata: Metadata { name: group },
-        versions: versions.iter().map(|version| of_version(context, &catalog, group, version)).collect(),
+        versions: versions.iter().map(|version| of_version(aggregator, &catalog, group, version)).collect(),
     });
     let list = GroupList {
         kind: "APIGroupDiscoveryList",
@@ -122,9 +132,14 @@ struct Subresource<'a> {
     verbs: &'a [String],
 }
 
-fn of_version<'a>(context: &Context, catalog: &'a Catalog, group: &str, version: &'a str) -> Version<'a> {
+fn of_version<'a>(
+    aggregator: &Aggregator,
+    catalog: &'a Catalog,
+    group: &str,
+    version: &'a str,
+) -> Version<'a> {
     if !catalog.has_version(group, version) {
-        let listed = aggregation::resources(&context.gateway.aggregator, group, version);
+        let listed = aggregation::resources(aggregator, group, version);
         let freshness = if listed.is_some() { "Current" } else { "Stale" };
         let resources = listed.map(|listed| described(&listed, group, version)).unwrap_or_default();
         return Version { version, resources: Resources::Elsewhere(resources), freshness };

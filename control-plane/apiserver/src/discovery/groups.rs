@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     aggregation,
-    gateway::Context,
+    context::Context,
     reply::{self, Response},
 };
 
@@ -135,14 +135,14 @@ pub fn core_versions(context: &Context) -> Response {
 
 /// `/apis`.
 pub fn group_list(context: &Context) -> Response {
-    let all = all_groups(&context.gateway.registry);
+    let all = all_groups(&context.registry);
     let groups = all.iter().map(|(group, versions)| described(group, versions)).collect();
     reply::json(200, &ApiGroupList { kind: "APIGroupList", api_version: "v1", groups })
 }
 
 /// `/apis/<group>`.
 pub fn group(context: &Context, wanted: &str) -> Result<Response, Status> {
-    let all = all_groups(&context.gateway.registry);
+    let all = all_groups(&context.registry);
     let (group, versions) =
         all.iter().find(|(group, _)| group == wanted).ok_or_else(Status::no_such_resource)?;
     Ok(reply::json(200, &ApiGroup { kind: "APIGroup", api_version: "v1", ..described(group, versions) }))
@@ -150,7 +150,7 @@ pub fn group(context: &Context, wanted: &str) -> Result<Response, Status> {
 
 /// `/api/v1` and `/apis/<group>/<version>`.
 pub fn resources(context: &Context, group: &str, version: &str) -> Result<Response, Status> {
-    let catalog = context.gateway.registry.catalog();
+    let catalog = context.registry.catalog();
     let rows: Vec<_> = catalog.rows().iter().filter(|r| r.group == group && r.version == version).collect();
     let first = rows.first().ok_or_else(Status::no_such_resource)?;
     let mut resources: Vec<ApiResource<'_>> = rows.iter().flat_map(|row| entries(row)).collect();

@@ -2,8 +2,10 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use super::Handler;
 use crate::{
-    gateway::Context,
+    context::Context,
+    readiness::Readiness,
     reply::{self, Response},
 };
 
@@ -35,7 +37,7 @@ const START_CHECKS: [&str; 19] = [
 ];
 
 /// Answers for all checks of an endpoint, or for one.
-pub async fn serve(context: &Context) -> Response {
+pub async fn serve(server: &Readiness, context: &Context) -> Response {
     let path = context.what.path.trim_end_matches('/').trim_start_matches('/');
     let (endpoint, single) = path.split_once('/').unwrap_or((path, ""));
     let verbose = context.query.get("verbose").is_some();
@@ -43,7 +45,7 @@ pub async fn serve(context: &Context) -> Response {
     if endpoint == "livez" && matches!(single, "" | "ping") && !verbose {
         return reply::text(200, "ok");
     }
-    let mut checks = checks(context, endpoint).await;
+    let mut checks = checks(server, endpoint).await;
     if !single.is_empty() {
         checks.retain(|(name, _)| *name == single);
         if checks.is_empty() {
@@ -55,10 +57,14 @@ pub async fn serve(context: &Context) -> Response {
     }
     let excluded: Vec<&str> = context.query.all("exclude").collect();
     checks.retain(|(name, _)| !excluded.contains(name));
-    let failed = checks.iter().any(|(_, ok)| !ok);
-    if !failed && !verbose {
+    if !verbose && checks.iter().all(|(_, ok)| *ok) {
         return reply::text(200, "ok");
     }
+    verdict(endpoint, &checks)
+}
+
+fn verdict(endpoint: &str, checks: &[(&str, bool)]) -> Response {
+    let failed = checks.iter().any(|(_, ok)| !ok);
     let line = |(name, ok): &(&str, bool)| {
         if *ok { format!("[+]{name} ok\n") } else { format!("[-]{name} failed: reason withheld\n") }
     };
@@ -69,13 +75,24 @@ pub async fn serve(context: &Context) -> Response {
     }
 }
 
+/// `/healthz/plugins`, or one check below it. Anybody may ask, so reasons are withheld.
+pub fn plugins(handler: &Handler, single: &str) -> Response {
+    let mut checks: Vec<_> = handler.reports.read().iter().flat_map(|report| report.health()).collect();
+    checks.retain(|(name, _)| single.is_empty() || name == single);
+    if checks.is_empty() && !single.is_empty() {
+        return reply::text(404, "404 page not found\n");
+    }
+    let checks: Vec<_> = checks.iter().map(|(name, health)| (name.as_str(), health.is_ok())).collect();
+    verdict("plugins", &checks)
+}
+
 /// The results of all checks as upstream's gauge. They are run for this, so they are never old.
-pub async fn indicators(context: &Context) -> Response {
+pub async fn indicators(server: &Readiness) -> Response {
     let mut text =
         "# HELP kubernetes_healthcheck Whether a health check passes.\n# TYPE kubernetes_healthcheck gauge\n"
             .to_owned();
     let (health, life, readiness) =
-        tokio::join!(checks(context, "healthz"), checks(context, "livez"), checks(context, "readyz"));
+        tokio::join!(checks(server, "healthz"), checks(server, "livez"), checks(server, "readyz"));
     for (endpoint, checks) in [("healthz", health), ("livez", life), ("readyz", readiness)] {
         text.extend(checks.into_iter().map(|(name, ok)| {
             format!("kubernetes_healthcheck{{name=\"{name}\",type=\"{endpoint}\"}} {}\n", u8::from(ok))
@@ -85,23 +102,22 @@ pub async fn indicators(context: &Context) -> Response {
 }
 
 /// Runs the checks of an endpoint.
-async fn checks(context: &Context, endpoint: &str) -> Vec<(&'static str, bool)> {
-    let gateway = &context.gateway;
+async fn checks(server: &Readiness, endpoint: &str) -> Vec<(&'static str, bool)> {
     // The log is written by the threads that serve, so whoever answers is not blocked by it.
     let mut checks = vec![("ping", true), ("log", true)];
-    let store = !gateway.registry.readiness().is_stale
-        && matches!(tokio::time::timeout(CHECK_TIMEOUT, gateway.registry.ready()).await, Ok(Ok(())));
+    let store = !server.registry.readiness().is_stale
+        && matches!(tokio::time::timeout(CHECK_TIMEOUT, server.registry.ready()).await, Ok(Ok(())));
     checks.push(("etcd", store));
-    let started = gateway.has_started();
+    let started = server.has_started();
     checks.extend(START_CHECKS.map(|name| (name, started)));
-    let services = gateway.registry.encryption().key_services();
+    let services = server.registry.encryption().key_services();
     if !services.is_empty() {
         checks.push(("kms-providers", services.iter().all(|(_, found)| found.is_ok())));
     }
     if endpoint == "readyz" {
         checks.extend([("etcd-readiness", store), ("informer-sync", started)]);
-        checks.push(("shutdown", !gateway.closing.is_cancelled()));
-        let shared = gateway.shared_port.as_ref();
+        checks.push(("shutdown", !server.closing.is_cancelled()));
+        let shared = server.shared_port.as_ref();
         checks.extend(shared.map(|is_open| ("shared-port", is_open.load(Ordering::Relaxed))));
     }
     checks

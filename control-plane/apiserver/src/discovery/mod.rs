@@ -5,16 +5,23 @@ pub mod groups;
 pub mod health;
 pub mod openapi;
 
+use std::sync::{Arc, OnceLock};
+
 use api::{Reason, Status};
 use http::{HeaderValue, header};
+use parking_lot::RwLock;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use crate::{
-    aggregation,
-    gateway::Context,
-    membership,
+    aggregation::{self, Aggregator},
+    authn::Authenticator,
+    context::Context,
+    membership::{self, Membership},
+    metrics::Metrics,
+    readiness::Readiness,
     reply::{self, Response},
+    report::Report,
 };
 
 /// Kubernetes version this server is compatible with.
@@ -23,14 +30,33 @@ pub const KUBERNETES_VERSION: &str = "1.36.0";
 /// Where encryption in the store is looked at and renewed.
 const ENCRYPTION: &str = "/kontiki/encryption";
 
+/// What the non-resource URLs need besides the registry.
+pub struct Handler {
+    /// For the groups and schemas of aggregated API servers.
+    pub aggregator: Arc<Aggregator>,
+    /// For the keys of service account tokens.
+    pub authenticator: Arc<Authenticator>,
+    /// For health checks.
+    pub readiness: Arc<Readiness>,
+    /// For `/metrics`.
+    pub metrics: Arc<Metrics>,
+    /// Hashes of the OpenAPI documents, made once per catalog.
+    pub documents: openapi::Documents,
+    /// Adds and removes servers, if the embedding program can.
+    pub membership: OnceLock<Box<dyn Membership>>,
+    /// Metrics and health checks of the embedding program.
+    pub reports: RwLock<Vec<Arc<dyn Report>>>,
+}
+
 /// Answers a path that names no resource.
-pub async fn serve(context: &Context) -> Result<Response, Status> {
+pub async fn serve(handler: &Handler, context: &Context) -> Result<Response, Status> {
     let path = context.what.path.trim_end_matches('/');
     if path == ENCRYPTION {
         return encryption(context).await;
     }
     if path == membership::PATH {
-        return membership::serve(context).await;
+        let membership = handler.membership.get().ok_or_else(Status::no_such_resource)?;
+        return membership::serve(membership.as_ref(), context).await;
     }
     if context.what.verb != "get" && context.what.verb != "head" {
         let message = "the server does not allow this method on the requested resource";
@@ -38,32 +64,33 @@ pub async fn serve(context: &Context) -> Result<Response, Status> {
     }
     let segments: Vec<&str> = path.split('/').skip(1).collect();
     if matches!(segments.as_slice(), ["apis"] | ["openapi", "v2" | "v3"]) {
-        aggregation::catch_up(&context.gateway).await;
+        aggregation::catch_up(&handler.aggregator).await;
     }
     let answer = match segments.as_slice() {
         [] | [""] => Ok(reply::json(200, &json!({"paths": paths(context)}))),
-        ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(context).await),
+        ["healthz", "plugins", name @ ..] => Ok(health::plugins(handler, &name.join("/"))),
+        ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(&handler.readiness, context).await),
         ["version"] => Ok(reply::json(200, &version())),
-        ["metrics"] => Ok(metrics(context)),
-        ["metrics", "slis"] => Ok(health::indicators(context).await),
-        ["api"] => aggregated::or(context, groups::core_versions, true),
-        ["apis"] => aggregated::or(context, groups::group_list, false),
+        ["metrics"] => Ok(metrics(handler)),
+        ["metrics", "slis"] => Ok(health::indicators(&handler.readiness).await),
+        ["api"] => aggregated::or(&handler.aggregator, context, groups::core_versions, true),
+        ["apis"] => aggregated::or(&handler.aggregator, context, groups::group_list, false),
         ["api", "v1"] => groups::resources(context, "", "v1"),
         ["apis", group] => groups::group(context, group),
         ["apis", group, version] => groups::resources(context, group, version),
-        ["openapi", "v2"] => openapi::v2(context).await,
-        ["openapi", "v3"] => openapi::v3_index(context).await,
-        ["openapi", "v3", "api", version] => openapi::v3(context, "", version).await,
-        ["openapi", "v3", "apis", group, version] => openapi::v3(context, group, version).await,
+        ["openapi", "v2"] => openapi::v2(handler, context).await,
+        ["openapi", "v3"] => openapi::v3_index(handler, context).await,
+        ["openapi", "v3", "api", version] => openapi::v3(handler, context, "", version).await,
+        ["openapi", "v3", "apis", group, version] => openapi::v3(handler, context, group, version).await,
         [".well-known", "openid-configuration"] => {
-            issuer(context, |issuer| reply::json(200, &issuer.discovery()))
+            issuer(handler, |issuer| reply::json(200, &issuer.discovery()))
         }
-        ["openid", "v1", "jwks"] => issuer(context, |issuer| reply::json(200, &issuer.jwks())),
+        ["openid", "v1", "jwks"] => issuer(handler, |issuer| reply::json(200, &issuer.jwks())),
         _ => Err(Status::no_such_resource()),
     };
     if segments.first() == Some(&"apis") {
         // A custom resource is served a moment before its definition says so. Whoever finds it here must find it established.
-        context.gateway.registry.definitions_settled().await;
+        context.registry.definitions_settled().await;
     }
     answer
 }
@@ -71,7 +98,7 @@ pub async fn serve(context: &Context) -> Result<Response, Status> {
 /// What is encrypted with which key, on GET; POST encrypts anew what is not as the configuration says. Only who may use this path
 /// by a rule for it, or everything, gets here.
 async fn encryption(context: &Context) -> Result<Response, Status> {
-    let registry = &context.gateway.registry;
+    let registry = &context.registry;
     match context.what.verb.as_str() {
         "get" => Ok(reply::json(200, &registry.encryption_overview().await?)),
         "post" => {
@@ -99,7 +126,7 @@ fn paths(context: &Context) -> Vec<String> {
             ])
             .map(str::to_owned)
             .collect();
-    for row in context.gateway.registry.catalog().rows().iter().filter(|row| !row.group.is_empty()) {
+    for row in context.registry.catalog().rows().iter().filter(|row| !row.group.is_empty()) {
         paths.push(format!("/apis/{}", row.group));
         paths.push(format!("/apis/{}/{}", row.group, row.version));
     }
@@ -109,10 +136,10 @@ fn paths(context: &Context) -> Vec<String> {
 }
 
 fn issuer(
-    context: &Context,
+    handler: &Handler,
     answer: impl FnOnce(&crate::authn::token::Issuer) -> Response,
 ) -> Result<Response, Status> {
-    context.gateway.authenticator.issuer().map(answer).ok_or_else(Status::no_such_resource)
+    handler.authenticator.issuer().map(answer).ok_or_else(Status::no_such_resource)
 }
 
 fn version() -> serde_json::Value {
@@ -138,8 +165,14 @@ fn platform() -> &'static str {
     }
 }
 
-fn metrics(context: &Context) -> Response {
-    let text = context.gateway.metrics.text();
+fn metrics(handler: &Handler) -> Response {
+    const END: &str = "# EOF\n";
+    let mut text = handler.metrics.text();
+    text.truncate(text.trim_end_matches(END).len());
+    for report in handler.reports.read().iter() {
+        report.metrics(&mut text);
+    }
+    text.push_str(END);
     reply::bytes(200, "application/openmetrics-text; version=1.0.0; charset=utf-8", text)
 }
 

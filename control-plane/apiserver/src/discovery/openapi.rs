@@ -15,10 +15,10 @@ use http::{HeaderValue, header};
 use parking_lot::Mutex;
 use registry::{Catalog, Resource};
 
-use super::tagged;
+use super::{Handler, tagged};
 use crate::{
     aggregation,
-    gateway::Context,
+    context::Context,
     reply::{self, Response},
     rest::negotiate,
 };
@@ -106,9 +106,9 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     tokio::task::spawn_blocking(work).await.map_err(|_| Status::internal("a document could not be made"))
 }
 
-async fn hashes(context: &Context) -> Result<Arc<Vec<(String, String)>>, Status> {
-    let catalog = context.gateway.registry.catalog();
-    let documents = &context.gateway.documents;
+async fn hashes(handler: &Handler, context: &Context) -> Result<Arc<Vec<(String, String)>>, Status> {
+    let catalog = context.registry.catalog();
+    let documents = &handler.documents;
     if let Some(known) = documents.known(&catalog) {
         return Ok(known);
     }
@@ -126,10 +126,10 @@ async fn hashes(context: &Context) -> Result<Arc<Vec<(String, String)>>, Status>
 }
 
 /// `/openapi/v3`.
-pub async fn v3_index(context: &Context) -> Result<Response, Status> {
-    let hashes = hashes(context).await?;
-    aggregation::catch_up(&context.gateway).await;
-    let others = aggregation::openapi::v3_index(&context.gateway);
+pub async fn v3_index(handler: &Handler, context: &Context) -> Result<Response, Status> {
+    let hashes = hashes(handler, context).await?;
+    aggregation::catch_up(&handler.aggregator).await;
+    let others = aggregation::openapi::v3_index(&handler.aggregator);
     // Of two with the same path the last counts, and ours is the one that is served.
     let index = openapi::v3::index(
         others.iter().chain(hashes.iter()).map(|(path, hash)| (path.as_str(), hash.as_str())),
@@ -138,12 +138,17 @@ pub async fn v3_index(context: &Context) -> Result<Response, Status> {
 }
 
 /// `/openapi/v3/api/v1` and `/openapi/v3/apis/<group>/<version>`. Asked for with its hash it may be kept forever.
-pub async fn v3(context: &Context, group: &str, version: &str) -> Result<Response, Status> {
+pub async fn v3(
+    handler: &Handler,
+    context: &Context,
+    group: &str,
+    version: &str,
+) -> Result<Response, Status> {
     let path = openapi::v3::path(group, version);
-    let hashes = hashes(context).await?;
+    let hashes = hashes(handler, context).await?;
     let Some((_, hash)) = hashes.iter().find(|(known, _)| *known == path) else {
-        aggregation::catch_up(&context.gateway).await;
-        let document = aggregation::openapi::v3_document(&context.gateway, group, version).await?;
+        aggregation::catch_up(&handler.aggregator).await;
+        let document = aggregation::openapi::v3_document(&handler.aggregator, group, version).await?;
         let tag = openapi::v3::hash(&document);
         return Ok(tagged(context, reply::JSON, document, &tag));
     };
@@ -156,7 +161,7 @@ pub async fn v3(context: &Context, group: &str, version: &str) -> Result<Respons
         }
         return Ok(response);
     }
-    let catalog = context.gateway.registry.catalog();
+    let catalog = context.registry.catalog();
     let (group, version) = (group.to_owned(), version.to_owned());
     let document = blocking(move || group_document(&catalog, &group, &version)).await?;
     let mut response = tagged(context, reply::JSON, document, hash);
@@ -168,7 +173,7 @@ pub async fn v3(context: &Context, group: &str, version: &str) -> Result<Respons
 }
 
 /// `/openapi/v2`, as JSON or in the protobuf encoding that client-go prefers.
-pub async fn v2(context: &Context) -> Result<Response, Status> {
+pub async fn v2(handler: &Handler, context: &Context) -> Result<Response, Status> {
     let protobuf = negotiate::accepted(&context.headers)
         .iter()
         .find_map(|range| match range.media.as_str() {
@@ -177,9 +182,9 @@ pub async fn v2(context: &Context) -> Result<Response, Status> {
             _ => None,
         })
         .unwrap_or(false);
-    let catalog = context.gateway.registry.catalog();
-    aggregation::catch_up(&context.gateway).await;
-    let others = aggregation::openapi::v2_documents(&context.gateway).await;
+    let catalog = context.registry.catalog();
+    aggregation::catch_up(&handler.aggregator).await;
+    let others = aggregation::openapi::v2_documents(&handler.aggregator).await;
     let (document, tag) = blocking(move || {
         let rows = catalog.rows().iter().filter(|row| is_described(row));
         let docs: Vec<ResourceDoc<'_>> = rows.map(|row| describe(row)).collect();

@@ -12,20 +12,20 @@ use registry::{
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use crate::{gateway::Gateway, reconcile};
+use super::FlowControl;
+use crate::reconcile;
 
 /// The field managers of kube-apiserver: of the default objects, and of the condition.
 const PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
 const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
 
 /// Runs until shutdown.
-pub async fn follow(gateway: Arc<Gateway>, shutdown: CancellationToken) {
+pub async fn follow(flow_control: Arc<FlowControl>, registry: Registry, shutdown: CancellationToken) {
     let resources = ["flowschemas", "prioritylevelconfigurations"]
         .map(|plural| GroupVersionResource::new(GROUP, "v1", plural));
-    let (gateway, [of_schemas, of_levels]) = (&*gateway, &resources);
-    let registry = &gateway.registry;
+    let (flow_control, registry, [of_schemas, of_levels]) = (&*flow_control, &registry, &resources);
     let act = |[schemas, levels]: [Vec<Value>; 2]| async move {
-        gateway.flow_control.configure(&schemas, &levels);
+        flow_control.configure(&schemas, &levels);
         let repairs = [
             (of_levels, repairs(defaults::priority_levels(), &levels)),
             (of_schemas, repairs(defaults::flow_schemas(), &schemas)),

@@ -19,10 +19,10 @@ pub const PATH: &str = "/apis";
 pub async fn discover(call: &Call, request: wire::DiscoverRequest) -> Result<wire::DiscoverResponse, Status> {
     let what = Attributes::of_path(&Method::GET, PATH);
     let action = async {
-        aggregation::catch_up(&call.gateway).await;
+        aggregation::catch_up(&call.handler.aggregator).await;
         let discovery = collect(call);
         // Whoever finds a custom resource here must find its definition established.
-        call.gateway.registry.definitions_settled().await;
+        call.handler.registry.definitions_settled().await;
         Ok(discovery)
     };
     let discovery = Box::pin(call.perform(&what, action)).await?;
@@ -33,7 +33,7 @@ pub async fn discover(call: &Call, request: wire::DiscoverRequest) -> Result<wir
 }
 
 fn collect(call: &Call) -> Discovery {
-    let registry = &call.gateway.registry;
+    let registry = &call.handler.registry;
     let groups = groups::all_groups(registry);
     let catalog = registry.catalog();
     let (mut resources, mut failed) = (Vec::new(), Vec::new());
@@ -44,7 +44,7 @@ fn collect(call: &Call) -> Discovery {
                 resources.extend(rows.map(|row| own(row)));
                 continue;
             };
-            let list = aggregation::resources(&call.gateway.aggregator, &group, version);
+            let list = aggregation::resources(&call.handler.aggregator, &group, version);
             match list.filter(|_| server.is_available).and_then(|list| aggregated(&list, &group, version)) {
                 Some(listed) => resources.extend(listed),
                 None => failed.push(FailedGroup::new(

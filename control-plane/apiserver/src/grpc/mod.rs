@@ -18,22 +18,53 @@ use bytes::Bytes;
 use http::Request;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use prometheus_client::metrics::gauge::Gauge;
 use proto::objects::objects_server::ObjectsServer;
-use registry::AuditAnnotations;
+use registry::{AuditAnnotations, Registry};
 use tower::ServiceExt;
 
 use crate::{
-    aggregation, audit,
-    authn::Identity,
+    aggregation::{self, Aggregator},
+    audit,
+    authn::{Authenticator, Identity},
+    authz::Authorizer,
     connect,
     deadline::Timed,
+    filters::{self, Filters},
     flow_control::Seats,
-    gateway::Gateway,
-    inflight, limits,
+    inflight::{self, Inflight},
+    lifecycle::Lifecycle,
+    limits,
     reply::{BoxError, Response},
     request::Attributes,
+    resource_metrics::ResourceMetrics,
     served,
+    watch_pacing::WatchPacing,
 };
+
+/// What gRPC calls need.
+pub struct Handler {
+    /// The objects.
+    pub registry: Registry,
+    /// Ends the watches at shutdown.
+    pub lifecycle: Arc<Lifecycle>,
+    /// A call may hold many actions, and each passes these by itself.
+    pub filters: Arc<Filters>,
+    /// For TokenReviews and TokenRequests.
+    pub authenticator: Arc<Authenticator>,
+    /// For access reviews, escalation checks and open watches.
+    pub authorizer: Authorizer,
+    /// Reaches aggregated API servers.
+    pub aggregator: Arc<Aggregator>,
+    /// Serves `metrics.k8s.io`.
+    pub resource_metrics: Arc<ResourceMetrics>,
+    /// Bounds the messages that are being read, and the open watches.
+    pub inflight: Arc<Inflight>,
+    /// Counts the open watches.
+    pub watches: Gauge,
+    /// Where the watches of nodes wait that resume after a start.
+    pub watch_pacing: WatchPacing,
+}
 
 /// Where calls come from, for their records.
 pub struct Sent {
@@ -45,12 +76,12 @@ pub struct Sent {
 
 /// Answers one gRPC request of an authenticated sender.
 pub async fn serve(
-    gateway: &Arc<Gateway>,
+    handler: &Arc<Handler>,
     who: Identity,
     sent: Sent,
     request: Request<Incoming>,
 ) -> Response {
-    let call = Call { gateway: gateway.clone(), who: who.clone(), sent: Arc::new(sent) };
+    let call = Call { handler: handler.clone(), who: who.clone(), sent: Arc::new(sent) };
     let bytes_max = match inflight::is_trusted(&who) {
         true => limits::GRPC_MESSAGE_BYTES_MAX,
         false => limits::GRPC_MESSAGE_BYTES_MAX_OF_OTHERS,
@@ -61,7 +92,7 @@ pub async fn serve(
     // Watches are asked for as long as their stream is open.
     let place = match request.uri().path().ends_with("/Watch") {
         true => return answer(service.oneshot(request).await),
-        false => gateway.inflight.enter_message(&who),
+        false => handler.inflight.enter_message(&who),
     };
     let deadline = tokio::time::Instant::now() + limits::REQUEST_TIMEOUT;
     match place {
@@ -86,7 +117,7 @@ pub fn refusal(status: &Status) -> Response {
 /// What every call needs: the server, and who calls.
 #[derive(Clone)]
 pub(crate) struct Call {
-    gateway: Arc<Gateway>,
+    handler: Arc<Handler>,
     who: Identity,
     sent: Arc<Sent>,
 }
@@ -94,20 +125,20 @@ pub(crate) struct Call {
 impl Call {
     /// Takes seats for an action, authorizes it, and looks whether it is served.
     async fn admit(&self, entry: &audit::Entry<'_>, what: &Attributes) -> Result<Option<Seats>, Status> {
-        let flow_control = &self.gateway.flow_control;
-        let class = flow_control.classify(&self.who, what);
-        let seats = flow_control.enter(&self.gateway.registry, &class, &self.who, what).await?;
-        entry.authorized(self.gateway.authorizer.authorize(&self.who, what).await)?;
+        let filters = &self.handler.filters;
+        let class = filters.classify(&self.who, what);
+        let seats = filters.with_priority_and_fairness(&class, &self.who, what).await?;
+        filters.with_authorization(entry).await?;
         if !pod_addresses::is_asked(what)
-            && aggregation::elsewhere(&self.gateway.registry, &what.path).is_none()
+            && aggregation::elsewhere(&self.handler.registry, &what.path).is_none()
         {
-            if served::depends_on_definitions(&self.gateway.registry, what) {
-                self.gateway.registry.definitions_current().await?;
+            if served::depends_on_definitions(&self.handler.registry, what) {
+                self.handler.registry.definitions_current().await?;
             }
             if what.path == discover::PATH {
                 return Ok(seats);
             }
-            let row = served::find(&self.gateway.registry, what).await?;
+            let row = served::find(&self.handler.registry, what).await?;
             if connect::handles(what) {
                 let mut status = Status::method_not_allowed(&row.group_resource(), &what.verb);
                 status.message = format!("{} is spoken over HTTP only", what.qualified_resource());
@@ -138,7 +169,7 @@ impl Call {
             Err(status) => self.ended(entry, what, Err(status)),
             Ok(begun) => {
                 let (record, took) = entry.begins(200);
-                self.gateway.metrics.request(&self.gateway.registry, what, 200, took);
+                self.handler.filters.count(what, 200, took);
                 Ok((begun, record))
             }
         }
@@ -169,8 +200,7 @@ impl Call {
             Some(sender) => (sender, Some(&self.who)),
             None => (&self.who, None),
         };
-        self.gateway.auditor.make_room(sender, what).await;
-        self.gateway.auditor.begin(sender, acting, what, origin)
+        self.handler.filters.with_audit(sender, acting, what, origin).await
     }
 
     async fn recorded<T>(
@@ -190,13 +220,9 @@ impl Call {
         action: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
         let _seats = self.admit(entry, what).await?;
-        let action = std::pin::pin!(action);
-        match tokio::time::timeout(limits::REQUEST_TIMEOUT, self.gateway.offload.run(&what.namespace, action))
-            .await
-        {
-            Ok(outcome) => outcome,
-            Err(_) => Err(Status::timeout("request did not complete within the allotted timeout")),
-        }
+        filters::assert_authorized(entry, &self.who, what);
+        let deadline = tokio::time::Instant::now() + limits::REQUEST_TIMEOUT;
+        self.handler.filters.with_timeout(deadline, &what.namespace, std::pin::pin!(action)).await
     }
 
     fn ended<T>(
@@ -207,7 +233,7 @@ impl Call {
     ) -> Result<T, Status> {
         let code = outcome.as_ref().err().map_or(200, |status| status.code);
         let took = entry.answered(code, outcome.as_ref().err());
-        self.gateway.metrics.request(&self.gateway.registry, what, code, took);
+        self.handler.filters.count(what, code, took);
         outcome
     }
 }

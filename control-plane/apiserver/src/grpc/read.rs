@@ -19,7 +19,7 @@ pub async fn get(call: &Call, request: wire::GetRequest) -> Result<Bytes, Status
     let wire::GetRequest { resource, namespace, name, subresource, resource_version } = request;
     let what = Attributes::of("get", &convert::target(resource, namespace, name, subresource)?);
     let target = what.target();
-    call.exchange(&what, &Bytes::new(), |_| call.gateway.registry.get(&target, &resource_version)).await
+    call.exchange(&what, &Bytes::new(), |_| call.handler.registry.get(&target, &resource_version)).await
 }
 
 /// Reads what is not stored: metrics, and whatever extension servers serve.
@@ -27,12 +27,14 @@ pub async fn path(call: &Call, sent: &str) -> Result<Bytes, Status> {
     let (path, query) = sent.split_once('?').unwrap_or((sent, ""));
     let what =
         request::parse(&Method::GET, path, &Query::parse(query)).map_err(|_| Status::no_such_resource())?;
-    let gateway = &call.gateway;
+    let handler = &call.handler;
     let action = async {
-        match aggregation::elsewhere(&gateway.registry, path) {
+        match aggregation::elsewhere(&handler.registry, path) {
             _ if what.is_long_running() => Err(Status::bad_request("only what ends can be read")),
-            Some(to) => aggregation::get(gateway, &call.who, &to.backend, sent).await,
-            None if what.group == resource_metrics::GROUP => resource_metrics::read(gateway, &what).await,
+            Some(to) => aggregation::get(&handler.aggregator, &call.who, &to.backend, sent).await,
+            None if what.group == resource_metrics::GROUP => {
+                resource_metrics::read(&handler.resource_metrics, &what).await
+            }
             None => Err(Status::bad_request("stored objects are read with get and list")),
         }
     };
@@ -55,7 +57,7 @@ pub async fn list(
         resource_version_match: request.resource_version_match,
     };
     let (view, scope) = View::of(&what)?;
-    let listed = call.perform(&what, call.gateway.registry.list(&scope, &options)).await?;
+    let listed = call.perform(&what, call.handler.registry.list(&scope, &options)).await?;
     Ok(chunks(listed, view))
 }
 

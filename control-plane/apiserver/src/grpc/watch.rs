@@ -37,7 +37,8 @@ pub fn multiplex(
     call: Call,
     requests: Streaming<wire::WatchRequest>,
 ) -> impl Stream<Item = Result<wire::WatchResponse, tonic::Status>> + Send {
-    let requests = Some(requests.take_until(call.gateway.closing.clone().cancelled_owned()).boxed());
+    let requests =
+        Some(requests.take_until(call.handler.lifecycle.closing.clone().cancelled_owned()).boxed());
     Multiplexer { call: Arc::new(call), requests, stops: HashMap::new(), watches: SelectAll::new() }.map(Ok)
 }
 
@@ -59,10 +60,11 @@ impl Multiplexer {
                     let why = format!("watch {id} is already open, or there are too many");
                     return Some(ended(id, Some(&Status::bad_request(why))));
                 }
-                let stop = self.call.gateway.closing.child_token();
+                let stop = self.call.handler.lifecycle.closing.child_token();
                 self.stops.insert(id, stop.clone());
                 // In a task, or a client that does not read would keep the seat of a watch that is opening.
-                let opening = self.call.gateway.tasks.spawn(open(Arc::clone(&self.call), start, stop));
+                let opening =
+                    self.call.handler.lifecycle.tasks.spawn(open(Arc::clone(&self.call), start, stop));
                 self.watches.push(Watch { id, state: State::Opening(AbortOnDropHandle::new(opening)) });
             }
             wire::watch_request::Action::Stop(_) => self.stops.get(&id)?.cancel(),
@@ -200,20 +202,20 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
         bookmark_phase: Some(BuildHasherDefault::<DefaultHasher>::default().hash_one(&call.who.caller.user)),
     };
     let (view, scope) = View::of(&what)?;
-    let review = Review::new(call.gateway.authorizer.clone(), call.who.clone(), what.clone());
+    let review = Review::new(call.handler.authorizer.clone(), call.who.clone(), what.clone());
     let watch = async {
-        let slot = call.gateway.inflight.enter_watch(&call.who)?;
-        call.gateway.registry.watch(&scope, &options).await.map(|events| (events, slot))
+        let slot = call.handler.inflight.enter_watch(&call.who)?;
+        call.handler.registry.watch(&scope, &options).await.map(|events| (events, slot))
     };
     let turn =
         stop.run_until_cancelled(wait_for_turn(&call, &what.resource, &options.resource_version)).await;
     // C7. The stream was let in when it was opened, and the watch may have waited since. Its client now opens a new stream.
-    if call.gateway.authorizer.is_behind() || call.gateway.registry.readiness().is_stale {
+    if call.handler.authorizer.is_behind() || call.handler.registry.readiness().is_stale {
         return Err(Status::unavailable("this server is not current"));
     }
     let ((events, slot), record) = call.begin_lasting(&what, watch).await?;
     drop(turn);
-    let held = (record.map(Box::new), Counted::new(call.gateway.metrics.watches.clone()), slot);
+    let held = (record.map(Box::new), Counted::new(call.handler.watches.clone()), slot);
     let end = async move {
         let status = tokio::select! {
             () = stop.cancelled() => None,
@@ -227,12 +229,12 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
 
 /// Paces a watch of a node that resumes from before this server's start. Others do not wait.
 async fn wait_for_turn<'a>(call: &'a Call, resource: &str, version: &str) -> Option<SemaphorePermit<'a>> {
-    if call.who.node().is_none() || !call.gateway.registry.is_from_before_start(version) {
+    if call.who.node().is_none() || !call.handler.registry.is_from_before_start(version) {
         return None;
     }
     // It counts as an open watch meanwhile, so that one node cannot fill a queue.
-    let _slot = call.gateway.inflight.enter_watch(&call.who).ok()?;
-    call.gateway.watch_pacing.turn(resource).await
+    let _slot = call.handler.inflight.enter_watch(&call.who).ok()?;
+    call.handler.watch_pacing.turn(resource).await
 }
 
 fn encode(event: &Event, view: View) -> wire::WatchEvent {
@@ -258,27 +260,18 @@ mod tests {
     use store_client::memory::MemoryKv;
 
     use super::*;
-    use crate::{
-        Options,
-        audit::Origin,
-        authn::{Authenticator, Identity, StaticTokens, revocation::Revocations},
-        authz::Authorizer,
-        gateway::Gateway,
-        grpc::Sent,
-    };
+    use crate::{Options, audit::Origin, authn::Identity, grpc::Sent, server::HandlerChain};
 
     #[tokio::test]
     async fn c7_a_watch_is_refused_if_the_rules_fell_behind_while_it_waited() {
         let (kv, shutdown) = (Arc::new(MemoryKv::new()), CancellationToken::new());
         let registry = Registry::start(kv, registry::Options::default(), shutdown.clone()).await.unwrap();
         registry.ready().await.unwrap();
-        let authorizer = Authorizer::new(registry.clone(), Revocations::default());
-        let authenticator =
-            Authenticator::new(registry.clone(), StaticTokens::new([]), None, Revocations::default());
-        let gateway = Gateway::new(registry, authenticator, authorizer.clone(), None, &Options::default());
+        let handler = HandlerChain::new(registry, None, &Options::default()).unwrap().grpc;
+        let authorizer = handler.authorizer.clone();
         let origin = Origin::new(&http::Uri::default(), &http::HeaderMap::new(), None);
         let call = Call {
-            gateway: Arc::new(gateway.unwrap()),
+            handler,
             who: Identity::new("system:node:n1", &["system:nodes"]),
             sent: Arc::new(Sent { sender: None, origin }),
         };

@@ -24,27 +24,43 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
     let what = Attributes::of("create", &convert::target(resource, namespace, name, subresource)?);
     let target = what.target();
     let options = convert::options(dry_run, field_manager, fence, &call.who.caller.user);
-    let gateway = &call.gateway;
+    let handler = &call.handler;
     call.exchange(&what, &body, |audit| async {
         let options = WriteOptions { audit, ..options };
         let body = convert::body(&body)?;
         if what.is_token_request() {
             return token(call, &target, body).await;
         }
-        let row = gateway.registry.catalog().get(&target.scope.resource).cloned();
+        let row = handler.registry.catalog().get(&target.scope.resource).cloned();
         if let Some(row) = row.filter(|row| row.location.is_none() && target.subresource.is_empty()) {
-            let answer = review::answer(gateway, &call.who, &target.scope.namespace, &row, body).await?;
+            let answer = review::answer(
+                &handler.authenticator,
+                &handler.authorizer,
+                &call.who,
+                &target.scope.namespace,
+                &row,
+                body,
+            )
+            .await?;
             return serde_json::to_vec(&answer).map(Bytes::from).map_err(Status::internal);
         }
-        escalation::check_create(&gateway.authorizer, &call.who, &target, &body).await?;
-        Ok(gateway.registry.create(&call.who.caller, &target, body, &options).await?.json)
+        escalation::check_create(&handler.authorizer, &call.who, &target, &body).await?;
+        Ok(handler.registry.create(&call.who.caller, &target, body, &options).await?.json)
     })
     .await
 }
 
 async fn token(call: &Call, target: &Target, body: serde_json::Value) -> Result<Bytes, Status> {
-    let issuer = call.gateway.authenticator.issuer().ok_or_else(Status::no_such_resource)?;
-    let answer = token::request::answer(&call.gateway, issuer, &call.who, target, body).await?;
+    let issuer = call.handler.authenticator.issuer().ok_or_else(Status::no_such_resource)?;
+    let answer = token::request::answer(
+        &call.handler.registry,
+        &call.handler.authorizer,
+        issuer,
+        &call.who,
+        target,
+        body,
+    )
+    .await?;
     serde_json::to_vec(&answer).map(Bytes::from).map_err(Status::internal)
 }
 
@@ -55,15 +71,16 @@ pub async fn update(call: &Call, request: wire::UpdateRequest) -> Result<Bytes, 
     let what = Attributes::of("update", &convert::target(resource, namespace, name, subresource)?);
     let target = what.target();
     let options = convert::options(dry_run, field_manager, fence, &call.who.caller.user);
-    let gateway = &call.gateway;
+    let handler = &call.handler;
     call.exchange(&what, &body, |audit| async {
         let options = WriteOptions { audit, ..options };
-        let row = gateway.registry.catalog().get(&target.scope.resource).cloned();
+        let row = handler.registry.catalog().get(&target.scope.resource).cloned();
         if row.is_some_and(|row| row.strategy.create_on_update()) {
-            upsert::check(gateway, &call.who, &target).await?;
+            upsert::check(&handler.authorizer, &call.who, &target).await?;
         }
-        let body = escalation::check_update(gateway, &call.who, &target, convert::body(&body)?).await?;
-        Ok(gateway.registry.update(&call.who.caller, &target, body, &options).await?.json)
+        let body =
+            escalation::check_update(&handler.authorizer, &call.who, &target, convert::body(&body)?).await?;
+        Ok(handler.registry.update(&call.who.caller, &target, body, &options).await?.json)
     })
     .await
 }
@@ -85,16 +102,16 @@ pub async fn patch(call: &Call, request: wire::PatchRequest) -> Result<Bytes, St
     let what = Attributes::of("patch", &convert::target(resource, namespace, name, subresource)?);
     let target = what.target();
     let options = convert::options(dry_run, field_manager, fence, &call.who.caller.user);
-    let gateway = &call.gateway;
+    let handler = &call.handler;
     call.exchange(&what, &body, |audit| async {
         let options = WriteOptions { audit, ..options };
         let patch = read_patch(kind, force, &body)?;
         if matches!(patch, PatchBody::Apply { .. }) {
-            upsert::check(gateway, &call.who, &target).await?;
+            upsert::check(&handler.authorizer, &call.who, &target).await?;
         }
         let written = match escalation::concerns(&target) {
-            true => escalation::patch(gateway, &call.who, &target, patch, &options).await?,
-            false => gateway.registry.patch(&call.who.caller, &target, patch, &options).await?,
+            true => escalation::patch(&handler.authorizer, &call.who, &target, patch, &options).await?,
+            false => handler.registry.patch(&call.who.caller, &target, patch, &options).await?,
         };
         Ok(written.json)
     })
@@ -125,7 +142,7 @@ pub async fn delete(call: &Call, request: wire::DeleteRequest) -> Result<Bytes, 
     call.exchange(&what, &body, |audit| async {
         let options = WriteOptions { audit, ..options };
         let delete_options = convert::delete_options(&body)?;
-        let registry = &call.gateway.registry;
+        let registry = &call.handler.registry;
         match registry.delete(&call.who.caller, &target, delete_options, &options).await?.deleted {
             Deleted::Gone(status) => Ok(convert::json(&status).into()),
             Deleted::Removed(json) | Deleted::Terminating(json) => Ok(json),
@@ -149,7 +166,7 @@ pub async fn delete_collection(call: &Call, request: wire::DeleteCollectionReque
     call.exchange(&what, &request.options, |audit| async {
         let options = WriteOptions { audit, ..options };
         let body = convert::delete_options(&request.options)?;
-        let registry = &call.gateway.registry;
+        let registry = &call.handler.registry;
         registry.delete_collection(&call.who.caller, &scope, &selection, body, &options).await?;
         let done = Status::success(&scope.resource.group_resource(), "", "");
         Ok(convert::json(&done).into())

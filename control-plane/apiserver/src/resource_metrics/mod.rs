@@ -21,33 +21,45 @@ use std::{
 use api::{GroupResource, GroupVersionResource, Status, names::is_dns_subdomain, objects::Scope};
 use bytes::Bytes;
 use futures::future::join_all;
-use registry::{Encoded, ListOptions};
+use registry::{Encoded, ListOptions, Registry};
 use serde_json::{Value, json, value::RawValue};
 
-pub use samples::Samples;
-
-use self::usage::Window;
-use crate::{gateway::Gateway, request::Attributes};
+use self::{samples::Samples, usage::Window};
+use crate::{connect::node::NodeClient, request::Attributes};
 
 /// The API group.
 pub const GROUP: &str = "metrics.k8s.io";
 const API_VERSION: &str = "metrics.k8s.io/v1beta1";
 
+/// The resource metrics API: the nodes to scrape, and their last samples.
+pub struct ResourceMetrics {
+    registry: Registry,
+    nodes: Arc<NodeClient>,
+    samples: Samples,
+}
+
+impl ResourceMetrics {
+    /// Finds nodes and pods in the registry.
+    pub fn new(registry: Registry, nodes: Arc<NodeClient>) -> Self {
+        Self { registry, nodes, samples: Samples::default() }
+    }
+}
+
 /// What one node or pod uses.
-pub async fn one(gateway: &Gateway, what: &Attributes) -> Result<Arc<Encoded>, Status> {
+pub async fn one(metrics: &ResourceMetrics, what: &Attributes) -> Result<Arc<Encoded>, Status> {
     let not_found = |group: &str, resource: &str, name: &str| {
         Status::not_found(&GroupResource { group: group.into(), resource: resource.into() }, name)
     };
     let name = what.name.as_str();
     let selector = format!("metadata.name={name}");
     let found = match is_dns_subdomain(name) {
-        true => selected(gateway, what, &selector, "").await?,
+        true => selected(metrics, what, &selector, "").await?,
         false => Vec::new(),
     };
     if found.is_empty() {
         return Err(not_found("", &what.resource, name));
     }
-    let measured = measured(gateway, &what.resource, &found).await;
+    let measured = measured(metrics, &what.resource, &found).await;
     measured.into_iter().next().ok_or_else(|| match what.resource.as_str() {
         "nodes" => not_found(GROUP, "nodemetrics", name),
         _ => not_found(GROUP, "podmetrics", &format!("{}/{name}", what.namespace)),
@@ -55,17 +67,17 @@ pub async fn one(gateway: &Gateway, what: &Attributes) -> Result<Arc<Encoded>, S
 }
 
 /// What all selected nodes or pods use, as far as that is known.
-pub async fn many(gateway: &Gateway, what: &Attributes) -> Result<Vec<Arc<Encoded>>, Status> {
-    let found = selected(gateway, what, &what.field_selector, &what.label_selector).await?;
-    Ok(measured(gateway, &what.resource, &found).await)
+pub async fn many(metrics: &ResourceMetrics, what: &Attributes) -> Result<Vec<Arc<Encoded>>, Status> {
+    let found = selected(metrics, what, &what.field_selector, &what.label_selector).await?;
+    Ok(measured(metrics, &what.resource, &found).await)
 }
 
 /// The same for callers that do not speak HTTP: an object or a list.
-pub async fn read(gateway: &Gateway, what: &Attributes) -> Result<Bytes, Status> {
+pub async fn read(metrics: &ResourceMetrics, what: &Attributes) -> Result<Bytes, Status> {
     if what.verb == "get" {
-        return Ok(one(gateway, what).await?.json.bytes());
+        return Ok(one(metrics, what).await?.json.bytes());
     }
-    let items = many(gateway, what).await?;
+    let items = many(metrics, what).await?;
     let texts: Result<Vec<Box<RawValue>>, _> =
         items.iter().map(|item| serde_json::from_slice(&item.json.bytes())).collect();
     let kind = if what.resource == "nodes" { "NodeMetricsList" } else { "PodMetricsList" };
@@ -77,7 +89,7 @@ pub async fn read(gateway: &Gateway, what: &Attributes) -> Result<Bytes, Status>
 
 /// The nodes or pods that a request is about.
 async fn selected(
-    gateway: &Gateway,
+    metrics: &ResourceMetrics,
     what: &Attributes,
     field_selector: &str,
     label_selector: &str,
@@ -90,7 +102,7 @@ async fn selected(
         resource_version: "0".into(),
         ..ListOptions::default()
     };
-    Ok(gateway.registry.list(&scope, &options).await?.items)
+    Ok(metrics.registry.list(&scope, &options).await?.items)
 }
 
 /// The node that knows what an object uses.
@@ -98,12 +110,12 @@ fn node_of<'a>(resource: &str, object: &'a Encoded) -> &'a str {
     if resource == "nodes" { &object.name } else { object.fields.get("spec.nodeName").unwrap_or_default() }
 }
 
-async fn measured(gateway: &Gateway, resource: &str, selected: &[Arc<Encoded>]) -> Vec<Arc<Encoded>> {
-    gateway.usage.forget_old();
+async fn measured(metrics: &ResourceMetrics, resource: &str, selected: &[Arc<Encoded>]) -> Vec<Arc<Encoded>> {
+    metrics.samples.forget_old();
     let nodes: BTreeSet<&str> =
         selected.iter().map(|object| node_of(resource, object)).filter(|node| !node.is_empty()).collect();
     let looks =
-        nodes.into_iter().map(|node| async move { Some((node, gateway.usage.of(gateway, node).await?)) });
+        nodes.into_iter().map(|node| async move { Some((node, metrics.samples.of(metrics, node).await?)) });
     let windows: HashMap<&str, Window> = join_all(looks).await.into_iter().flatten().collect();
     let object = |of: &Arc<Encoded>| {
         let window = windows.get(node_of(resource, of))?;

@@ -9,12 +9,12 @@ use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::Instant};
 
 use super::{
+    ResourceMetrics,
     exposition::{self, Sample},
     usage::Window,
 };
 use crate::{
     connect::{node, tunnel},
-    gateway::Gateway,
     limits,
 };
 
@@ -40,13 +40,13 @@ impl Default for Samples {
 
 impl Samples {
     /// Two looks at a node, the last of them recent; `None` when its agent does not answer.
-    pub(super) async fn of(&self, gateway: &Gateway, node: &str) -> Option<Window> {
+    pub(super) async fn of(&self, metrics: &ResourceMetrics, node: &str) -> Option<Window> {
         let known = Arc::clone(self.nodes.lock().entry(node.to_owned()).or_default());
         let mut known = known.lock().await;
         let age = known.looked_at.map(|at| at.elapsed());
         if age.is_none_or(|age| age >= limits::USAGE_AGE_MAX) {
             let recent = known.last.take().filter(|_| age.is_some_and(|age| age <= limits::USAGE_WINDOW_MAX));
-            let (before, last) = self.look_again(gateway, node, recent).await;
+            let (before, last) = self.look_again(metrics, node, recent).await;
             *known = Known { before, last, looked_at: Some(Instant::now()) };
         }
         Some(Window { before: known.before.clone()?, last: known.last.clone()? })
@@ -64,24 +64,24 @@ impl Samples {
     /// Looks once, or twice when there is nothing recent to compare with.
     async fn look_again(
         &self,
-        gateway: &Gateway,
+        metrics: &ResourceMetrics,
         node: &str,
         recent: Option<Arc<Sample>>,
     ) -> (Option<Arc<Sample>>, Option<Arc<Sample>>) {
         let before = match recent {
             Some(recent) => recent,
             None => {
-                let Some(first) = self.look(gateway, node).await else { return (None, None) };
+                let Some(first) = self.look(metrics, node).await else { return (None, None) };
                 tokio::time::sleep(limits::USAGE_FIRST_WINDOW).await;
                 first
             }
         };
-        (Some(before), self.look(gateway, node).await)
+        (Some(before), self.look(metrics, node).await)
     }
 
-    async fn look(&self, gateway: &Gateway, node: &str) -> Option<Arc<Sample>> {
+    async fn look(&self, metrics: &ResourceMetrics, node: &str) -> Option<Arc<Sample>> {
         let _slot = self.looks.acquire().await.expect("the semaphore is never closed");
-        let answer = tokio::time::timeout(limits::USAGE_TIMEOUT, ask(gateway, node)).await;
+        let answer = tokio::time::timeout(limits::USAGE_TIMEOUT, ask(metrics, node)).await;
         match answer.unwrap_or_else(|_| Err(Status::timeout("its agent does not answer"))) {
             Ok(text) => Some(Arc::new(exposition::parse(&text))),
             Err(why) => {
@@ -92,9 +92,9 @@ impl Samples {
     }
 }
 
-async fn ask(gateway: &Gateway, name: &str) -> Result<String, Status> {
-    let address = node::locate(&gateway.registry, name).await?;
-    let mut sender = gateway.nodes.connect(&address).await?;
+async fn ask(metrics: &ResourceMetrics, name: &str) -> Result<String, Status> {
+    let address = node::locate(&metrics.registry, name).await?;
+    let mut sender = metrics.nodes.connect(&address).await?;
     let request = tunnel::request(Method::GET, "/metrics/resource", &address.ip.to_string())?;
     let answer = node::send(&mut sender, request).await?;
     if !answer.status().is_success() {

@@ -9,7 +9,7 @@ use registry::{Encoded, Listed, Resource};
 use serde_json::{Value, json};
 
 use super::{list, negotiate::Wanted, object};
-use crate::{gateway::Context, reply::Response};
+use crate::{context::Context, reply::Response};
 
 /// Components in upstream's names, and the Lease of the one that leads.
 const LED: [(&str, &str); 2] =
@@ -47,14 +47,14 @@ async fn all(context: &Context) -> Vec<Value> {
     let mut all = Vec::new();
     for (name, lease) in LED {
         let leases = GroupVersionResource::new("coordination.k8s.io", "v1", "leases");
-        let found = context.gateway.registry.get(&Target::new(leases, "kube-system", lease), "").await;
+        let found = context.registry.get(&Target::new(leases, "kube-system", lease), "").await;
         let health = found.map_err(|status| status.message).and_then(|json| {
             let lease = serde_json::from_slice(&json).map_err(|error| error.to_string())?;
             is_led(&lease, Timestamp::now())
         });
         all.push(component(name, health));
     }
-    let store = context.gateway.registry.ready().await.map_err(|status| status.message);
+    let store = context.registry.ready().await.map_err(|status| status.message);
     all.push(component(STORE, store));
     all
 }

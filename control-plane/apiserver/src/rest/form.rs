@@ -10,7 +10,7 @@ use serde_json::{Value, json, value::RawValue};
 
 use super::negotiate::{Shape, Wanted};
 use crate::{
-    gateway::Context,
+    context::Context,
     tables::{self, IncludeObject, Printer},
 };
 

@@ -15,7 +15,7 @@ use super::{
     object,
 };
 use crate::{
-    gateway::Context,
+    context::Context,
     limits,
     reply::{self, BoxError, Response},
 };

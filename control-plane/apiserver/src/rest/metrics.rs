@@ -4,17 +4,31 @@ use api::Status;
 use registry::{Listed, Resource};
 
 use super::{list, negotiate::Wanted, object};
-use crate::{gateway::Context, reply::Response, resource_metrics};
+use crate::{
+    context::Context,
+    reply::Response,
+    resource_metrics::{self, ResourceMetrics},
+};
 
 /// What one node or pod uses.
-pub(super) async fn get(context: &Context, row: &Resource, wanted: Wanted) -> Result<Response, Status> {
-    let found = resource_metrics::one(&context.gateway, &context.what).await?;
+pub(super) async fn get(
+    metrics: &ResourceMetrics,
+    context: &Context,
+    row: &Resource,
+    wanted: Wanted,
+) -> Result<Response, Status> {
+    let found = resource_metrics::one(metrics, &context.what).await?;
     object::answer(context, row, wanted, 200, found.json.bytes())
 }
 
 /// What many use.
-pub(super) async fn list(context: &Context, row: &Resource, wanted: Wanted) -> Result<Response, Status> {
-    let items = resource_metrics::many(&context.gateway, &context.what).await?;
+pub(super) async fn list(
+    metrics: &ResourceMetrics,
+    context: &Context,
+    row: &Resource,
+    wanted: Wanted,
+) -> Result<Response, Status> {
+    let items = resource_metrics::many(metrics, &context.what).await?;
     let listed = Listed { revision: 0, continue_token: String::new(), remaining: None, items };
     list::answer(context, row, wanted, listed).await
 }

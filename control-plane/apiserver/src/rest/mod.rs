@@ -16,31 +16,59 @@ pub mod review;
 mod watch;
 mod write;
 
-pub use frames::Frames;
 pub use object::refusal;
 pub use watch::{Counted, Review};
+
+use std::sync::Arc;
 
 use api::Status;
 use http::{Method, Request};
 use hyper::body::Incoming;
-
+use prometheus_client::metrics::gauge::Gauge;
 use registry::Resource;
 
+use self::frames::Frames;
 use crate::{
-    connect,
-    gateway::Context,
+    authn::Authenticator,
+    authz::Authorizer,
+    connect::{self, node::NodeClient},
+    context::Context,
+    inflight::Inflight,
     reply::{self, Response},
+    resource_metrics::ResourceMetrics,
     served,
 };
 
+/// What the verbs need besides the registry.
+pub struct Handler {
+    /// For TokenReviews and TokenRequests.
+    pub authenticator: Arc<Authenticator>,
+    /// For access reviews, escalation checks and open watches.
+    pub authorizer: Authorizer,
+    /// For logs, exec and proxies.
+    pub nodes: Arc<NodeClient>,
+    /// Serves `metrics.k8s.io`.
+    pub resource_metrics: Arc<ResourceMetrics>,
+    /// Bounds the open watches.
+    pub inflight: Arc<Inflight>,
+    /// Counts them.
+    pub watches: Gauge,
+    /// Encoded watch events that are the same for many.
+    pub frames: Arc<Frames>,
+}
+
 /// Executes a request for a resource.
-pub async fn dispatch(context: &Context, request: Request<Incoming>) -> Result<Response, Status> {
+pub async fn dispatch(
+    handler: &Handler,
+    context: &Context,
+    request: Request<Incoming>,
+) -> Result<Response, Status> {
     let what = &context.what;
-    let row = served::find(&context.gateway.registry, what).await?;
+    let row = served::find(&context.registry, what).await?;
     if connect::handles(what) {
-        return connect::dispatch(context, request).await;
+        return connect::dispatch(&handler.nodes, &handler.authorizer, context, request).await;
     }
-    let mut answer = execute(context, &row, request).await?;
+    let mut answer = execute(handler, context, &row, request).await?;
     if let Some(why) = deprecation(&row) {
         reply::warn(&mut answer, &[why.to_owned()]);
     }
@@ -59,18 +87,23 @@ const DEPRECATED: [(&str, &str); 2] = [
     ("Endpoints", "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"),
 ];
 
-async fn execute(context: &Context, row: &Resource, request: Request<Incoming>) -> Result<Response, Status> {
+async fn execute(
+    handler: &Handler,
+    context: &Context,
+    row: &Resource,
+    request: Request<Incoming>,
+) -> Result<Response, Status> {
     if request.method() == Method::HEAD {
         // As upstream. Whoever may read is told what they would read by GET.
         return Err(Status::method_not_allowed(&row.group_resource(), "head"));
     }
     match context.what.verb.as_str() {
-        "get" => read::get(context, row).await,
-        "list" => read::list(context, row).await,
-        "watch" => watch::watch(context, row, request).await,
-        "create" => write::create(context, row, request.into_body()).await,
-        "update" => write::update(context, row, request.into_body()).await,
-        "patch" => write::patch(context, row, request.into_body()).await,
+        "get" => read::get(handler, context, row).await,
+        "list" => read::list(handler, context, row).await,
+        "watch" => watch::watch(handler, context, row, request).await,
+        "create" => write::create(handler, context, row, request.into_body()).await,
+        "update" => write::update(handler, context, row, request.into_body()).await,
+        "patch" => write::patch(handler, context, row, request.into_body()).await,
         "delete" => write::delete(context, row, request.into_body()).await,
         "deletecollection" => write::delete_collection(context, row, request.into_body()).await,
         verb => Err(Status::method_not_allowed(&row.group_resource(), verb)),

@@ -12,7 +12,7 @@ use super::{
     negotiate::{self, Encoding, Offer, Shape, Wanted},
 };
 use crate::{
-    gateway::Context,
+    context::Context,
     reply::{self, Response},
 };
 

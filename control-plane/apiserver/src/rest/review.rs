@@ -4,15 +4,17 @@ use api::Status;
 use registry::Resource;
 use serde_json::{Value, json};
 
+use super::Handler;
 use crate::{
-    authn::{Identity, review as identities, token},
-    authz::review as permissions,
-    gateway::{Context, Gateway},
+    authn::{Authenticator, Identity, review as identities, token},
+    authz::{Authorizer, review as permissions},
+    context::Context,
 };
 
 /// Answers a review. `namespace` is that of the request.
 pub async fn answer(
-    gateway: &Gateway,
+    authenticator: &Authenticator,
+    authorizer: &Authorizer,
     who: &Identity,
     namespace: &str,
     row: &Resource,
@@ -28,21 +30,26 @@ pub async fn answer(
         body["metadata"] = json!({"creationTimestamp": null});
     }
     match row.kind.as_str() {
-        "TokenReview" => Ok(identities::token_review(&gateway.authenticator, body).await),
+        "TokenReview" => Ok(identities::token_review(authenticator, body).await),
         "SelfSubjectReview" => Ok(identities::self_subject_review(who, body)),
-        "SelfSubjectAccessReview" => permissions::for_self(&gateway.authorizer, who, body).await,
-        "SubjectAccessReview" => permissions::for_subject(&gateway.authorizer, body, None).await,
-        "LocalSubjectAccessReview" => {
-            permissions::for_subject(&gateway.authorizer, body, Some(namespace)).await
-        }
-        "SelfSubjectRulesReview" => permissions::rules(&gateway.authorizer, who, body),
+        "SelfSubjectAccessReview" => permissions::for_self(authorizer, who, body).await,
+        "SubjectAccessReview" => permissions::for_subject(authorizer, body, None).await,
+        "LocalSubjectAccessReview" => permissions::for_subject(authorizer, body, Some(namespace)).await,
+        "SelfSubjectRulesReview" => permissions::rules(authorizer, who, body),
         _ => Err(Status::no_such_resource()),
     }
 }
 
 /// Answers a TokenRequest.
-pub async fn token(context: &Context, body: Value) -> Result<Value, Status> {
-    let gateway = &context.gateway;
-    let issuer = gateway.authenticator.issuer().ok_or_else(Status::no_such_resource)?;
-    token::request::answer(gateway, issuer, &context.who, &context.what.target(), body).await
+pub async fn token(handler: &Handler, context: &Context, body: Value) -> Result<Value, Status> {
+    let issuer = handler.authenticator.issuer().ok_or_else(Status::no_such_resource)?;
+    token::request::answer(
+        &context.registry,
+        &handler.authorizer,
+        issuer,
+        &context.who,
+        &context.what.target(),
+        body,
+    )
+    .await
 }

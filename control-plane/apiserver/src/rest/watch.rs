@@ -12,16 +12,16 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use super::{
-    cbor,
+    Handler, cbor,
     form::Form,
-    frames::Look,
+    frames::{Frames, Look},
     negotiate::{self, Encoding, Wanted},
     object, options,
 };
 use crate::{
     authn::Identity,
     authz::Authorizer,
-    gateway::{Context, Gateway},
+    context::Context,
     limits,
     reply::{self, BoxError, Response},
     request::Attributes,
@@ -31,6 +31,7 @@ use crate::{
 
 /// Begins a watch.
 pub async fn watch(
+    handler: &Handler,
     context: &Context,
     row: &Resource,
     request: Request<Incoming>,
@@ -41,18 +42,19 @@ pub async fn watch(
     }
     let options::Watch { mut options, from_now } = options::watch(&context.query)?;
     let lifetime = lifetime(context)?;
-    let mut writer = Writer::new(context, row, wanted, options.send_initial_events)?;
-    let slot = context.gateway.inflight.enter_watch(&context.who)?;
-    let review = Review::new(context.gateway.authorizer.clone(), context.who.clone(), context.what.clone());
+    let mut writer =
+        Writer::new(Arc::clone(&handler.frames), context, row, wanted, options.send_initial_events)?;
+    let slot = handler.inflight.enter_watch(&context.who)?;
+    let review = Review::new(handler.authorizer.clone(), context.who.clone(), context.what.clone());
     if from_now {
         let one =
             ListOptions { limit: 1, resource_version: options.resource_version, ..ListOptions::default() };
-        let listed = context.gateway.registry.list(&context.what.scope(), &one).await?;
+        let listed = context.registry.list(&context.what.scope(), &one).await?;
         options.resource_version = listed.revision.to_string();
     }
-    let events = context.gateway.registry.watch(&context.what.scope(), &options).await?;
-    let gauge = Counted::new(context.gateway.metrics.watches.clone());
-    let closing = context.gateway.closing.clone();
+    let events = context.registry.watch(&context.what.scope(), &options).await?;
+    let gauge = Counted::new(handler.watches.clone());
+    let closing = context.lifecycle.closing.clone();
     let end = only_when_woken(async move {
         tokio::select! {
             () = tokio::time::sleep(lifetime) => {}
@@ -163,7 +165,7 @@ fn frames(writer: Writer, events: WatchStream) -> impl Stream<Item = Result<Byte
 
 /// Writes the events of one watch.
 struct Writer {
-    gateway: Arc<Gateway>,
+    frames: Arc<Frames>,
     kind: String,
     api_version: String,
     wanted: Wanted,
@@ -176,7 +178,13 @@ struct Writer {
 }
 
 impl Writer {
-    fn new(context: &Context, row: &Resource, wanted: Wanted, is_initial: bool) -> Result<Self, Status> {
+    fn new(
+        frames: Arc<Frames>,
+        context: &Context,
+        row: &Resource,
+        wanted: Wanted,
+        is_initial: bool,
+    ) -> Result<Self, Status> {
         let form = Form::new(context, row, wanted)?;
         let encoder = match (wanted.encoding, &form) {
             (Encoding::Protobuf, Form::Metadata(version)) => Some(protobuf::Encoder::partial(version)),
@@ -184,8 +192,7 @@ impl Writer {
             (Encoding::Json | Encoding::Yaml | Encoding::Cbor, _) => None,
         };
         let (kind, api_version) = (row.kind.clone(), row.api_version());
-        let gateway = Arc::clone(&context.gateway);
-        Ok(Self { gateway, kind, api_version, wanted, form, encoder, columns_sent: false, is_initial })
+        Ok(Self { frames, kind, api_version, wanted, form, encoder, columns_sent: false, is_initial })
     }
 
     fn event(&mut self, out: &mut BytesMut, event: Result<Event, Status>) {
@@ -211,7 +218,7 @@ impl Writer {
             }
             Some(object) => {
                 let make = || self.frame(kind, &object.json.bytes(), with_columns);
-                out.put_slice(&self.gateway.frames.get(object, kind, self.look(with_columns), make));
+                out.put_slice(&self.frames.get(object, kind, self.look(with_columns), make));
             }
             None => out.put_slice(&self.frame(kind, self.bookmark(&event).as_bytes(), with_columns)),
         }

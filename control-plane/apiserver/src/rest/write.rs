@@ -5,40 +5,56 @@ use hyper::body::Incoming;
 use registry::{Deleted, FieldValidation, PatchBody, Resource, WriteOptions, Written};
 use serde_json::Value;
 
-use super::{body, list, object, options, review};
+use super::{Handler, body, list, object, options, review};
 use crate::{
     authz::{escalation, upsert},
-    gateway::Context,
+    context::Context,
     reply::{self, Response},
 };
 
 /// Creates an object, posts to a subresource, or answers a review.
-pub async fn create(context: &Context, row: &Resource, incoming: Incoming) -> Result<Response, Status> {
+pub async fn create(
+    handler: &Handler,
+    context: &Context,
+    row: &Resource,
+    incoming: Incoming,
+) -> Result<Response, Status> {
     let wanted = object::wanted(context, row)?;
     let mut options = write_options(context, "CreateOptions")?;
     let decoded = decode(context, row, incoming, &mut options).await?;
     if row.location.is_none() {
-        let answer =
-            review::answer(&context.gateway, &context.who, &context.what.namespace, row, decoded.value)
-                .await?;
+        let answer = review::answer(
+            &handler.authenticator,
+            &handler.authorizer,
+            &context.who,
+            &context.what.namespace,
+            row,
+            decoded.value,
+        )
+        .await?;
         record(context, &answer);
         return object::encode(201, wanted.encoding, &answer);
     }
     if context.what.is_token_request() {
-        let answer = review::token(context, decoded.value).await?;
+        let answer = review::token(handler, context, decoded.value).await?;
         record(context, &answer);
         return object::encode(201, wanted.encoding, &answer);
     }
     let target = context.what.target();
-    let authorizer = &context.gateway.authorizer;
+    let authorizer = &handler.authorizer;
     escalation::check_create(authorizer, &context.who, &target, &decoded.value).await?;
-    let registry = &context.gateway.registry;
+    let registry = &context.registry;
     let written = registry.create(&context.who.caller, &target, decoded.value, &options).await?;
     finish(context, row, wanted, 201, written, decoded.warnings)
 }
 
 /// Replaces an object or a subresource.
-pub async fn update(context: &Context, row: &Resource, incoming: Incoming) -> Result<Response, Status> {
+pub async fn update(
+    handler: &Handler,
+    context: &Context,
+    row: &Resource,
+    incoming: Incoming,
+) -> Result<Response, Status> {
     let wanted = object::wanted(context, row)?;
     let mut options = write_options(context, "UpdateOptions")?;
     let decoded = decode(context, row, incoming, &mut options).await?;
@@ -49,18 +65,23 @@ pub async fn update(context: &Context, row: &Resource, incoming: Incoming) -> Re
             format!("the name of the object ({named}) does not match the name on the URL ({})", target.name);
         return Err(Status::bad_request(message));
     }
-    let gateway = &context.gateway;
+    let authorizer = &handler.authorizer;
     if row.strategy.create_on_update() {
-        upsert::check(gateway, &context.who, &target).await?;
+        upsert::check(authorizer, &context.who, &target).await?;
     }
-    let value = escalation::check_update(gateway, &context.who, &target, decoded.value).await?;
-    let written = gateway.registry.update(&context.who.caller, &target, value, &options).await?;
+    let value = escalation::check_update(authorizer, &context.who, &target, decoded.value).await?;
+    let written = context.registry.update(&context.who.caller, &target, value, &options).await?;
     let code = if written.created { 201 } else { 200 };
     finish(context, row, wanted, code, written, decoded.warnings)
 }
 
 /// Patches an object or a subresource.
-pub async fn patch(context: &Context, row: &Resource, incoming: Incoming) -> Result<Response, Status> {
+pub async fn patch(
+    handler: &Handler,
+    context: &Context,
+    row: &Resource,
+    incoming: Incoming,
+) -> Result<Response, Status> {
     let wanted = object::wanted(context, row)?;
     let options = write_options(context, "PatchOptions")?;
     let media = body::media(&context.headers);
@@ -68,13 +89,13 @@ pub async fn patch(context: &Context, row: &Resource, incoming: Incoming) -> Res
     context.audit.patched(&bytes);
     let (patch, warnings) = read_patch(context, row, media, &bytes, &options)?;
     let target = context.what.target();
-    let gateway = &context.gateway;
+    let authorizer = &handler.authorizer;
     if matches!(patch, PatchBody::Apply { .. }) {
-        upsert::check(gateway, &context.who, &target).await?;
+        upsert::check(authorizer, &context.who, &target).await?;
     }
     let written = match escalation::concerns(&target) {
-        true => escalation::patch(gateway, &context.who, &target, patch, &options).await?,
-        false => gateway.registry.patch(&context.who.caller, &target, patch, &options).await?,
+        true => escalation::patch(authorizer, &context.who, &target, patch, &options).await?,
+        false => context.registry.patch(&context.who.caller, &target, patch, &options).await?,
     };
     let code = if written.created { 201 } else { 200 };
     finish(context, row, wanted, code, written, warnings)
@@ -137,7 +158,7 @@ pub async fn delete(context: &Context, row: &Resource, incoming: Incoming) -> Re
     // Upstream says "accepted" only to those who wait for dependents, lest it surprise old clients.
     let waits = delete_options.get("propagationPolicy").is_some_and(|policy| policy == "Foreground")
         || delete_options.get("orphanDependents") == Some(&Value::Bool(false));
-    let registry = &context.gateway.registry;
+    let registry = &context.registry;
     let target = context.what.target();
     let deletion = registry.delete(&context.who.caller, &target, delete_options, &options).await?;
     let mut response = match deletion.deleted {
@@ -162,7 +183,7 @@ pub async fn delete_collection(
     let wanted = object::wanted(context, row)?;
     let (delete_options, options) = delete_options(context, incoming).await?;
     let selection = options::list(&context.query)?;
-    let (registry, scope) = (&context.gateway.registry, context.what.scope());
+    let (registry, scope) = (&context.registry, context.what.scope());
     let caller = &context.who.caller;
     let deleted = registry.delete_collection(caller, &scope, &selection, delete_options, &options).await?;
     list::answer(context, row, wanted, deleted).await

@@ -17,11 +17,11 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 
 use super::{
-    connection_limits::ConnectionPermit, gathered_writes::gather, revocable::Revocable, tls::Settings,
+    HandlerChain, connection_limits::ConnectionPermit, gathered_writes::gather, revocable::Revocable,
+    tls::Settings,
 };
 use crate::{
     authn::{Identity, Peer},
-    gateway::Gateway,
     limits,
 };
 
@@ -67,7 +67,7 @@ impl Connection {
 
 /// Performs the handshake and serves until either side closes, or the place is lost.
 pub async fn serve_tls(
-    gateway: Arc<Gateway>,
+    chain: Arc<HandlerChain>,
     tls: Arc<Settings>,
     stream: TcpStream,
     remote: SocketAddr,
@@ -93,7 +93,7 @@ pub async fn serve_tls(
     };
     let (peer, certificate) = tls.peer(stream.get_ref().1.peer_certificates().unwrap_or_default());
     let revoked = match &certificate {
-        Some(certificate) => gateway.authenticator.revocations.withdrawn(certificate.clone()).boxed(),
+        Some(certificate) => chain.authenticator.revocations.withdrawn(certificate.clone()).boxed(),
         None => std::future::pending().boxed(),
     };
     let connection =
@@ -105,10 +105,10 @@ pub async fn serve_tls(
     let stream = Revocable::new(stream, revoked);
     if !is_http2 {
         // An upgrade takes the stream to another task, where nothing would flush a buffer.
-        return Box::pin(serve(gateway, stream, connection)).await;
+        return Box::pin(serve(chain, stream, connection)).await;
     }
     let (stream, flusher) = gather(stream);
-    let mut serving = Box::pin(serve(gateway, stream, connection));
+    let mut serving = Box::pin(serve(chain, stream, connection));
     flusher.drive(serving.as_mut()).await;
 }
 
@@ -120,24 +120,24 @@ async fn has_given_up(stream: &TcpStream) -> bool {
 
 /// Serves requests on any transport.
 pub async fn serve(
-    gateway: Arc<Gateway>,
+    chain: Arc<HandlerChain>,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     from: Connection,
 ) {
     let from = Arc::new(from);
     let service = service_fn(|request| {
-        let (gateway, from) = (gateway.clone(), from.clone());
+        let (chain, from) = (chain.clone(), from.clone());
         // Boxed, or the task of a watch would keep the room of this future for as long as the watch lasts.
-        Box::pin(async move { Ok::<_, Infallible>(gateway.handle(&from, request).await) })
+        Box::pin(async move { Ok::<_, Infallible>(chain.handle(&from, request).await) })
     });
-    let builder = builder(&gateway.tasks);
+    let builder = builder(&chain.lifecycle.tasks);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(connection);
     let mut closing = false;
     let ended = loop {
         tokio::select! {
             ended = connection.as_mut() => break ended,
-            () = gateway.closing.cancelled(), if !closing => {
+            () = chain.lifecycle.closing.cancelled(), if !closing => {
                 closing = true;
                 connection.as_mut().graceful_shutdown();
             }
@@ -145,7 +145,7 @@ pub async fn serve(
                 closing = true;
                 connection.as_mut().graceful_shutdown();
             }
-            () = gateway.closed.cancelled() => return,
+            () = chain.lifecycle.closed.cancelled() => return,
             () = from.lost() => return,
         }
     };

@@ -5,16 +5,19 @@ use std::sync::Arc;
 use hyper_util::rt::TokioIo;
 use tonic::transport::{Channel, Endpoint};
 
-use super::connection::{self, Connection};
-use crate::{authn::Identity, gateway::Gateway, limits};
+use super::{
+    HandlerChain,
+    connection::{self, Connection},
+};
+use crate::{authn::Identity, limits};
 
-/// A channel that connects, when first used, to `gateway` as `who`.
-pub fn channel(gateway: Arc<Gateway>, who: Identity) -> Channel {
+/// A channel that connects, when first used, to `chain` as `who`.
+pub fn channel(chain: Arc<HandlerChain>, who: Identity) -> Channel {
     let connect = tower::service_fn(move |_| {
-        let (gateway, connection) = (gateway.clone(), Connection::local(who.clone()));
+        let (chain, connection) = (chain.clone(), Connection::local(who.clone()));
         let (ours, theirs) = tokio::io::duplex(limits::LOCAL_CHANNEL_BYTES);
-        let tasks = gateway.tasks.clone();
-        tasks.spawn(connection::serve(gateway, ours, connection));
+        let tasks = chain.lifecycle.tasks.clone();
+        tasks.spawn(connection::serve(chain, ours, connection));
         async move { Ok::<_, std::io::Error>(TokioIo::new(theirs)) }
     });
     Endpoint::from_static("http://local").http2_adaptive_window(true).connect_with_connector_lazy(connect)

@@ -1,8 +1,9 @@
-//! The listening server: accepts connections, learns who is at the other end, and hands requests to the gateway.
+//! The listening server: accepts connections, learns who is at the other end, and hands requests to the handler chain.
 
 mod connection;
 mod connection_limits;
 mod gathered_writes;
+mod handler_chain;
 mod local;
 mod reload;
 mod revocable;
@@ -21,18 +22,17 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-pub use self::connection::Connection;
-use self::{connection_limits::Connections, shared_port::SharedPort};
+pub(crate) use self::handler_chain::HandlerChain;
+use self::{connection::Connection, connection_limits::Connections, shared_port::SharedPort};
 use crate::{
     aggregation,
-    authn::{Authenticator, Identity, StaticTokens, jwt, revocation::Revocations, token, token_file},
-    authz::{Authorizer, chain, policy},
-    flow_control,
-    gateway::Gateway,
-    limits,
+    authn::{Identity, jwt, token, token_file},
+    authz::{chain as authorizers, policy},
+    flow_control, limits,
     membership::Membership,
     options::{Options, PemError},
-    type_checking, webhook,
+    report::Report,
+    type_checking,
 };
 
 /// Why the server cannot start or stopped.
@@ -103,7 +103,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Transport for T {}
 /// A way into a running server. Cheap to clone.
 #[derive(Clone)]
 pub struct Handle {
-    gateway: Arc<Gateway>,
+    chain: Arc<HandlerChain>,
     tls: Arc<tls::Reloadable>,
     options: Arc<Options>,
 }
@@ -127,37 +127,16 @@ impl Server {
     pub fn without_listener(options: Options, registry: Registry) -> Result<Self, Error> {
         options.validate().map_err(Error::Options)?;
         let tls = Arc::new(tls::Reloadable::load(&options)?);
-        let revocations = Revocations::default();
-        let authenticator = Authenticator::new(
-            registry.clone(),
-            static_tokens(&options)?,
-            issuer(&options)?,
-            revocations.clone(),
-        );
-        let authenticator = authenticator.with(&options.delegated_authentication).map_err(Error::Options)?;
-        if let Some(path) = &options.authentication_config {
-            let read = jwt::Issuers::open(path, &options.service_account_issuer);
-            authenticator.trust(read.map_err(|source| Error::Authentication { path: path.clone(), source })?);
-        }
-        let authorizer = Authorizer::new(registry.clone(), revocations);
-        if let Some(path) = &options.authorization_config {
-            let text = std::fs::read_to_string(path).map_err(|why| why.to_string());
-            let read = text.and_then(|text| chain::read(&text));
-            authorizer.consult(read.map_err(|why| Error::Authorization { path: path.clone(), why })?);
-        }
-        registry
-            .lend(Arc::new(webhook::Caller::new(Arc::new(webhook::Endpoints::new(registry.downgrade())))));
-        registry.lend_authorization(Arc::new(authorizer.for_expressions()));
         let nodes = tls::node_client(&options)?;
-        let gateway = Arc::new(Gateway::new(registry, authenticator, authorizer, nodes, &options)?);
+        let chain = Arc::new(HandlerChain::new(registry, nodes, &options)?);
         let address = options.bind;
-        let handle = Handle { gateway, tls, options: Arc::new(options) };
+        let handle = Handle { chain, tls, options: Arc::new(options) };
         Ok(Self { listener: None, shared: None, address, handle })
     }
 
     /// Lets servers join and leave through this one. The first call counts.
     pub fn serve_membership(&self, membership: Box<dyn Membership>) {
-        self.handle.gateway.membership.get_or_init(|| membership);
+        self.handle.chain.discovery.membership.get_or_init(|| membership);
     }
 
     /// Where the server listens; the port is known even if 0 was asked for.
@@ -180,37 +159,41 @@ impl Server {
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         let Self { listener, shared, address, handle } = self;
         tracing::info!(%address, "the API server listens");
-        let gateway = handle.gateway.clone();
+        let chain = handle.chain.clone();
+        let (readiness, lifecycle) = (&chain.readiness, &chain.lifecycle);
         let rules = policy::follow(
-            gateway.registry.clone(),
-            gateway.authorizer.clone(),
-            gateway.rules_filled.clone(),
+            chain.registry.clone(),
+            readiness.authorizer.clone(),
+            readiness.rules_filled.clone(),
             shutdown.clone(),
         );
-        handle.gateway.tasks.spawn(rules);
-        let (ours, ending) = (gateway.clone(), shutdown.clone());
-        handle.gateway.tasks.spawn(async move {
-            let revoked =
-                ours.authenticator.revocations.follow(&ours.registry, || ours.authorizer.review_streams());
+        lifecycle.tasks.spawn(rules);
+        let (ours, ending) = (readiness.clone(), shutdown.clone());
+        lifecycle.tasks.spawn(async move {
+            let revoked = ours.revocations.follow(&ours.registry, || ours.authorizer.review_streams());
             ending.run_until_cancelled(revoked).await;
         });
-        handle.gateway.tasks.spawn(flow_control::follow(gateway.clone(), shutdown.clone()));
-        handle.gateway.tasks.spawn(type_checking::follow(gateway.registry.clone(), shutdown.clone()));
+        lifecycle.tasks.spawn(flow_control::follow(
+            readiness.flow_control.clone(),
+            chain.registry.clone(),
+            shutdown.clone(),
+        ));
+        lifecycle.tasks.spawn(type_checking::follow(chain.registry.clone(), shutdown.clone()));
         let client_ca = handle.options.client_ca.read()?;
-        handle.gateway.tasks.spawn(aggregation::follow(gateway.clone(), client_ca, shutdown.clone()));
+        lifecycle.tasks.spawn(aggregation::follow(chain.aggregator.clone(), client_ca, shutdown.clone()));
         if let Some(path) = handle.options.authentication_config.clone() {
             let own = handle.options.service_account_issuer.clone();
-            let ours = gateway.clone();
-            handle.gateway.tasks.spawn(reload::follow(path, shutdown.clone(), move |text| {
+            let authenticator = chain.authenticator.clone();
+            lifecycle.tasks.spawn(reload::follow(path, shutdown.clone(), move |text| {
                 let issuers = jwt::Issuers::read(text, &own).map_err(|why| why.to_string())?;
-                ours.authenticator.trust(issuers);
+                authenticator.trust(issuers);
                 Ok(())
             }));
         }
         if let Some(path) = handle.options.authorization_config.clone() {
-            let authorizer = gateway.authorizer.clone();
-            let apply = move |text: &str| chain::read(text).map(|chain| authorizer.consult(chain));
-            handle.gateway.tasks.spawn(reload::follow(path, shutdown.clone(), apply));
+            let authorizer = readiness.authorizer.clone();
+            let apply = move |text: &str| authorizers::read(text).map(|steps| authorizer.consult(steps));
+            lifecycle.tasks.spawn(reload::follow(path, shutdown.clone(), apply));
         }
         let admission = Admission {
             connections: Connections::new(handle.options.strangers_max),
@@ -229,17 +212,17 @@ impl Server {
         };
         tokio::join!(accepting, sharing);
         drop(listener);
-        gateway.closing.cancel();
-        handle.gateway.tasks.close();
-        if tokio::time::timeout(limits::DRAIN_TIMEOUT, handle.gateway.tasks.wait()).await.is_err() {
+        lifecycle.closing.cancel();
+        lifecycle.tasks.close();
+        if tokio::time::timeout(limits::DRAIN_TIMEOUT, lifecycle.tasks.wait()).await.is_err() {
             tracing::warn!("requests were still open when the time to drain was over");
         }
-        gateway.closed.cancel();
+        lifecycle.closed.cancel();
         // What is cut off ends at once, and leaves a record.
-        if tokio::time::timeout(limits::CUT_OFF_TIMEOUT, gateway.tasks.wait()).await.is_err() {
+        if tokio::time::timeout(limits::CUT_OFF_TIMEOUT, lifecycle.tasks.wait()).await.is_err() {
             tracing::warn!("requests did not end when they were cut off");
         }
-        gateway.auditor.flush().await;
+        chain.auditor.flush().await;
         Ok(())
     }
 }
@@ -249,20 +232,25 @@ impl Handle {
     /// as if it had come by network.
     pub fn local_channel(&self, caller: Caller) -> tonic::transport::Channel {
         let who = Identity { caller }.authenticated();
-        local::channel(self.gateway.clone(), who)
+        local::channel(self.chain.clone(), who)
     }
 
     /// Serves HTTP on a connection from `remote` that the embedding program has accepted, and has authenticated as `caller`.
     pub fn serve_connection(&self, stream: Box<dyn Transport>, remote: SocketAddr, caller: Caller) {
         let mut from = Connection::local(Identity { caller }.authenticated());
         from.remote = Some(remote);
-        self.gateway.tasks.spawn(connection::serve(self.gateway.clone(), stream, from));
+        self.chain.lifecycle.tasks.spawn(connection::serve(self.chain.clone(), stream, from));
+    }
+
+    /// Adds metrics to `/metrics` and health checks to `/healthz/plugins`, for as long as the server lives.
+    pub fn add_report(&self, report: Arc<dyn Report>) {
+        self.chain.discovery.reports.write().push(report);
     }
 
     /// Reads certificates, keys and authorities again; connections made from now on use them.
     pub fn reload_certificates(&self) -> Result<(), Error> {
         if let Some(nodes) = tls::node_client(&self.options)? {
-            self.gateway.nodes.renew(nodes);
+            self.chain.rest.nodes.renew(nodes);
         }
         self.tls.reload(&self.options)
     }
@@ -270,23 +258,8 @@ impl Handle {
     /// Waits until requests can be authorized.
     #[boxed]
     pub async fn ready(&self) -> Result<(), Status> {
-        self.gateway.ready().await
+        self.chain.readiness.ready().await
     }
-}
-
-fn static_tokens(options: &Options) -> Result<StaticTokens, Error> {
-    let in_file = options.token_auth_file.as_deref().map(token_file::read).transpose()?;
-    let given = options.tokens.iter().map(|token| token.identity());
-    Ok(StaticTokens::new(given.chain(in_file.unwrap_or_default())))
-}
-
-fn issuer(options: &Options) -> Result<Option<token::Issuer>, Error> {
-    if options.service_account_keys.is_empty() {
-        return Ok(None);
-    }
-    let keys: Result<Vec<String>, PemError> =
-        options.service_account_keys.iter().map(|pem| pem.read()).collect();
-    Ok(Some(token::Issuer::new(&options.service_account_issuer, &options.api_audiences, &keys?)?))
 }
 
 /// The bounds on connections, which hold for all listeners together.
@@ -313,11 +286,11 @@ async fn accept(
         };
         match accepted {
             Ok((stream, remote)) => {
-                let gateway = handle.gateway.clone();
+                let chain = handle.chain.clone();
                 let tls = handle.tls.current();
                 let place = connections.enter(remote.ip());
-                handle.gateway.tasks.spawn(async move {
-                    connection::serve_tls(gateway, tls, stream, remote, place).await;
+                handle.chain.lifecycle.tasks.spawn(async move {
+                    connection::serve_tls(chain, tls, stream, remote, place).await;
                     drop(slot);
                 });
             }

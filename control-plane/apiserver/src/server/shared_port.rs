@@ -11,7 +11,7 @@ use tokio::net::TcpSocket;
 use tokio_util::sync::CancellationToken;
 
 use super::{Admission, Handle, accept};
-use crate::{gateway::Gateway, limits};
+use crate::{limits, readiness::Readiness};
 
 /// The port, which stays bound while this server does not listen, so that no other program is given it.
 pub(super) struct SharedPort {
@@ -26,18 +26,18 @@ impl SharedPort {
 
     /// Takes connections whenever the server is ready, until `shutdown`.
     pub(super) async fn serve(&self, handle: &Handle, admission: &Admission, shutdown: &CancellationToken) {
-        let (gateway, address) = (&handle.gateway, self.address);
+        let (readiness, address) = (&*handle.chain.readiness, self.address);
         let say = |is_open| {
-            gateway.shared_port.iter().for_each(|open: &AtomicBool| open.store(is_open, Ordering::Relaxed))
+            readiness.shared_port.iter().for_each(|open: &AtomicBool| open.store(is_open, Ordering::Relaxed))
         };
-        while shutdown.run_until_cancelled(until_ready(gateway)).await.is_some() {
+        while shutdown.run_until_cancelled(until_ready(readiness)).await.is_some() {
             match listen(address, true) {
                 Ok(listener) => {
                     tracing::info!(%address, "the API server listens on the shared port");
                     say(true);
                     tokio::select! {
                         () = accept(&listener, handle, admission, shutdown) => {}
-                        () = gateway.registry.wait_until(|now| now.is_stale || !now.is_complete) => {
+                        () = readiness.registry.wait_until(|now| now.is_stale || !now.is_complete) => {
                             tracing::warn!(%address, "the API server is not ready, and leaves the shared port to the others");
                         }
                     }
@@ -65,8 +65,8 @@ fn socket(address: SocketAddr, is_shared: bool) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-async fn until_ready(gateway: &Gateway) {
-    while gateway.ready().await.is_err() {
+async fn until_ready(readiness: &Readiness) {
+    while readiness.ready().await.is_err() {
         tokio::time::sleep(limits::SHARED_PORT_RETRY).await;
     }
 }

@@ -5,17 +5,17 @@ use registry::{Registry, references};
 use serde_json::{Value, json};
 
 use super::{Claims, Issuer, Kubernetes, Reference, legacy::LegacyClaims};
-use crate::{authn::Identity, gateway::Gateway, limits, request::Attributes};
+use crate::{authn::Identity, authz::Authorizer, limits, request::Attributes};
 
 /// Answers a TokenRequest for the account that `target` names.
 pub async fn answer(
-    gateway: &Gateway,
+    registry: &Registry,
+    authorizer: &Authorizer,
     issuer: &Issuer,
     who: &Identity,
     target: &Target,
     body: Value,
 ) -> Result<Value, Status> {
-    let registry = &gateway.registry;
     let (namespace, name) = (target.scope.namespace.as_str(), target.name.as_str());
     let account = read(registry, "serviceaccounts", namespace, name).await?;
     let spec = body.get("spec").cloned().unwrap_or_default();
@@ -27,14 +27,14 @@ pub async fn answer(
     };
     let pod = bind(registry, &mut about, name, spec.get("boundObjectRef")).await?;
     if let Some(node) = who.node() {
-        let refused = refusal_of_node(gateway, who, node, &about, pod.as_ref(), &spec).await;
+        let refused = refusal_of_node(registry, authorizer, who, node, &about, pod.as_ref(), &spec).await;
         if let Some(why) = refused {
             let accounts = api::GroupResource { group: String::new(), resource: "serviceaccounts".into() };
             return Err(Status::forbidden(&accounts, name, &why));
         }
     }
     if meta::annotation(&body, identity::LEGACY_TOKEN).is_some() {
-        return for_secret(gateway, issuer, who, &about).await;
+        return for_secret(registry, authorizer, issuer, who, &about).await;
     }
     let audiences = audiences(&spec, issuer);
     let now = jiff::Timestamp::now().as_second();
@@ -66,7 +66,8 @@ pub async fn answer(
 /// The token that the token controller writes into a Secret, so that no controller needs the signing key. Who asks must be allowed to write and
 /// read that Secret, and so could have had the token anyway.
 async fn for_secret(
-    gateway: &Gateway,
+    registry: &Registry,
+    authorizer: &Authorizer,
     issuer: &Issuer,
     who: &Identity,
     about: &Kubernetes,
@@ -77,9 +78,9 @@ async fn for_secret(
         .ok_or_else(|| Status::bad_request("a legacy token must be bound to a Secret"))?;
     let target = Target::new(GroupVersionResource::new("", "v1", "secrets"), &about.namespace, &secret.name);
     for verb in ["get", "update"] {
-        gateway.authorizer.require(who, &Attributes::of(verb, &target)).await?;
+        authorizer.require(who, &Attributes::of(verb, &target)).await?;
     }
-    let stored = read(&gateway.registry, "secrets", &about.namespace, &secret.name).await?;
+    let stored = read(registry, "secrets", &about.namespace, &secret.name).await?;
     let account = meta::annotation(&stored, identity::ACCOUNT_NAME);
     if stored["type"] != identity::TOKEN_SECRET_TYPE || account != Some(about.serviceaccount.name.as_str()) {
         return Err(Status::bad_request(format!(
@@ -182,7 +183,8 @@ async fn bind(
 
 /// Why a node does not get this token: it gets tokens only for pods that run on it, and only for audiences that these pods ask for.
 async fn refusal_of_node(
-    gateway: &Gateway,
+    registry: &Registry,
+    authorizer: &Authorizer,
     who: &Identity,
     node: &str,
     about: &Kubernetes,
@@ -201,7 +203,7 @@ async fn refusal_of_node(
         return Some("node may only request 0 or 1 audiences".into());
     }
     let audience = text("/audiences/0");
-    if asks_for(&gateway.registry, pod, audience) {
+    if asks_for(registry, pod, audience) {
         return None;
     }
     let permission = Attributes {
@@ -212,7 +214,7 @@ async fn refusal_of_node(
         name: about.serviceaccount.name.clone(),
         ..Attributes::default()
     };
-    if !audience.is_empty() && gateway.authorizer.authorize(who, &permission).await.is_allowed() {
+    if !audience.is_empty() && authorizer.authorize(who, &permission).await.is_allowed() {
         return None;
     }
     Some(format!(

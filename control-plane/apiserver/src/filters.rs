@@ -1,0 +1,127 @@
+//! The filters that every authenticated action passes, over REST and over gRPC: audit, priority and fairness,
+//! authorization, timeout and metrics. They are named after those of k8s.io/apiserver.
+
+use std::{sync::Arc, time::Duration};
+
+use api::Status;
+use registry::{Registry, offload};
+use tokio::time::Instant;
+
+use crate::{
+    audit::{Auditor, Entry, Origin},
+    authn::Identity,
+    authz::Authorizer,
+    flow_control::{Classification, FlowControl, Seats},
+    metrics::Metrics,
+    request::Attributes,
+};
+
+/// The stages between authentication and a handler.
+pub struct Filters {
+    registry: Registry,
+    auditor: Arc<Auditor>,
+    flow_control: Arc<FlowControl>,
+    authorizer: Authorizer,
+    metrics: Arc<Metrics>,
+    /// Where requests with large objects wait and run.
+    offload: offload::Queues,
+}
+
+impl Filters {
+    /// Puts the stages together.
+    pub fn new(
+        registry: Registry,
+        auditor: Arc<Auditor>,
+        flow_control: Arc<FlowControl>,
+        authorizer: Authorizer,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        Self { registry, auditor, flow_control, authorizer, metrics, offload: offload::Queues::default() }
+    }
+
+    /// Audits a request that was refused before it reached these filters.
+    pub fn audit_refusal(&self, sender: &Identity, what: &Attributes, origin: &Origin, status: &Status) {
+        self.auditor.begin(sender, None, what, origin).answered(status.code, Some(status));
+    }
+
+    /// Begins the audit entry of an action. `acting` is whom the sender impersonates.
+    pub async fn with_audit<'a>(
+        &'a self,
+        sender: &'a Identity,
+        acting: Option<&'a Identity>,
+        what: &'a Attributes,
+        origin: &'a Origin,
+    ) -> Entry<'a> {
+        self.auditor.make_room(sender, what).await;
+        self.auditor.begin(sender, acting, what, origin)
+    }
+
+    /// Finds the FlowSchema and the priority level of an action.
+    pub fn classify(&self, who: &Identity, what: &Attributes) -> Classification {
+        self.flow_control.classify(who, what)
+    }
+
+    /// Waits for the seats of an action.
+    pub async fn with_priority_and_fairness(
+        &self,
+        class: &Classification,
+        who: &Identity,
+        what: &Attributes,
+    ) -> Result<Option<Seats>, Status> {
+        self.flow_control.enter(&self.registry, class, who, what).await
+    }
+
+    /// Authorizes the user and the attributes of an audit entry, and notes the decision there.
+    pub async fn with_authorization(&self, entry: &Entry<'_>) -> Result<(), Status> {
+        entry.authorized(self.authorizer.authorize(entry.user(), entry.attributes()).await)
+    }
+
+    /// Runs the handler of an action until the deadline.
+    pub async fn with_timeout<T>(
+        &self,
+        deadline: Instant,
+        namespace: &str,
+        handler: impl Future<Output = Result<T, Status>> + Unpin,
+    ) -> Result<T, Status> {
+        match tokio::time::timeout_at(deadline, self.offload.run(namespace, handler)).await {
+            Ok(outcome) => outcome,
+            Err(_) => Err(Status::timeout("request did not complete within the allotted timeout")),
+        }
+    }
+
+    /// Counts a finished action.
+    pub fn count(&self, what: &Attributes, code: u16, took: Duration) {
+        self.metrics.request(&self.registry, what, code, took);
+    }
+}
+
+/// Invariants C1 and C2, asserted just before a handler executes `what` as `who`.
+pub fn assert_authorized(entry: &Entry<'_>, who: &Identity, what: &Attributes) {
+    assert!(!who.is_anonymous(), "C1: an anonymous request reached a handler");
+    assert!(entry.is_allowed(), "C1: a request reached a handler without authorization");
+    assert!(std::ptr::eq(entry.attributes(), what), "C2: the attributes are not those that were authorized");
+    assert!(entry.user().caller.user == who.caller.user, "C2: the user is not the one who was authorized");
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use super::*;
+    use crate::authz::Decision;
+
+    #[test]
+    fn c1_c2_only_the_authorized_attributes_reach_a_handler() {
+        let (auditor, ann) = (Arc::new(Auditor::default()), Identity::new("ann", &[]));
+        let (what, origin) =
+            (Attributes::default(), Origin::new(&http::Uri::default(), &http::HeaderMap::new(), None));
+        let entry = auditor.begin(&ann, None, &what, &origin);
+        let passes = |who: &Identity, what: &Attributes| {
+            catch_unwind(AssertUnwindSafe(|| assert_authorized(&entry, who, what))).is_ok()
+        };
+        assert!(!passes(&ann, &what));
+        entry.authorized(Decision::Allow(String::new())).unwrap();
+        assert!(passes(&ann, &what));
+        assert!(!passes(&ann, &Attributes::default()) && !passes(&Identity::new("bob", &[]), &what));
+    }
+}

@@ -1,0 +1,10 @@
+//! Metrics and health checks that the embedding program adds to the server's own.
+
+/// A source of further metrics and health checks; see [`Handle::add_report`](crate::Handle::add_report).
+pub trait Report: Send + Sync {
+    /// Appends to `/metrics`, in the OpenMetrics text format and without `# EOF`.
+    fn metrics(&self, text: &mut String);
+
+    /// Checks by name, served at `/healthz/plugins`. They never decide `/healthz`, `/livez` or `/readyz`.
+    fn health(&self) -> Vec<(String, Result<(), String>)>;
+}

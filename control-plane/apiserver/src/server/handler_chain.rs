@@ -1,0 +1,372 @@
+//! The order of the stages that a request passes, whatever it asks for and wherever it came from (invariants C1 and C2).
+//!
+//! ```text
+//! panic recovery ─ audit ID ─ request info ─ readiness ─ authentication ─ impersonation ─┬─ filters ─┬─ aggregator
+//!                                                                                        │           ├─ rest
+//!                                                                                        │           └─ discovery
+//!                                                                                        └─ grpc: filters for each action
+//! ```
+//!
+//! Only this module knows all stages. Each of them is given what it needs, and none knows the chain.
+
+use std::{
+    panic::AssertUnwindSafe,
+    sync::{Arc, atomic::AtomicBool},
+};
+
+use api::Status;
+use futures::FutureExt;
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version, header};
+use hyper::body::Incoming;
+use registry::Registry;
+use tokio::sync::watch;
+
+use super::{Error, connection::Connection};
+use crate::{
+    aggregation::{self, Aggregator},
+    audit::{self, Auditor, Origin},
+    authn::{
+        Authenticator, Identity, StaticTokens, jwt, revocation::Revocations, token, token_file, unauthorized,
+    },
+    authz::{Authorizer, chain, impersonate},
+    connect::node::NodeClient,
+    context::Context,
+    discovery,
+    filters::{self, Filters},
+    flow_control::{Classification, FlowControl},
+    grpc,
+    inflight::Inflight,
+    lifecycle::Lifecycle,
+    metrics::Metrics,
+    options::{Options, PemError},
+    presentation::present,
+    query::Query,
+    readiness::Readiness,
+    reply::{self, Response},
+    request::{self, Attributes},
+    resource_metrics::ResourceMetrics,
+    rest, served, webhook,
+};
+
+/// The stages of a request, and the handlers at their end.
+pub(crate) struct HandlerChain {
+    pub(super) registry: Registry,
+    pub(super) lifecycle: Arc<Lifecycle>,
+    pub(super) readiness: Arc<Readiness>,
+    pub(super) authenticator: Arc<Authenticator>,
+    authorizer: Authorizer,
+    pub(super) auditor: Arc<Auditor>,
+    filters: Arc<Filters>,
+    pub(super) aggregator: Arc<Aggregator>,
+    pub(super) rest: rest::Handler,
+    pub(super) discovery: discovery::Handler,
+    pub(crate) grpc: Arc<grpc::Handler>,
+}
+
+impl HandlerChain {
+    /// Reads the files that the options name, and puts the stages together.
+    pub(crate) fn new(
+        registry: Registry,
+        node_tls: Option<Arc<rustls::ClientConfig>>,
+        options: &Options,
+    ) -> Result<Self, Error> {
+        let revocations = Revocations::default();
+        let authenticator = Arc::new(authenticator(&registry, &revocations, options)?);
+        let authorizer = authorizer(&registry, &revocations, options)?;
+        registry
+            .lend(Arc::new(webhook::Caller::new(Arc::new(webhook::Endpoints::new(registry.downgrade())))));
+        registry.lend_authorization(Arc::new(authorizer.for_expressions()));
+        let (lifecycle, metrics) = (Arc::new(Lifecycle::default()), Arc::new(Metrics::new()));
+        let (auditor, audit_webhook) = Auditor::open(&options.audit, &metrics)?;
+        if let Some(audit_webhook) = audit_webhook {
+            // It ends with the last record, which is after the last task.
+            tokio::spawn(audit_webhook.run());
+        }
+        let auditor = Arc::new(auditor);
+        let flow_control =
+            Arc::new(FlowControl::new(options.concurrency_limit, metrics.flow_control.clone()));
+        let filters = Arc::new(Filters::new(
+            registry.clone(),
+            auditor.clone(),
+            flow_control.clone(),
+            authorizer.clone(),
+            metrics.clone(),
+        ));
+        let readiness = Arc::new(Readiness {
+            registry: registry.clone(),
+            authorizer: authorizer.clone(),
+            revocations,
+            flow_control,
+            rules_filled: watch::Sender::new(0),
+            shared_port: options.bind_shared.map(|_| AtomicBool::new(false)),
+            closing: lifecycle.closing.clone(),
+        });
+        let aggregator = Arc::new(Aggregator::new(&registry));
+        let nodes = Arc::new(NodeClient::new(node_tls, lifecycle.tasks.clone()));
+        let rest = rest::Handler {
+            authenticator: authenticator.clone(),
+            authorizer: authorizer.clone(),
+            resource_metrics: Arc::new(ResourceMetrics::new(registry.clone(), nodes.clone())),
+            nodes,
+            inflight: Arc::new(Inflight::default()),
+            watches: metrics.watches.clone(),
+            frames: Arc::default(),
+        };
+        let grpc = Arc::new(grpc::Handler {
+            registry: registry.clone(),
+            lifecycle: lifecycle.clone(),
+            filters: filters.clone(),
+            authenticator: authenticator.clone(),
+            authorizer: authorizer.clone(),
+            aggregator: aggregator.clone(),
+            resource_metrics: rest.resource_metrics.clone(),
+            inflight: rest.inflight.clone(),
+            watches: metrics.watches.clone(),
+            watch_pacing: Default::default(),
+        });
+        let discovery = discovery::Handler {
+            aggregator: aggregator.clone(),
+            authenticator: authenticator.clone(),
+            readiness: readiness.clone(),
+            metrics,
+            documents: Default::default(),
+            membership: Default::default(),
+            reports: Default::default(),
+        };
+        Ok(Self {
+            registry,
+            lifecycle,
+            readiness,
+            authenticator,
+            authorizer,
+            auditor,
+            filters,
+            aggregator,
+            rest,
+            discovery,
+            grpc,
+        })
+    }
+
+    /// Answers one request. Never fails: every failure is an answer, a panic included.
+    pub(super) async fn handle(&self, from: &Connection, mut request: Request<Incoming>) -> Response {
+        let is_head = request.method() == Method::HEAD;
+        // In the request, it reaches the record and the servers behind this one.
+        let id = audit::id_of(request.headers());
+        request.headers_mut().insert(audit::AUDIT_ID, id.clone());
+        let work = AssertUnwindSafe(self.with_authentication(from, request)).catch_unwind();
+        let mut response = work.await.unwrap_or_else(|_| {
+            tracing::error!("a request handler panicked");
+            self.discovery.metrics.panics.inc();
+            reply::status(&Status::internal("the server had an unexpected failure"))
+        });
+        response.headers_mut().insert(audit::AUDIT_ID, id);
+        if is_head { reply::only_head(response) } else { response }
+    }
+
+    /// Reads the request line once, waits until the server is ready, and finds the user.
+    async fn with_authentication(&self, from: &Connection, request: Request<Incoming>) -> Response {
+        let headers = request.headers().clone();
+        let origin = Origin::new(request.uri(), &headers, from.remote);
+        let query = Query::parse(request.uri().query().unwrap_or_default());
+        let (what, is_path) = match request::parse(request.method(), request.uri().path(), &query) {
+            Ok(what) => (what, true),
+            Err(_) => (Attributes::of_path(request.method(), request.uri().path()), false),
+        };
+        let refused = |sender: &Identity, status: &Status| {
+            self.filters.audit_refusal(sender, &what, &origin, status);
+            reply::status(status)
+        };
+        if (is_grpc(&headers) || !request::is_open_to_all(&what))
+            && let Err(why) = self.readiness.let_in(from.remote.is_some(), &what).await
+        {
+            return not_ready(from, &request, &what, is_grpc(&headers), why);
+        }
+        let sender =
+            match self.authenticator.authenticate(&from.peer, from.certificate.as_ref(), &headers).await {
+                Ok(sender) => sender,
+                Err(status) => return refused(&Identity::default(), &status),
+            };
+        from.belongs_to(&sender);
+        let is_acting = !sender.is_anonymous() && impersonate::is_asked(&headers);
+        let acting = match is_acting {
+            false => None,
+            true => match Box::pin(impersonate::apply(&self.authorizer, sender.clone(), &headers)).await {
+                Ok(acting) => Some(acting),
+                Err(status) => return refused(&sender, &status),
+            },
+        };
+        let who = acting.as_ref().unwrap_or(&sender);
+        if is_grpc(&headers) {
+            if who.is_anonymous() {
+                let status = unauthorized();
+                refused(&sender, &status);
+                return grpc::refusal(&status);
+            }
+            let who = who.clone();
+            let sender = acting.is_some().then_some(sender);
+            return grpc::serve(&self.grpc, who, grpc::Sent { sender, origin }, request).await;
+        }
+        if !is_path {
+            return refused(&sender, &Status::no_such_resource());
+        }
+        let (mut who, remote) = (who.clone(), from.remote.map(|remote| remote.ip()));
+        if what.resource == "certificatesigningrequests" && who.node().is_some() {
+            // It is stored with the request, and shows the approver that the node has this address.
+            let source = remote.iter().map(|ip| ip.to_canonical().to_string()).collect();
+            who.caller.extra.insert(api::identity::SOURCE_ADDRESS.to_owned(), source);
+        }
+        let (registry, lifecycle) = (self.registry.clone(), self.lifecycle.clone());
+        let audit = audit::Objects::default();
+        let mut context = Context { registry, lifecycle, who, what, query, headers, remote, audit };
+        let what = &context.what;
+        let entry = self.filters.with_audit(&sender, acting.as_ref(), what, &origin).await;
+        context.audit = entry.objects();
+        let class = self.filters.classify(&context.who, what);
+        let answer = self.with_filters(&context, &class, &entry, request).await;
+        let (mut response, code, took) = match answer {
+            Ok(response)
+                if what.is_long_running() || response.status() == StatusCode::SWITCHING_PROTOCOLS =>
+            {
+                let code = response.status().as_u16();
+                let (response, took) = entry.lasts(response);
+                (response, code, took)
+            }
+            Ok(response) => {
+                let code = response.status().as_u16();
+                (response, code, entry.answered(code, None))
+            }
+            Err(status) => {
+                let response = present(&context, rest::refusal(&context.headers, &status));
+                let code = response.status().as_u16();
+                (response, code, entry.answered(code, Some(&status)))
+            }
+        };
+        self.filters.count(what, code, took);
+        class.tell(response.headers_mut());
+        response
+    }
+
+    /// Passes the filters, and then the handler of the path.
+    async fn with_filters(
+        &self,
+        context: &Context,
+        class: &Classification,
+        entry: &audit::Entry<'_>,
+        request: Request<Incoming>,
+    ) -> Result<Response, Status> {
+        let what = &context.what;
+        let is_open = request::is_open_to_all(what);
+        if context.who.is_anonymous() && !is_open {
+            return Err(unauthorized());
+        }
+        let long = what.is_long_running();
+        let allotted = crate::deadline::allotted(context.query.get("timeout").filter(|_| !long))?;
+        let seats = self.filters.with_priority_and_fairness(class, &context.who, what).await?;
+        if is_open {
+            return Ok(present(context, Box::pin(discovery::serve(&self.discovery, context)).await?));
+        }
+        self.filters.with_authorization(entry).await?;
+        let mut elsewhere = aggregation::elsewhere(&self.registry, &what.path);
+        if elsewhere.is_none() && served::depends_on_definitions(&self.registry, what) {
+            self.registry.definitions_current().await?;
+            elsewhere = aggregation::elsewhere(&self.registry, &what.path);
+        }
+        // A watch has its seat until it begins. Nobody knows when another server lets it begin.
+        let seats = seats.filter(|_| !(long && elsewhere.is_some()));
+        filters::assert_authorized(entry, &context.who, what);
+        let work = async {
+            if let Some(backend) = elsewhere {
+                // The server behind has seen what the client likes to read.
+                return Box::pin(aggregation::serve(&self.aggregator, context, &backend, request)).await;
+            }
+            let answer = match what.is_resource() {
+                true => Box::pin(rest::dispatch(&self.rest, context, request)).await?,
+                false => Box::pin(discovery::serve(&self.discovery, context)).await?,
+            };
+            Ok(if long { answer } else { present(context, answer) })
+        };
+        if long {
+            return work.await;
+        }
+        let deadline = tokio::time::Instant::now() + allotted;
+        let answer = self.filters.with_timeout(deadline, &what.namespace, std::pin::pin!(work)).await?;
+        Ok(reply::until(deadline, seats, answer))
+    }
+}
+
+fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|v| v.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// The answer to a request that was not let in.
+fn not_ready<B>(
+    from: &Connection,
+    request: &Request<B>,
+    what: &Attributes,
+    is_grpc: bool,
+    why: &str,
+) -> Response {
+    let retry = Status::too_many_requests(why, 1);
+    let mut unavailable = Status::unavailable(why);
+    unavailable.details.clone_from(&retry.details);
+    if is_grpc {
+        let mut answer = grpc::refusal(&unavailable);
+        // It tells our client that nothing was done, so that even a write may go to the next server.
+        answer.headers_mut().insert("kontiki-not-ready", HeaderValue::from_static("true"));
+        return answer;
+    }
+    // client-go resumes a watch after a 429. After a 503 it lists again, and all clients would at once.
+    let mut answer = reply::status(if what.verb == "watch" { &retry } else { &unavailable });
+    // A client behind a Service, a load balancer or the shared port finds another server only by a new connection.
+    if request.version() == Version::HTTP_2 {
+        from.close_gracefully();
+    } else {
+        answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    answer
+}
+
+fn authenticator(
+    registry: &Registry,
+    revocations: &Revocations,
+    options: &Options,
+) -> Result<Authenticator, Error> {
+    let authenticator =
+        Authenticator::new(registry.clone(), static_tokens(options)?, issuer(options)?, revocations.clone());
+    let authenticator = authenticator.with(&options.delegated_authentication).map_err(Error::Options)?;
+    if let Some(path) = &options.authentication_config {
+        let read = jwt::Issuers::open(path, &options.service_account_issuer);
+        authenticator.trust(read.map_err(|source| Error::Authentication { path: path.clone(), source })?);
+    }
+    Ok(authenticator)
+}
+
+fn authorizer(
+    registry: &Registry,
+    revocations: &Revocations,
+    options: &Options,
+) -> Result<Authorizer, Error> {
+    let authorizer = Authorizer::new(registry.clone(), revocations.clone());
+    if let Some(path) = &options.authorization_config {
+        let text = std::fs::read_to_string(path).map_err(|why| why.to_string());
+        let read = text.and_then(|text| chain::read(&text));
+        authorizer.consult(read.map_err(|why| Error::Authorization { path: path.clone(), why })?);
+    }
+    Ok(authorizer)
+}
+
+fn static_tokens(options: &Options) -> Result<StaticTokens, Error> {
+    let in_file = options.token_auth_file.as_deref().map(token_file::read).transpose()?;
+    let given = options.tokens.iter().map(|token| token.identity());
+    Ok(StaticTokens::new(given.chain(in_file.unwrap_or_default())))
+}
+
+fn issuer(options: &Options) -> Result<Option<token::Issuer>, Error> {
+    if options.service_account_keys.is_empty() {
+        return Ok(None);
+    }
+    let keys: Result<Vec<String>, PemError> =
+        options.service_account_keys.iter().map(|pem| pem.read()).collect();
+    Ok(Some(token::Issuer::new(&options.service_account_issuer, &options.api_audiences, &keys?)?))
+}
