@@ -45,8 +45,8 @@ pub fn is_controlled_by(meta: &ObjectMeta, uid: &str) -> bool {
 /// The reference that makes `owner` the managing owner of a child.
 pub fn controller_reference<K: Object>(owner: &K) -> OwnerReference {
     OwnerReference {
-        api_version: K::API_VERSION.to_owned(),
-        kind: K::KIND.to_owned(),
+        api_version: K::api_version(&()).into_owned(),
+        kind: K::kind(&()).into_owned(),
         name: name(owner).to_owned(),
         uid: uid(owner).to_owned(),
         controller: Some(true),
@@ -58,8 +58,8 @@ pub fn controller_reference<K: Object>(owner: &K) -> OwnerReference {
 pub fn object_reference<K: Object>(object: &K) -> ObjectReference {
     let meta = object.metadata();
     ObjectReference {
-        api_version: Some(K::API_VERSION.to_owned()),
-        kind: Some(K::KIND.to_owned()),
+        api_version: Some(K::api_version(&()).into_owned()),
+        kind: Some(K::kind(&()).into_owned()),
         namespace: meta.namespace.clone(),
         name: meta.name.clone(),
         uid: meta.uid.clone(),

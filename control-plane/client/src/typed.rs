@@ -1,6 +1,6 @@
 //! Typed access: which resource a Rust type is, and the verbs with encoding and decoding around them.
 //!
-//! The types are k8s-openapi's. They drop fields they do not know, so whoever changes an object that users
+//! The types are k8s-openapi's, or made with `kube::CustomResource`. They drop fields they do not know, so whoever changes an object that users
 //! write should [`Client::patch`] the fields it owns rather than replace the whole.
 
 use std::sync::Arc;
@@ -10,20 +10,30 @@ use api::{
     objects::{Fence, ListOptions, Objects, PatchType, Scope, Target, Write, WriteOptions},
 };
 use bytes::Bytes;
-use k8s_openapi::{Metadata, Resource, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kube_core::Resource;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use crate::{Error, limits, refs, repair};
 
-/// A type of k8s-openapi that is stored: it has metadata and a plural name.
+/// The Rust type of a resource: a type of k8s-openapi, or one made with `#[derive(kube::CustomResource)]`.
 pub trait Object:
-    Metadata<Ty = ObjectMeta> + Serialize + DeserializeOwned + Clone + std::fmt::Debug + Send + Sync + 'static
+    Resource<DynamicType = ()> + Serialize + DeserializeOwned + Clone + std::fmt::Debug + Send + Sync + 'static
 {
+    /// Its metadata.
+    fn metadata(&self) -> &ObjectMeta {
+        Resource::meta(self)
+    }
+
+    /// Its metadata, to change it.
+    fn metadata_mut(&mut self) -> &mut ObjectMeta {
+        Resource::meta_mut(self)
+    }
 }
 
 impl<K> Object for K where
-    K: Metadata<Ty = ObjectMeta>
+    K: Resource<DynamicType = ()>
         + Serialize
         + DeserializeOwned
         + Clone
@@ -34,9 +44,9 @@ impl<K> Object for K where
 {
 }
 
-/// The resource of a type, from k8s-openapi's constants.
-pub fn resource_of<K: Resource>() -> GroupVersionResource {
-    GroupVersionResource::new(K::GROUP, K::VERSION, K::URL_PATH_SEGMENT)
+/// The resource of a type.
+pub fn resource_of<K: Object>() -> GroupVersionResource {
+    GroupVersionResource::new(&K::group(&()), &K::version(&()), &K::plural(&()))
 }
 
 /// Decodes an object. Zero values that the API leaves out and the type needs are filled in.

@@ -21,7 +21,7 @@ use k8s_openapi::{
 use serde::{Deserialize, Deserializer, de::Error as _};
 
 /// A kind with a size and a selector.
-pub(crate) trait Workload: Object {
+pub(crate) trait Workload: Object + k8s_openapi::Resource {
     /// `spec.replicas`.
     fn replicas(&self) -> Option<i32>;
     /// The labels that its selector requires.

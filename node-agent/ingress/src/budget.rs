@@ -56,7 +56,7 @@ fn id(kind: &'static str, metadata: &ObjectMeta) -> Id {
 }
 
 fn retain(snapshot: &mut Snapshot, filter: &mut Filter<'_>) {
-    fn of<K: Object>(objects: &mut Vec<Arc<K>>, filter: &mut Filter<'_>) {
+    fn of<K: Object + k8s_openapi::Resource>(objects: &mut Vec<Arc<K>>, filter: &mut Filter<'_>) {
         objects.retain(|object| {
             let bytes = || serde_json::to_vec(&**object).map_or(0, |json| json.len());
             filter(K::KIND, object.metadata(), &bytes)

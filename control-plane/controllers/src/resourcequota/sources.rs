@@ -24,7 +24,6 @@ use client::{
 };
 use jiff::Timestamp;
 use k8s_openapi::{
-    Resource,
     api::{
         core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Service},
         resource::v1::ResourceClaim,
@@ -86,7 +85,7 @@ struct Priced<K> {
     kind: PhantomData<fn() -> K>,
 }
 
-impl<'de, K: Resource> Deserialize<'de> for Priced<K> {
+impl<'de, K: client::Object> Deserialize<'de> for Priced<K> {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
         let object = Value::deserialize(source)?;
         let cost = Cost::of(&resource_of::<K>().group_resource(), &object);
@@ -103,7 +102,7 @@ impl<'de, K: Resource> Deserialize<'de> for Priced<K> {
     }
 }
 
-impl<K: Resource + 'static> Cached for Priced<K> {
+impl<K: client::Object> Cached for Priced<K> {
     fn meta(&self) -> &ObjectMeta {
         &self.metadata
     }
@@ -114,7 +113,7 @@ impl<K: Resource + 'static> Cached for Priced<K> {
 }
 
 #[async_trait]
-impl<K: Resource + 'static> Source for Informer<Priced<K>> {
+impl<K: client::Object> Source for Informer<Priced<K>> {
     fn revision(&self) -> u64 {
         Informer::revision(self)
     }
@@ -214,7 +213,7 @@ impl Sources {
         chosen.map(|(resource, source)| (resource.clone(), Arc::clone(source))).collect()
     }
 
-    fn price<K: Resource + 'static>(&self) {
+    fn price<K: client::Object>(&self) {
         let resource = resource_of::<K>();
         let informer = self.shared.informers.custom::<Priced<K>>(&resource, Selection::default());
         self.shared.followed.write().insert(resource.clone(), Arc::new(informer.clone()));

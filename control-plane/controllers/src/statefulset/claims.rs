@@ -33,7 +33,7 @@ fn policy(set: &StatefulSet) -> (bool, bool) {
 }
 
 fn means<K: Object>(owner: &OwnerReference, object: &K) -> bool {
-    owner.api_version == K::API_VERSION && owner.kind == K::KIND && owner.name == refs::name(object)
+    owner.api_version == K::api_version(&()) && owner.kind == K::kind(&()) && owner.name == refs::name(object)
 }
 
 /// Whether the claim belonged to an earlier pod of the same name and will go with it.

@@ -84,7 +84,7 @@ async fn says<K: client::Object + WithStatus>(
         let object = c.client.get::<K>(namespace, "x").await.unwrap();
         (object.status().pointer(pointer) == Some(&expect)).then_some(())
     };
-    cluster.wait(&format!("{expect} at {pointer} of the {}", K::KIND), has).await;
+    cluster.wait(&format!("{expect} at {pointer} of the {}", K::kind(&())), has).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -149,7 +149,7 @@ async fn change<K: client::Object + WithStatus>(cluster: &Cluster, spec: Value, 
         let object = c.client.get::<K>("ns", "x").await.unwrap();
         (observed(object.status()) == vec![json!(before + 1); conditions]).then_some(())
     };
-    cluster.wait(&format!("generation {} of the {}", before + 1, K::KIND), is_seen).await;
+    cluster.wait(&format!("generation {} of the {}", before + 1, K::kind(&())), is_seen).await;
 }
 
 #[tokio::test(start_paused = true)]

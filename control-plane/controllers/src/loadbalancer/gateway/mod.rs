@@ -153,7 +153,7 @@ impl Controller {
         })
     }
 
-    async fn write_routes<K: Object + WithStatus>(
+    async fn write_routes<K: Object + k8s_openapi::Resource + WithStatus>(
         &self,
         all: &[std::sync::Arc<K>],
         statuses: &Statuses,
