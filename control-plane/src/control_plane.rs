@@ -12,11 +12,7 @@ use api::Status;
 use api::{Cidrs, Family};
 use apiserver::Pem;
 use async_recursion::async_recursion as boxed;
-use client::{
-    Context, Plugin,
-    election::{self, Elector, Liveness},
-    grpc::Remote,
-};
+use client::{Plugin, election::Liveness, grpc::Remote};
 use futures::{FutureExt as _, TryFutureExt as _};
 use ipnet::Ipv4Net;
 use registry::{Caller, Registry, encryption::Encryption};
@@ -35,7 +31,7 @@ use crate::{
     host::{self, Connect, Host},
     join::membership::Members,
     pki::{self, Pki},
-    plugin_runtime::PluginRuntime,
+    plugins::Hosting,
     presence::Presence,
 };
 
@@ -267,10 +263,6 @@ impl ControlPlane {
         crate::install_crypto();
         let is_hosted = host.is_some();
         let connect = host.as_ref().map_or(host::connect as Connect, |host| host.connect);
-        let plugin_runtime = |name: &str| match is_hosted {
-            true => Ok(PluginRuntime::shared()),
-            false => PluginRuntime::new(name).map_err(Error::Threads),
-        };
         if options.data_dir.as_os_str().is_empty() {
             return Err(Error::Options("dataDir must be set".to_owned()));
         }
@@ -341,14 +333,9 @@ impl ControlPlane {
             address: SocketAddr::new(own, address.port()),
             connect: Arc::new(move |to| connect(to).map_ok(drop).boxed()),
         };
+        let mut plugins: Vec<Arc<dyn Plugin>> = Vec::new();
         if options.scheduler {
-            let context = context(&options, &api, "kube-scheduler", &liveness, &stop);
-            let election = scheduler_election(&options.name, options.leadership_s);
-            let runtime = plugin_runtime("scheduler")?;
-            parts.spawn(async move {
-                runtime.run(lead_scheduler(election, scheduling, context)).await;
-                ("the scheduler", Ok(()))
-            });
+            plugins.push(Arc::new(scheduler::Scheduling::new(scheduling)));
         }
         if options.controllers {
             let cluster = options.cluster_cidr;
@@ -360,13 +347,15 @@ impl ControlPlane {
             };
             let plugin =
                 controllers::Controllers::new(settings).map_err(|why| Error::Options(why.to_string()))?;
-            let context = context(&options, &api, "kube-controller-manager", &liveness, &stop);
-            let runtime = plugin_runtime("controllers")?;
-            parts.spawn(async move {
-                runtime.run(plugin.run(context)).await;
-                ("the controller manager", Ok(()))
-            });
+            plugins.push(Arc::new(plugin));
         }
+        let (name, leadership_s) = (options.name.clone(), options.leadership_s);
+        let hosting = Hosting { name, leadership_s, liveness, has_own_threads: !is_hosted };
+        let plugins = crate::plugins::host(plugins, &api, hosting, stop.clone())?;
+        parts.spawn(async move {
+            plugins.await;
+            ("the plugins", Ok(()))
+        });
         info!(server = options.name, %address, "server started");
         Ok(Self { pki, address, store, peer_routes, registry, dns_address, api, parts, stop })
     }
@@ -462,44 +451,6 @@ async fn bootstrap(registry: &Registry, dns_address: IpAddr) {
             said = true;
         }
         tokio::time::sleep(BOOTSTRAP_RETRY).await;
-    }
-}
-
-/// What a plugin of this process is given: an in-memory channel with an identity of its own. Its election has another, and runs on
-/// the threads of the server.
-fn context(
-    options: &Options,
-    api: &apiserver::Handle,
-    name: &str,
-    liveness: &Liveness,
-    stop: &CancellationToken,
-) -> Context {
-    let caller = Caller { user: format!("system:{name}"), ..Caller::default() };
-    let channel = || Arc::new(Remote::from_channel(api.local_channel(caller.clone())));
-    let election = election::Resources {
-        objects: Some(channel()),
-        runtime: Some(tokio::runtime::Handle::current()),
-        liveness: Some(liveness.clone()),
-    };
-    Context { election, ..Context::new(channel(), &options.name, stop.clone()) }
-}
-
-/// Runs the scheduler while this server leads.
-pub(crate) async fn lead_scheduler(
-    options: election::Options,
-    scheduling: scheduler::Options,
-    context: Context,
-) {
-    Elector::new(context, options)
-        .run(move |term| scheduler::Scheduling::new(scheduling.clone()).run(term))
-        .await;
-}
-
-pub(crate) fn scheduler_election(identity: &str, leadership_s: u64) -> election::Options {
-    election::Options {
-        lease: Duration::from_secs(leadership_s),
-        retry: Duration::from_secs(renewal_s(leadership_s)),
-        ..election::Options::new("kube-system", "kube-scheduler", identity)
     }
 }
 

@@ -42,7 +42,7 @@ pub mod join;
 #[cfg(feature = "node")]
 mod peers;
 pub mod pki;
-mod plugin_runtime;
+mod plugins;
 mod presence;
 #[doc(hidden)]
 pub mod ranges;

@@ -1,17 +1,17 @@
 //! Scheduler and controllers as processes of their own: the same plugins, over TLS instead of an in-memory channel.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use api::Cidrs;
 use async_recursion::async_recursion as boxed;
 use client::{
-    Context, Plugin,
+    Supervisor,
     grpc::{ClientTls, Remote},
 };
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use crate::control_plane::{self, lead_scheduler, scheduler_election};
+use crate::control_plane;
 
 /// How a plugin in a process of its own reaches the API, and who it is.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -68,7 +68,7 @@ impl Options {
             .map_err(|source| crate::FileError { action: "read", path: path.clone(), source }.into())
     }
 
-    fn context(&self, stop: &CancellationToken) -> Result<Context, control_plane::Error> {
+    fn supervisor(&self) -> Result<Supervisor, control_plane::Error> {
         crate::install_crypto();
         let tls = ClientTls {
             ca: Self::read(&self.ca)?,
@@ -80,26 +80,24 @@ impl Options {
             return Err(bad(&"name and servers must be set"));
         }
         let connect = || Remote::connect(&self.servers, &tls).map(Arc::new).map_err(|why| bad(&why));
-        let mut context = Context::new(connect()?, &self.name, stop.clone());
-        context.election.objects = Some(connect()?);
-        Ok(context)
+        let supervisor = Supervisor::new(&self.name, connect()?).election_objects(connect()?);
+        Ok(supervisor.lease_duration(Duration::from_secs(self.cluster.leadership_s)))
     }
 }
 
 /// Schedules pods while elected, until `stop`.
 #[boxed]
 pub async fn scheduler(options: Options, stop: CancellationToken) -> Result<(), control_plane::Error> {
-    let context = options.context(&stop)?;
+    let supervisor = options.supervisor()?;
     let scheduling = crate::scheduling::options(options.scheduler_config.as_deref())?;
-    lead_scheduler(scheduler_election(&options.name, options.cluster.leadership_s), scheduling, context)
-        .await;
-    Ok(())
+    let supervisor = supervisor.plugin(scheduler::Scheduling::new(scheduling));
+    supervisor.run(stop).await.map_err(|why| control_plane::Error::Options(why.to_string()))
 }
 
 /// Runs the controllers while elected, until `stop`.
 #[boxed]
 pub async fn controllers(options: Options, stop: CancellationToken) -> Result<(), control_plane::Error> {
-    let context = options.context(&stop)?;
+    let supervisor = options.supervisor()?;
     let ca = String::from_utf8_lossy(&Options::read(&options.ca)?).into_owned();
     let shared = &options.cluster;
     let settings = controllers::Options {
@@ -109,6 +107,5 @@ pub async fn controllers(options: Options, stop: CancellationToken) -> Result<()
     };
     let plugin = controllers::Controllers::new(settings)
         .map_err(|why| control_plane::Error::Options(why.to_string()))?;
-    plugin.run(context).await;
-    Ok(())
+    supervisor.plugin(plugin).run(stop).await.map_err(|why| control_plane::Error::Options(why.to_string()))
 }

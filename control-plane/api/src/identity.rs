@@ -7,6 +7,8 @@ use crate::names::{is_dns_label, is_dns_subdomain};
 
 /// Group of node agents and kubelets.
 pub const NODES: &str = "system:nodes";
+/// Group of the plugins that a supervisor runs. It has no rights, but the API server counts it as part of the control plane.
+pub const PLUGINS: &str = "system:kontiki:plugins";
 /// Annotation by which a node, or an administrator, asks that the node be removed from the cluster.
 pub const LEAVING: &str = "kontiki.dev/leaving";
 /// Namespace in which a ConfigMap with the name of a node records that it has left.

@@ -142,7 +142,9 @@ const CONTROL_PLANE: [&str; 3] =
 
 /// Whether somebody could do more harm than to use up memory.
 pub fn is_trusted(who: &Identity) -> bool {
-    who.is_in(MASTERS) || CONTROL_PLANE.contains(&who.caller.user.as_str())
+    who.is_in(MASTERS)
+        || who.is_in(api::identity::PLUGINS)
+        || CONTROL_PLANE.contains(&who.caller.user.as_str())
 }
 
 #[cfg(test)]

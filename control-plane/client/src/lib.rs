@@ -8,7 +8,7 @@
 //!   API server --watch--> informer::Informer --keys--> queue::Queue --key--> driver::Reconcile
 //!        ^                     | Arc<K> snapshot                                  |
 //!        |                     +----------------------------- read --------------+
-//!        +---- typed::Client (fenced by election::Elector) <---- writes ----------+
+//!        +---- typed::Client (fenced by the Supervisor) <------- writes ----------+
 //! ```
 //!
 //! | module | knows | must not know |
@@ -17,6 +17,7 @@
 //! | [`typed`] | which resource a Rust type is | caching |
 //! | [`informer`] | list, watch, resume, local indexes | who listens |
 //! | [`queue`], [`driver`] | keys, back-off, workers | objects |
+//! | [`Supervisor`] | identities, rights and restarts of plugins | what plugins do |
 //! | [`election`] | the Lease and its fence | what leaders do |
 //! | [`labels`], [`nodes`], [`volumes`] | what selectors and claims ask for | who decides by them |
 //! | [`peers`] | what nodes need of each other | routes and rules |
@@ -49,7 +50,7 @@ pub mod local_volumes;
 pub mod neighbors;
 pub mod nodes;
 pub mod peers;
-pub mod plugin;
+mod plugin;
 pub mod queue;
 pub mod refs;
 mod repair;
@@ -61,7 +62,11 @@ mod written;
 pub use error::Error;
 pub use expectations::Expectations;
 pub use informer::{Informer, Informers, ObjectKey};
-pub use plugin::{Context, Plugin};
+pub use plugin::{
+    Connection, Context, Identity, Leadership, Monitor, Plugin, PluginError, Rights, Supervisor,
+    SupervisorError,
+};
+pub use prometheus_client;
 pub use queue::Queue;
 pub use typed::{Client, Object};
 pub use written::Written;

@@ -62,6 +62,26 @@ pub const QUEUE_BACKLOG_MIN: usize = 100;
 pub const QUEUE_BACKLOG_TURN: u64 = 4;
 /// How long workers may finish what they do after shutdown or loss of leadership.
 pub const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Workers of a controller that asks for no other number, as kube-controller-manager's default.
+pub const WORKERS: usize = 5;
+/// First and longest wait before a plugin that failed is run again. The first lets informers see the writes of the failed run.
+pub const RESTART_FIRST: Duration = Duration::from_millis(500);
+/// See [`RESTART_FIRST`]. A run that lasts longer than this resets the back-off.
+pub const RESTART_MAX: Duration = Duration::from_secs(30);
+/// First and longest wait after the roles of plugins could not be written. The first is short, because a new cluster has no namespaces yet.
+pub const GRANT_RETRY_FIRST: Duration = Duration::from_millis(5);
+/// See [`GRANT_RETRY_FIRST`].
+pub const GRANT_RETRY_MAX: Duration = Duration::from_secs(2);
+/// How long a plugin waits while the API answers that it lacks rights which it has declared.
+pub const GRANT_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Time between two checks that the roles of the running plugins still exist.
+pub const GRANT_CHECK_PERIOD: Duration = Duration::from_secs(60);
+/// Roles and bindings written in one call. Servers allow 1,024.
+pub const GRANT_BATCH_MAX: usize = 512;
+/// How long others wait for a silent leader by default.
+pub const LEASE_DURATION: Duration = Duration::from_secs(10);
+/// The shortest such time: it holds two renewals, which are at least a second apart.
+pub const LEASE_DURATION_MIN: Duration = Duration::from_secs(2);
 /// First and longest wait of a candidate that could not read or write its Lease. Short, because the store often elects a new leader
 /// at just that time, and a killed leader must be replaced within 2 s.
 pub const CAMPAIGN_RETRY_FIRST: Duration = Duration::from_millis(50);

@@ -1,12 +1,9 @@
 //! Runs all controllers while elected.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use async_trait::async_trait;
-use client::{
-    Context, Plugin,
-    election::{self, Elector},
-};
+use client::{Context, Identity, Plugin, PluginError, Rights};
 use tokio_util::task::TaskTracker;
 
 use crate::{Options, OptionsError, environment::Environment};
@@ -25,25 +22,25 @@ impl Controllers {
         options.validate()?;
         Ok(Self { options: Arc::new(options) })
     }
-
-    fn election(&self, identity: &str) -> election::Options {
-        election::Options {
-            lease: Duration::from_secs(self.options.lease_seconds),
-            retry: Duration::from_secs(self.options.retry_seconds),
-            ..election::Options::new(&self.options.lease_namespace, NAME, identity)
-        }
-    }
 }
 
 #[async_trait]
 impl Plugin for Controllers {
-    fn name(&self) -> &'static str {
+    fn name(&self) -> &str {
         NAME
     }
 
-    async fn run(self, context: Context) {
-        let election = self.election(&context.identity);
-        Elector::new(context, election).run(move |term| lead(self.options.clone(), term)).await;
+    fn rights(&self) -> Rights {
+        Rights::new()
+    }
+
+    fn identity(&self) -> Identity {
+        Identity::user("system:kube-controller-manager")
+    }
+
+    async fn run(&self, context: Context) -> Result<(), PluginError> {
+        lead(self.options.clone(), context).await;
+        Ok(())
     }
 }
 
@@ -51,12 +48,12 @@ impl Plugin for Controllers {
 pub(crate) async fn lead(options: Arc<Options>, context: Context) {
     let tasks = TaskTracker::new();
     let env = Environment {
-        client: context.client(NAME),
+        client: context.client.clone(),
         informers: context.informers.clone(),
         options,
         shutdown: context.shutdown.clone(),
         tasks: tasks.clone(),
-        recovered: context.recovered.clone(),
+        recovered: Arc::default(),
     };
     start(&env);
     context.shutdown.cancelled().await;

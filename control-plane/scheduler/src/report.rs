@@ -54,12 +54,13 @@ impl Reporter {
     pub(crate) fn new(context: &Context, profiles: &[Profile], pods: Informer<KnownPod>) -> Self {
         let (mut events, tasks) = (HashMap::new(), TaskTracker::new());
         for Profile { name, .. } in profiles {
-            let (recorder, writer) = Recorder::new(Client::new(Arc::clone(&context.objects)), name, "");
+            let (recorder, writer) =
+                Recorder::new(Client::new(Arc::clone(context.client.objects())), name, "");
             tasks.spawn(writer.run(context.shutdown.clone()));
             events.insert(name.clone(), recorder);
         }
         let (backlog, shutdown) = (Arc::default(), context.shutdown.clone());
-        Self { events, client: context.client("kube-scheduler"), pods, backlog, shutdown, tasks }
+        Self { events, client: context.client.clone(), pods, backlog, shutdown, tasks }
     }
 
     /// An event about a pod, from the scheduler with this name.

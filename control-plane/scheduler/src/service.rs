@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use client::{Context, ObjectKey, Plugin, informer::Changes};
+use client::{Context, Identity, ObjectKey, Plugin, PluginError, Rights, informer::Changes};
 use futures::{StreamExt, future::select_all, stream::FuturesUnordered};
 use tokio::time::Instant;
 use tracing::info;
@@ -69,14 +69,42 @@ impl Scheduling {
 
 #[async_trait]
 impl Plugin for Scheduling {
-    fn name(&self) -> &'static str {
+    fn name(&self) -> &str {
         "kube-scheduler"
     }
 
-    async fn run(self, context: Context) {
-        let mut work = Work::new(self.options, &context);
+    fn rights(&self) -> Rights {
+        const READ: &[&str] = &["get", "list", "watch"];
+        const CHANGE: &[&str] = &["update", "patch"];
+        let (storage, devices) = ("storage.k8s.io", "resource.k8s.io");
+        Rights::new()
+            .allow(READ, "", &["pods", "nodes", "namespaces", "services", "replicationcontrollers"])
+            .allow(READ, "", &["persistentvolumes", "persistentvolumeclaims"])
+            .allow(READ, "apps", &["replicasets", "statefulsets"])
+            .allow(READ, "policy", &["poddisruptionbudgets"])
+            .allow(READ, "scheduling.x-k8s.io", &["podgroups"])
+            .allow(READ, storage, &["storageclasses", "csinodes", "csidrivers", "csistoragecapacities"])
+            .allow(READ, devices, &["deviceclasses", "resourceclaims", "resourceslices"])
+            .allow(&["create"], "", &["pods/binding"])
+            .allow(&["delete"], "", &["pods"])
+            .allow(&["update"], "", &["pods/finalizers"])
+            .allow(CHANGE, "", &["pods/status", "persistentvolumes", "persistentvolumeclaims"])
+            .allow(CHANGE, devices, &["resourceclaims", "resourceclaims/status", "resourceclaims/binding"])
+            .allow(&["create", "delete"], devices, &["resourceclaims"])
+    }
+
+    fn identity(&self) -> Identity {
+        Identity::user("system:kube-scheduler")
+    }
+
+    fn warm_up(&self, context: &Context) {
+        drop(Work::new(self.options.clone(), context));
+    }
+
+    async fn run(&self, context: Context) -> Result<(), PluginError> {
+        let mut work = Work::new(self.options.clone(), &context);
         tokio::select! {
-            () = context.shutdown.cancelled() => return,
+            () = context.shutdown.cancelled() => return Ok(()),
             () = context.informers.wait_synced() => {}
         }
         let (mut pods, mut nodes) = (work.caches.pods.later_changes(), work.caches.nodes.later_changes());
@@ -93,7 +121,7 @@ impl Plugin for Scheduling {
         let (mut device_claims, mut pod_groups) = (work.caches.device_claims.later_changes(), None);
         info!("scheduler follows pods, nodes, volumes and devices");
         work.read_all();
-        let client = context.client("kube-scheduler");
+        let client = context.client.clone();
         let mut bindings = FuturesUnordered::new();
         let mut claiming = FuturesUnordered::new();
         let mut evictions = FuturesUnordered::new();
@@ -129,7 +157,7 @@ impl Plugin for Scheduling {
             let ready = work.is_ready() && bindings.len() < work.options.batches_max;
             tokio::select! {
                 biased;
-                () = context.shutdown.cancelled() => return,
+                () = context.shutdown.cancelled() => return Ok(()),
                 Some(outcomes) = bindings.next() => work.bound(outcomes),
                 Some((placed, outcome)) = claiming.next() => unbound.extend(work.claimed(placed, outcome)),
                 Some((latest, key)) = releases.next() => work.released(&key, latest.as_ref()),

@@ -74,7 +74,7 @@ impl Work {
         let caches = Caches::new(&context.informers);
         Self {
             reporter: Reporter::new(context, &options.profiles, caches.pods.clone()),
-            client: context.client("kube-scheduler"),
+            client: context.client.clone(),
             schedulers: options
                 .profiles
                 .iter()

@@ -39,7 +39,7 @@ use crate::{Client, Context, Error, backoff::Backoff, clock, error::chain, limit
 
 /// Which Lease, who we are, and how patient everybody is.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub(crate) struct Options {
     /// Namespace of the Lease.
     pub namespace: String,
     /// Name of the Lease.
@@ -67,7 +67,7 @@ impl Options {
 
 /// What a process can offer to the elections of its plugins. All of it is optional.
 #[derive(Clone, Default)]
-pub struct Resources {
+pub(crate) struct Resources {
     /// A connection for the Lease alone, so that renewals do not queue behind the plugin's lists and writes.
     pub objects: Option<Arc<dyn Objects>>,
     /// Where renewals run, so that they do not wait for one of the plugin's threads.
@@ -77,8 +77,9 @@ pub struct Resources {
 }
 
 /// A candidate for leadership.
-pub struct Elector {
+pub(crate) struct Elector {
     context: Context,
+    resources: Resources,
     lock: Lock,
     /// The Lease as last read while somebody else held it.
     observed: Option<Observed>,
@@ -109,11 +110,12 @@ enum Ended {
 
 impl Elector {
     /// A candidate for the plugin that has this context.
-    pub fn new(context: Context, options: Options) -> Self {
-        let objects = context.election.objects.clone().unwrap_or_else(|| context.objects.clone());
+    pub fn new(context: Context, options: Options, resources: Resources) -> Self {
+        let objects = resources.objects.clone().unwrap_or_else(|| context.client.objects().clone());
         let lock = Lock { client: Client::new(objects), options };
         Self {
             context,
+            resources,
             lock,
             observed: None,
             holder_ended: Fuse::terminated(),
@@ -146,7 +148,7 @@ impl Elector {
             info!(lease = name, identity = fence.holder, term = fence.transitions, "leading");
             let context = self.context.for_term(fence.clone(), refs::revision(&lease.metadata), term.clone());
             let mut renewals = JoinSet::new();
-            let runtime = self.context.election.runtime.clone().unwrap_or_else(Handle::current);
+            let runtime = self.resources.runtime.clone().unwrap_or_else(Handle::current);
             renewals.spawn_on(
                 self.lock.clone().hold(lease, fence.clone(), context.recovered.clone()).boxed(),
                 &runtime,
@@ -230,7 +232,7 @@ impl Elector {
             lease_transitions: Some(self.transitions.max(transitions(&lease)).checked_add(1).unwrap_or(0)),
             ..LeaseSpec::default()
         });
-        if let Some(liveness) = &self.context.election.liveness {
+        if let Some(liveness) = &self.resources.liveness {
             liveness.publish(&mut lease, identity);
         }
         let client = &self.lock.client;
@@ -254,7 +256,7 @@ impl Elector {
             }
             Some(_) => {}
             None => {
-                let liveness = self.context.election.liveness.as_ref();
+                let liveness = self.resources.liveness.as_ref();
                 self.unanswered = Unanswered::default();
                 let unanswered = self.unanswered.clone();
                 let ended =

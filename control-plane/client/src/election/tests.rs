@@ -51,7 +51,7 @@ impl Rig {
     }
 
     fn candidate(&self, port: u16) -> (Context, JoinHandle<()>) {
-        let mut context = Context::new(Arc::new(self.objects.clone()), "test", CancellationToken::new());
+        let context = Context::new(Arc::new(self.objects.clone()), "test", CancellationToken::new());
         let (closed, unreachable) = (self.closed.clone(), self.unreachable.clone());
         let connect: Connect = Arc::new(move |to: SocketAddr| {
             if unreachable.lock().contains(&to.port()) {
@@ -62,7 +62,7 @@ impl Rig {
                 if is_closed { Err(io::ErrorKind::ConnectionRefused.into()) } else { Ok(()) };
             std::future::ready(outcome).boxed()
         });
-        context.election.liveness = Some(Liveness { address: ([10, 0, 0, 1], port).into(), connect });
+        let liveness = Some(Liveness { address: ([10, 0, 0, 1], port).into(), connect });
         let (sender, handlers) = (self.sender.clone(), Arc::downgrade(&self.handlers));
         let lead = move |context: Context| {
             let (sender, handler) = (sender.clone(), handlers.upgrade());
@@ -71,13 +71,17 @@ impl Rig {
                 let cycle = (informer.clone(), handler);
                 informer.on_change(move |_| drop(cycle.clone()));
                 if context.shutdown.run_until_cancelled(context.informers.wait_synced()).await.is_some() {
-                    let fence = context.fence.clone().unwrap();
+                    let fence = context.fence().cloned().unwrap();
                     let _ = sender.send(Term { port, fence, config_maps: informer.len() });
                 }
                 context.shutdown.cancelled().await;
             }
         };
-        let elector = Elector::new(context.clone(), Options::new("kube-system", "x", "test"));
+        let elector = Elector::new(
+            context.clone(),
+            Options::new("kube-system", "x", "test"),
+            Resources { liveness, ..Resources::default() },
+        );
         (context, tokio::spawn(elector.run(lead)))
     }
 

@@ -133,6 +133,11 @@ impl Informers {
         Self { term: Some(Term { revision, ended }), ..self.separate() }
     }
 
+    /// The same informers for one run of a plugin within the term. Their handlers end with the run.
+    pub(crate) fn for_run(&self, ended: CancellationToken) -> Self {
+        self.for_term(self.term.as_ref().map_or(0, |term| term.revision), ended)
+    }
+
     /// The same informers, but [`Self::wait_synced`] of the one does not wait for what the other hands out. For resources that may
     /// never be listed, such as custom resources whose conversion webhook is down.
     pub fn separate(&self) -> Self {

@@ -33,7 +33,7 @@ impl Api {
         api.create::<Node>(json!({"metadata": {"name": "n", "labels": {"kubernetes.io/hostname": "n"}},
             "status": {"allocatable": {"cpu": "1", "pods": "10"}}}))
             .await;
-        tokio::spawn(Scheduling::new(options).run(context));
+        tokio::spawn(async move { Scheduling::new(options).run(context).await });
         api
     }
 

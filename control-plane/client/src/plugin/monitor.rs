@@ -1,0 +1,85 @@
+//! Health and metrics of the plugins of a supervisor.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use parking_lot::Mutex;
+use prometheus_client::{
+    encoding::text::encode_registry,
+    metrics::{counter::Counter, family::Family, gauge::Gauge},
+    registry::Registry,
+};
+
+type Labels = [(&'static str, String); 1];
+
+/// Health and metrics of the plugins of a [`Supervisor`](super::Supervisor). Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Monitor {
+    plugins: Arc<Mutex<BTreeMap<String, Arc<State>>>>,
+}
+
+/// What is known of one plugin.
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) restarts: Counter,
+    /// Why its last run ended, until the next one begins.
+    pub(super) failure: Mutex<Option<String>>,
+    pub(super) current: Mutex<Option<Arc<Report>>>,
+}
+
+/// What one run says of itself.
+pub(super) struct Report {
+    pub(super) health: Mutex<Result<(), String>>,
+    pub(super) metrics: Mutex<Registry>,
+}
+
+impl Report {
+    pub(super) fn new(plugin: &str) -> Self {
+        // The name of a metric has no dashes and does not begin with a digit.
+        let guard = if plugin.starts_with(|first: char| first.is_ascii_digit()) { "_" } else { "" };
+        let prefix = format!("{guard}{}", plugin.replace('-', "_"));
+        Self { health: Mutex::new(Ok(())), metrics: Mutex::new(Registry::with_prefix(prefix)) }
+    }
+}
+
+impl Monitor {
+    /// The health of each plugin, by name. A standby is healthy; a plugin that waits for its restart is not.
+    pub fn health(&self) -> Vec<(String, Result<(), String>)> {
+        let health = |state: &State| -> Result<(), String> {
+            let (failure, report) = (state.failure.lock().clone(), state.current.lock().clone());
+            match (failure, report) {
+                (Some(failure), _) => Err(failure),
+                (None, Some(report)) => report.health.lock().clone(),
+                (None, None) => Ok(()),
+            }
+        };
+        self.all().into_iter().map(|(name, state)| (name, health(&state))).collect()
+    }
+
+    /// Appends, in Prometheus' text format, which plugins run here, how often they were restarted, and their own metrics.
+    pub fn write_metrics(&self, text: &mut String) {
+        let (running, restarts) = (Family::<Labels, Gauge>::default(), Family::<Labels, Counter>::default());
+        for (name, state) in self.all() {
+            let (labels, report) = ([("plugin", name)], state.current.lock().clone());
+            running.get_or_create(&labels).set(i64::from(report.is_some()));
+            restarts.get_or_create(&labels).inc_by(state.restarts.get());
+            let mut own = String::new();
+            // A metric that cannot be encoded must not spoil those of the others.
+            if report.is_some_and(|report| encode_registry(&mut own, &report.metrics.lock()).is_ok()) {
+                text.push_str(&own);
+            }
+        }
+        let mut registry = Registry::with_prefix("kontiki_plugin");
+        registry.register("running", "Whether the plugin runs in this process", running);
+        registry.register("restarts", "Runs of the plugin that ended with an error or a panic", restarts);
+        // Writing to a string does not fail.
+        let _ = encode_registry(text, &registry);
+    }
+
+    pub(super) fn state(&self, plugin: &str) -> Arc<State> {
+        self.plugins.lock().entry(plugin.to_owned()).or_default().clone()
+    }
+
+    fn all(&self) -> BTreeMap<String, Arc<State>> {
+        self.plugins.lock().clone()
+    }
+}

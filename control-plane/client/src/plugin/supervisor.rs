@@ -1,0 +1,449 @@
+//! Runs plugins: gives each its identity and rights, holds their elections, and restarts the one that fails.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use api::objects::Objects;
+use async_recursion::async_recursion as boxed;
+use futures::{FutureExt as _, future::BoxFuture};
+use tokio::{runtime::Handle, task::JoinSet, time::Instant};
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
+use tracing::{error, warn};
+
+use super::{
+    Context, Identity, Leadership, Monitor, Plugin, PluginError, Rights,
+    grant::{self, Grant, Granter},
+    monitor::State,
+};
+use crate::{
+    Client,
+    backoff::Backoff,
+    election::{self, Elector, Liveness},
+    grpc::Remote,
+    isolation::isolated,
+    limits,
+};
+
+/// Where the Leases are.
+const NAMESPACE: &str = "kube-system";
+
+/// Runs plugins, in a server or in a process of its own.
+///
+/// ```no_run
+/// # use std::sync::Arc;
+/// # use kontiki_client::{Plugin, Supervisor, SupervisorError, grpc::Remote};
+/// # async fn example(remote: Remote, plugin: impl Plugin) -> Result<(), SupervisorError> {
+/// let shutdown = tokio_util::sync::CancellationToken::new();
+/// Supervisor::new("host-1", Arc::new(remote)).plugin(plugin).run(shutdown).await
+/// # }
+/// ```
+#[must_use]
+pub struct Supervisor {
+    instance: String,
+    objects: Arc<dyn Objects>,
+    plugins: Vec<Arc<dyn Plugin>>,
+    connect: Option<Box<Connect>>,
+    election_objects: Option<Arc<dyn Objects>>,
+    lease: Duration,
+    liveness: Option<Liveness>,
+    runtimes: BTreeMap<String, Handle>,
+    monitor: Monitor,
+}
+
+type Connect = dyn Fn(&Identity) -> Result<Connection, PluginError> + Send + Sync;
+
+/// A way to the API that is authenticated as one identity.
+#[derive(Clone)]
+pub struct Connection {
+    pub(super) objects: Arc<dyn Objects>,
+    pub(super) channel: Option<Channel>,
+}
+
+impl Connection {
+    /// Over any implementation of the verbs.
+    pub fn new(objects: Arc<dyn Objects>) -> Self {
+        Self { objects, channel: None }
+    }
+
+    /// Over the in-memory channel of a server, which the plugin finds in [`Context::channel`].
+    pub fn in_memory(channel: Channel) -> Self {
+        Self { objects: Arc::new(Remote::from_channel(channel.clone())), channel: Some(channel) }
+    }
+}
+
+/// Why a supervisor cannot start.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SupervisorError {
+    /// The name of a plugin or group cannot be that of a Lease.
+    #[error("the name {0:?} of a plugin or group is not a DNS label")]
+    InvalidName(String),
+    /// Two plugins, or a plugin and a group, have the same name.
+    #[error("the name {0:?} is used by two plugins, or by a plugin and a group")]
+    DuplicateName(String),
+    /// A leader could not renew its Lease in time.
+    #[error("the duration of a Lease must be at least {:?}", limits::LEASE_DURATION_MIN)]
+    LeaseTooShort,
+    /// The function given to [`Supervisor::identities`] failed.
+    #[error("cannot connect as {user}")]
+    Connect {
+        /// The name of the identity.
+        user: String,
+        /// The cause.
+        #[source]
+        source: PluginError,
+    },
+}
+
+impl Supervisor {
+    /// A supervisor without plugins. `instance` names this process among those that have the same plugins.
+    ///
+    /// Unless [`Supervisor::identities`] is called, all plugins act as the user of `objects`, which must have their rights already.
+    pub fn new(instance: &str, objects: Arc<dyn Objects>) -> Self {
+        Self {
+            instance: instance.to_owned(),
+            objects,
+            plugins: Vec::new(),
+            connect: None,
+            election_objects: None,
+            lease: limits::LEASE_DURATION,
+            liveness: None,
+            runtimes: BTreeMap::new(),
+            monitor: Monitor::default(),
+        }
+    }
+
+    /// Adds a plugin.
+    pub fn plugin(mut self, plugin: impl Plugin) -> Self {
+        self.plugins.push(Arc::new(plugin));
+        self
+    }
+
+    /// Adds plugins.
+    pub fn plugins(mut self, plugins: Vec<Arc<dyn Plugin>>) -> Self {
+        self.plugins.extend(plugins);
+        self
+    }
+
+    /// Gives each plugin its own identity. `connect` is called for each plugin, and for the informers and the Lease of each election.
+    ///
+    /// The supervisor then stores the rights as roles and bindings named `kontiki:plugin:NAME`, so its own user must be allowed to
+    /// write, escalate and bind them.
+    pub fn identities(
+        mut self,
+        connect: impl Fn(&Identity) -> Result<Connection, PluginError> + Send + Sync + 'static,
+    ) -> Self {
+        self.connect = Some(Box::new(connect));
+        self
+    }
+
+    /// A connection for the Leases alone, so that renewals do not queue behind the lists and writes of plugins.
+    pub fn election_objects(mut self, objects: Arc<dyn Objects>) -> Self {
+        self.election_objects = Some(objects);
+        self
+    }
+
+    /// How long others wait for a silent leader; [`limits::LEASE_DURATION`] by default.
+    pub fn lease_duration(mut self, duration: Duration) -> Self {
+        self.lease = duration;
+        self
+    }
+
+    /// Lets standbys replace a leader at once when its process has ended. Without it they wait until the Lease expires.
+    pub fn liveness(mut self, liveness: Liveness) -> Self {
+        self.liveness = Some(liveness);
+        self
+    }
+
+    /// Runs the group with this name, or the plugin if it is in none, on another runtime. Its Lease is renewed on the supervisor's.
+    pub fn runtime(mut self, name: &str, runtime: Handle) -> Self {
+        self.runtimes.insert(name.to_owned(), runtime);
+        self
+    }
+
+    /// Health and metrics of the plugins.
+    pub fn monitor(&self) -> Monitor {
+        self.monitor.clone()
+    }
+
+    /// Runs the plugins until `shutdown`, then lets them finish and releases their Leases. Dropping the future ends all at once.
+    #[boxed]
+    pub async fn run(self, shutdown: CancellationToken) -> Result<(), SupervisorError> {
+        self.prepare(shutdown)?.await;
+        Ok(())
+    }
+
+    /// The same in two steps: checks the plugins now, and returns the future that runs them.
+    pub fn prepare(self, shutdown: CancellationToken) -> Result<BoxFuture<'static, ()>, SupervisorError> {
+        if self.lease < limits::LEASE_DURATION_MIN {
+            return Err(SupervisorError::LeaseTooShort);
+        }
+        let shutdown = shutdown.child_token();
+        let mut units = Vec::new();
+        for (name, (leadership, plugins)) in self.by_unit()? {
+            let runtime = self.runtimes.get(&name).cloned();
+            units.push((self.unit(name, &leadership, plugins)?, runtime));
+        }
+        Ok(Box::pin(async move {
+            let _stop = shutdown.clone().drop_guard();
+            let mut tasks = JoinSet::new();
+            for (unit, runtime) in units {
+                let work = Arc::new(unit).run(Handle::current(), shutdown.clone());
+                tasks.spawn_on(work, &runtime.unwrap_or_else(Handle::current));
+            }
+            while let Some(ended) = tasks.join_next().await {
+                if let Err(failure) = ended {
+                    error!(%failure, "the supervision of a plugin ended abnormally");
+                }
+            }
+            shutdown.cancelled().await;
+        }))
+    }
+
+    fn by_unit(&self) -> Result<BTreeMap<String, Sorted>, SupervisorError> {
+        let (mut units, mut names) = (BTreeMap::<String, Sorted>::new(), BTreeSet::new());
+        for plugin in &self.plugins {
+            let (name, leadership) = (plugin.name(), plugin.leadership());
+            let unit = match &leadership {
+                Leadership::Group(group) => group.clone(),
+                Leadership::Elected | Leadership::None => name.to_owned(),
+            };
+            if let Some(invalid) = [name, unit.as_str()].into_iter().find(|n| !api::names::is_dns_label(n)) {
+                return Err(SupervisorError::InvalidName(invalid.to_owned()));
+            }
+            let sorted = units.entry(unit).or_insert_with(|| (leadership.clone(), Vec::new()));
+            if !names.insert(name) || sorted.0 != leadership {
+                return Err(SupervisorError::DuplicateName(name.to_owned()));
+            }
+            sorted.1.push(plugin.clone());
+        }
+        Ok(units)
+    }
+
+    fn unit(
+        &self,
+        name: String,
+        leadership: &Leadership,
+        plugins: Vec<Arc<dyn Plugin>>,
+    ) -> Result<Unit, SupervisorError> {
+        let mut members = Vec::new();
+        for plugin in plugins {
+            let (identity, mut rights) = (plugin.identity(), plugin.rights().with_events());
+            if *leadership == Leadership::Elected {
+                rights = rights.with_lease(NAMESPACE, &name);
+            }
+            members.push(Arc::new(Member {
+                connection: self.connect(&identity)?,
+                grant: Arc::new(Grant {
+                    name: format!("kontiki:plugin:{}", plugin.name()),
+                    identity,
+                    rights,
+                }),
+                state: self.monitor.state(plugin.name()),
+                manager: name.clone(),
+                is_elected: *leadership != Leadership::None,
+                plugin,
+            }));
+        }
+        let (grant, reader) = match (leadership, members.first()) {
+            (Leadership::Elected | Leadership::None, Some(only)) => {
+                (only.grant.clone(), only.connection.clone())
+            }
+            (Leadership::Group(_), _) | (_, None) => {
+                let reads = members.iter().map(|member| member.grant.rights.for_informers());
+                let rights =
+                    reads.fold(Rights::new(), Rights::and).with_events().with_lease(NAMESPACE, &name);
+                let identity = Identity::user(&format!("system:{name}"));
+                let reader = self.connect(&identity)?;
+                (Arc::new(Grant { name: format!("kontiki:plugin-group:{name}"), identity, rights }), reader)
+            }
+        };
+        let mut election = None;
+        if *leadership != Leadership::None {
+            let objects = match &self.election_objects {
+                Some(objects) => objects.clone(),
+                None => self.connect(&grant.identity)?.objects,
+            };
+            let options = election::Options {
+                lease: self.lease,
+                retry: Duration::from_secs((self.lease.as_secs() / 5).max(1)),
+                ..election::Options::new(NAMESPACE, &name, &self.instance)
+            };
+            election = Some((options, objects));
+        }
+        Ok(Unit {
+            name,
+            instance: self.instance.clone(),
+            administrator: self
+                .connect
+                .is_some()
+                .then(|| Client::new(self.objects.clone()).managed_by("kontiki")),
+            grant,
+            reader: reader.objects,
+            election,
+            liveness: self.liveness.clone(),
+            members,
+        })
+    }
+
+    fn connect(&self, identity: &Identity) -> Result<Connection, SupervisorError> {
+        let Some(connect) = &self.connect else { return Ok(Connection::new(self.objects.clone())) };
+        connect(identity)
+            .map_err(|source| SupervisorError::Connect { user: identity.name().to_owned(), source })
+    }
+}
+
+/// The plugins of one unit, with the leadership that they all declare.
+type Sorted = (Leadership, Vec<Arc<dyn Plugin>>);
+
+/// A group, or a plugin that is in none: what has one set of informers and at most one Lease.
+struct Unit {
+    name: String,
+    instance: String,
+    /// Stores rights; none if the plugins act as the user of the process.
+    administrator: Option<Client>,
+    /// Rights of the informers and the election, which standbys need too.
+    grant: Arc<Grant>,
+    reader: Arc<dyn Objects>,
+    election: Option<(election::Options, Arc<dyn Objects>)>,
+    liveness: Option<Liveness>,
+    members: Vec<Arc<Member>>,
+}
+
+impl Unit {
+    async fn run(self: Arc<Self>, renewals: Handle, shutdown: CancellationToken) {
+        let context = Context::new(self.reader.clone(), &self.instance, shutdown.clone());
+        let Some((options, objects)) = self.election.clone() else { return self.lead(context).await };
+        let mut granting = JoinSet::new();
+        if let Some(administrator) = self.administrator.clone() {
+            let (granter, tried) =
+                (Granter::new(administrator, &self.name, &[&*self.grant]), CancellationToken::new());
+            let is_tried = tried.clone().cancelled_owned();
+            granting.spawn(async move { granter.store(&tried).await });
+            let in_force = async {
+                is_tried.await;
+                grant::wait_in_force(&objects, &self.grant).await;
+            };
+            shutdown.run_until_cancelled(in_force).await;
+        }
+        let resources = election::Resources {
+            objects: Some(objects),
+            runtime: Some(renewals),
+            liveness: self.liveness.clone(),
+        };
+        Elector::new(context, options, resources).run(move |term| self.clone().lead(term)).await;
+    }
+
+    /// Runs the members until the term ends.
+    fn lead(self: Arc<Self>, term: Context) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if term.shutdown.is_cancelled() {
+                for member in &self.members {
+                    isolated("warming up a plugin", || member.plugin.warm_up(&member.context(&term)));
+                }
+                return;
+            }
+            let (mut granting, mut members, mut tried) = (JoinSet::new(), JoinSet::new(), None);
+            if let Some(administrator) = self.administrator.clone() {
+                let grants: Vec<&Grant> =
+                    self.members.iter().map(|member| &*member.grant).chain([&*self.grant]).collect();
+                let granter = Granter::new(administrator.fenced(term.fence().cloned()), &self.name, &grants);
+                let token = CancellationToken::new();
+                tried = Some(token.clone());
+                granting.spawn(async move { granter.maintain(&token).await });
+            }
+            for member in &self.members {
+                members.spawn(member.clone().supervise(term.clone(), tried.clone()));
+            }
+            while members.join_next().await.is_some() {}
+        })
+    }
+}
+
+/// One plugin.
+struct Member {
+    plugin: Arc<dyn Plugin>,
+    grant: Arc<Grant>,
+    connection: Connection,
+    /// The field manager of its writes.
+    manager: String,
+    is_elected: bool,
+    state: Arc<State>,
+}
+
+impl Member {
+    /// Runs the plugin until the term ends. `tried` is cancelled when its rights have been written, or could not be.
+    async fn supervise(self: Arc<Self>, term: Context, tried: Option<CancellationToken>) {
+        if let Some(tried) = tried {
+            let in_force = async {
+                tried.cancelled().await;
+                grant::wait_in_force(&self.connection.objects, &self.grant).await;
+            };
+            term.shutdown.run_until_cancelled(in_force).await;
+        }
+        let backoff = Backoff { first: limits::RESTART_FIRST, max: limits::RESTART_MAX };
+        let mut failures = 0u32;
+        while !term.shutdown.is_cancelled() {
+            let began = Instant::now();
+            let Some(failure) = self.run_once(&term).await else { break };
+            failures = if began.elapsed() > limits::RESTART_MAX { 1 } else { failures.saturating_add(1) };
+            let pause = backoff.jittered(failures);
+            error!(
+                plugin = self.plugin.name(),
+                error = failure,
+                ?pause,
+                "a plugin failed and will be restarted"
+            );
+            self.state.restarts.inc();
+            term.informers.drop_ended_handlers();
+            term.shutdown.run_until_cancelled(tokio::time::sleep(pause)).await;
+            *self.state.failure.lock() = None;
+        }
+    }
+
+    /// Returns why the run failed, or nothing if the term has ended.
+    async fn run_once(&self, term: &Context) -> Option<String> {
+        let context = self.context(term);
+        assert_eq!(context.fence().is_some(), self.is_elected, "C4: an elected plugin writes under a fence");
+        let (run, shutdown) = (context.run.clone(), context.shutdown.clone());
+        let _abort = (shutdown.clone().drop_guard(), run.aborted.clone().drop_guard());
+        let _running = Running(&self.state);
+        *self.state.current.lock() = Some(run.report.clone());
+        let (plugin, own) = (self.plugin.clone(), context.clone());
+        context.spawn_task(async move { plugin.run(own).await }.boxed());
+        let mut failed = run.failure.subscribe();
+        let failed = async move {
+            // The sender lives as long as `run`.
+            let _ = failed.wait_for(|failure| failure.is_some()).await;
+        };
+        shutdown.run_until_cancelled(failed).await;
+        let failure = run.failure.borrow().clone();
+        // A plugin that cancels its own token would otherwise be gone for the rest of the term.
+        let failure = failure.unwrap_or_else(|| "cancelled its own shutdown token".to_owned());
+        let failure = (!term.shutdown.is_cancelled()).then_some(failure);
+        self.state.failure.lock().clone_from(&failure);
+        shutdown.cancel();
+        run.tasks.close();
+        if tokio::time::timeout(limits::STEP_DOWN_TIMEOUT, run.tasks.wait()).await.is_err() {
+            warn!(plugin = self.plugin.name(), "a plugin did not end in time and was stopped");
+        }
+        failure
+    }
+
+    fn context(&self, term: &Context) -> Context {
+        term.for_run(self.plugin.name(), &self.manager, &self.connection)
+    }
+}
+
+/// Removes the health and the metrics of a run, however it ends.
+struct Running<'a>(&'a State);
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        *self.0.current.lock() = None;
+    }
+}

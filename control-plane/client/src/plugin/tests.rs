@@ -1,0 +1,191 @@
+use std::{sync::Arc, time::Duration};
+
+use api::objects::Fence;
+use async_trait::async_trait;
+use k8s_openapi::api::{
+    coordination::v1::Lease,
+    core::v1::{ConfigMap, Pod, Secret},
+    rbac::v1::{ClusterRole, Role},
+};
+use parking_lot::Mutex;
+use prometheus_client::metrics::gauge::Gauge;
+use serde_json::json;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    Context, Identity, Leadership, Monitor, Plugin, PluginError, Rights, Supervisor, SupervisorError,
+    grant::{Grant, Granter},
+};
+use crate::{Client, fake};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Its first three runs fail in different ways if it is flaky.
+#[derive(Clone)]
+struct Probe {
+    name: &'static str,
+    leadership: Leadership,
+    is_flaky: bool,
+    runs: Arc<Mutex<Vec<Context>>>,
+    /// The task and the handler of each run hold a clone.
+    held: Arc<Held>,
+}
+
+#[derive(Default)]
+struct Held(Arc<()>);
+
+impl Probe {
+    fn new(name: &'static str, leadership: Leadership) -> Self {
+        Self { name, leadership, is_flaky: false, runs: Arc::default(), held: Arc::default() }
+    }
+
+    fn runs(&self) -> usize {
+        self.runs.lock().len()
+    }
+
+    fn holders(&self) -> usize {
+        Arc::strong_count(&self.held.0) - 1
+    }
+}
+
+#[async_trait]
+impl Plugin for Probe {
+    fn name(&self) -> &str {
+        self.name
+    }
+
+    fn rights(&self) -> Rights {
+        Rights::new().read::<ConfigMap>()
+    }
+
+    fn leadership(&self) -> Leadership {
+        self.leadership.clone()
+    }
+
+    async fn run(&self, context: Context) -> Result<(), PluginError> {
+        self.runs.lock().push(context.clone());
+        let (by_task, by_handler) = (Arc::clone(&self.held.0), Arc::clone(&self.held.0));
+        context.informers.get::<ConfigMap>().on_change(move |_| drop(by_handler.clone()));
+        context.spawn(async move {
+            std::future::pending::<()>().await;
+            drop(by_task);
+        });
+        let gauge: Gauge = Gauge::default();
+        context.register_metric("depth", "A depth", gauge);
+        match (self.is_flaky, self.runs()) {
+            (true, 1) => return Err("no".into()),
+            (true, 2) => panic!("a bug"),
+            (true, 3) => context.spawn(async { panic!("a bug in a task") }),
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+fn start(objects: &fake::Objects, plugins: &[&Probe]) -> (Monitor, CancellationToken) {
+    let new = Supervisor::new("test", Arc::new(objects.clone()));
+    let supervisor = plugins.iter().fold(new, |supervisor, probe| supervisor.plugin(Probe::clone(probe)));
+    let (monitor, shutdown) = (supervisor.monitor(), CancellationToken::new());
+    tokio::spawn(supervisor.prepare(shutdown.clone()).unwrap());
+    (monitor, shutdown)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plugin_that_fails_is_restarted_alone_and_leaves_nothing_behind() {
+    let group = Leadership::Group("group".into());
+    let flaky = Probe { is_flaky: true, ..Probe::new("flaky", group.clone()) };
+    let steady = Probe::new("steady", group);
+    let (monitor, shutdown) = start(&fake::Objects::new(), &[&flaky, &steady]);
+    sleep(Duration::from_millis(100)).await;
+    assert_eq!(monitor.health(), [("flaky".to_owned(), Err("no".to_owned())), ("steady".to_owned(), Ok(()))]);
+    assert_eq!(flaky.holders(), 0);
+    sleep(MINUTE).await;
+    assert_eq!((flaky.runs(), flaky.holders(), steady.runs(), steady.holders()), (4, 2, 1, 2));
+    assert!(monitor.health().iter().all(|(_, health)| health.is_ok()));
+    let mut text = String::new();
+    monitor.write_metrics(&mut text);
+    assert!(text.contains("kontiki_plugin_restarts_total{plugin=\"flaky\"} 3\n"), "{text}");
+    assert_eq!(text.matches("\nflaky_depth 0\n").count(), 1, "{text}");
+    shutdown.cancel();
+    sleep(MINUTE).await;
+    assert_eq!((flaky.holders(), steady.holders()), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_standby_is_not_run_until_it_leads_and_the_former_leader_cannot_write() {
+    let objects = fake::Objects::new();
+    let (first, second) = (Probe::new("one", Leadership::Elected), Probe::new("one", Leadership::Elected));
+    let everywhere = Probe::new("all", Leadership::None);
+    let (_, leader) = start(&objects, &[&first, &everywhere]);
+    sleep(MINUTE).await;
+    start(&objects, &[&second, &everywhere]);
+    sleep(MINUTE).await;
+    assert_eq!((first.runs(), second.runs(), everywhere.runs()), (1, 0, 2));
+    leader.cancel();
+    sleep(MINUTE).await;
+    let map: ConfigMap =
+        serde_json::from_value(json!({"metadata": {"name": "a", "namespace": "ns"}})).unwrap();
+    let old = first.runs.lock()[0].client.clone();
+    let new = second.runs.lock()[0].client.clone();
+    assert!(old.create(&map).await.unwrap_err().is_conflict());
+    new.create(&map).await.unwrap();
+}
+
+#[test]
+fn names_that_clash_or_cannot_name_a_lease_are_refused() {
+    let refusal = |first: Probe, second: Probe| {
+        let supervisor = Supervisor::new("test", Arc::new(fake::Objects::new())).plugin(first).plugin(second);
+        supervisor.prepare(CancellationToken::new()).err()
+    };
+    let elected = |name| Probe::new(name, Leadership::Elected);
+    assert!(refusal(elected("a"), elected("b")).is_none());
+    assert!(matches!(refusal(elected("a"), elected("a")), Some(SupervisorError::DuplicateName(_))));
+    assert!(matches!(refusal(elected("a"), elected("B:")), Some(SupervisorError::InvalidName(_))));
+    let member = Probe::new("b", Leadership::Group("a".into()));
+    assert!(matches!(refusal(elected("a"), member), Some(SupervisorError::DuplicateName(_))));
+}
+
+#[test]
+fn informers_get_only_the_reads() {
+    let rights = Rights::new().write::<Pod>().read::<Pod>().allow(&["get"], "", &["secrets"]);
+    let reads = rights.in_namespace("ns", Rights::new().allow(&["*"], "", &["configmaps"])).for_informers();
+    let allows = |verb, resource, namespace| reads.allows(verb, "", resource, namespace, "");
+    assert!(allows("watch", "pods", "") && allows("list", "configmaps", "ns"));
+    assert!(!allows("delete", "pods", "") && !allows("list", "secrets", ""));
+    assert!(!allows("list", "configmaps", "other") && !allows("create", "configmaps", "ns"));
+}
+
+#[tokio::test]
+async fn only_a_leader_takes_rights_away_and_unchanged_ones_are_not_written() {
+    let objects = fake::Objects::new();
+    let client = Client::new(Arc::new(objects.clone()));
+    let lease = json!({"metadata": {"name": "p", "namespace": "kube-system"},
+        "spec": {"holderIdentity": "me", "leaseTransitions": 1}});
+    client.create(&serde_json::from_value::<Lease>(lease).unwrap()).await.unwrap();
+    let granter = |rights: &Rights, transitions: Option<i64>| {
+        let grant = Grant { name: "r".into(), identity: Identity::plugin("p"), rights: rights.clone() };
+        let fence = transitions.map(|transitions| Fence {
+            namespace: "kube-system".into(),
+            name: "p".into(),
+            holder: "me".into(),
+            transitions,
+        });
+        Granter::new(client.clone().fenced(fence), "p", &[&grant])
+    };
+    let old = Rights::new().read::<Pod>().in_namespace("ns", Rights::new().read::<Secret>());
+    let new = Rights::new().read::<ConfigMap>();
+    for rights in [&old, &new] {
+        granter(rights, None).attempt().await.unwrap();
+    }
+    let revision = objects.revision();
+    for rights in [&old, &new] {
+        granter(rights, None).attempt().await.unwrap();
+    }
+    assert_eq!(objects.revision(), revision);
+    granter(&new, Some(0)).attempt().await.unwrap_err();
+    assert_eq!(client.get::<ClusterRole>("", "r").await.unwrap().rules.unwrap().len(), 2);
+    granter(&new, Some(1)).attempt().await.unwrap();
+    assert_eq!(client.get::<ClusterRole>("", "r").await.unwrap().rules.unwrap().len(), 1);
+    assert!(client.find::<Role>("ns", "r").await.unwrap().is_none());
+}
