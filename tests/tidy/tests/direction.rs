@@ -7,6 +7,7 @@ use tidy::{Package, Section, packages};
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("test-support", &[]),
     ("proto", &[]),
+    ("http-client", &[]),
     ("api", &[]),
     ("raft", &["proto"]),
     ("store", &["proto", "raft", "store-client"]),
@@ -25,7 +26,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("runtime", &["api", "client", "cri-client", "proto", "network"]),
     ("network", &["api", "client", "proto"]),
     ("dns", &["api", "client", "proto", "network"]),
-    ("ingress", &["api", "client", "routes"]),
+    ("ingress", &["api", "client", "proto", "routes"]),
 ];
 
 /// Tests of a package may use more than the package: what implements the traits it calls.

@@ -36,6 +36,7 @@ const RULES: &[Rule] = &[
     Rule {
         tokens: &["hyper::", "hyper_util::", "axum::", "tokio_tungstenite::"],
         allowed: &[
+            "proto/http-client/",
             "control-plane/apiserver/",
             "control-plane/src/",
             "node-agent/src/server/",

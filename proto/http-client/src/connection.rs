@@ -1,0 +1,107 @@
+//! HTTP/1.1 on one connection that the caller has opened.
+
+use bytes::Bytes;
+use futures::{FutureExt as _, future::BoxFuture};
+use http::{HeaderMap, Request, StatusCode};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use crate::{Body, BoxError, full};
+
+/// An open connection, with or without TLS.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+/// Sends requests on one connection.
+pub type Sender = http1::SendRequest<Body>;
+
+/// Moves the bytes of a connection. It must be polled until the answers are read or the connection is upgraded.
+pub type Connection = BoxFuture<'static, hyper::Result<()>>;
+
+/// The answer of an [`exchange`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Answer {
+    /// The status code.
+    pub status: StatusCode,
+    /// The headers.
+    pub headers: HeaderMap,
+    /// The body, or an error if it was too long or broke off.
+    pub body: Result<Bytes, BoxError>,
+}
+
+/// Begins HTTP/1.1 on a stream.
+pub fn handshake(stream: Box<dyn Stream>) -> BoxFuture<'static, hyper::Result<(Sender, Connection)>> {
+    let begun = http1::handshake::<_, Body>(TokioIo::new(stream));
+    begun.map(|begun| begun.map(|(sender, connection)| (sender, connection.with_upgrades().boxed()))).boxed()
+}
+
+/// Sends one request, reads the answer, and closes the stream. Spawns nothing, so dropping the future closes it too.
+pub fn exchange(
+    stream: Box<dyn Stream>,
+    request: Request<Bytes>,
+    body_bytes_max: usize,
+) -> BoxFuture<'static, hyper::Result<Answer>> {
+    let begun = handshake(stream);
+    Box::pin(async move {
+        let (sender, connection) = begun.await?;
+        let mut answer = send(sender, request.map(full), body_bytes_max);
+        // A failure of the connection also reaches the answer.
+        tokio::select! {
+            biased;
+            answer = &mut answer => return answer,
+            _ = connection => {}
+        }
+        answer.await
+    })
+}
+
+fn send(
+    mut sender: Sender,
+    request: Request<Body>,
+    body_bytes_max: usize,
+) -> BoxFuture<'static, hyper::Result<Answer>> {
+    Box::pin(async move {
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let body = Limited::new(body, body_bytes_max).collect().await;
+        Ok(Answer { status: head.status, headers: head.headers, body: body.map(|body| body.to_bytes()) })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    /// Posts to a server that sends `reply` and closes the connection.
+    async fn answered(reply: &'static str) -> hyper::Result<Answer> {
+        let (near, mut far) = tokio::io::duplex(1 << 10);
+        let server = async move {
+            let mut seen = Vec::new();
+            while !seen.ends_with(b"content-length: 4\r\n\r\nping") {
+                seen.push(far.read_u8().await.unwrap());
+            }
+            far.write_all(reply.as_bytes()).await.unwrap();
+        };
+        let request = Request::post("/").body(Bytes::from_static(b"ping")).unwrap();
+        tokio::join!(exchange(Box::new(near), request, 4), server).0
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_body_that_is_too_long_or_breaks_off_leaves_the_status() {
+        let whole = answered("HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\npong").await.unwrap();
+        assert_eq!(whole.body.unwrap(), "pong");
+        for reply in [
+            "HTTP/1.1 201 Created\r\ncontent-length: 5\r\n\r\npongs",
+            "HTTP/1.1 201 Created\r\ncontent-length: 4\r\n\r\npo",
+        ] {
+            let answer = answered(reply).await.unwrap();
+            assert_eq!((answer.status.as_u16(), answer.body.is_err()), (201, true), "{reply}");
+        }
+        assert!(answered("").await.is_err());
+    }
+}

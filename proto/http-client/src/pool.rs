@@ -1,0 +1,155 @@
+//! A client that keeps connections open and uses them again.
+
+use std::{
+    io,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
+use http::{Request, Uri};
+use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
+use hyper_util::{
+    client::legacy::{self, connect::HttpConnector},
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+};
+use rustls::ClientConfig;
+use tokio::net::TcpStream;
+use tower::Service;
+
+use crate::{Body, BoxError, limits};
+
+/// Opens the TCP connection for a URL. The server's certificate must still be valid for the URL's host.
+pub type Dial = Arc<dyn Fn(Uri) -> BoxFuture<'static, io::Result<TcpStream>> + Send + Sync>;
+
+/// A client with its pool of connections, which its clones share.
+#[derive(Clone)]
+pub struct Client(legacy::Client<Connector, Body>);
+
+/// The settings of a [`Client`].
+#[must_use]
+pub struct Builder {
+    tls: Arc<ClientConfig>,
+    dial: Dial,
+    is_https_only: bool,
+    connect_timeout: Option<Duration>,
+}
+
+impl Client {
+    /// Begins a client that uses `tls` for `https` URLs.
+    pub fn builder(tls: Arc<ClientConfig>) -> Builder {
+        Builder { tls, dial: Arc::new(dial_host), is_https_only: false, connect_timeout: None }
+    }
+
+    /// Sends a request to its absolute URL. The future ends with the head of the answer.
+    pub fn request(&self, request: Request<Body>) -> legacy::ResponseFuture {
+        self.0.request(request)
+    }
+}
+
+impl Builder {
+    /// Connects through `dial`, and not to the host of the URL.
+    pub fn dial(self, dial: Dial) -> Self {
+        Self { dial, ..self }
+    }
+
+    /// Refuses `http` URLs.
+    pub fn https_only(self) -> Self {
+        Self { is_https_only: true, ..self }
+    }
+
+    /// Limits the time for connecting and the TLS handshake together.
+    pub fn connect_timeout(self, timeout: Duration) -> Self {
+        Self { connect_timeout: Some(timeout), ..self }
+    }
+
+    /// The client. It connects when the first request is sent.
+    pub fn build(self) -> Client {
+        let mut https = HttpsConnector::from((Tcp(self.dial), self.tls));
+        if self.is_https_only {
+            https.enforce_https();
+        }
+        Client(
+            legacy::Client::builder(TokioExecutor::new())
+                .pool_timer(TokioTimer::new())
+                .pool_idle_timeout(limits::IDLE_TIMEOUT)
+                .pool_max_idle_per_host(limits::IDLE_CONNECTIONS_MAX)
+                .build(Connector { https, timeout: self.connect_timeout }),
+        )
+    }
+}
+
+fn dial_host(uri: Uri) -> BoxFuture<'static, io::Result<TcpStream>> {
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    tcp.call(uri).map(|opened| opened.map(TokioIo::into_inner).map_err(io::Error::other)).boxed()
+}
+
+#[derive(Clone)]
+struct Tcp(Dial);
+
+impl Service<Uri> for Tcp {
+    type Response = TokioIo<TcpStream>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        (self.0)(uri).map_ok(TokioIo::new).boxed()
+    }
+}
+
+#[derive(Clone)]
+struct Connector {
+    https: HttpsConnector<Tcp>,
+    timeout: Option<Duration>,
+}
+
+impl Service<Uri> for Connector {
+    type Response = MaybeHttpsStream<TokioIo<TcpStream>>;
+    type Error = BoxError;
+    type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Service::<Uri>::poll_ready(&mut self.https, context)
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let open = self.https.call(uri);
+        let Some(timeout) = self.timeout else { return open };
+        // In the words of Go's client, which people search for.
+        tokio::time::timeout(timeout, open)
+            .map(|opened| opened.unwrap_or_else(|_| Err(BoxError::from("net/http: TLS handshake timeout"))))
+            .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::error::Error as _;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::{full, tls::Trust};
+
+    fn never(_: Uri) -> BoxFuture<'static, io::Result<TcpStream>> {
+        futures::future::pending().boxed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn plain_http_can_be_refused_and_connecting_limited() {
+        let builder = Client::builder(Arc::new(Trust::nobody().anonymous())).dial(Arc::new(never));
+        let client = builder.https_only().connect_timeout(Duration::from_secs(10)).build();
+        for (url, is_dialled) in [("http://a/", false), ("https://a/", true)] {
+            let request = Request::get(url).body(full(Bytes::new())).unwrap();
+            let why = client.request(request).await.unwrap_err().source().unwrap().to_string();
+            assert_eq!(why.contains("timeout"), is_dialled, "{why}");
+        }
+    }
+}
