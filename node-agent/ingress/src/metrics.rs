@@ -8,6 +8,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use proto::prometheus::{Format, Kind, Page};
 use routes::{Owner, Plan};
 
 /// Upper bounds of the buckets of durations, in seconds; Prometheus' usual ones.
@@ -70,40 +71,34 @@ impl Counters {
 
 impl fmt::Display for Counters {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let labels = |Owner { kind, key }: &Owner| {
-            format!("kind=\"{kind}\",namespace=\"{}\",name=\"{}\"", key.0, key.1)
-        };
-        let copy = self.0.lock().clone();
-        let all: BTreeMap<String, Counts> =
-            copy.into_iter().map(|(owner, counts)| (labels(&owner), counts)).collect();
+        let mut all: Vec<(Arc<Owner>, Counts)> = self.0.lock().clone().into_iter().collect();
+        all.sort_by(|(a, _), (b, _)| (a.kind, &a.key).cmp(&(b.kind, &b.key)));
+        let mut page = Page::new(Format::Plain);
 
-        let name = "kontiki_ingress_requests_total";
-        writeln!(out, "# HELP {name} Requests that were answered.\n# TYPE {name} counter")?;
-        for (labels, counts) in &all {
+        let mut family =
+            page.family("kontiki_ingress_requests_total", Kind::Counter, "Requests that were answered.");
+        for (owner, counts) in &all {
+            let [kind, namespace, name] = labels(owner);
             for (code, count) in &counts.by_status {
-                writeln!(out, "{name}{{{labels},code=\"{code}\"}} {count}")?;
+                family.value(&[kind, namespace, name, ("code", code.to_string().as_str())], *count as f64);
             }
         }
-        let name = "kontiki_ingress_request_duration_seconds";
-        writeln!(out, "# HELP {name} Time until the answer began.\n# TYPE {name} histogram")?;
-        for (labels, counts) in all.iter().filter(|(_, counts)| !counts.by_status.is_empty()) {
-            let mut total = 0;
-            for (bound, count) in
-                BUCKETS.iter().map(f64::to_string).chain(["+Inf".into()]).zip(counts.by_duration)
-            {
-                total += count;
-                writeln!(out, "{name}_bucket{{{labels},le=\"{bound}\"}} {total}")?;
-            }
-            writeln!(out, "{name}_sum{{{labels}}} {}\n{name}_count{{{labels}}} {total}", counts.seconds)?;
+        let help = "Time until the answer began.";
+        let mut family = page.family("kontiki_ingress_request_duration_seconds", Kind::Histogram, help);
+        for (owner, counts) in all.iter().filter(|(_, counts)| !counts.by_status.is_empty()) {
+            let buckets: Vec<(f64, u64)> =
+                BUCKETS.into_iter().chain([f64::INFINITY]).zip(counts.by_duration).collect();
+            family.histogram(&labels(owner), &buckets, counts.seconds);
         }
-        let name = "kontiki_ingress_connections_total";
-        writeln!(
-            out,
-            "# HELP {name} Connections of TLS, TCP and UDP that were passed on.\n# TYPE {name} counter"
-        )?;
-        for (labels, counts) in all.iter().filter(|(_, counts)| counts.connections > 0) {
-            writeln!(out, "{name}{{{labels}}} {}", counts.connections)?;
+        let help = "Connections of TLS, TCP and UDP that were passed on.";
+        let mut family = page.family("kontiki_ingress_connections_total", Kind::Counter, help);
+        for (owner, counts) in all.iter().filter(|(_, counts)| counts.connections > 0) {
+            family.value(&labels(owner), counts.connections as f64);
         }
-        Ok(())
+        out.write_str(&page.end())
     }
+}
+
+fn labels(Owner { kind, key }: &Owner) -> [(&'static str, &str); 3] {
+    [("kind", *kind), ("namespace", key.0.as_str()), ("name", key.1.as_str())]
 }

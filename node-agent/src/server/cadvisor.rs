@@ -2,26 +2,27 @@
 
 use std::collections::HashMap;
 
-use super::metrics::{head, line};
+use proto::prometheus::{Format, Kind, Page};
+
 use crate::{
     cri::{self, Selector, labels, v1},
     shared::Shared,
 };
 
 /// Name, type, help and value of a figure about a container.
-type Figure = (&'static str, &'static str, &'static str, fn(&v1::ContainerStats) -> Option<f64>);
+type Figure = (&'static str, Kind, &'static str, fn(&v1::ContainerStats) -> Option<f64>);
 
 const FIGURES: [Figure; 4] = [
-    ("container_cpu_usage_seconds_total", "counter", "CPU time that was used, in seconds.", |stats| {
+    ("container_cpu_usage_seconds_total", Kind::Counter, "CPU time that was used, in seconds.", |stats| {
         Some(stats.cpu.as_ref()?.usage_core_nano_seconds.as_ref()?.value as f64 / 1e9)
     }),
-    ("container_memory_working_set_bytes", "gauge", "Memory that cannot be given back.", |stats| {
+    ("container_memory_working_set_bytes", Kind::Gauge, "Memory that cannot be given back.", |stats| {
         Some(stats.memory.as_ref()?.working_set_bytes.as_ref()?.value as f64)
     }),
-    ("container_memory_usage_bytes", "gauge", "All memory, with the cache of files.", |stats| {
+    ("container_memory_usage_bytes", Kind::Gauge, "All memory, with the cache of files.", |stats| {
         Some(stats.memory.as_ref()?.usage_bytes.as_ref()?.value as f64)
     }),
-    ("container_memory_rss", "gauge", "Memory that is in no file, in bytes.", |stats| {
+    ("container_memory_rss", Kind::Gauge, "Memory that is in no file, in bytes.", |stats| {
         Some(stats.memory.as_ref()?.rss_bytes.as_ref()?.value as f64)
     }),
 ];
@@ -37,9 +38,9 @@ pub async fn of_containers(shared: &Shared) -> String {
 
 /// `images` are by the ids of containers. Queries tell containers from whole pods by `image!=""`.
 fn write(all: &[v1::ContainerStats], images: &HashMap<String, String>) -> String {
-    let mut text = String::new();
+    let mut page = Page::new(Format::Plain);
     for (name, kind, help, value) in FIGURES {
-        head(&mut text, name, help, kind);
+        let mut family = page.family(name, kind, help);
         for stats in all {
             let (Some(of), Some(value)) = (&stats.attributes, value(stats)) else { continue };
             let label = |key: &str| of.labels.get(key).map_or("", String::as_str);
@@ -50,10 +51,10 @@ fn write(all: &[v1::ContainerStats], images: &HashMap<String, String>) -> String
                 ("namespace", label(labels::POD_NAMESPACE)),
                 ("pod", label(labels::POD_NAME)),
             ];
-            line(&mut text, name, &labels, value);
+            family.value(&labels, value);
         }
     }
-    text
+    page.end()
 }
 
 #[cfg(test)]

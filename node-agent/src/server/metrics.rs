@@ -1,13 +1,11 @@
 //! `/metrics` and `/metrics/resource`, as Prometheus reads them.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    fmt::Write,
-};
+use std::collections::{BTreeMap, HashMap};
 
 use client::Informer;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use proto::prometheus::{Family, Format, Kind, Page};
 
 use crate::{
     cri::{Selector, labels, v1},
@@ -21,37 +19,38 @@ use crate::{
 pub async fn of_agent(shared: &Shared, pods: &Informer<Pod>) -> String {
     let containers = shared.runtime.list_containers(Selector::new()).await.unwrap_or_default();
     let of = |state: v1::ContainerState| containers.iter().filter(|c| c.state == state as i32).count();
-    let mut text = String::new();
-    gauge(&mut text, "kubelet_node_name", "The node's name. The count is always 1.");
-    line(&mut text, "kubelet_node_name", &[("node", &shared.options.node_name)], 1.0);
-    gauge(&mut text, "kubelet_desired_pods", "Number of pods the API wants on this node.");
-    line(&mut text, "kubelet_desired_pods", &[], count(pods.len()));
-    gauge(&mut text, "kubelet_running_containers", "Number of containers currently in a state.");
+    let mut page = Page::new(Format::Plain);
+    page.family("kubelet_node_name", Kind::Gauge, "The node's name. The count is always 1.")
+        .value(&[("node", &shared.options.node_name)], 1.0);
+    page.family("kubelet_desired_pods", Kind::Gauge, "Number of pods the API wants on this node.")
+        .value(&[], count(pods.len()));
+    let mut family =
+        page.family("kubelet_running_containers", Kind::Gauge, "Number of containers currently in a state.");
     for (name, state) in [
         ("running", v1::ContainerState::ContainerRunning),
         ("exited", v1::ContainerState::ContainerExited),
         ("created", v1::ContainerState::ContainerCreated),
     ] {
-        line(&mut text, "kubelet_running_containers", &[("container_state", name)], count(of(state)));
+        family.value(&[("container_state", name)], count(of(state)));
     }
-    let name = "kubelet_terminated_containers_total";
-    head(&mut text, name, "Cumulative number of container terminations.", "counter");
+    let help = "Cumulative number of container terminations.";
+    let mut family = page.family("kubelet_terminated_containers_total", Kind::Counter, help);
     for ((kind, code, reason), total) in shared.terminations.all() {
         let code = code.to_string();
-        line(
-            &mut text,
-            name,
-            &[("container_type", kind), ("exit_code", &code), ("reason", &reason)],
-            total as f64,
-        );
+        family.value(&[("container_type", kind), ("exit_code", &code), ("reason", &reason)], total as f64);
     }
-    gauge(&mut text, "kontiki_agent_references", "Number of ConfigMaps and Secrets watched.");
-    line(&mut text, "kontiki_agent_references", &[], count(shared.references.len()));
-    gauge(&mut text, "kontiki_agent_events_dropped", "Number of events that did not fit their queue.");
-    line(&mut text, "kontiki_agent_events_dropped", &[], shared.recorder.dropped() as f64);
+    page.family("kontiki_agent_references", Kind::Gauge, "Number of ConfigMaps and Secrets watched.")
+        .value(&[], count(shared.references.len()));
+    page.family(
+        "kontiki_agent_events_dropped",
+        Kind::Gauge,
+        "Number of events that did not fit their queue.",
+    )
+    .value(&[], shared.recorder.dropped() as f64);
     let names =
         pods.list().into_iter().map(|pod| (spec::uid(&pod).to_owned(), spec::namespace(&pod).to_owned()));
-    volumes(&mut text, &shared.csi.usages(), &names.collect());
+    volumes(&mut page, &shared.csi.usages(), &names.collect());
+    let mut text = page.end();
     shared.metrics.iter().for_each(|write| write(&mut text));
     text
 }
@@ -60,7 +59,7 @@ pub async fn of_agent(shared: &Shared, pods: &Informer<Pod>) -> String {
 /// Name, help and value of a figure about a volume.
 type Figure = (&'static str, &'static str, fn(&Usage) -> i64);
 
-fn volumes(text: &mut String, usages: &Usages, namespaces: &BTreeMap<String, String>) {
+fn volumes(page: &mut Page, usages: &Usages, namespaces: &BTreeMap<String, String>) {
     // Pods that share a claim say the same.
     let mut claims = BTreeMap::new();
     for (uid, usages) in usages {
@@ -77,10 +76,10 @@ fn volumes(text: &mut String, usages: &Usages, namespaces: &BTreeMap<String, Str
         ("kubelet_volume_stats_inodes_used", "Number of used inodes in the volume", |u| u.inodes[2]),
     ];
     for (name, help, number) in table {
-        gauge(text, name, help);
+        let mut family = page.family(name, Kind::Gauge, help);
         for ((namespace, claim), usage) in &claims {
             let labels = [("namespace", namespace.as_str()), ("persistentvolumeclaim", claim.as_str())];
-            line(text, name, &labels, number(usage) as f64);
+            family.value(&labels, number(usage) as f64);
         }
     }
 }
@@ -91,11 +90,10 @@ pub async fn of_resources(shared: &Shared) -> String {
         tokio::join!(shared.runtime.container_stats(), shared.runtime.list_containers(Selector::new()));
     let failed = stats.is_err();
     let started = listed.unwrap_or_default().into_iter().map(|c| (c.id, c.created_at)).collect();
-    let mut text = resources(Consumption::read(), shared.clock.now(), &stats.unwrap_or_default(), &started);
-    let name = "resource_scrape_error";
-    gauge(&mut text, name, "1 if there was an error while getting container metrics, 0 otherwise");
-    line(&mut text, name, &[], f64::from(u8::from(failed)));
-    text
+    let mut page = resources(Consumption::read(), shared.clock.now(), &stats.unwrap_or_default(), &started);
+    let help = "1 if there was an error while getting container metrics, 0 otherwise";
+    page.family("resource_scrape_error", Kind::Gauge, help).value(&[], f64::from(u8::from(failed)));
+    page.end()
 }
 
 /// Namespace, pod and container; a row of a pod has no container.
@@ -108,7 +106,7 @@ fn resources(
     now: Timestamp,
     stats: &[v1::ContainerStats],
     started: &HashMap<String, i64>,
-) -> String {
+) -> Page {
     let now = i64::try_from(now.as_nanosecond()).unwrap_or(i64::MAX);
     let nowhere = || (String::new(), String::new(), None);
     let place = |stat: &v1::ContainerStats| -> Option<SeriesLabels> {
@@ -131,56 +129,61 @@ fn resources(
         Some((created as f64 / 1e9, 0))
     });
     let (of_pods, bytes_of_pods) = (by_pod(&cpu), by_pod(&memory));
-    let mut text = String::new();
+    let mut page = Page::new(Format::Plain);
     for (name, kind, help, rows) in [
         (
             "node_cpu_usage_seconds_total",
-            "counter",
+            Kind::Counter,
             "Cumulative cpu time consumed by the node in core-seconds",
             vec![(nowhere(), seconds(node.cpu_nanos), now)],
         ),
         (
             "node_memory_working_set_bytes",
-            "gauge",
+            Kind::Gauge,
             "Current working set of the node in bytes",
             vec![(nowhere(), node.working_set_bytes as f64, now)],
         ),
         (
             "node_swap_usage_bytes",
-            "gauge",
+            Kind::Gauge,
             "Current swap usage of the node in bytes",
             vec![(nowhere(), node.swap_bytes as f64, now)],
         ),
         (
             "container_start_time_seconds",
-            "gauge",
+            Kind::Gauge,
             "Start time of the container since unix epoch in seconds",
             starts,
         ),
         (
             "container_cpu_usage_seconds_total",
-            "counter",
+            Kind::Counter,
             "Cumulative cpu time consumed by the container in core-seconds",
             cpu,
         ),
         (
             "container_memory_working_set_bytes",
-            "gauge",
+            Kind::Gauge,
             "Current working set of the container in bytes",
             memory,
         ),
         (
             "pod_cpu_usage_seconds_total",
-            "counter",
+            Kind::Counter,
             "Cumulative cpu time consumed by the pod in core-seconds",
             of_pods,
         ),
-        ("pod_memory_working_set_bytes", "gauge", "Current working set of the pod in bytes", bytes_of_pods),
+        (
+            "pod_memory_working_set_bytes",
+            Kind::Gauge,
+            "Current working set of the pod in bytes",
+            bytes_of_pods,
+        ),
     ] {
-        head(&mut text, name, help, kind);
-        rows.iter().for_each(|row| timed(&mut text, name, row));
+        let mut family = page.family(name, kind, help);
+        rows.iter().for_each(|row| timed(&mut family, row));
     }
-    text
+    page
 }
 
 /// Sums of the containers of each pod, as of the latest of them.
@@ -193,7 +196,7 @@ fn by_pod(rows: &[Row]) -> Vec<Row> {
     pods.into_iter().map(|(place, (sum, at))| (place, sum, at)).collect()
 }
 
-fn timed(text: &mut String, name: &str, ((namespace, pod, container), number, at): &Row) {
+fn timed(family: &mut Family<'_>, ((namespace, pod, container), number, at): &Row) {
     let labels = [
         ("container", container.as_deref()),
         ("namespace", Some(namespace.as_str())),
@@ -201,12 +204,7 @@ fn timed(text: &mut String, name: &str, ((namespace, pod, container), number, at
     ];
     let labels = labels.into_iter().filter_map(|(key, value)| Some((key, value?)));
     let labels: Vec<(&str, &str)> = labels.filter(|(_, value)| !value.is_empty()).collect();
-    line(text, name, &labels, *number);
-    if *at > 0 {
-        // Writing to a String cannot fail. Times are in milliseconds.
-        text.pop();
-        let _ = writeln!(text, " {}", at / 1_000_000);
-    }
+    if *at > 0 { family.value_at(&labels, *number, at / 1_000_000) } else { family.value(&labels, *number) }
 }
 
 fn seconds(nanos: u64) -> f64 {
@@ -215,21 +213,6 @@ fn seconds(nanos: u64) -> f64 {
 
 fn count(n: usize) -> f64 {
     n as f64
-}
-
-fn gauge(text: &mut String, name: &str, help: &str) {
-    head(text, name, help, "gauge");
-}
-
-pub(super) fn head(text: &mut String, name: &str, help: &str, kind: &str) {
-    // Writing to a String cannot fail.
-    let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
-}
-
-pub(super) fn line(text: &mut String, name: &str, labels: &[(&str, &str)], number: f64) {
-    let pairs: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value:?}")).collect();
-    let labels = if pairs.is_empty() { String::new() } else { format!("{{{}}}", pairs.join(",")) };
-    let _ = writeln!(text, "{name}{labels} {number}");
 }
 
 #[cfg(test)]
@@ -245,8 +228,9 @@ mod tests {
             inodes: [6, 10, 4],
         };
         let usages = [("u".to_owned(), vec![usage(Some("data")), usage(None)])].into();
-        let mut text = String::new();
-        volumes(&mut text, &usages, &[("u".to_owned(), "ns".to_owned())].into());
+        let mut page = Page::new(Format::Plain);
+        volumes(&mut page, &usages, &[("u".to_owned(), "ns".to_owned())].into());
+        let text = page.end();
         let labels = r#"{namespace="ns",persistentvolumeclaim="data"}"#;
         assert!(text.contains(&format!("kubelet_volume_stats_used_bytes{labels} 40\n")), "{text}");
         assert!(text.contains(&format!("kubelet_volume_stats_inodes_free{labels} 6\n")), "{text}");
@@ -277,7 +261,7 @@ mod tests {
         };
         let started = [("1".to_owned(), 2_000_000_000)].into();
         let now = Timestamp::from_second(9).unwrap();
-        let text = resources(Consumption::default(), now, &[stat("a", "1"), stat("b", "2")], &started);
+        let text = resources(Consumption::default(), now, &[stat("a", "1"), stat("b", "2")], &started).end();
         for line in [
             "node_cpu_usage_seconds_total 0 9000",
             "node_memory_working_set_bytes 0 9000",

@@ -292,7 +292,8 @@ mod tests {
     fn issued(server: &CertificateParams) -> (Server, Server) {
         let (of_ca, key) = (params("ca", true), KeyPair::generate().unwrap());
         let ca = self_signed(&of_ca);
-        let certificate = server.signed_by(&key, &Issuer::from_params(&of_ca, &ca.key)).unwrap().der().clone();
+        let certificate =
+            server.signed_by(&key, &Issuer::from_params(&of_ca, &ca.key)).unwrap().der().clone();
         (ca, Server { certificate, key })
     }
 

@@ -1,4 +1,4 @@
-//! Counters and histograms of a member, and the format in which Prometheus reads them.
+//! Counters and histograms of a member.
 //!
 //! To count something is one atomic addition. Whatever can be read elsewhere, like revisions and indexes, is not
 //! counted, but read when Prometheus asks: see `http_endpoints::metrics` in [`service`](crate::service). No label has a
@@ -6,7 +6,6 @@
 
 pub mod calls;
 pub(crate) mod process;
-pub mod prometheus;
 pub mod request_context;
 
 use std::sync::atomic::{AtomicU64, Ordering};

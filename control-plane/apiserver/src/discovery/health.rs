@@ -2,6 +2,8 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use proto::prometheus::{Format, Kind, Page};
+
 use super::Handler;
 use crate::{
     context::Context,
@@ -88,17 +90,16 @@ pub fn plugins(handler: &Handler, single: &str) -> Response {
 
 /// The results of all checks as upstream's gauge. They are run for this, so they are never old.
 pub async fn indicators(server: &Readiness) -> Response {
-    let mut text =
-        "# HELP kubernetes_healthcheck Whether a health check passes.\n# TYPE kubernetes_healthcheck gauge\n"
-            .to_owned();
     let (health, life, readiness) =
         tokio::join!(checks(server, "healthz"), checks(server, "livez"), checks(server, "readyz"));
+    let mut page = Page::new(Format::Plain);
+    let mut family = page.family("kubernetes_healthcheck", Kind::Gauge, "Whether a health check passes.");
     for (endpoint, checks) in [("healthz", health), ("livez", life), ("readyz", readiness)] {
-        text.extend(checks.into_iter().map(|(name, ok)| {
-            format!("kubernetes_healthcheck{{name=\"{name}\",type=\"{endpoint}\"}} {}\n", u8::from(ok))
-        }));
+        for (name, ok) in checks {
+            family.value(&[("name", name), ("type", endpoint)], f64::from(u8::from(ok)));
+        }
     }
-    reply::bytes(200, "text/plain; version=0.0.4; charset=utf-8", text)
+    reply::bytes(200, Format::Plain.content_type(), page.end())
 }
 
 /// Runs the checks of an endpoint.

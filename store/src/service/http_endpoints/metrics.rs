@@ -1,6 +1,7 @@
 //! The metrics that Prometheus reads at `/metrics`. A metric has the name that it has in etcd, if it means the same;
 //! others begin with `kontiki_`.
 
+use proto::prometheus::{Format, Kind, Page};
 use raft::MemberId;
 use raft::metrics::{PeerSample, Reachability};
 use tonic::Code;
@@ -10,7 +11,6 @@ use crate::member::Handle;
 use crate::metrics::OPS;
 use crate::metrics::calls::{CODES, Calls, Method};
 use crate::metrics::process::Process;
-use crate::metrics::prometheus::{Format, Kind, Page};
 use crate::process::stderr;
 use crate::watch::History;
 
@@ -225,14 +225,15 @@ fn durations(handle: &Handle, page: &mut Page) {
         ),
         ("kontiki_apply_duration_seconds", "Applying a batch of commands.", &metrics.applies.histogram),
     ] {
-        page.family(name, Kind::Histogram, help).distribution(&[], &histogram.distribution());
+        let seen = histogram.distribution();
+        page.family(name, Kind::Histogram, help).histogram(&[], &seen.buckets, seen.sum_s);
     }
     let mut scrubs = metrics.scrubs.distribution();
     scrubs.sum_s *= 1e3;
     scrubs.buckets.iter_mut().for_each(|(bound, _)| *bound *= 1e3);
     let (name, help) =
         ("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", "Removing what is compacted.");
-    page.family(name, Kind::Histogram, help).distribution(&[], &scrubs);
+    page.family(name, Kind::Histogram, help).histogram(&[], &scrubs.buckets, scrubs.sum_s);
     let (name, help) = (
         "etcd_server_apply_duration_seconds",
         "Applying a command: its part of the time that its batch takes before the engine writes.",
@@ -242,7 +243,11 @@ fn durations(handle: &Handle, page: &mut Page) {
         for (success, histogram) in ["false", "true"].iter().zip(outcomes) {
             let seen = histogram.distribution();
             if seen.count > 0 {
-                family.distribution(&[("op", op), ("success", success), ("version", "v3")], &seen);
+                family.histogram(
+                    &[("op", op), ("success", success), ("version", "v3")],
+                    &seen.buckets,
+                    seen.sum_s,
+                );
             }
         }
     }
@@ -298,7 +303,7 @@ fn peers(handle: &Handle, page: &mut Page) {
         ("etcd_network_peer_round_trip_time_seconds", "From a sign of life to its answer, on the leader.");
     let mut family = page.family(name, Kind::Histogram, help);
     for (id, seen) in &peers {
-        family.distribution(&[("To", id)], &seen.round_trips);
+        family.histogram(&[("To", id)], &seen.round_trips.buckets, seen.round_trips.sum_s);
     }
 }
 
@@ -336,7 +341,7 @@ fn methods(calls: &Calls, page: &mut Page) {
         let seen = method.handling.distribution();
         // There are many methods, and most are never called.
         if seen.count > 0 {
-            family.distribution(&labels(method), &seen);
+            family.histogram(&labels(method), &seen.buckets, seen.sum_s);
         }
     }
 }

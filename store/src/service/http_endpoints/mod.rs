@@ -21,6 +21,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode, header};
+use proto::prometheus::Format;
 use serde_json::json;
 use store_client::{KeyRange, Kv, Range};
 use tonic::Status;
@@ -30,7 +31,7 @@ use tower::service_fn;
 use super::ETCD_VERSION;
 use crate::limits::HEALTH_PATIENCE;
 use crate::member::Handle;
-use crate::metrics::{calls::Calls, prometheus::Format};
+use crate::metrics::calls::Calls;
 pub use gateway::{add as add_gateway, json_paths};
 
 /// Adds the paths to a router. `calls` are the counters of the member's gRPC services.

@@ -1,9 +1,18 @@
 //! Writes metrics as the text that Prometheus reads: in its own format, like etcd, or in OpenMetrics for clients that
 //! prefer that. The names of the series are the same in both.
+//!
+//! This is for values that are read when Prometheus asks, with the names, types and timestamps that etcd and the kubelet
+//! give them. The crate prometheus-client writes only OpenMetrics, and gives a sample no timestamp.
+//!
+//! ```
+//! use kontiki_proto::prometheus::{Format, Kind, Page};
+//!
+//! let mut page = Page::new(Format::Plain);
+//! page.family("backups_total", Kind::Counter, "Backups made.").value(&[("result", "ok")], 3.0);
+//! assert!(page.end().ends_with("backups_total{result=\"ok\"} 3\n"));
+//! ```
 
 use std::fmt::Write;
-
-use raft::metrics::Distribution;
 
 /// How the text is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,16 +145,29 @@ impl Family<'_> {
         self.page.series(self.name, "", labels, None, value);
     }
 
-    /// Adds the series of a histogram.
-    pub fn distribution(&mut self, labels: Labels<'_>, distribution: &Distribution) {
-        let mut count = 0;
-        for (bound, more) in &distribution.buckets {
+    /// Adds a series whose value was measured at this time, in milliseconds since 1970.
+    pub fn value_at(&mut self, labels: Labels<'_>, value: f64, unix_ms: i64) {
+        self.value(labels, value);
+        let text = &mut self.page.text;
+        text.pop();
+        let written = match self.page.format {
+            Format::Plain => writeln!(text, " {unix_ms}"),
+            Format::OpenMetrics => writeln!(text, " {}", unix_ms as f64 / 1e3),
+        };
+        written.expect("a string takes whatever is written");
+    }
+
+    /// Adds the series of a histogram. Each bucket has its upper bound and its own count, not the cumulative one. The last
+    /// bound is infinite.
+    pub fn histogram(&mut self, labels: Labels<'_>, buckets: &[(f64, u64)], sum: f64) {
+        let mut count = 0_u64;
+        for (bound, more) in buckets {
             count += more;
             let bound = self.page.bound(*bound);
             self.page.series(self.name, "_bucket", labels, Some(&bound), count as f64);
         }
-        self.page.series(self.name, "_sum", labels, None, distribution.sum_s);
-        self.page.series(self.name, "_count", labels, None, distribution.count as f64);
+        self.page.series(self.name, "_sum", labels, None, sum);
+        self.page.series(self.name, "_count", labels, None, count as f64);
     }
 }
 
@@ -178,9 +200,9 @@ mod tests {
         let mut page = Page::new(format);
         page.family("puts_total", Kind::Counter, "Puts").value(&[], 3.0);
         page.family("checks", Kind::Counter, "Checks").value(&[("to", "a\"\\\n"), ("b", "")], 0.5);
-        let buckets = vec![(0.5, 1), (1.0, 2), (f64::INFINITY, 1)];
-        let took = Distribution { sum_s: 7.25, count: 4, buckets };
-        page.family("took_seconds", Kind::Histogram, "Time").distribution(&[("to", "x")], &took);
+        let buckets = [(0.5, 1), (1.0, 2), (f64::INFINITY, 1)];
+        page.family("took_seconds", Kind::Histogram, "Time").histogram(&[("to", "x")], &buckets, 7.25);
+        page.family("used", Kind::Gauge, "Used").value_at(&[], 2.0, 1500);
         page.end()
     }
 
@@ -199,11 +221,15 @@ took_seconds_bucket{to="x",le="1"} 3
 took_seconds_bucket{to="x",le="+Inf"} 4
 took_seconds_sum{to="x"} 7.25
 took_seconds_count{to="x"} 4
+# HELP used Used
+# TYPE used gauge
+used 2 1500
 "#;
         assert_eq!(page(Format::Plain), plain);
         let open = plain
             .replace("HELP puts_total", "HELP puts")
             .replace("TYPE puts_total", "TYPE puts")
+            .replace("used 2 1500", "used 2 1.5")
             .replace("checks counter", "checks unknown")
             .replace(r#"le="1""#, r#"le="1.0""#);
         assert_eq!(page(Format::OpenMetrics), open + "# EOF\n");
