@@ -269,7 +269,8 @@ impl ControlPlane {
         options.check_ranges().map_err(Error::Options)?;
         #[cfg(feature = "virtual-ip")]
         crate::virtual_ip::check(&options).map_err(Error::Options)?;
-        let scheduling = crate::scheduling::options(options.scheduler_config.as_deref())?;
+        let scheduling =
+            crate::scheduling::options(options.scheduler_config.as_deref(), scheduler::Registry::default())?;
         let pki = Pki::open(&options.authorities())?;
         let stop = CancellationToken::new();
         let mut parts = JoinSet::new();

@@ -89,7 +89,8 @@ impl Options {
 #[boxed]
 pub async fn scheduler(options: Options, stop: CancellationToken) -> Result<(), control_plane::Error> {
     let supervisor = options.supervisor()?;
-    let scheduling = crate::scheduling::options(options.scheduler_config.as_deref())?;
+    let scheduling =
+        crate::scheduling::options(options.scheduler_config.as_deref(), scheduler::Registry::default())?;
     let supervisor = supervisor.plugin(scheduler::Scheduling::new(scheduling));
     supervisor.run(stop).await.map_err(|why| control_plane::Error::Options(why.to_string()))
 }

@@ -30,12 +30,19 @@ use tokio::{
 use crate::Error;
 
 /// What a `KubeSchedulerConfiguration` says, or the defaults if there is none.
-pub(crate) fn options(file: Option<&Path>) -> Result<scheduler::Options, Error> {
-    let Some(file) = file else { return Ok(scheduler::Options::default()) };
+pub(crate) fn options(
+    file: Option<&Path>,
+    registry: scheduler::Registry,
+) -> Result<scheduler::Options, Error> {
+    let Some(file) = file else {
+        let mut options = scheduler::Options::default();
+        options.registry = registry;
+        return Ok(options);
+    };
     let wrong =
         |why: &dyn fmt::Display| Error::Options(format!("scheduler configuration {}: {why}", file.display()));
     let text = std::fs::read_to_string(file).map_err(|why| wrong(&why))?;
-    configuration::read(&text, &Http::to).map_err(|why| wrong(&why))
+    configuration::read(&text, registry, &Http::to).map_err(|why| wrong(&why))
 }
 
 /// One extender. Each call has a connection of its own, so an extender that was restarted fails none.

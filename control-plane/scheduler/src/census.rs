@@ -54,7 +54,7 @@ pub struct Census {
 
 impl Census {
     /// A pod came to a node.
-    pub fn add(&mut self, pod: &Arc<Requirements>, slot: Slot) {
+    pub(crate) fn add(&mut self, pod: &Arc<Requirements>, slot: Slot) {
         let group = self.groups.entry(pod.class).or_insert_with(|| {
             Entry::all(&pod.namespace, Some(&pod.labels))
                 .for_each(|entry| self.by_label.insert(entry, pod.class));
@@ -65,7 +65,7 @@ impl Census {
     }
 
     /// A pod left a node.
-    pub fn remove(&mut self, pod: &Requirements, slot: Slot) {
+    pub(crate) fn remove(&mut self, pod: &Requirements, slot: Slot) {
         let Some(Group { counts, .. }) = self.groups.get_mut(&pod.class) else { return };
         if let Some(count @ 2..) = counts.remove(&slot) {
             counts.insert(slot, count - 1);
@@ -79,7 +79,7 @@ impl Census {
     }
 
     /// A node has these labels now; none if it is gone.
-    pub fn locate(&mut self, slot: Slot, labels: &Labels) {
+    pub(crate) fn locate(&mut self, slot: Slot, labels: &Labels) {
         self.locations.resize(self.locations.len().max(slot + 1), Location::default());
         if let Some(before) = self.locations[slot].zone {
             self.zones[before].1 -= 1;

@@ -4,9 +4,10 @@
 //! until its generation moves. Pods that were just given a node are *assumed* until the API confirms them.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::{ops::Range, sync::Arc};
+use std::{any::Any, ops::Range, sync::Arc};
 
 use api::quantity::Quantity;
+use client::{Informer, Object};
 use k8s_openapi::api::core::v1::{Node as KubeNode, Taint};
 
 use crate::{
@@ -46,6 +47,8 @@ pub struct Node {
     pub affine: usize,
     /// Whether the Node object exists; pods may be known before their node.
     pub known: bool,
+    /// The whole Node, while a plugin reads objects.
+    pub(crate) object: Option<Arc<KubeNode>>,
 }
 
 impl Node {
@@ -136,6 +139,8 @@ pub struct Cluster {
     nominated: BTreeMap<String, (Slot, Arc<Pod>)>,
     /// Pods that are about to be deleted to make room, by UID; the API does not say so yet.
     doomed: HashSet<String>,
+    /// An `Informer` for each kind that plugins watch.
+    pub(crate) informers: Vec<Box<dyn Any + Send + Sync>>,
 }
 
 impl Cluster {
@@ -147,6 +152,15 @@ impl Cluster {
     /// Whether there are no nodes.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// The objects of a kind that a plugin [watches](crate::SchedulerPlugin::watches).
+    ///
+    /// # Panics
+    /// If no plugin watches the kind.
+    pub fn informer<K: Object>(&self) -> &Informer<K> {
+        let found = self.informers.iter().find_map(|informer| informer.downcast_ref::<Informer<K>>());
+        found.expect("a scheduler plugin reads only the kinds that it watches")
     }
 
     /// The generation of each slot.
@@ -200,7 +214,7 @@ impl Cluster {
     }
 
     /// A node appeared or changed. Answers whether that may change which pods fit.
-    pub fn put_node(&mut self, node: &KubeNode) -> bool {
+    pub(crate) fn put_node(&mut self, node: &KubeNode) -> bool {
         let Some(name) = node.metadata.name.as_deref() else { return false };
         let spec = node.spec.clone().unwrap_or_default();
         let status = node.status.as_ref();
@@ -236,9 +250,10 @@ impl Cluster {
     }
 
     /// A node went away. Its pods stay known until they go too.
-    pub fn remove_node(&mut self, name: &str) {
+    pub(crate) fn remove_node(&mut self, name: &str) {
         let Some(slot) = self.slots.get(name).copied() else { return };
         self.nodes[slot].known = false;
+        self.nodes[slot].object = None;
         self.images.put(slot, &[]);
         self.census.locate(slot, &BTreeMap::new());
         self.nominated.retain(|_, (at, _)| *at != slot);
@@ -256,12 +271,12 @@ impl Cluster {
     }
 
     /// A pod is on a node: by the API's word, or assumed. Finished pods hold nothing.
-    pub fn place(&mut self, pod: &Pod, node: &str) {
+    pub(crate) fn place(&mut self, pod: &Pod, node: &str) {
         self.place_shared(&Arc::new(pod.clone()), node);
     }
 
     /// The same without a copy of the pod.
-    pub fn place_shared(&mut self, pod: &Arc<Pod>, node: &str) {
+    pub(crate) fn place_shared(&mut self, pod: &Arc<Pod>, node: &str) {
         if !pod.finished
             && let Some(slot) = self.placed.get(&pod.uid)
             && self.nodes[*slot].name == node
@@ -290,7 +305,7 @@ impl Cluster {
     }
 
     /// A pod left its node. Answers whether it was on one.
-    pub fn displace(&mut self, uid: &str) -> bool {
+    pub(crate) fn displace(&mut self, uid: &str) -> bool {
         self.doomed.remove(uid);
         let Some(slot) = self.placed.remove(uid) else { return false };
         if let Some(pod) = self.nodes[slot].pods.get(uid) {
@@ -305,12 +320,12 @@ impl Cluster {
     }
 
     /// A pod waits for others to leave a node. Until then its place there is taken for pods of less priority.
-    pub fn nominate(&mut self, pod: &Pod, slot: Slot) {
+    pub(crate) fn nominate(&mut self, pod: &Pod, slot: Slot) {
         self.nominated.insert(pod.uid.clone(), (slot, Arc::new(pod.clone())));
     }
 
     /// A pod waits for no node any more. Answers whether it did.
-    pub fn withdraw(&mut self, uid: &str) -> bool {
+    pub(crate) fn withdraw(&mut self, uid: &str) -> bool {
         self.nominated.remove(uid).is_some()
     }
 
@@ -353,14 +368,14 @@ impl Cluster {
     }
 
     /// A pod is about to be deleted to make room.
-    pub fn doom(&mut self, uid: &str) {
+    pub(crate) fn doom(&mut self, uid: &str) {
         if self.placed.contains_key(uid) {
             self.doomed.insert(uid.to_owned());
         }
     }
 
     /// The deletion failed.
-    pub fn spare(&mut self, uid: &str) {
+    pub(crate) fn spare(&mut self, uid: &str) {
         self.doomed.remove(uid);
     }
 

@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    hash::{DefaultHasher, Hash, Hasher},
     ops::Range,
     sync::Arc,
 };
@@ -16,13 +17,14 @@ use crate::{
     cluster::{Cluster, Node, Slot},
     devices::request::Obstacle,
     extender::Verdict,
+    framework::{Local, Normalize, Reason},
     plugins::{
-        self, Local, Normalize, Prepared, Reason, Scorer,
         dynamic_resources::{self, DynamicResources},
-        volume_binding,
+        node_affinity, volume_binding,
     },
     pod::{Pod, Requirements},
     profile::Profile,
+    registry::{Active, Enabled, Registry},
     trial::Trial,
 };
 
@@ -72,12 +74,12 @@ impl Unschedulable {
 
     /// All that one node has said, which may be nothing.
     fn add_node<'a>(&mut self, slot: Slot, reasons: impl Iterator<Item = &'a Reason>) {
-        let mut is_curable = None;
+        let mut is_resolvable = None;
         for reason in reasons {
             self.add(reason);
-            is_curable = Some(is_curable.unwrap_or(true) && reason.is_curable);
+            is_resolvable = Some(is_resolvable.unwrap_or(true) && reason.is_resolvable);
         }
-        if is_curable == Some(true) {
+        if is_resolvable == Some(true) {
             self.curable.push(slot);
         }
     }
@@ -117,7 +119,8 @@ struct Class {
 /// The nodes that are left of a cycle's candidates.
 struct Feasible {
     slots: Vec<Slot>,
-    global: Vec<Box<dyn Prepared>>,
+    class: u64,
+    global: Vec<Active>,
     /// Raw scores of DynamicResources for `slots`, or empty.
     device_scores: Vec<i64>,
 }
@@ -127,12 +130,14 @@ pub struct Scheduler {
     profile: Profile,
     /// Each with whether it may refuse nodes, and the weight of its score.
     locals: Vec<(Box<dyn Local>, bool, i64)>,
-    /// Each with the weight of its score.
-    scorers: Vec<(Scorer, i64)>,
+    plugins: Vec<Enabled>,
+    /// Whether the local plugins read nothing but what [`Requirements::local_class`] covers.
+    shares_local_class: bool,
     classes: HashMap<u64, Class>,
     clock: u64,
 }
 
+#[cfg(test)]
 impl Default for Scheduler {
     fn default() -> Self {
         Self::new(Profile::default())
@@ -140,17 +145,41 @@ impl Default for Scheduler {
 }
 
 impl Scheduler {
-    /// With the plugins of this profile.
+    /// With the built-in plugins.
+    #[cfg(test)]
     pub fn new(profile: Profile) -> Self {
-        let configured = |plugin: Box<dyn Local>| {
-            let name = plugin.name();
-            (plugin, profile.filters(name), profile.weight(name))
-        };
-        let locals = plugins::locals(&profile).into_iter().map(configured).collect();
-        let weighed =
-            plugins::scorers(&profile).into_iter().map(|(name, scorer)| (scorer, profile.weight(name)));
-        let scorers = weighed.filter(|(_, weight)| *weight > 0).collect();
-        Self { profile, locals, scorers, classes: HashMap::new(), clock: 0 }
+        Self::with_plugins(profile, &Registry::default())
+    }
+
+    /// With those plugins of the registry that the profile enables.
+    pub fn with_plugins(profile: Profile, registry: &Registry) -> Self {
+        let plugins = registry.enabled(&profile);
+        let local = |one: &Enabled| Some((one.plugin.local(&profile)?, one.filters, one.weight));
+        let locals: Vec<_> = plugins.iter().filter_map(local).collect();
+        let shares_local_class = locals.iter().all(|(plugin, ..)| plugin.reads_only_local_class());
+        Self { profile, locals, plugins, shares_local_class, classes: HashMap::new(), clock: 0 }
+    }
+
+    /// Whether a plugin needs whole pods and nodes.
+    pub fn reads_objects(&self) -> bool {
+        self.plugins.iter().any(|one| one.plugin.reads_objects())
+    }
+
+    /// The plugins that have something to say about this pod in this cycle, in order.
+    pub(crate) fn prepare(&self, pod: &Pod, cluster: &Cluster) -> Vec<Active> {
+        let mut all = Vec::new();
+        self.plugins.iter().for_each(|one| one.prepare(pod, cluster, &self.profile, &mut all));
+        all
+    }
+
+    /// The class whose judgements the pod shares. It covers all that the local plugins can read of a pod.
+    fn class_of(&self, pod: &Requirements) -> u64 {
+        if self.shares_local_class {
+            return pod.local_class;
+        }
+        let mut hasher = DefaultHasher::new();
+        format!("{pod:?}").hash(&mut hasher);
+        hasher.finish()
     }
 
     /// Its profile.
@@ -177,7 +206,7 @@ impl Scheduler {
     /// nodes would be judged in vain.
     fn fitting_named_node(&self, pod: &Pod, cluster: &Cluster) -> Option<Slot> {
         let slot = cluster.slot_of(pod.requirements.named_node()?)?;
-        let is_plain = self.profile.filters(self.profile.node_affinity.name())
+        let is_plain = self.profile.filters(node_affinity::NAME)
             && pod.device_claims.is_empty()
             && pod.requirements.claims.is_empty()
             && cluster.ahead_of(pod, slot..slot + 1).is_empty();
@@ -186,8 +215,8 @@ impl Scheduler {
         }
         let (node, mut reasons) = (&cluster.nodes[slot], Vec::new());
         filter_locally(&self.locals, &pod.requirements, node, &mut reasons);
-        let global = plugins::prepare(&pod.requirements, cluster, &self.profile);
-        reasons.extend(global.iter().find_map(|plugin| plugin.filter(node, &cluster.storage)));
+        let global = self.prepare(pod, cluster);
+        reasons.extend(global.iter().find_map(|plugin| plugin.filter(node, cluster)));
         reasons.is_empty().then_some(slot)
     }
 
@@ -224,16 +253,17 @@ impl Scheduler {
         if refused.nodes == 0 || refused.blocker.is_some() {
             return Err(refused);
         }
-        self.judge(&pod.requirements, cluster);
-        let class = &self.classes[&pod.requirements.local_class];
-        let mut global = plugins::prepare(&pod.requirements, cluster, &self.profile);
+        let id = self.class_of(&pod.requirements);
+        self.judge(id, &pod.requirements, cluster);
+        let class = &self.classes[&id];
+        let mut global = self.prepare(pod, cluster);
         let mut slots: Vec<Slot> = Vec::with_capacity(candidates.len());
         slots.extend(candidates.clone().filter(|slot| class.fits[*slot]));
         // Reasons are counted only if no node is left.
         let mut refusals: Vec<(Slot, Reason)> = Vec::new();
         if !global.is_empty() {
             narrow(&mut slots, &mut refusals, |slot| {
-                global.iter().find_map(|plugin| plugin.filter(&cluster.nodes[slot], &cluster.storage))
+                global.iter().find_map(|plugin| plugin.filter(&cluster.nodes[slot], cluster))
             });
         }
         let ahead = cluster.ahead_of(pod, candidates.clone());
@@ -247,7 +277,7 @@ impl Scheduler {
         }
         if let Some(verdict) = verdict {
             narrow(&mut slots, &mut refusals, |slot| {
-                verdict.refusal(&cluster.nodes[slot].name).map(Reason::lasting)
+                verdict.refusal(&cluster.nodes[slot].name).map(Reason::unresolvable)
             });
         }
         let (mut devices, mut device_scores) = (None, Vec::new());
@@ -265,7 +295,7 @@ impl Scheduler {
             }
         }
         if !slots.is_empty() {
-            return Ok(Feasible { slots, global, device_scores });
+            return Ok(Feasible { slots, class: id, global, device_scores });
         }
         candidates.for_each(|slot| refused.add_node(slot, class.reasons[slot].iter()));
         for of_node in refusals.chunk_by(|a, b| a.0 == b.0) {
@@ -301,15 +331,13 @@ impl Scheduler {
     }
 
     fn best(&self, pod: &Pod, feasible: Feasible, cluster: &Cluster, verdict: Option<&Verdict>) -> Slot {
-        let Feasible { slots, global, mut device_scores } = feasible;
+        let Feasible { slots, class, global, mut device_scores } = feasible;
         let mut totals: Vec<i64> = match verdict {
             Some(verdict) => slots.iter().map(|slot| verdict.score(&cluster.nodes[*slot].name)).collect(),
             None => vec![0; slots.len()],
         };
         let mut scores = Vec::with_capacity(slots.len());
-        for ((plugin, _, weight), column) in
-            self.locals.iter().zip(&self.classes[&pod.requirements.local_class].scores)
-        {
+        for ((plugin, _, weight), column) in self.locals.iter().zip(&self.classes[&class].scores) {
             if !column.is_empty() {
                 scores.clear();
                 scores.extend(slots.iter().map(|slot| column[*slot]));
@@ -318,18 +346,16 @@ impl Scheduler {
             }
         }
         for plugin in &global {
-            let weight = self.profile.weight(plugin.name());
-            if weight > 0
-                && let Some(scores) = plugin.score(&slots, cluster)
-            {
-                add(&mut totals, &scores, weight);
-            }
-        }
-        for (scorer, weight) in &self.scorers {
-            add(&mut totals, &scorer(&pod.requirements, &slots, cluster).unwrap_or_default(), *weight);
+            add(&mut totals, &plugin.score(&slots, cluster).unwrap_or_default(), plugin.weight);
         }
         Normalize::More.apply(&mut device_scores);
-        add(&mut totals, &device_scores, self.profile.weight(dynamic_resources::NAME));
+        for Enabled { plugin, weight, .. } in self.plugins.iter().filter(|one| one.weight > 0) {
+            let scores = plugin.score_nodes(pod, &slots, cluster, &self.profile);
+            add(&mut totals, &scores.unwrap_or_default(), *weight);
+            if plugin.name() == dynamic_resources::NAME {
+                add(&mut totals, &device_scores, *weight);
+            }
+        }
         let best = totals.iter().copied().max().unwrap_or(0);
         let mut ties = slots.iter().zip(&totals).filter(|(_, total)| **total == best);
         // Equal nodes take turns; the clock stands in for a random choice and keeps runs repeatable.
@@ -343,14 +369,14 @@ impl Scheduler {
         self.classes.len()
     }
 
-    fn judge(&mut self, pod: &Requirements, cluster: &Cluster) {
-        if !self.classes.contains_key(&pod.local_class) && self.classes.len() >= CLASSES_MAX {
+    fn judge(&mut self, id: u64, pod: &Requirements, cluster: &Cluster) {
+        if !self.classes.contains_key(&id) && self.classes.len() >= CLASSES_MAX {
             let oldest = self.classes.iter().min_by_key(|(_, class)| class.used).map(|(id, _)| *id);
             if let Some(oldest) = oldest {
                 self.classes.remove(&oldest);
             }
         }
-        let (class, count) = (self.classes.entry(pod.local_class).or_default(), cluster.nodes.len());
+        let (class, count) = (self.classes.entry(id).or_default(), cluster.nodes.len());
         class.used = self.clock;
         class.generations.resize(count, 0);
         class.fits.resize(count, false);
@@ -367,7 +393,6 @@ impl Scheduler {
             if *judged == generation {
                 continue;
             }
-            *judged = generation;
             let (node, reasons) = (&cluster.nodes[slot], &mut class.reasons[slot]);
             reasons.clear();
             if node.known {
@@ -383,6 +408,8 @@ impl Scheduler {
                     column[slot] = score;
                 }
             }
+            // Last, so that a plugin that panics leaves no half-made judgement for the next pod.
+            *judged = generation;
         }
     }
 }

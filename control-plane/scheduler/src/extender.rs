@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::{Node, Pod as KubePod};
 use serde_json::{Value, json};
 use tracing::warn;
 
-use crate::{plugins::SCORE_MAX, pod::Pod};
+use crate::{framework::SCORE_MAX, pod::Pod};
 
 /// Highest score that an extender gives.
 const EXTENDER_SCORE_MAX: i64 = 10;

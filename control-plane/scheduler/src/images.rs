@@ -30,7 +30,7 @@ impl Images {
     }
 
     /// A node has these images now; none if it is gone.
-    pub fn put(&mut self, slot: Slot, images: &[ContainerImage]) {
+    pub(crate) fn put(&mut self, slot: Slot, images: &[ContainerImage]) {
         let named = images.iter().flat_map(|image| {
             image.names.iter().flatten().map(move |name| (name.as_str(), image.size_bytes.unwrap_or(0)))
         });

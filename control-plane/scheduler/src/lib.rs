@@ -13,13 +13,15 @@
 //! allocation, VolumeRestrictions, NodeVolumeLimits, VolumeBinding, VolumeZone, PodTopologySpread, InterPodAffinity,
 //! DynamicResources, ImageLocality. A pod that fits nowhere
 //! gets the condition `PodScheduled=False` and an event that says how many nodes refused it for which reason. If pods of lower
-//! priority must go for it, they are evicted ([`preemption`]), and their place is kept for it (`status.nominatedNodeName`).
+//! priority must go for it, they are evicted, and their place is kept for it (`status.nominatedNodeName`).
 //!
 //! A pod whose claims wait for their first consumer gets its node first, then its claims are bound to volumes of that node, and
-//! only then the pod is bound. In the same way the [`devices`] of its ResourceClaims are chosen with the node and written first.
+//! only then the pod is bound. In the same way the devices of its ResourceClaims are chosen with the node and written first.
 //!
-//! Pods choose a [`profile`] by `spec.schedulerName`. Profiles and [`extender`]s come from a KubeSchedulerConfiguration
+//! Pods choose a [`Profile`] by `spec.schedulerName`. Profiles and [`extender`]s come from a KubeSchedulerConfiguration
 //! ([`configuration`]). The members of a gang get their nodes together or not at all.
+//!
+//! Further plugins are added to the [`Registry`] of the [`Options`]; [`framework`] shows how to write one.
 //!
 //! Promises: a pod is bound at most once (the API refuses a second binding); what was assumed and then refused
 //! is given back; a restart loses nothing, because the API is the only memory.
@@ -28,35 +30,40 @@
 
 mod bind;
 mod caches;
-pub mod census;
+mod census;
 mod claims;
-pub mod cluster;
+mod cluster;
 pub mod configuration;
-pub mod cycle;
-pub mod devices;
+mod cycle;
+mod devices;
 mod evict;
 pub mod extender;
+pub mod framework;
 mod gang;
-pub mod images;
+mod images;
 mod known;
 mod label_index;
 pub mod limits;
-pub mod plugins;
-pub mod pod;
-pub mod preemption;
-pub mod profile;
+mod plugins;
+mod pod;
+mod preemption;
+mod profile;
 mod projection;
-pub mod queue;
+mod queue;
+mod registry;
 mod report;
 mod reserve;
-pub mod resources;
-pub mod selectors;
+mod resources;
+mod selectors;
 mod service;
-pub mod storage;
+mod storage;
 mod trial;
 mod work;
-pub mod workloads;
+mod workloads;
 
+pub use framework::{Reason, SchedulerPlugin, View, Watches};
+pub use profile::Profile;
+pub use registry::{DuplicatePlugin, Registry};
 pub use service::{Options, Scheduling};
 
 #[cfg(test)]

@@ -101,7 +101,7 @@ pub struct Requirements {
     pub terminating: bool,
     /// Equal for pods that are judged alike.
     pub class: u64,
-    /// Equal for pods that are judged alike by a node on its own, whatever their namespace, labels and wishes about other pods.
+    /// Equal for pods with equal requests, host ports, node selector, node affinity and tolerations.
     pub local_class: u64,
 }
 
@@ -163,6 +163,8 @@ pub struct Pod {
     pub device_claims: Vec<DeviceClaim>,
     /// What decides where it may go.
     pub requirements: Arc<Requirements>,
+    /// The whole Pod, while it waits for a node and a plugin of its profile reads objects.
+    pub(crate) object: Option<Arc<KubePod>>,
 }
 
 impl Pod {
@@ -201,6 +203,7 @@ impl Pod {
                 .filter_map(|one| device_claim(pod, one))
                 .collect(),
             requirements: Arc::new(requirements(pod, spec, &namespace)),
+            object: None,
             namespace,
         })
     }
@@ -309,7 +312,7 @@ fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     ports
 }
 
-/// Covers all that a [local plugin](crate::plugins::Local) reads. Typed API structs have no `Hash`; their debug form is complete.
+/// Covers all that the built-in [local plugins](crate::framework::Local) read. Typed API structs have no `Hash`; their debug form is complete.
 fn local_class(requirements: &Requirements) -> u64 {
     let mut hasher = DefaultHasher::new();
     requirements.requests.hash(&mut hasher);

@@ -12,7 +12,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use crate::{
     cluster::{Cluster, Slot},
     cycle::{Scheduler, Unschedulable},
-    plugins::{self, Reason},
+    framework::Reason,
     pod::Pod,
     trial::Trial,
 };
@@ -67,7 +67,7 @@ impl Scheduler {
             return Err(hopeless(refused, statuses));
         }
         let ahead = cluster.ahead_of(pod, 0..cluster.nodes.len());
-        let mut global = plugins::prepare(&pod.requirements, cluster, self.profile());
+        let mut global = self.prepare(pod, cluster);
         for slot in all[offset..].iter().chain(&all[..offset]) {
             let ahead = ahead.get(slot).map_or(&[][..], Vec::as_slice);
             match self.victims(Trial::new(pod, *slot, cluster, &mut global), *slot, ahead, budgets) {
@@ -124,7 +124,7 @@ impl Scheduler {
 }
 
 fn nobody() -> Reason {
-    Reason::lasting("No preemption victims found for incoming pod")
+    Reason::unresolvable("No preemption victims found for incoming pod")
 }
 
 /// `statuses` are those of the nodes that were tried.

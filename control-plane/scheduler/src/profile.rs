@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::Value;
+
 use crate::plugins::{
     balanced_allocation::BalancedAllocation,
     default_spread::Defaults,
@@ -14,41 +16,18 @@ pub const DEFAULT: &str = "default-scheduler";
 /// The built-in profile that fills nodes one after another.
 pub const BIN_PACKING: &str = "kontiki-bin-packing";
 
-/// The plugins that score, with kube-scheduler's default weights.
-pub const WEIGHTS: [(&str, i64); 8] = [
-    ("TaintToleration", 3),
-    ("NodeAffinity", 2),
-    ("NodeResourcesFit", 1),
-    ("NodeResourcesBalancedAllocation", 1),
-    ("PodTopologySpread", 2),
-    ("InterPodAffinity", 2),
-    ("DynamicResources", 2),
-    ("ImageLocality", 1),
-];
-
-/// The filters that a profile can do without.
-pub const FILTERS: [&str; 10] = [
-    "NodeUnschedulable",
-    "TaintToleration",
-    "NodeAffinity",
-    "NodePorts",
-    "NodeResourcesFit",
-    "VolumeRestrictions",
-    "NodeVolumeLimits",
-    "VolumeZone",
-    "PodTopologySpread",
-    "InterPodAffinity",
-];
-
 /// One way to schedule. The default is kube-scheduler's.
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct Profile {
     /// What pods call it.
     pub name: String,
-    /// Those of [`FILTERS`] that refuse no node.
-    pub disabled_filters: BTreeSet<&'static str>,
-    /// How much each plugin's score counts; one that is missing gives none.
-    pub weights: BTreeMap<&'static str, i64>,
+    /// Names of the plugins whose filter does not run.
+    pub disabled_filters: BTreeSet<String>,
+    /// Weights of scores by plugin name, where they differ from the plugin's default; 0 disables the score.
+    pub weights: BTreeMap<String, i64>,
+    /// The `args` of registered plugins, by plugin name.
+    pub args: BTreeMap<String, Value>,
     /// Whether pods of lower priority are evicted to make room.
     pub preempts: bool,
     /// Settings of NodeResourcesFit.
@@ -68,7 +47,8 @@ impl Default for Profile {
         Self {
             name: DEFAULT.to_owned(),
             disabled_filters: BTreeSet::new(),
-            weights: WEIGHTS.into(),
+            weights: BTreeMap::new(),
+            args: BTreeMap::new(),
             preempts: true,
             fit: ResourcesFit::default(),
             balance: BalancedAllocation::default(),
@@ -88,18 +68,13 @@ impl Profile {
             ..Self::default()
         };
         profile.fit.strategy = Strategy::MostAllocated;
-        profile.weights.remove("NodeResourcesBalancedAllocation");
-        profile.weights.remove("ImageLocality");
+        profile.weights.insert("NodeResourcesBalancedAllocation".to_owned(), 0);
+        profile.weights.insert("ImageLocality".to_owned(), 0);
         profile
     }
 
     /// Whether a plugin may refuse nodes.
     pub fn filters(&self, plugin: &str) -> bool {
         !self.disabled_filters.contains(plugin)
-    }
-
-    /// How much a plugin's score counts; 0 if it gives none.
-    pub fn weight(&self, plugin: &str) -> i64 {
-        self.weights.get(plugin).copied().unwrap_or(0)
     }
 }

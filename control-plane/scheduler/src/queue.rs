@@ -78,16 +78,6 @@ impl Queue {
         Self { waiting: HashMap::new(), active: BTreeMap::new(), next: 0, backoff, due: None }
     }
 
-    /// How many pods wait, wherever.
-    pub fn len(&self) -> usize {
-        self.waiting.len()
-    }
-
-    /// Whether none waits.
-    pub fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
-    }
-
     /// A pod appeared or changed. A pod that backs off or is taken keeps its place; a parked one is activated,
     /// for the change may be what it waited for.
     pub fn add(&mut self, uid: &str, priority: i32) {
@@ -285,6 +275,6 @@ mod tests {
         let mut queue = Queue::new(BACKOFF);
         queue.add("a", 0);
         queue.remove("a");
-        assert!(queue.pop().is_none() && queue.is_empty());
+        assert!(queue.pop().is_none() && queue.waiting.is_empty());
     }
 }

@@ -14,15 +14,19 @@ use crate::{
     evict,
     extender::{Consultation, Extender},
     profile::Profile,
+    registry::Registry,
     reserve::Reserver,
     work::Work,
 };
 
 /// How the scheduler behaves.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Options {
     /// Pods are ours when `spec.schedulerName` names one of these. By default `default-scheduler` and `kontiki-bin-packing`.
     pub profiles: Vec<Profile>,
+    /// The plugins that profiles choose from. By default the built-in ones.
+    pub registry: Registry,
     /// Who else is asked, in this order, for the pods of all profiles.
     pub extenders: Vec<Arc<Extender>>,
     /// How long a pod waits between tries.
@@ -43,6 +47,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             profiles: vec![Profile::default(), Profile::bin_packing()],
+            registry: Registry::default(),
             extenders: Vec::new(),
             backoff: crate::queue::BACKOFF,
             batch_pods_max: 128,
@@ -91,6 +96,7 @@ impl Plugin for Scheduling {
             .allow(CHANGE, "", &["pods/status", "persistentvolumes", "persistentvolumeclaims"])
             .allow(CHANGE, devices, &["resourceclaims", "resourceclaims/status", "resourceclaims/binding"])
             .allow(&["create", "delete"], devices, &["resourceclaims"])
+            .and(self.options.registry.rights())
     }
 
     fn identity(&self) -> Identity {
@@ -98,11 +104,12 @@ impl Plugin for Scheduling {
     }
 
     fn warm_up(&self, context: &Context) {
-        drop(Work::new(self.options.clone(), context));
+        drop(Work::new(self.options.clone(), context).watch_for_plugins());
     }
 
     async fn run(&self, context: Context) -> Result<(), PluginError> {
         let mut work = Work::new(self.options.clone(), &context);
+        let mut watched = work.watch_for_plugins();
         tokio::select! {
             () = context.shutdown.cancelled() => return Ok(()),
             () = context.informers.wait_synced() => {}
@@ -119,6 +126,7 @@ impl Plugin for Scheduling {
             (work.caches.slices.later_changes(), work.caches.device_classes.later_changes());
         let mut workloads = work.caches.workloads.each_ref().map(|(_, informer)| informer.later_changes());
         let (mut device_claims, mut pod_groups) = (work.caches.device_claims.later_changes(), None);
+        let mut pending_pods = work.pending_pods.as_ref().map(client::Informer::later_changes);
         info!("scheduler follows pods, nodes, volumes and devices");
         work.read_all();
         let client = context.client.clone();
@@ -176,6 +184,8 @@ impl Plugin for Scheduling {
                 changed = next_if_followed(&mut pod_groups) => work.pod_groups_changed(changed),
                 // Before pods, so that the first pods of a new controller find it.
                 (which, changed) = next_of_any(&mut workloads) => work.workloads_changed(which, &changed),
+                _ = next_of_any(&mut watched) => work.queue.help(Instant::now()),
+                changed = next_if_followed(&mut pending_pods) => changed.iter().for_each(|key| work.pod_changed(key)),
                 changed = pods.next_batch() => changed.iter().for_each(|key| work.pod_changed(key)),
                 changed = namespaces.next_batch() => changed.iter().for_each(|key| work.namespace_changed(key)),
                 () = until(wake) => {}
@@ -204,6 +214,9 @@ async fn next_if_followed(changes: &mut Option<Changes>) -> BTreeSet<ObjectKey> 
 
 /// Which of them has changes, and those.
 async fn next_of_any(all: &mut [Changes]) -> (usize, BTreeSet<ObjectKey>) {
+    if all.is_empty() {
+        return std::future::pending().await;
+    }
     let (changed, which, _) = select_all(all.iter_mut().map(|one| Box::pin(one.next_batch()))).await;
     (which, changed)
 }

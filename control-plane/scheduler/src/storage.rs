@@ -49,12 +49,12 @@ impl Storage {
     }
 
     /// Remembers decisions until the API shows them.
-    pub fn decide(&mut self, decisions: &[(ObjectKey, Decision)]) {
+    pub(crate) fn decide(&mut self, decisions: &[(ObjectKey, Decision)]) {
         self.decided.extend(decisions.iter().cloned());
     }
 
     /// Forgets them: the API shows them, or they came to nothing.
-    pub fn settle(&mut self, decisions: &[(ObjectKey, Decision)]) {
+    pub(crate) fn settle(&mut self, decisions: &[(ObjectKey, Decision)]) {
         for (claim, _) in decisions {
             self.decided.remove(claim);
         }

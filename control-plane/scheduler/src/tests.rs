@@ -5,6 +5,7 @@ mod devices;
 mod extenders;
 mod gangs;
 mod images;
+mod plugins;
 mod preemption;
 mod profiles;
 mod service;

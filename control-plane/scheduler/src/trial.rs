@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use crate::{
     cluster::{Cluster, Node, Slot},
-    plugins::{Move, Prepared},
+    framework::{Move, Reason},
     pod::Pod,
+    registry::Active,
 };
 
 /// One pod on one node, with other pods moved.
@@ -13,7 +14,7 @@ pub(crate) struct Trial<'a> {
     pub(crate) incoming: &'a Pod,
     slot: Slot,
     cluster: &'a mut Cluster,
-    global: &'a mut [Box<dyn Prepared>],
+    global: &'a mut [Active],
     before: Node,
     /// Who came (1) and who went (-1).
     moved: Vec<(Arc<Pod>, i64)>,
@@ -25,7 +26,7 @@ impl<'a> Trial<'a> {
         incoming: &'a Pod,
         slot: Slot,
         cluster: &'a mut Cluster,
-        global: &'a mut [Box<dyn Prepared>],
+        global: &'a mut [Active],
     ) -> Self {
         let before = cluster.nodes[slot].clone();
         Self { incoming, slot, cluster, global, before, moved: Vec::new() }
@@ -63,15 +64,18 @@ impl<'a> Trial<'a> {
     }
 
     /// What the prepared plugins have against the node.
-    pub(crate) fn refusal(&self) -> Option<crate::plugins::Reason> {
-        self.global.iter().find_map(|plugin| plugin.filter(self.node(), &self.cluster.storage))
+    pub(crate) fn refusal(&self) -> Option<Reason> {
+        self.global.iter().find_map(|plugin| plugin.filter(self.node(), self.cluster))
     }
 }
 
 impl Drop for Trial<'_> {
     fn drop(&mut self) {
-        for (other, by) in std::mem::take(&mut self.moved) {
-            self.shift(&other, -by);
+        // After a panic the plugins are dropped anyway, and a second panic would abort the process.
+        if !std::thread::panicking() {
+            for (other, by) in std::mem::take(&mut self.moved) {
+                self.shift(&other, -by);
+            }
         }
         self.cluster.nodes[self.slot] = std::mem::take(&mut self.before);
     }

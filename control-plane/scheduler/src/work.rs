@@ -8,7 +8,12 @@ mod place;
 use std::collections::HashMap;
 
 use api::{Reason, Status};
-use client::{Client, Context, Informer, Informers, ObjectKey, events::EventType};
+use client::{
+    Client, Context, Informer, Informers, ObjectKey,
+    events::EventType,
+    informer::{Changes, Selection},
+};
+use k8s_openapi::api::core::v1::Pod as KubePod;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -24,6 +29,7 @@ use crate::{
     extender::Consultation,
     gang::{Gangs, PodGroup},
     pod::Pod,
+    profile::Profile,
     queue::Queue,
     report::Reporter,
     reserve::Reserver,
@@ -35,6 +41,8 @@ pub(crate) struct Work {
     pub(crate) caches: Caches,
     pub(crate) queue: Queue,
     pub(crate) pod_groups: Option<Informer<PodGroup>>,
+    /// Whole pods that have no node, while a plugin reads objects.
+    pub(crate) pending_pods: Option<Informer<KubePod>>,
     informers: Informers,
     cluster: Cluster,
     /// By the name of their profile.
@@ -72,14 +80,16 @@ pub(crate) struct Round {
 impl Work {
     pub(crate) fn new(options: Options, context: &Context) -> Self {
         let caches = Caches::new(&context.informers);
+        let scheduler =
+            |one: &Profile| (one.name.clone(), Scheduler::with_plugins(one.clone(), &options.registry));
+        let schedulers: HashMap<String, Scheduler> = options.profiles.iter().map(scheduler).collect();
+        let reads_objects = schedulers.values().any(Scheduler::reads_objects);
         Self {
+            pending_pods: reads_objects
+                .then(|| context.informers.select(Selection::of_fields("spec.nodeName="))),
             reporter: Reporter::new(context, &options.profiles, caches.pods.clone()),
             client: context.client.clone(),
-            schedulers: options
-                .profiles
-                .iter()
-                .map(|one| (one.name.clone(), Scheduler::new(one.clone())))
-                .collect(),
+            schedulers,
             queue: Queue::new(options.backoff),
             options,
             caches,
@@ -94,6 +104,17 @@ impl Work {
             claiming: 0,
             evicting: 0,
         }
+    }
+
+    /// Starts the informers that plugins ask for, and answers their changes.
+    pub(crate) fn watch_for_plugins(&mut self) -> Vec<Changes> {
+        let mut all = Vec::new();
+        for start in self.options.registry.plugins().iter().flat_map(|plugin| plugin.watches().informers) {
+            let (informer, changes) = start(&self.informers);
+            self.cluster.informers.push(informer);
+            all.push(changes);
+        }
+        all
     }
 
     /// What is needed to bind claims.
@@ -225,7 +246,8 @@ impl Work {
         let must_spread = |pod: &Pod| {
             profiles.iter().any(|one| one.default_spread.can_refuse() && one.name == pod.scheduler)
         };
-        let is_helped = |pod: &Pod| pod.requirements.looks_at_other_nodes() || must_spread(pod);
+        let is_helped =
+            |pod: &Pod| pod.requirements.looks_at_other_nodes() || pod.object.is_some() || must_spread(pod);
         self.queue.help_some(Instant::now(), |uid| self.waiting.get(uid).is_some_and(is_helped));
     }
 

@@ -102,7 +102,7 @@ pub struct Workloads {
 
 impl Workloads {
     /// An object is now like this, or gone.
-    pub fn put(&mut self, kind: Kind, key: &ObjectKey, workload: Option<Arc<Workload>>) {
+    pub(crate) fn put(&mut self, kind: Kind, key: &ObjectKey, workload: Option<Arc<Workload>>) {
         // The longest value is the most likely to be rare.
         let entry = |one: &Workload| {
             let labels = one.selector.match_labels.iter().flatten();

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use tracing::warn;
 
 use crate::{
-    plugins::{SCORE_MAX, default_spread::Defaults, resources_fit::Strategy},
+    framework::SCORE_MAX,
+    plugins::{default_spread::Defaults, resources_fit::Strategy},
     profile::Profile,
 };
 
@@ -77,7 +78,7 @@ struct Spread {
 }
 
 /// Puts the settings of one plugin into a profile.
-pub(super) fn apply(plugin: &str, args: Value, profile: &mut Profile) -> Result<(), String> {
+pub(crate) fn apply(plugin: &str, args: Value, profile: &mut Profile) -> Result<(), String> {
     match plugin {
         "NodeResourcesFit" => fit(typed(args)?, profile)?,
         "NodeResourcesBalancedAllocation" => {

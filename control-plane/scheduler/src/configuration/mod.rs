@@ -1,9 +1,9 @@
 //! Reads kube-scheduler's configuration file, a `KubeSchedulerConfiguration`, as far as it applies.
 //!
-//! What would place pods otherwise than its writer means is refused: plugins that are not built in, and unknown fields. What only
+//! What would place pods otherwise than its writer means is refused: plugins that are not in the registry, and unknown fields. What only
 //! tunes kube-scheduler's process, such as `leaderElection` or `percentageOfNodesToScore`, is taken and has no effect.
 
-mod arguments;
+pub(crate) mod arguments;
 mod profiles;
 
 use std::{collections::HashSet, path::PathBuf, sync::Arc, time::Duration};
@@ -12,7 +12,7 @@ use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 
 use crate::{
-    Options,
+    Options, Registry,
     extender::{Extender, Transport},
     limits::EXTENDER_TIMEOUT,
     profile::Profile,
@@ -108,17 +108,17 @@ struct ManagedResource {
     ignored_by_scheduler: bool,
 }
 
-/// The options that a file in YAML or JSON means.
-pub fn read(text: &str, connect: Connect<'_>) -> Result<Options, Invalid> {
+/// The options that a file in YAML or JSON means. Its profiles may name the plugins of `registry`.
+pub fn read(text: &str, registry: Registry, connect: Connect<'_>) -> Result<Options, Invalid> {
     let mut tree: Value = serde_saphyr::from_str(text).map_err(|why| Invalid(why.to_string()))?;
     if let Some(fields) = tree.as_object_mut() {
         fields.retain(|name, value| !WITHOUT_EFFECT.contains(&name.as_str()) && !value.is_null());
     }
     let file: File = serde_json::from_value(tree).map_err(|why| Invalid(why.to_string()))?;
-    options(file, connect).map_err(Invalid)
+    options(file, registry, connect).map_err(Invalid)
 }
 
-fn options(file: File, connect: Connect<'_>) -> Result<Options, String> {
+fn options(file: File, registry: Registry, connect: Connect<'_>) -> Result<Options, String> {
     if file.api_version != API_VERSION || file.kind != KIND {
         return Err(format!("expected apiVersion {API_VERSION} and kind {KIND}"));
     }
@@ -133,9 +133,11 @@ fn options(file: File, connect: Connect<'_>) -> Result<Options, String> {
             "podInitialBackoffSeconds must be greater than 0, and podMaxBackoffSeconds no less".to_owned()
         );
     }
-    let mut options = Options { backoff, ..Options::default() };
+    let mut options = Options { backoff, registry, ..Options::default() };
     if !file.profiles.is_empty() {
-        let read = |(at, one)| profiles::read(one).map_err(|why| format!("profiles[{at}]: {why}"));
+        let read = |(at, one)| {
+            profiles::read(one, &options.registry).map_err(|why| format!("profiles[{at}]: {why}"))
+        };
         options.profiles = file.profiles.into_iter().enumerate().map(read).collect::<Result<_, _>>()?;
     }
     let mut names = HashSet::new();

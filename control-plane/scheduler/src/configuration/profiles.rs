@@ -1,24 +1,16 @@
 //! `profiles[].plugins`: which plugins run where.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 
-use super::arguments;
-use crate::profile::{self, FILTERS, Profile, WEIGHTS};
+use crate::{
+    Registry, SchedulerPlugin,
+    plugins::PREEMPTION,
+    profile::{self, Profile},
+};
 
-const PREEMPTION: &str = "DefaultPreemption";
-/// Plugins that may be named without effect. Without most of them a pod would get a node on which it cannot start, so they always run.
-const FIXED: [&str; 7] = [
-    "Coscheduling",
-    "DefaultBinder",
-    "NodeDeclaredFeatures",
-    "NodeName",
-    "PrioritySort",
-    "SchedulingGates",
-    "VolumeBinding",
-];
 /// Extension points that need no settings here: a plugin prepares whatever its filter and its score need.
 const OTHER_POINTS: [&str; 9] =
     ["preEnqueue", "queueSort", "preFilter", "preScore", "reserve", "permit", "preBind", "bind", "postBind"];
@@ -67,7 +59,7 @@ impl PluginSet {
     }
 }
 
-pub(super) fn read(written: Written) -> Result<Profile, String> {
+pub(super) fn read(written: Written, registry: &Registry) -> Result<Profile, String> {
     for (point, set) in &written.plugins {
         let is_known = matches!(point.as_str(), "multiPoint" | "filter" | "postFilter" | "score");
         if !is_known && !OTHER_POINTS.contains(&point.as_str()) {
@@ -75,7 +67,7 @@ pub(super) fn read(written: Written) -> Result<Profile, String> {
         }
         set.enabled
             .iter()
-            .try_for_each(|one| known(&one.name))
+            .try_for_each(|one| known(registry, &one.name).map(drop))
             .map_err(|why| format!("plugins.{point}: {why}"))?;
     }
     // The weight with which a plugin runs at a point. What the point says wins over `multiPoint`, and that over the default.
@@ -89,26 +81,29 @@ pub(super) fn read(written: Written) -> Result<Profile, String> {
     };
     let mut profile = Profile {
         name: written.scheduler_name.clone().unwrap_or_else(|| profile::DEFAULT.to_owned()),
-        disabled_filters: FILTERS.into_iter().filter(|name| weight("filter", name, 1).is_none()).collect(),
-        weights: WEIGHTS
-            .into_iter()
-            .filter_map(|(name, default)| Some((name, weight("score", name, default)?)))
-            .collect(),
         preempts: weight("postFilter", PREEMPTION, 1).is_some(),
         ..Profile::default()
     };
+    for plugin in registry.plugins() {
+        let (name, default) = (plugin.name(), plugin.default_weight());
+        if weight("filter", name, 1).is_none() {
+            profile.disabled_filters.insert(name.to_owned());
+        }
+        let configured = weight("score", name, default).unwrap_or(0);
+        if configured != default {
+            profile.weights.insert(name.to_owned(), configured);
+        }
+    }
     for PluginConfig { name, args } in written.plugin_config {
-        known(&name)
-            .and_then(|()| arguments::apply(&name, args, &mut profile))
+        known(registry, &name)
+            .and_then(|plugin| plugin.configure(args, &mut profile).map_err(|why| why.to_string()))
             .map_err(|why| format!("pluginConfig of {name}: {why}"))?;
     }
     Ok(profile)
 }
 
-fn known(plugin: &str) -> Result<(), String> {
-    let mut names = FILTERS.into_iter().chain(WEIGHTS.map(|(name, _)| name)).chain(FIXED).chain([PREEMPTION]);
-    if names.any(|name| name == plugin) {
-        return Ok(());
-    }
-    Err(format!("the plugin {plugin:?} does not exist; an extender can do what the built-in ones do not"))
+fn known<'a>(registry: &'a Registry, name: &str) -> Result<&'a Arc<dyn SchedulerPlugin>, String> {
+    registry
+        .find(name)
+        .ok_or_else(|| format!("the plugin {name:?} does not exist; it is neither built in nor registered"))
 }

@@ -71,7 +71,7 @@ pub struct Devices {
 
 impl Devices {
     /// A class appeared, changed or, with `None`, went.
-    pub fn put_class(&mut self, name: &str, class: Option<Arc<DeviceClass>>) {
+    pub(crate) fn put_class(&mut self, name: &str, class: Option<Arc<DeviceClass>>) {
         match class {
             Some(class) => drop(self.classes.insert(name.to_owned(), class)),
             None => drop(self.classes.remove(name)),
@@ -79,7 +79,7 @@ impl Devices {
     }
 
     /// The same for a slice.
-    pub fn put_slice(&mut self, name: &str, slice: Option<Arc<ResourceSlice>>) {
+    pub(crate) fn put_slice(&mut self, name: &str, slice: Option<Arc<ResourceSlice>>) {
         if let Some(id) = self.slices.remove(name) {
             self.rebuild(&id, name, None);
         }
@@ -111,7 +111,7 @@ impl Devices {
     }
 
     /// The same for a claim; an older version than the known one changes nothing. Answers whether devices became free.
-    pub fn put_claim(&mut self, key: &ObjectKey, claim: Option<Arc<ResourceClaim>>) -> bool {
+    pub(crate) fn put_claim(&mut self, key: &ObjectKey, claim: Option<Arc<ResourceClaim>>) -> bool {
         match claim {
             Some(claim) => {
                 let revision = refs::revision(&claim.metadata);

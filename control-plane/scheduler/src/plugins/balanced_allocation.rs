@@ -3,7 +3,7 @@
 use super::{Local, SCORE_MAX};
 use crate::{cluster::Node, pod::Requirements};
 
-/// The plugin.
+/// The settings of the plugin NodeResourcesBalancedAllocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BalancedAllocation {
     /// The resources that are to fill up evenly.
@@ -17,8 +17,8 @@ impl Default for BalancedAllocation {
 }
 
 impl Local for BalancedAllocation {
-    fn name(&self) -> &'static str {
-        "NodeResourcesBalancedAllocation"
+    fn reads_only_local_class(&self) -> bool {
+        true
     }
 
     fn score(&self, pod: &Requirements, node: &Node) -> Option<i64> {

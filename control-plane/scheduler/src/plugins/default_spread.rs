@@ -19,7 +19,7 @@ const ZONE_SKEW: f64 = 5.0;
 /// How such pods are spread: `defaultingType`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Defaults {
-    /// Over hosts and zones, as far as nothing else speaks against it. Nearly every pod is judged so, and [`score`] does it from counts that are kept.
+    /// Over hosts and zones, as far as nothing else speaks against it. Nearly every pod is judged so, so it is done from counts that are kept.
     System,
     /// By these constraints, which have no selectors. They cost as much as those that a pod states.
     List(Vec<TopologySpreadConstraint>),

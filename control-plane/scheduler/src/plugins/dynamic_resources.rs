@@ -89,12 +89,12 @@ impl<'a> DynamicResources<'a> {
             let given_up = elsewhere.iter().find(|(claim, _)| self.can_give_up(claim));
             let given_up = given_up.map(|(claim, _)| ObjectKey::of(&claim.metadata));
             self.stranded = self.stranded.take().or(given_up);
-            return Ok(Err(Reason::lasting("resourceclaim not available on the node")));
+            return Ok(Err(Reason::unresolvable("resourceclaim not available on the node")));
         }
         let steps = (SEARCH_STEPS_MAX / nodes.max(1)).max(SEARCH_STEPS_MIN);
         match allocator::allocate(&self.requests, node, self.devices, steps, &mut self.budget) {
             Ok(choices) => Ok(Ok(allocation::score(&self.requests, &choices))),
-            Err(Failure::Unfit(why)) => Ok(Err(Reason::lasting(why))),
+            Err(Failure::Unfit(why)) => Ok(Err(Reason::unresolvable(why))),
             Err(Failure::Error(why)) => Err(Obstacle::Error(why)),
         }
     }

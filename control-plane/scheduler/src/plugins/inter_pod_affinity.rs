@@ -10,7 +10,6 @@ use crate::{
     cluster::{Cluster, Namespaces, Node, Slot},
     pod::Requirements,
     selectors::labels_match,
-    storage::Storage,
 };
 
 /// Numbers by topology key and its value. There are few keys and may be a value for each node, so a node is looked up by its labels.
@@ -196,28 +195,24 @@ impl InterPodAffinity {
 }
 
 impl Prepared for InterPodAffinity {
-    fn name(&self) -> &'static str {
-        "InterPodAffinity"
-    }
-
     fn shift(&mut self, moved: &Move<'_>) {
         self.count(moved);
     }
 
-    fn filter(&self, node: &Node, _storage: &Storage) -> Option<Reason> {
+    fn filter(&self, node: &Node, _cluster: &Cluster) -> Option<Reason> {
         let has =
             |term: &Term| node.labels.get(&term.key).is_some_and(|domain| term.domains.contains_key(domain));
         let labelled = |term: &Term| node.labels.contains_key(&term.key);
         let is_first = || self.wants_itself && self.near.iter().all(|term| term.domains.is_empty());
         let near = self.near.iter().all(has) || self.near.iter().all(labelled) && is_first();
         if !near {
-            return Some(Reason::lasting("node(s) didn't match pod affinity rules"));
+            return Some(Reason::unresolvable("node(s) didn't match pod affinity rules"));
         }
         if self.far.iter().any(has) {
-            return Some(Reason::curable("node(s) didn't match pod anti-affinity rules"));
+            return Some(Reason::resolvable("node(s) didn't match pod anti-affinity rules"));
         }
         let refused = self.refused.of(node).next().is_some();
-        refused.then(|| Reason::curable("node(s) didn't satisfy existing pods anti-affinity rules"))
+        refused.then(|| Reason::resolvable("node(s) didn't satisfy existing pods anti-affinity rules"))
     }
 
     fn score(&self, feasible: &[Slot], cluster: &Cluster) -> Option<Vec<i64>> {

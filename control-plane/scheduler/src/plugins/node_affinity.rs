@@ -5,7 +5,10 @@ use k8s_openapi::api::core::v1::NodeAffinity as Written;
 use super::{Local, Normalize, Reason};
 use crate::{cluster::Node, pod::Requirements, selectors::term_matches};
 
-/// The plugin.
+/// Name, as in kube-scheduler's configuration.
+pub const NAME: &str = "NodeAffinity";
+
+/// The settings of the plugin NodeAffinity.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeAffinity {
     /// What holds for all pods of the profile besides their own affinity.
@@ -25,15 +28,15 @@ fn satisfies(affinity: Option<&Written>, node: &Node) -> bool {
 }
 
 impl Local for NodeAffinity {
-    fn name(&self) -> &'static str {
-        "NodeAffinity"
+    fn reads_only_local_class(&self) -> bool {
+        true
     }
 
     fn filter(&self, pod: &Requirements, node: &Node, reasons: &mut Vec<Reason>) {
         if !satisfies(self.added.as_ref(), node) {
-            reasons.push(Reason::lasting("node(s) didn't match scheduler-enforced node affinity"));
+            reasons.push(Reason::unresolvable("node(s) didn't match scheduler-enforced node affinity"));
         } else if !matches(pod, node) {
-            reasons.push(Reason::lasting("node(s) didn't match Pod's node affinity/selector"));
+            reasons.push(Reason::unresolvable("node(s) didn't match Pod's node affinity/selector"));
         }
     }
 

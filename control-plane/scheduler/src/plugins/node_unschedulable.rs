@@ -10,8 +10,8 @@ use crate::{cluster::Node, pod::Requirements};
 pub struct NodeUnschedulable;
 
 impl Local for NodeUnschedulable {
-    fn name(&self) -> &'static str {
-        "NodeUnschedulable"
+    fn reads_only_local_class(&self) -> bool {
+        true
     }
 
     fn filter(&self, pod: &Requirements, node: &Node, reasons: &mut Vec<Reason>) {
@@ -24,7 +24,7 @@ impl Local for NodeUnschedulable {
             ..Taint::default()
         };
         if !tolerates(&pod.tolerations, &cordon) {
-            reasons.push(Reason::lasting("node(s) were unschedulable"));
+            reasons.push(Reason::unresolvable("node(s) were unschedulable"));
         }
     }
 }

@@ -14,7 +14,7 @@ pub enum Strategy {
     RequestedToCapacityRatio(Vec<(i64, i64)>),
 }
 
-/// The plugin.
+/// The settings of the plugin NodeResourcesFit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResourcesFit {
     /// Which nodes are preferred.
@@ -48,14 +48,14 @@ impl ResourcesFit {
 }
 
 impl Local for ResourcesFit {
-    fn name(&self) -> &'static str {
-        "NodeResourcesFit"
+    fn reads_only_local_class(&self) -> bool {
+        true
     }
 
     fn filter(&self, pod: &Requirements, node: &Node, reasons: &mut Vec<Reason>) {
         let pods = i64::try_from(node.pods.len()).unwrap_or(i64::MAX);
         if pods + 1 > node.pods_max {
-            reasons.push(Reason::curable("Too many pods"));
+            reasons.push(Reason::resolvable("Too many pods"));
         }
         let extended = pod.requests.extended.keys().map(String::as_str).filter(|name| !self.is_ignored(name));
         for name in ["cpu", "memory", "ephemeral-storage"].into_iter().chain(extended) {
@@ -65,8 +65,10 @@ impl Local for ResourcesFit {
             let (asked, all) = (pod.requests.get(name), node.allocatable.get(name));
             if asked > 0 && asked > all - node.requested.get(name) {
                 // More than the node ever has: nobody needs to go for that.
-                reasons
-                    .push(Reason { text: format!("Insufficient {name}").into(), is_curable: asked <= all });
+                reasons.push(Reason {
+                    text: format!("Insufficient {name}").into(),
+                    is_resolvable: asked <= all,
+                });
             }
         }
     }

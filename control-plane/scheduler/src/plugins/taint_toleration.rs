@@ -10,14 +10,14 @@ use crate::{cluster::Node, pod::Requirements};
 pub struct TaintToleration;
 
 impl Local for TaintToleration {
-    fn name(&self) -> &'static str {
-        "TaintToleration"
+    fn reads_only_local_class(&self) -> bool {
+        true
     }
 
     fn filter(&self, pod: &Requirements, node: &Node, reasons: &mut Vec<Reason>) {
         let hard = |taint: &&Taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");
         if node.taints.iter().filter(hard).any(|taint| !tolerates(&pod.tolerations, taint)) {
-            reasons.push(Reason::lasting("node(s) had untolerated taint(s)"));
+            reasons.push(Reason::unresolvable("node(s) had untolerated taint(s)"));
         }
     }
 

@@ -15,7 +15,6 @@ use crate::{
     cluster::{Cluster, Node, Slot},
     pod::Requirements,
     selectors::labels_match,
-    storage::Storage,
 };
 
 struct Constraint {
@@ -146,10 +145,6 @@ impl Constraint {
 }
 
 impl Prepared for Spread {
-    fn name(&self) -> &'static str {
-        "PodTopologySpread"
-    }
-
     fn shift(&mut self, moved: &Move<'_>) {
         for constraint in &mut self.hard {
             if constraint.finds(moved.incoming, moved.other)
@@ -162,15 +157,15 @@ impl Prepared for Spread {
         }
     }
 
-    fn filter(&self, node: &Node, _storage: &Storage) -> Option<Reason> {
+    fn filter(&self, node: &Node, _cluster: &Cluster) -> Option<Reason> {
         for constraint in &self.hard {
             let Some(here) = constraint.here(node) else {
-                return Some(Reason::lasting(
+                return Some(Reason::unresolvable(
                     "node(s) didn't match pod topology spread constraints (missing required label)",
                 ));
             };
             if here + constraint.counts_itself - constraint.fewest() > constraint.max_skew {
-                return Some(Reason::curable("node(s) didn't match pod topology spread constraints"));
+                return Some(Reason::resolvable("node(s) didn't match pod topology spread constraints"));
             }
         }
         None

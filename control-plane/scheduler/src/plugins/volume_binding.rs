@@ -18,7 +18,7 @@ use k8s_openapi::api::{
 
 use super::{Prepared, Reason};
 use crate::{
-    cluster::Node,
+    cluster::{Cluster, Node},
     pod::{Pod, Requirements},
     storage::{Decision, Storage},
 };
@@ -126,18 +126,20 @@ impl VolumeBinding {
             match volume {
                 Some(volume) if volumes::reaches(volume, &node.labels) => {}
                 Some(_) => {
-                    return Err(Reason::lasting("node(s) didn't match PersistentVolume's node affinity"));
+                    return Err(Reason::unresolvable(
+                        "node(s) didn't match PersistentVolume's node affinity",
+                    ));
                 }
                 None => {
                     let why = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
-                    return Err(Reason::lasting(why));
+                    return Err(Reason::unresolvable(why));
                 }
             }
         }
         let mut taken = HashSet::new();
         let mut decisions = Vec::with_capacity(self.waiting.len());
         for one in &self.waiting {
-            let decision = one.decide(node, &taken).map_err(Reason::lasting)?;
+            let decision = one.decide(node, &taken).map_err(Reason::unresolvable)?;
             if let Decision::Volume(name) = &decision {
                 taken.insert(name.clone());
             }
@@ -249,11 +251,7 @@ fn allows(class: &StorageClass, node: &Node) -> bool {
 }
 
 impl Prepared for VolumeBinding {
-    fn name(&self) -> &'static str {
-        "VolumeBinding"
-    }
-
-    fn filter(&self, node: &Node, _storage: &Storage) -> Option<Reason> {
+    fn filter(&self, node: &Node, _cluster: &Cluster) -> Option<Reason> {
         self.decide(node).err()
     }
 }

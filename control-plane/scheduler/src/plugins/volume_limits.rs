@@ -5,7 +5,11 @@ use std::collections::{HashMap, HashSet};
 use client::{ObjectKey, volumes};
 
 use super::{Prepared, Reason};
-use crate::{cluster::Node, pod::Requirements, storage::Storage};
+use crate::{
+    cluster::{Cluster, Node},
+    pod::Requirements,
+    storage::Storage,
+};
 
 /// A driver, and what identifies the volume to it.
 type Volume = (String, String);
@@ -62,11 +66,8 @@ impl Wanted {
 }
 
 impl Prepared for Wanted {
-    fn name(&self) -> &'static str {
-        "NodeVolumeLimits"
-    }
-
-    fn filter(&self, node: &Node, storage: &Storage) -> Option<Reason> {
-        self.is_too_much(node, storage).then(|| Reason::curable("node(s) exceed max volume count"))
+    fn filter(&self, node: &Node, cluster: &Cluster) -> Option<Reason> {
+        self.is_too_much(node, &cluster.storage)
+            .then(|| Reason::resolvable("node(s) exceed max volume count"))
     }
 }

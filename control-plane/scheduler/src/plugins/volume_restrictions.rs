@@ -6,7 +6,6 @@ use super::{Move, Prepared, Reason};
 use crate::{
     cluster::{Cluster, Node},
     pod::Requirements,
-    storage::Storage,
 };
 
 struct Exclusive {
@@ -43,13 +42,9 @@ pub fn prepare(pod: &Requirements, cluster: &Cluster) -> Option<Box<dyn Prepared
 }
 
 impl Prepared for Exclusive {
-    fn name(&self) -> &'static str {
-        "VolumeRestrictions"
-    }
-
-    fn filter(&self, _node: &Node, _storage: &Storage) -> Option<Reason> {
+    fn filter(&self, _node: &Node, _cluster: &Cluster) -> Option<Reason> {
         let why = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
-        (self.users > 0).then(|| Reason::curable(why))
+        (self.users > 0).then(|| Reason::resolvable(why))
     }
 
     fn shift(&mut self, moved: &Move<'_>) {

@@ -3,7 +3,11 @@
 use client::ObjectKey;
 
 use super::{Prepared, Reason};
-use crate::{cluster::Node, pod::Requirements, storage::Storage};
+use crate::{
+    cluster::{Cluster, Node},
+    pod::Requirements,
+    storage::Storage,
+};
 
 /// Labels of places: each name, and the one it has had since.
 const PLACES: [(&str, &str); 4] = [
@@ -41,11 +45,7 @@ pub fn prepare(pod: &Requirements, storage: &Storage) -> Option<Box<dyn Prepared
 }
 
 impl Prepared for Places {
-    fn name(&self) -> &'static str {
-        "VolumeZone"
-    }
-
-    fn filter(&self, node: &Node, _storage: &Storage) -> Option<Reason> {
+    fn filter(&self, node: &Node, _cluster: &Cluster) -> Option<Reason> {
         // Where there is one zone only, nodes need not say so.
         if !PLACES.iter().any(|(name, _)| node.labels.contains_key(*name)) {
             return None;
@@ -57,6 +57,6 @@ impl Prepared for Places {
                 .is_some_and(|zone| zones.contains(zone))
         };
         let all = self.0.iter().all(is_there);
-        (!all).then(|| Reason::lasting("node(s) had no available volume zone"))
+        (!all).then(|| Reason::unresolvable("node(s) had no available volume zone"))
     }
 }

@@ -43,7 +43,8 @@ async fn start(mut extender: Value) -> (Api, Arc<Picky>) {
     let picky = Arc::new(Picky::default());
     extender["urlPrefix"] = json!("http://picky/");
     let file = json!({"apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration", "extenders": [extender]});
-    let options = configuration::read(&file.to_string(), &|_| Ok(picky.clone())).unwrap();
+    let options =
+        configuration::read(&file.to_string(), crate::Registry::default(), &|_| Ok(picky.clone())).unwrap();
     (Api::start_with(options).await, picky)
 }
 

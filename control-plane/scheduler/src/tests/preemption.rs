@@ -6,13 +6,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::{Value, json};
 
 use super::{cluster, node, pod};
-use crate::{
-    cluster::Cluster,
-    cycle::Scheduler,
-    plugins::{self, Prepared},
-    pod::Pod,
-    trial::Trial,
-};
+use crate::{cluster::Cluster, cycle::Scheduler, pod::Pod, registry::Active, trial::Trial};
 
 /// A pod with a priority, that asks for some of four CPUs.
 fn ranked(name: &str, priority: i32, cpu: &str, more: Value) -> Pod {
@@ -148,10 +142,9 @@ fn a_pod_that_is_moved_in_thought_counts_as_if_it_were_there() {
         let incoming = labelled("incoming", spec.clone());
         let mut cluster = cluster(vec![zone("a"), zone("b")]);
         cluster.place(&labelled("first", rule("podAntiAffinity")), "a");
-        let mut global =
-            plugins::prepare(&incoming.requirements, &cluster, &crate::profile::Profile::default());
-        let says = |cluster: &Cluster, global: &[Box<dyn Prepared>]| -> Vec<_> {
-            let says = |node| global.iter().find_map(|plugin| plugin.filter(node, &cluster.storage));
+        let mut global = Scheduler::default().prepare(&incoming, &cluster);
+        let says = |cluster: &Cluster, global: &[Active]| -> Vec<_> {
+            let says = |node| global.iter().find_map(|plugin| plugin.filter(node, cluster));
             cluster.nodes.iter().map(says).collect()
         };
         let before = says(&cluster, &global);
@@ -162,10 +155,7 @@ fn a_pod_that_is_moved_in_thought_counts_as_if_it_were_there() {
             drop(trial);
             assert_eq!(says(&cluster, &global), before, "{spec}");
             cluster.place(other, "b");
-            let fresh = says(
-                &cluster,
-                &plugins::prepare(&incoming.requirements, &cluster, &crate::profile::Profile::default()),
-            );
+            let fresh = says(&cluster, &Scheduler::default().prepare(&incoming, &cluster));
             assert_eq!(shifted, fresh[1], "{spec} {}", other.name);
             cluster.displace(&other.uid);
         }

@@ -9,7 +9,8 @@ use crate::{Options, configuration, cycle::Scheduler, profile::Profile};
 fn read(rest: &str) -> Result<Options, String> {
     let text =
         format!("apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n{rest}");
-    configuration::read(&text, &|_| Err("not reached".to_owned())).map_err(|why| why.to_string())
+    configuration::read(&text, crate::Registry::default(), &|_| Err("not reached".to_owned()))
+        .map_err(|why| why.to_string())
 }
 
 pub(super) fn profile(written: Value) -> Profile {

@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use client::{ObjectKey, informer::Cached};
+use k8s_openapi::{api::core::v1::Pod as KubePod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use tokio::time::Instant;
 
 use super::Work;
@@ -52,7 +53,17 @@ impl Work {
 
     pub(crate) fn node_changed(&mut self, key: &ObjectKey) {
         let helped = match self.caches.nodes.get(key) {
-            Some(node) => self.cluster.put_node(&node),
+            Some(node) => {
+                let may_fit = self.cluster.put_node(&node);
+                if self.pending_pods.is_some()
+                    && let Some(slot) = self.cluster.slot_of(&key.name)
+                {
+                    // A plugin may look at any field.
+                    self.cluster.nodes[slot].object = Some(node);
+                    self.help(|pod| pod.object.is_some());
+                }
+                may_fit
+            }
             None => {
                 self.cluster.remove_node(&key.name);
                 false
@@ -177,12 +188,30 @@ impl Work {
         if !pod.node.is_empty() {
             self.is_placed(&pod);
         } else if self.is_ours(&pod) {
-            self.waits(Arc::unwrap_or_clone(pod));
+            if let Some(pod) = self.with_object(key, Arc::unwrap_or_clone(pod)) {
+                self.waits(pod);
+            }
         } else {
             self.waiting.remove(&pod.uid);
             self.queue.remove(&pod.uid);
             self.cluster.withdraw(&pod.uid);
         }
+    }
+
+    /// Adds the whole object if a plugin reads it. `None` while that informer is behind; its change brings the pod here again.
+    fn with_object(&self, key: &ObjectKey, mut pod: Pod) -> Option<Pod> {
+        if let Some(pending) = &self.pending_pods
+            && self.schedulers[&pod.scheduler].reads_objects()
+        {
+            let revision = |meta: &ObjectMeta| meta.resource_version.as_ref()?.parse::<u64>().ok();
+            let (object, known) = (pending.get(key)?, self.caches.pods.get(key)?);
+            let is_same = object.metadata.uid.as_deref() == Some(pod.uid.as_str());
+            if !is_same || revision(&object.metadata) < revision(&known.metadata) {
+                return None;
+            }
+            pod.object = Some(object);
+        }
+        Some(pod)
     }
 
     fn is_placed(&mut self, pod: &Arc<Pod>) {
@@ -214,7 +243,10 @@ impl Work {
         // Our own report that a pod fits nowhere changes the pod, but nothing that could make it fit.
         let judged = |known: &Pod| (known.requirements.class, known.priority, known.device_claims.clone());
         let known = self.waiting.get(&pod.uid).map(judged);
-        if known != Some(judged(&pod)) {
+        let before = self.waiting.get(&pod.uid).and_then(|known| known.object.as_deref());
+        let has_changed =
+            before.zip(pod.object.as_deref()).is_some_and(|(before, now)| is_edited(before, now));
+        if known != Some(judged(&pod)) || has_changed {
             self.queue.add(&pod.uid, pod.priority);
         }
         // Later it is we who know best: the API may still show what we changed since.
@@ -240,4 +272,10 @@ impl Work {
         self.cluster.withdraw(uid);
         self.release(uid);
     }
+}
+
+/// Whether a pod changed in more than its status.
+fn is_edited(before: &KubePod, now: &KubePod) -> bool {
+    let resource_version = now.metadata.resource_version.clone();
+    before.spec != now.spec || ObjectMeta { resource_version, ..before.metadata.clone() } != now.metadata
 }

@@ -55,6 +55,9 @@ impl Work {
                 let uid = pod.uid.clone();
                 if isolated("scheduling a pod", || self.schedule(pod, answer, &mut round)).is_none() {
                     self.queue.retry(&uid, Instant::now());
+                    if let Some(pod) = self.waiting.get(&uid) {
+                        self.reporter.unscheduled(pod, "SchedulerError", "a scheduler plugin panicked", "");
+                    }
                 }
             }
         }
