@@ -10,7 +10,7 @@ SUDO     := $(if $(filter 0,$(shell id -u)),,$(shell command -v sudo))
 PACKAGES := g++ make libclang-dev nftables iproute2 busybox-static util-linux
 # Other people's clients, for the tests that let them loose on us; without them they say what they leave out. bins/xtask/peers.sh
 # brings those that are no packages.
-PEERS    := etcd-client python3-etcd3 protobuf-compiler libprotobuf-dev
+PEERS    := etcd-client python3-etcd3 protobuf-compiler libprotobuf-dev curl e2fsprogs
 # A ready-made storage engine where there is one. `make dist` compiles it in, because its binaries run on other machines.
 ROCKSDB  := . bins/xtask/rocksdb.sh &&
 UNPACKED := $(TARGET)/peers
@@ -70,8 +70,9 @@ deps: ## Install missing packages (Debian, Ubuntu)
 peers:
 	@missing=$$(for p in $(PEERS); do dpkg -s $$p >/dev/null 2>&1 || echo $$p; done); \
 	if [ -n "$$missing" ]; then \
-		echo "installing" $$missing "(for comparisons)"; \
+		echo "installing" $$missing "(for tests)"; \
+		$(SUDO) apt-get update -q >/dev/null 2>&1; \
 		$(SUDO) env DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends $$missing >/dev/null 2>&1 || \
-			echo "not installed:" $$missing "- the tests that need it are left out"; \
+			echo "not installed:" $$missing "- the tests that need it are skipped, or fail with CI=true"; \
 	fi
 	@bins/xtask/peers.sh "$(UNPACKED)"

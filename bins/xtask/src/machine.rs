@@ -5,10 +5,18 @@ use std::path::PathBuf;
 
 /// Whether each of these programs is in `PATH`, or among the other people's programs in `KONTIKI_PEERS`.
 pub fn has(programs: &[&str]) -> bool {
-    let places = ["PATH", "KONTIKI_PEERS"].into_iter().filter_map(std::env::var_os);
-    let places: Vec<PathBuf> =
-        places.flat_map(|places| std::env::split_paths(&places).collect::<Vec<_>>()).collect();
-    programs.iter().all(|program| places.iter().any(|place| place.join(program).is_file()))
+    programs.iter().all(|program| find(program).is_some())
+}
+
+/// Where a binary is, in the same directories.
+pub fn find(program: &str) -> Option<PathBuf> {
+    let mut lists = ["PATH", "KONTIKI_PEERS"].into_iter().filter_map(std::env::var_os);
+    lists.find_map(|list| std::env::split_paths(&list).map(|at| at.join(program)).find(|path| path.is_file()))
+}
+
+/// Whether this is a run of CI, in which nothing is skipped.
+pub fn is_ci() -> bool {
+    std::env::var_os("CI").is_some_and(|value| value == "true")
 }
 
 /// Whether we may do everything.

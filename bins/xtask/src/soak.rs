@@ -71,7 +71,11 @@ const PARTS: &[Part] = &[
         name: "tests that make up their input",
         minutes: 5,
         lacks: || None,
-        run: |seed| tests(seed, &["--package", "kontiki-store", "--package", "fuzz-tests"]),
+        run: |seed| {
+            let packages =
+                ["kontiki-store", "fuzz-tests", "kontiki-apiserver", "kontiki-runtime", "kontiki-ingress"];
+            tests(seed, packages.map(|package| ["--package", package]).as_flattened())
+        },
     },
     Part {
         name: "faults that make test leaves out",

@@ -3,8 +3,11 @@
 use std::process::Command;
 use std::time::Instant;
 
-use crate::cargo::passes;
-use crate::machine::{has, is_root};
+use anyhow::{Context, ensure};
+use serde_json::Value;
+
+use crate::cargo::{passes, passes_with};
+use crate::machine::{find, has, is_ci, is_root};
 
 /// Options of the task.
 #[derive(clap::Args)]
@@ -20,12 +23,16 @@ pub struct Options {
 /// One thing to check.
 struct Step {
     name: &'static str,
+    check: Check,
+}
+
+enum Check {
     /// What cargo is told.
-    command: &'static str,
-    /// A cargo subcommand that may not be installed; the step is then skipped and says so.
-    needs: Option<&'static str>,
-    /// What is run in its place when it is not installed.
-    instead: Option<&'static str>,
+    Cargo(&'static str),
+    /// What cargo is told with nextest, and without.
+    Tests { nextest: &'static str, plain: &'static str },
+    /// Says whether it passed.
+    Function(fn() -> anyhow::Result<bool>),
 }
 
 const TESTS: &str = "tests";
@@ -37,6 +44,8 @@ const TESTS: &str = "tests";
 const STEPS: &[Step] = &[
     step("format", "fmt --all --check"),
     step("direction of dependencies", "test --release --quiet --package tidy"),
+    Step { name: "packages", check: Check::Function(packages) },
+    Step { name: "licences and advisories", check: Check::Function(deny) },
     step("programs", "build --release --workspace --exclude simulation-tests --bins --examples"),
     step(
         "lints",
@@ -48,41 +57,43 @@ const STEPS: &[Step] = &[
     ),
     Step {
         name: TESTS,
-        command: "nextest run --cargo-profile release --workspace --exclude simulation-tests --exclude tidy --lib --bins --tests",
-        needs: Some("nextest"),
-        instead: Some("test --release --workspace --exclude simulation-tests --exclude tidy --quiet --tests"),
+        check: Check::Tests {
+            nextest: "nextest run --cargo-profile release --workspace --exclude simulation-tests --exclude tidy --lib --bins --tests",
+            plain: "test --release --workspace --exclude simulation-tests --exclude tidy --quiet --tests",
+        },
     },
     Step {
         name: "simulation",
-        command: "nextest run --cargo-profile release --package simulation-tests",
-        needs: Some("nextest"),
-        instead: Some("test --release --package simulation-tests --quiet --tests"),
+        check: Check::Tests {
+            nextest: "nextest run --cargo-profile release --package simulation-tests",
+            plain: "test --release --package simulation-tests --quiet --tests",
+        },
     },
     step("documentation tests", "test --release --workspace --exclude simulation-tests --quiet --doc"),
-    Step { name: "licences and advisories", command: "deny check", needs: Some("deny"), instead: None },
+    Step { name: "cargo doc", check: Check::Function(documentation) },
 ];
 
 /// What switches on the tests with the etcd-client crate, which is compiled with `protoc`.
 const WITH_PROTOC: [&str; 2] = ["--features", "etcd-tests/etcd-client"];
 
 const fn step(name: &'static str, command: &'static str) -> Step {
-    Step { name, command, needs: None, instead: None }
+    Step { name, check: Check::Cargo(command) }
 }
 
 /// Runs the steps; fails if one does.
 pub fn run(options: &Options) -> anyhow::Result<()> {
     let wanted = |step: &&Step| options.only.as_ref().is_none_or(|only| step.name.contains(only));
     let steps: Vec<&Step> = STEPS.iter().filter(wanted).collect();
-    anyhow::ensure!(!steps.is_empty(), "no step is named so; there are: {}", names());
+    ensure!(!steps.is_empty(), "no step is named so; there are: {}", names());
     let mut failed = Vec::new();
     for (at, step) in steps.iter().enumerate() {
         println!("[{}/{}] {}", at + 1, steps.len(), step.name);
         let begin = Instant::now();
-        let Some(arguments) = arguments(step) else {
-            println!("      skipped: cargo-{} is not installed", step.needs.unwrap_or_default());
-            continue;
+        let passed = match step.check {
+            Check::Tests { nextest, .. } if is_installed("nextest") => passes(&arguments(nextest)?)?,
+            Check::Cargo(command) | Check::Tests { plain: command, .. } => passes(&arguments(command)?)?,
+            Check::Function(check) => check()?,
         };
-        let passed = passes(&arguments)?;
         println!("      {} in {:.1} s", if passed { "ok" } else { "FAILED" }, begin.elapsed().as_secs_f64());
         if step.name == TESTS {
             missing().iter().for_each(|(what, without)| println!("      left out without {what}: {without}"));
@@ -94,7 +105,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
             }
         }
     }
-    anyhow::ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
+    ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
     Ok(())
 }
 
@@ -119,19 +130,64 @@ fn names() -> String {
     STEPS.iter().map(|step| step.name).collect::<Vec<_>>().join(", ")
 }
 
-fn arguments(step: &Step) -> Option<Vec<&'static str>> {
-    let command = match step.needs {
-        Some(tool) if !is_installed(tool) => step.instead?,
-        _ => step.command,
-    };
+fn arguments(command: &'static str) -> anyhow::Result<Vec<&'static str>> {
     let mut arguments: Vec<_> = command.split(' ').collect();
     // In every step that compiles all packages, so that none compiles anything anew.
-    if let Some(at) = arguments.iter().position(|argument| *argument == "--workspace")
-        && protoc_works()
-    {
-        arguments.splice(at..at, WITH_PROTOC);
+    if let Some(at) = arguments.iter().position(|argument| *argument == "--workspace") {
+        if protoc_works() {
+            arguments.splice(at..at, WITH_PROTOC);
+        } else {
+            skip("protoc", "the tests with the etcd-client crate")?;
+        }
     }
-    Some(arguments)
+    Ok(arguments)
+}
+
+/// Says what is left out without a tool. In CI that is an error.
+fn skip(tool: &str, what: &str) -> anyhow::Result<()> {
+    ensure!(!is_ci(), "{tool} is missing, and with CI=true nothing is skipped: {what}");
+    println!("      left out without {tool}: {what}");
+    Ok(())
+}
+
+/// Whether all that we publish can be packaged. Nothing is compiled.
+fn packages() -> anyhow::Result<bool> {
+    // This also downloads what the rest needs to work offline.
+    let output = Command::new(env!("CARGO")).args(["metadata", "--format-version", "1"]).output();
+    let output = output.context("running cargo metadata")?;
+    ensure!(output.status.success(), "cargo metadata: {}", String::from_utf8_lossy(&output.stderr));
+    let metadata: Value = serde_json::from_slice(&output.stdout)?;
+    let members = metadata["workspace_members"].as_array().context("the workspace has no members")?;
+    let mut arguments =
+        vec!["package", "--workspace", "--no-verify", "--allow-dirty", "--offline", "--quiet"];
+    // Cargo would package these too, and fail at the first that depends on another of them.
+    for package in metadata["packages"].as_array().into_iter().flatten() {
+        if members.contains(&package["id"]) && package["publish"].as_array().is_some_and(Vec::is_empty) {
+            arguments.extend(["--exclude", package["name"].as_str().context("a package has no name")?]);
+        }
+    }
+    passes(&arguments)
+}
+
+/// Whether the dependencies obey deny.toml. Advisories need a database from the internet.
+fn deny() -> anyhow::Result<bool> {
+    let Some(program) = find("cargo-deny") else {
+        return skip("cargo-deny", "licences, bans, sources and advisories").map(|()| true);
+    };
+    let mut check = Command::new(&program);
+    check.args(["check", "licenses", "bans", "sources"]);
+    if Command::new(&program).args(["fetch", "db"]).output().is_ok_and(|output| output.status.success()) {
+        check.arg("advisories");
+    } else {
+        println!("      advisories are not checked: their database cannot be fetched");
+    }
+    Ok(check.status().context("running cargo-deny")?.success())
+}
+
+/// Whether the libraries' documentation builds without a warning.
+fn documentation() -> anyhow::Result<bool> {
+    let command = "doc --release --workspace --exclude simulation-tests --lib --no-deps --quiet";
+    passes_with(&[("RUSTDOCFLAGS", "-D warnings")], &arguments(command)?)
 }
 
 /// Whether there is a `protoc` that finds what all else imports: Debian has those files in another package.
