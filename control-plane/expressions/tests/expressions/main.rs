@@ -6,6 +6,7 @@ mod language;
 mod library;
 mod policies;
 mod rules;
+mod specification;
 
 use kontiki_expressions::{Bindings, Budget, Environment, Expression, Type};
 use serde_json::Value as Json;
