@@ -5,21 +5,13 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{Request, Uri, header};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper_util::rt::TokioIo;
+use http_client::{Stream, tls::Trust};
 use k8s_openapi::{
     api::core::v1::{Container, HTTPGetAction},
     apimachinery::pkg::util::intstr::IntOrString,
 };
-use rustls::{
-    DigitallySignedStruct, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-};
+use rustls_pki_types::ServerName;
+use tokio::net::TcpStream;
 
 use crate::limits;
 
@@ -141,44 +133,23 @@ async fn once(get: &Get, agent: &str) -> Result<(Answer, Option<String>), String
     let address = authority(&get.host, get.port);
     let stream =
         TcpStream::connect(&address).await.map_err(|e| failed(&format!("dial tcp {address}: {e}")))?;
-    if get.scheme == "https" {
+    let stream: Box<dyn Stream> = if get.scheme == "https" {
         let name = ServerName::try_from(get.host.clone()).map_err(|e| failed(&e))?;
-        let connector = tokio_rustls::TlsConnector::from(trusting());
-        let stream = connector.connect(name, stream).await.map_err(|e| failed(&e))?;
-        exchange(get, agent, stream).await.map_err(|e| failed(&e))
+        let connector = tokio_rustls::TlsConnector::from(Arc::new(Trust::insecure_unparsed().anonymous()));
+        Box::new(connector.connect(name, stream).await.map_err(|e| failed(&e))?)
     } else {
-        exchange(get, agent, stream).await.map_err(|e| failed(&e))
-    }
-}
-
-async fn exchange<S>(get: &Get, agent: &str, stream: S) -> Result<(Answer, Option<String>), String>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
-    let (mut sender, connection) = handshake.await.map_err(|e| e.to_string())?;
-    let request = request(get, agent)?;
-    let exchange = async {
-        let answer = sender.send_request(request).await.map_err(|e| e.to_string())?;
-        let location =
-            answer.headers().get(header::LOCATION).and_then(|v| v.to_str().ok()).map(ToOwned::to_owned);
-        let code = answer.status().as_u16();
-        // A body that is too long or breaks off does not change the verdict.
-        let body = Limited::new(answer.into_body(), limits::HTTP_BODY_BYTES_MAX).collect().await;
-        let body = body.map(|b| String::from_utf8_lossy(&b.to_bytes()).into_owned()).unwrap_or_default();
-        Ok((Answer { code, body }, location))
+        Box::new(stream)
     };
-    tokio::pin!(connection, exchange);
-    tokio::select! {
-        outcome = &mut exchange => outcome,
-        ended = &mut connection => match ended {
-            Ok(()) => exchange.await,
-            Err(e) => Err(e.to_string()),
-        },
-    }
+    let request = request(get, agent).map_err(|e| failed(&e))?;
+    let answer =
+        http_client::exchange(stream, request, limits::HTTP_BODY_BYTES_MAX).await.map_err(|e| failed(&e))?;
+    let location = answer.headers.get(header::LOCATION).and_then(|v| v.to_str().ok()).map(ToOwned::to_owned);
+    // A body that is too long or breaks off does not change the verdict.
+    let body = String::from_utf8_lossy(&answer.body.unwrap_or_default()).into_owned();
+    Ok((Answer { code: answer.status.as_u16(), body }, location))
 }
 
-fn request(get: &Get, agent: &str) -> Result<Request<Empty<Bytes>>, String> {
+fn request(get: &Get, agent: &str) -> Result<Request<Bytes>, String> {
     let mut request = Request::get(&get.path);
     let named = |name: &str| get.headers.iter().any(|(n, _)| n.eq_ignore_ascii_case(name));
     if !named("host") {
@@ -194,60 +165,7 @@ fn request(get: &Get, agent: &str) -> Result<Request<Empty<Bytes>>, String> {
     for (name, value) in &get.headers {
         request = request.header(name, value);
     }
-    request.body(Empty::new()).map_err(|e| e.to_string())
-}
-
-fn trusting() -> Arc<rustls::ClientConfig> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let schemes = provider.signature_verification_algorithms.supported_schemes();
-    let config = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("the provider supports the default protocol versions")
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anyone { schemes }))
-        .with_no_client_auth();
-    Arc::new(config)
-}
-
-/// Accepts every certificate: a probe asks whether the pod answers, not who it is.
-#[derive(Debug)]
-struct Anyone {
-    schemes: Vec<SignatureScheme>,
-}
-
-impl ServerCertVerifier for Anyone {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.schemes.clone()
-    }
+    request.body(Bytes::new()).map_err(|e| e.to_string())
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! answer's headers back, then bytes both ways. Which protocol is spoken (WebSocket, SPDY/3.1) is not looked at.
 
 use http::{HeaderName, Request, Response, StatusCode, Uri, header};
-use http_body_util::{BodyExt, Empty};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use tokio::{io::copy_bidirectional_with_sizes, net::TcpStream};
@@ -31,15 +31,15 @@ pub async fn proxy(
     let stream = tokio::time::timeout(limits::STREAM_CONNECT_TIMEOUT, connect).await;
     let stream = stream.map_err(|e| gateway(&e))?.map_err(|e| gateway(&e))?;
     stream.set_nodelay(true).map_err(|e| gateway(&e))?;
-    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
+    let handshake = http_client::handshake(Box::new(stream)).await;
     let (mut sender, connection) = handshake.map_err(|e| gateway(&e))?;
     let token = shutdown.clone();
     tasks.spawn(async move {
-        if let Some(Err(e)) = token.run_until_cancelled(connection.with_upgrades()).await {
+        if let Some(Err(e)) = token.run_until_cancelled(connection).await {
             debug!(error = %e, "a stream to the runtime broke");
         }
     });
-    let onward = onward(&request, &uri).map_err(|e| gateway(&e))?;
+    let onward = onward(&request, &uri).map_err(|e| gateway(&e))?.map(http_client::full);
     let mut answer = sender.send_request(onward).await.map_err(|e| gateway(&e))?;
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         let (parts, body) = answer.into_parts();
@@ -71,12 +71,12 @@ async fn splice(near: hyper::upgrade::OnUpgrade, far: hyper::upgrade::OnUpgrade)
 }
 
 /// The same request to the runtime: all headers but the host's.
-fn onward(request: &Request<Incoming>, uri: &Uri) -> Result<Request<Empty<bytes::Bytes>>, http::Error> {
+fn onward(request: &Request<Incoming>, uri: &Uri) -> Result<Request<bytes::Bytes>, http::Error> {
     let path = uri.path_and_query().map_or("/", |p| p.as_str());
     let mut builder = Request::builder().method(request.method()).uri(path);
     let dropped: [HeaderName; 3] = [header::HOST, header::CONTENT_LENGTH, header::TRANSFER_ENCODING];
     for (name, value) in request.headers().iter().filter(|(name, _)| !dropped.contains(name)) {
         builder = builder.header(name, value);
     }
-    builder.header(header::HOST, uri.authority().map_or("runtime", |a| a.as_str())).body(Empty::new())
+    builder.header(header::HOST, uri.authority().map_or("runtime", |a| a.as_str())).body(bytes::Bytes::new())
 }

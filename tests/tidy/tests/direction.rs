@@ -11,7 +11,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("api", &[]),
     ("raft", &["proto"]),
     ("store", &["proto", "raft", "store-client"]),
-    ("store-client", &["proto"]),
+    ("store-client", &["http-client", "proto"]),
     ("store-ctl", &["proto", "store", "store-client"]),
     ("expressions", &["api"]),
     ("registry", &["api", "expressions", "store-client"]),
@@ -21,12 +21,12 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("routes", &["api"]),
     ("controllers", &["api", "client", "routes"]),
     ("cri-client", &["proto"]),
-    ("node-agent", &["api", "client", "cri-client", "proto", "runtime", "network", "dns"]),
+    ("node-agent", &["http-client", "api", "client", "cri-client", "proto", "runtime", "network", "dns"]),
     ("node-sim", &["api", "client", "node-agent"]),
-    ("runtime", &["api", "client", "cri-client", "proto", "network"]),
+    ("runtime", &["http-client", "api", "client", "cri-client", "proto", "network"]),
     ("network", &["api", "client", "proto"]),
     ("dns", &["api", "client", "proto", "network"]),
-    ("ingress", &["api", "client", "proto", "routes"]),
+    ("ingress", &["http-client", "api", "client", "proto", "routes"]),
 ];
 
 /// Tests of a package may use more than the package: what implements the traits it calls.

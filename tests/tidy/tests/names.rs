@@ -40,7 +40,6 @@ const RULES: &[Rule] = &[
             "control-plane/apiserver/",
             "control-plane/src/",
             "node-agent/src/server/",
-            "node-agent/src/probe/",
             "node-agent/cri-client/",
             "node-agent/src/sys/socket.rs",
             "node-agent/runtime/src/streaming/",

@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use http_client::tls::Trust;
 use nix::sys::socket::SockType;
 use routes::{
     backends::Target,
@@ -9,7 +10,7 @@ use routes::{
     port::Listener,
     tls::{BackendTls, Identity},
 };
-use rustls::{ClientConfig, client::Resumption, crypto::aws_lc_rs::default_provider, sign::SingleCertAndKey};
+use rustls::{ClientConfig, client::Resumption, sign::SingleCertAndKey};
 use rustls_pki_types::ServerName;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -17,7 +18,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::{Destinations, Error, verify::Verifier};
+use super::{Destinations, Error, verify::verify};
 
 /// A connection, with or without TLS.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -60,7 +61,7 @@ impl<'a> Dialer<'a> {
             let stream = TcpSocket::from_std_stream(socket.into()).connect(to).await?;
             _ = stream.set_nodelay(true);
             let Some(tls) = &self.target.tls else { return Ok(Box::new(stream) as Box<dyn Stream>) };
-            let config = self.config(tls, protocol).map_err(std::io::Error::other)?;
+            let config = self.config(tls, protocol);
             let name = tls.server_name.clone().unwrap_or_else(|| ServerName::from(to.ip()));
             std::io::Result::Ok(Box::new(TlsConnector::from(Arc::new(config)).connect(name, stream).await?))
         };
@@ -70,12 +71,9 @@ impl<'a> Dialer<'a> {
             .map_err(|why| Error::Connect(why.to_string()))
     }
 
-    fn config(&self, tls: &Arc<BackendTls>, protocol: Option<&[u8]>) -> Result<ClientConfig, rustls::Error> {
-        let provider = Arc::new(default_provider());
-        let verifier =
-            Verifier { tls: Arc::clone(tls), algorithms: provider.signature_verification_algorithms };
-        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+    fn config(&self, tls: &Arc<BackendTls>, protocol: Option<&[u8]>) -> ClientConfig {
+        let tls = Arc::clone(tls);
+        let builder = Trust::custom(move |presented| verify(&tls, presented)).builder();
         let mut config = match self.certificate {
             Some(own) => {
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&own.key))))
@@ -84,6 +82,6 @@ impl<'a> Dialer<'a> {
         };
         config.resumption = Resumption::disabled();
         config.alpn_protocols.extend(protocol.map(<[u8]>::to_vec));
-        Ok(config)
+        config
     }
 }

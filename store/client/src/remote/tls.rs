@@ -9,16 +9,13 @@ use std::time::Duration;
 
 use http::Uri;
 use http::uri::Scheme;
+use http_client::tls::{Listed, Trust};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use parking_lot::RwLock;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -55,25 +52,18 @@ pub fn config(tls: &Tls) -> Result<ClientConfig, Error> {
     if roots.add_parsable_certificates(trusted.iter().cloned()).0 == 0 {
         return Err(wrong("there is no certificate of an authority that can be used".to_owned()));
     }
-    let provider = Arc::new(aws_lc_rs::default_provider());
-    let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider)
-        .build()
-        .map_err(|error| wrong(error.to_string()))?;
     let own = tls.identity_pem.as_ref();
     let own = own.map(|(cert, key)| identity(cert.as_bytes(), key.as_bytes())).transpose().map_err(wrong)?;
-    config_of(Arc::new(Trust { signed, trusted }), own).map_err(wrong)
+    config_of(Trust::listed(roots, trusted, Listed::MayBeCa), own).map_err(wrong)
 }
 
-/// A configuration that believes whom a verifier believes, and shows who this side is, if that is said.
-pub fn config_of(
-    verifier: Arc<dyn ServerCertVerifier>,
-    own: Option<Identity>,
-) -> Result<ClientConfig, String> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier);
+/// A configuration that accepts any certificate of a member (`--insecure-skip-tls-verify`).
+pub fn insecure_config(own: Option<Identity>) -> Result<ClientConfig, String> {
+    config_of(Trust::insecure(), own)
+}
+
+fn config_of(trust: Trust, own: Option<Identity>) -> Result<ClientConfig, String> {
+    let builder = trust.builder();
     let mut config = match own {
         None => builder.with_no_client_auth(),
         Some((chain, key)) => builder
@@ -140,61 +130,11 @@ pub fn connector(
     })
 }
 
-/// Believes what is signed by the authorities, and their own certificates.
-#[derive(Debug)]
-struct Trust {
-    signed: Arc<WebPkiServerVerifier>,
-    trusted: Vec<CertificateDer<'static>>,
-}
-
-impl ServerCertVerifier for Trust {
-    fn verify_server_cert(
-        &self,
-        certificate: &CertificateDer<'_>,
-        above: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        match self.signed.verify_server_cert(certificate, above, name, ocsp_response, now) {
-            // An authority is taken for no member. That it has not expired was looked at before, and has errors of its own; the name was not.
-            Err(rustls::Error::InvalidCertificate(CertificateError::Other(_)))
-                if self.trusted.iter().any(|trusted| trusted == certificate) =>
-            {
-                verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
-                Ok(ServerCertVerified::assertion())
-            }
-            verified => verified,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.signed.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.signed.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.signed.supported_verify_schemes()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
     use rustls::ServerConfig;
+    use rustls::crypto::aws_lc_rs;
     use tokio_rustls::TlsAcceptor;
 
     use super::*;

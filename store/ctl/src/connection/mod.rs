@@ -1,7 +1,6 @@
 //! Connects to a member with etcdctl's flags: endpoints, TLS, user and password, timeouts.
 
 mod dns_discovery;
-mod insecure_tls;
 pub mod password_prompt;
 
 use std::path::PathBuf;
@@ -338,7 +337,7 @@ impl ConnectionFlags {
         };
         if self.insecure_skip_tls_verify {
             let own = own.map(|(cert, key)| tls::identity(cert.as_bytes(), key.as_bytes())).transpose();
-            let config = own.and_then(|own| tls::config_of(insecure_tls::verifier(), own));
+            let config = own.and_then(tls::insecure_config);
             return Ok((built, Some(config.map_err(Error::Failed)?)));
         }
         if let Some(ca) = &self.cacert {
