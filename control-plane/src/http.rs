@@ -4,13 +4,8 @@ use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use client::grpc::ClientTls;
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::TokioIo;
-use rustls::{
-    ClientConfig, ConfigBuilder, WantsVerifier,
-    client::danger::ServerCertVerifier,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
-};
+use http_client::tls::Trust;
+use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::{net::TcpStream, time::timeout};
@@ -82,17 +77,13 @@ impl Client {
         for certificate in CertificateDer::pem_slice_iter(&tls.ca) {
             roots.add(certificate.map_err(unusable)?).map_err(unusable)?;
         }
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&tls.cert).collect();
-        let key = PrivateKeyDer::from_pem_slice(&tls.key).map_err(unusable)?;
-        let config = builder()?.with_root_certificates(roots);
-        let config = config.with_client_auth_cert(chain.map_err(unusable)?, key).map_err(unusable)?;
+        let config = Trust::roots(Arc::new(roots)).with_identity(&tls.cert, &tls.key).map_err(unusable)?;
         Ok(Self { tls: Arc::new(config).into(), token: None })
     }
 
-    /// A client that shows a bearer token to the servers that `verifier` accepts.
-    pub fn with_token(token: String, verifier: Arc<dyn ServerCertVerifier>) -> Result<Self, Error> {
-        let config = builder()?.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
-        Ok(Self { tls: Arc::new(config).into(), token: Some(token) })
+    /// A client that shows a bearer token to the servers that `trust` accepts.
+    pub fn with_token(token: String, trust: Trust) -> Self {
+        Self { tls: Arc::new(trust.anonymous()).into(), token: Some(token) }
     }
 
     /// Status code of `GET https://127.0.0.1:<port><path>`.
@@ -128,8 +119,6 @@ impl Client {
     ) -> Result<(u16, Bytes), Error> {
         let failed = |why: &dyn std::fmt::Display| broken(address, why);
         let tls = timeout(CONNECT_TIMEOUT, self.connect(address)).await.map_err(|why| failed(&why))??;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(tls)).await.map_err(|why| failed(&why))?;
         let media =
             if method == http::Method::PATCH { "application/merge-patch+json" } else { "application/json" };
         let mut request = http::Request::builder()
@@ -142,21 +131,10 @@ impl Client {
             request = request.header("authorization", format!("Bearer {token}"));
         }
         let body = Bytes::from(body.map(Value::to_string).unwrap_or_default());
-        let request = request.body(Full::new(body)).map_err(|why| failed(&why))?;
-        let exchange = async {
-            let response = sender.send_request(request).await.map_err(|why| broken(address, why))?;
-            let status = response.status().as_u16();
-            let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-            Ok((status, body.map_err(|why| broken(address, why))?.to_bytes()))
-        };
-        tokio::pin!(exchange);
-        // The connection must be driven while the answer is awaited.
-        tokio::select! {
-            biased;
-            answer = &mut exchange => return answer,
-            _ = connection => {}
-        }
-        exchange.await
+        let request = request.body(body).map_err(|why| failed(&why))?;
+        let answer = http_client::exchange(Box::new(tls), request, ANSWER_BYTES_MAX).await;
+        let answer = answer.map_err(|why| failed(&why))?;
+        Ok((answer.status.as_u16(), answer.body.map_err(|why| failed(&why))?))
     }
 
     async fn connect(&self, address: &str) -> Result<tokio_rustls::client::TlsStream<TcpStream>, Error> {
@@ -169,11 +147,6 @@ impl Client {
             _ => broken(address, why),
         })
     }
-}
-
-fn builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, Error> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().map_err(unusable)
 }
 
 fn unusable(why: impl std::fmt::Display) -> Error {

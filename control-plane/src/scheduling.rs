@@ -6,26 +6,18 @@ use std::{
     sync::Arc,
 };
 
-use apiserver::{connect::unverified, webhook::trust};
 use async_trait::async_trait;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::TokioIo;
-use rustls::{
-    ClientConfig,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
-};
+use http_client::{Stream, tls::Trust};
+use rustls::{ClientConfig, pki_types::ServerName};
 use scheduler::{
     configuration::{self, Endpoint, Tls},
     extender::Transport,
     limits::EXTENDER_ANSWER_BYTES_MAX,
 };
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-};
+use tokio::net::TcpStream;
 
 use crate::Error;
 
@@ -76,53 +68,35 @@ impl Transport for Http {
     async fn post(&self, verb: &str, body: Bytes) -> Result<Bytes, String> {
         let request = Request::post(format!("{}/{verb}", self.path)).header(header::HOST, &self.authority);
         let request =
-            request.header(header::CONTENT_TYPE, "application/json").body(Full::new(body)).map_err(said)?;
+            request.header(header::CONTENT_TYPE, "application/json").body(body).map_err(said)?;
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await.map_err(said)?;
         stream.set_nodelay(true).map_err(said)?;
-        let Some((config, name)) = &self.tls else { return exchange(stream, request).await };
-        let connector = tokio_rustls::TlsConnector::from(Arc::clone(config));
-        exchange(connector.connect(name.clone(), stream).await.map_err(said)?, request).await
+        let stream: Box<dyn Stream> = match &self.tls {
+            None => Box::new(stream),
+            Some((config, name)) => {
+                let connector = tokio_rustls::TlsConnector::from(Arc::clone(config));
+                Box::new(connector.connect(name.clone(), stream).await.map_err(said)?)
+            }
+        };
+        let answer = http_client::exchange(stream, request, EXTENDER_ANSWER_BYTES_MAX).await.map_err(said)?;
+        if answer.status != StatusCode::OK {
+            return Err(format!("code {}", answer.status.as_u16()));
+        }
+        answer.body.map_err(said)
     }
 }
 
-async fn exchange<S>(stream: S, request: Request<Full<Bytes>>) -> Result<Bytes, String>
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(said)?;
-    let answer = async move {
-        let response = sender.send_request(request).await.map_err(said)?;
-        if response.status() != StatusCode::OK {
-            return Err(format!("code {}", response.status().as_u16()));
-        }
-        Ok(Limited::new(response.into_body(), EXTENDER_ANSWER_BYTES_MAX)
-            .collect()
-            .await
-            .map_err(said)?
-            .to_bytes())
-    };
-    // The connection ends when the sender is dropped, and a failure of it reaches the answer.
-    tokio::join!(answer, connection).0
-}
-
 fn secure(tls: &Tls, host: &str) -> Result<(Arc<ClientConfig>, ServerName<'static>), String> {
-    let builder = match pem(tls.ca_data.as_ref(), tls.ca_file.as_ref())? {
+    let trust = match pem(tls.ca_data.as_ref(), tls.ca_file.as_ref())? {
         Some(_) if tls.insecure => return Err("an authority and `insecure` exclude each other".to_owned()),
-        Some(authorities) => trust::of_bundle(&authorities)?,
-        None if tls.insecure => unverified::builder(),
-        None => trust::of_system(),
+        Some(authorities) => Trust::bundle(&authorities).map_err(said)?,
+        None if tls.insecure => Trust::insecure(),
+        None => Trust::system(),
     };
     let certificate = pem(tls.cert_data.as_ref(), tls.cert_file.as_ref())?;
     let config = match (certificate, pem(tls.key_data.as_ref(), tls.key_file.as_ref())?) {
-        (Some(certificate), Some(key)) => {
-            let chain =
-                CertificateDer::pem_slice_iter(&certificate).collect::<Result<_, _>>().map_err(said)?;
-            builder
-                .with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(&key).map_err(said)?)
-                .map_err(said)?
-        }
-        (None, None) => builder.with_no_client_auth(),
+        (Some(certificate), Some(key)) => trust.with_identity(&certificate, &key).map_err(said)?,
+        (None, None) => trust.anonymous(),
         _ => return Err("a certificate and its key are needed together".to_owned()),
     };
     let name = ServerName::try_from(tls.server_name.as_deref().unwrap_or(host).to_owned()).map_err(said)?;

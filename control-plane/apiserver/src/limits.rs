@@ -303,11 +303,6 @@ pub const WEBHOOK_CLIENTS_MAX: usize = 200;
 /// Calls of one webhook under way at once: a third of the server's seats, so that only a webhook that hangs makes others wait.
 pub const WEBHOOK_CALLS_MAX: usize = CONCURRENCY_LIMIT / 3;
 
-/// Unused connections kept for one webhook; upstream's figure.
-pub const WEBHOOK_IDLE_CONNECTIONS_MAX: usize = 25;
-
-/// How long an unused connection to a webhook is kept; upstream's figure.
-pub const WEBHOOK_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Bytes of one audit record. Beyond it the objects are left out; an object of Kubernetes may have 1.5 MB, and be sent and answered.
 pub const AUDIT_EVENT_BYTES_MAX: usize = 4 * 1024 * 1024;
 

@@ -2,10 +2,10 @@
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
-    sync::Arc,
     time::Duration,
 };
 
+use http_client::tls::Trust;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -14,7 +14,7 @@ use tracing::info;
 use super::{
     Error, SERVER_PORT, Token,
     cluster_info::{self, Settings},
-    pinning::Pinned,
+    pinning,
 };
 
 /// How long a server may be away or not ready while a machine joins or leaves: it may be starting at the same time.
@@ -41,8 +41,9 @@ pub(super) struct Session {
 impl Invitation {
     /// Reads what the cluster says about itself.
     pub(super) async fn accept(&self) -> Result<(Session, Settings), Error> {
-        let verifier = Arc::new(Pinned::new(&self.token.authority));
-        let http = crate::http::Client::with_token(self.token.bearer(), verifier)?;
+        let pinned = self.token.authority.clone();
+        let trust = Trust::custom(move |presented| pinning::verify(&pinned, presented));
+        let http = crate::http::Client::with_token(self.token.bearer(), trust);
         let session = Session { http, servers: vec![host_and_port(&self.address)] };
         // A server that has just started knows neither the roles nor the ConfigMap yet.
         let is_early = |why: &crate::http::Error| why.is_transient() || why.is(403) || why.is(404);

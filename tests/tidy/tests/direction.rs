@@ -15,7 +15,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("store-ctl", &["proto", "store", "store-client"]),
     ("expressions", &["api"]),
     ("registry", &["api", "expressions", "store-client"]),
-    ("apiserver", &["api", "expressions", "registry", "proto"]),
+    ("apiserver", &["http-client", "api", "expressions", "registry", "proto"]),
     ("client", &["api", "proto"]),
     ("scheduler", &["api", "client", "expressions"]),
     ("routes", &["api"]),

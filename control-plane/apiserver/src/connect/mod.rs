@@ -13,7 +13,6 @@ mod proxy;
 
 pub(crate) mod forwarding;
 pub(crate) mod tunnel;
-pub mod unverified;
 
 use api::Status;
 use http::Request;

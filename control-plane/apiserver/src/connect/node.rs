@@ -1,25 +1,31 @@
 //! The way to a node agent: its address, and a connection that proves both sides.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{
+    net::IpAddr,
+    sync::{Arc, LazyLock},
+};
 
 use api::{GroupVersionResource, Status, certificates::Certificate, objects::Target};
 use arc_swap::ArcSwapOption;
 use http::Request;
-use hyper::{body::Incoming, client::conn::http1::SendRequest};
-use hyper_util::rt::TokioIo;
+use http_client::{Sender, Stream, tls::Trust};
+use hyper::body::Incoming;
 use registry::Registry;
 use rustls::{ClientConfig, client::verify_server_name, server::ParsedCertificate};
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::Value;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-};
+use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_util::task::TaskTracker;
 
-use super::unverified;
 use crate::{limits, reply::Body, webhook::connect::explain};
+
+/// TLS towards pods. As upstream, it accepts any certificate: the API knows of no CA for pods.
+static POD_TLS: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
+    let mut config = Trust::insecure().anonymous();
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Arc::new(config)
+});
 
 /// Connects to node agents.
 pub struct NodeClient {
@@ -50,7 +56,7 @@ impl NodeClient {
     }
 
     /// A connection to a node agent over mutual TLS.
-    pub async fn connect(&self, address: &Address) -> Result<SendRequest<Body>, Status> {
+    pub async fn connect(&self, address: &Address) -> Result<Sender, Status> {
         let tls = self
             .tls
             .load_full()
@@ -66,34 +72,34 @@ impl NodeClient {
         if !shown.is_some_and(|shown| may_be_of(shown, &address.node)) {
             return Err(failed(format!("the certificate there is not that of node {}", address.node)));
         }
-        self.handshake(stream).await
+        self.handshake(Box::new(stream)).await
     }
 
     /// A connection to a pod that speaks TLS, whoever has signed its certificate: the API knows of no authority for pods.
-    pub async fn connect_unverified(&self, ip: IpAddr, port: u16) -> Result<SendRequest<Body>, Status> {
+    pub async fn connect_unverified(&self, ip: IpAddr, port: u16) -> Result<Sender, Status> {
         let open = async {
             let stream = tcp(ip, port).await?;
-            TlsConnector::from(unverified::config()).connect(ServerName::IpAddress(ip.into()), stream).await
+            TlsConnector::from(Arc::clone(&*POD_TLS)).connect(ServerName::IpAddress(ip.into()), stream).await
         };
         let stream = within(open).await.map_err(|why| unreachable(&ip.to_string(), port, &why))?;
-        self.handshake(stream).await
+        self.handshake(Box::new(stream)).await
     }
 
     /// A plain connection to a pod.
-    pub async fn connect_plain(&self, ip: IpAddr, port: u16) -> Result<SendRequest<Body>, Status> {
+    pub async fn connect_plain(&self, ip: IpAddr, port: u16) -> Result<Sender, Status> {
         let stream = within(tcp(ip, port)).await.map_err(|why| unreachable(&ip.to_string(), port, &why))?;
-        self.handshake(stream).await
+        self.handshake(Box::new(stream)).await
     }
 
     async fn handshake(
         &self,
-        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    ) -> Result<SendRequest<Body>, Status> {
-        let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+        stream: Box<dyn Stream>,
+    ) -> Result<Sender, Status> {
+        let (sender, connection) = http_client::handshake(stream)
             .await
             .map_err(|e| Status::unavailable(format!("error dialing backend: {e}")))?;
         self.tasks.spawn(async move {
-            if let Err(error) = connection.with_upgrades().await {
+            if let Err(error) = connection.await {
                 tracing::debug!(%error, "a connection to a node ended");
             }
         });
@@ -131,7 +137,7 @@ fn unreachable(host: &str, port: u16, why: &str) -> Status {
 
 /// Sends a request and waits for the head of the answer.
 pub async fn send(
-    sender: &mut SendRequest<Body>,
+    sender: &mut Sender,
     request: Request<Body>,
 ) -> Result<http::Response<Incoming>, Status> {
     sender.send_request(request).await.map_err(|e| Status::internal(format!("error sending request: {e}")))

@@ -8,7 +8,7 @@ use api::{
 };
 use http::{HeaderValue, Method, Request, header};
 use http_body_util::BodyExt;
-use hyper::{body::Incoming, client::conn::http1::SendRequest};
+use hyper::body::Incoming;
 use registry::ListOptions;
 use serde_json::Value;
 
@@ -194,7 +194,7 @@ async fn get(context: &Context, resource: &str, name: &str) -> Result<Value, Sta
 async fn forward(
     context: &Context,
     request: Request<Incoming>,
-    mut sender: SendRequest<Body>,
+    mut sender: http_client::Sender,
     host: &str,
 ) -> Result<Response, Status> {
     let query = request.uri().query().map(|q| format!("?{q}")).unwrap_or_default();

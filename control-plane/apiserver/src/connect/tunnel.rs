@@ -4,7 +4,7 @@
 use api::{Reason, Status};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty};
-use hyper::{body::Incoming, client::conn::http1::SendRequest, upgrade::OnUpgrade};
+use hyper::{body::Incoming, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
 
 use super::{forwarding, node};
@@ -35,7 +35,7 @@ pub fn is_upgrade(headers: &HeaderMap) -> bool {
 pub async fn upgrade(
     context: &Context,
     mut request: Request<Incoming>,
-    mut sender: SendRequest<Body>,
+    mut sender: http_client::Sender,
     uri: &str,
     host: &str,
 ) -> Result<Response, Status> {

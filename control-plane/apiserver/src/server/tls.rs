@@ -158,10 +158,8 @@ pub fn node_client(options: &Options) -> Result<Option<Arc<ClientConfig>>, super
     let certificates = certificates("node client certificate", &client.certificate.read()?)?;
     let key = private_key("node client key", &client.key.read()?)?;
     let roots = roots(&options.client_ca.read()?)?;
-    let mut config = ClientConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(Error::from)?
-        .with_root_certificates(roots)
+    let mut config = http_client::tls::Trust::roots(roots)
+        .builder()
         .with_client_auth_cert(certificates, key)
         .map_err(Error::from)?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];

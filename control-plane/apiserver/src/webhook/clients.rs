@@ -2,28 +2,21 @@
 
 use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
-use http_body_util::Full;
-use hyper_rustls::HttpsConnector;
-use hyper_util::{
-    client::legacy,
-    rt::{TokioExecutor, TokioTimer},
-};
+use http_client::tls::Trust;
 use rustls::ClientConfig;
 use tokio::sync::Semaphore;
 
 use super::{
-    connect::Dial,
+    connect::dial,
     destination::{Destination, Service},
     recent::Recent,
     service::ServiceResolver,
-    trust,
 };
 use crate::limits;
 
 /// A client with its pool of connections.
 pub struct Client {
-    pub http: legacy::Client<HttpsConnector<Dial>, Full<Bytes>>,
+    pub http: http_client::Client,
     /// Calls that may be under way at once.
     pub places: Semaphore,
 }
@@ -58,15 +51,11 @@ impl Clients {
 
     fn make(&self, to: &Destination) -> Result<Client, String> {
         let tls = match to.bundle.as_slice() {
-            [] => Arc::clone(self.system.get_or_init(|| Arc::new(trust::system()))),
-            bundle => Arc::new(trust::bundle(bundle)?),
+            [] => Arc::clone(self.system.get_or_init(|| Arc::new(Trust::system().anonymous()))),
+            bundle => Arc::new(Trust::bundle(bundle).map_err(|why| why.to_string())?.anonymous()),
         };
-        let dial = Dial { service: to.service.clone(), services: Arc::clone(&self.services) };
-        let http = legacy::Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(limits::WEBHOOK_IDLE_TIMEOUT)
-            .pool_max_idle_per_host(limits::WEBHOOK_IDLE_CONNECTIONS_MAX)
-            .build(HttpsConnector::from((dial, tls)));
+        let http =
+            http_client::Client::builder(tls).dial(dial(to.service.clone(), Arc::clone(&self.services))).build();
         Ok(Client { http, places: Semaphore::new(limits::WEBHOOK_CALLS_MAX) })
     }
 }

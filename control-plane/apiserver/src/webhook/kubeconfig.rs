@@ -4,18 +4,13 @@ use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_rustls::HttpsConnector;
-use hyper_util::{
-    client::legacy::{self, connect::HttpConnector},
-    rt::{TokioExecutor, TokioTimer},
-};
+use http_body_util::{BodyExt as _, Limited};
+use http_client::{Client, tls::Trust};
 use rustls::ClientConfig;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::sync::Semaphore;
 
-use super::{failure, trust};
+use super::failure;
 use crate::{limits, reply::JSON};
 
 /// The parts of a kubeconfig that say where a service is, and who asks.
@@ -79,7 +74,7 @@ struct Context {
 pub(crate) struct Endpoint {
     uri: Uri,
     token: Option<String>,
-    client: legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    client: Client,
     /// Calls that may be under way at once.
     places: Semaphore,
 }
@@ -105,7 +100,7 @@ impl Endpoint {
         uri.host().ok_or("server: it names no host")?;
         let tls = match uri.scheme_str() {
             Some("https") => tls(cluster, user, dir)?,
-            Some("http") => trust::nobody(),
+            Some("http") => Trust::nobody().anonymous(),
             _ => return Err("server: it must begin with https:// or http://".to_owned()),
         };
         let token = match (&user.token, &user.token_file) {
@@ -117,14 +112,7 @@ impl Endpoint {
             }
             (None, None) => None,
         };
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        let client = legacy::Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(limits::WEBHOOK_IDLE_TIMEOUT)
-            .pool_max_idle_per_host(limits::WEBHOOK_IDLE_CONNECTIONS_MAX)
-            .build(HttpsConnector::from((tcp, Arc::new(tls))));
+        let client = Client::builder(Arc::new(tls)).build();
         Ok(Self { uri, token, client, places: Semaphore::new(limits::WEBHOOK_CALLS_MAX) })
     }
 
@@ -141,7 +129,7 @@ impl Endpoint {
         if let Some(token) = &self.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
-        let request = request.body(Full::new(body)).map_err(|why| why.to_string())?;
+        let request = request.body(http_client::full(body)).map_err(|why| why.to_string())?;
         let answer = self.client.request(request).await.map_err(|why| failure::explain(&why))?;
         let code = answer.status();
         let body = Limited::new(answer.into_body(), limits::REVIEW_ANSWER_BYTES_MAX).collect().await;
@@ -190,14 +178,11 @@ fn tls(cluster: &Cluster, user: &User, dir: &Path) -> Result<ClientConfig, Strin
     }
     let ca = pem(&cluster.certificate_authority_data, &cluster.certificate_authority, dir)?
         .ok_or("https needs a certificate-authority")?;
-    let builder = trust::of_bundle(&ca).map_err(|why| format!("certificate-authority: {why}"))?;
+    let trust = Trust::bundle(&ca).map_err(|why| format!("certificate-authority: {why}"))?;
     let certificate = pem(&user.client_certificate_data, &user.client_certificate, dir)?;
     let key = pem(&user.client_key_data, &user.client_key, dir)?;
-    let (Some(certificate), Some(key)) = (certificate, key) else { return Ok(builder.with_no_client_auth()) };
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&certificate).collect();
-    let chain = chain.map_err(|why| format!("client-certificate: {why}"))?;
-    let key = PrivateKeyDer::from_pem_slice(&key).map_err(|why| format!("client-key: {why}"))?;
-    builder.with_client_auth_cert(chain, key).map_err(|why| format!("client-certificate: {why}"))
+    let (Some(certificate), Some(key)) = (certificate, key) else { return Ok(trust.anonymous()) };
+    trust.with_identity(&certificate, &key).map_err(|why| why.to_string())
 }
 
 fn pem(data: &Option<String>, file: &Option<String>, dir: &Path) -> Result<Option<Vec<u8>>, String> {

@@ -15,14 +15,13 @@ pub(crate) mod failure;
 pub(crate) mod kubeconfig;
 pub(crate) mod recent;
 mod service;
-pub mod trust;
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::{Request, header};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Limited};
 use registry::outbound::{CallError, Webhooks};
 use serde_json::Value;
 
@@ -51,7 +50,7 @@ impl Caller {
             .header(header::CONTENT_TYPE, JSON)
             .header(header::ACCEPT, JSON)
             .header(header::USER_AGENT, "kube-apiserver-admission")
-            .body(Full::new(body))
+            .body(http_client::full(body))
             .map_err(|why| unreachable(why.to_string()))?;
         let answer = client.http.request(request).await.map_err(|why| unreachable(failure::explain(&why)))?;
         let code = answer.status().as_u16();

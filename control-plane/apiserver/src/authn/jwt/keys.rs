@@ -5,18 +5,14 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use http::{Request, header};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
-    rt::TokioExecutor,
-};
+use http_body_util::{BodyExt, Limited};
+use http_client::{Client, full, tls::Trust};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation, jwk::Jwk};
 use serde_json::Value;
 use tokio::{sync::Mutex, time::Instant};
 
 use super::{Claims, config::Issuer};
-use crate::{limits, webhook::trust};
+use crate::limits;
 
 /// How tokens may be signed. Symmetric signatures are not among them: whoever can check those can also make them.
 const ALGORITHMS: [Algorithm; 8] = [
@@ -40,7 +36,7 @@ struct Key {
 pub struct Keys {
     issuer: String,
     discovery: String,
-    http: Client<HttpsConnector<HttpConnector>, Empty<Bytes>>,
+    http: Client,
     known: ArcSwapOption<Vec<Key>>,
     /// When they were last asked for. Held while somebody does, so that many requests ask once.
     asked: Mutex<Option<Instant>>,
@@ -49,16 +45,15 @@ pub struct Keys {
 impl Keys {
     /// Nothing is asked for yet.
     pub fn new(issuer: &Issuer) -> Result<Self, String> {
-        let tls = match issuer.certificate_authority.as_str() {
-            "" => trust::system(),
-            pem => trust::bundle(pem.as_bytes())?,
+        let trust = match issuer.certificate_authority.as_str() {
+            "" => Trust::system(),
+            pem => Trust::bundle(pem.as_bytes()).map_err(|why| why.to_string())?,
         };
-        let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1().build();
         let found = format!("{}/.well-known/openid-configuration", issuer.url.trim_end_matches('/'));
         Ok(Self {
             issuer: issuer.url.clone(),
             discovery: issuer.discovery_url.clone().unwrap_or(found),
-            http: Client::builder(TokioExecutor::new()).build(connector),
+            http: Client::builder(Arc::new(trust.anonymous())).https_only().build(),
             known: ArcSwapOption::empty(),
             asked: Mutex::default(),
         })
@@ -122,7 +117,7 @@ impl Keys {
 
     async fn get(&self, url: &str) -> Result<Value, String> {
         let failed = |why: &dyn std::fmt::Display| format!("{url}: {why}");
-        let request = Request::get(url).header(header::ACCEPT, "application/json").body(Empty::new());
+        let request = Request::get(url).header(header::ACCEPT, "application/json").body(full(Bytes::new()));
         let answer = self.http.request(request.map_err(|why| failed(&why))?).await;
         let answer = answer.map_err(|why| match std::error::Error::source(&why) {
             Some(source) => failed(source),
