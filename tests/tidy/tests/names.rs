@@ -54,6 +54,52 @@ const RULES: &[Rule] = &[
         reason: "only servers know HTTP",
     },
     Rule {
+        tokens: &["hyper::client", "client::conn", "client::legacy", "hyper_rustls::"],
+        allowed: &[
+            "proto/http-client/",
+            // A proxy has pools of its own, for HTTP/2 too, and does not box the bodies that pass through.
+            "node-agent/ingress/src/upstream/mod.rs",
+            // Opens TCP connections for tonic.
+            "store/client/src/remote/tls.rs",
+            "tests/",
+            "/tests.rs",
+        ],
+        reason: "there is one HTTP client: use http_client",
+    },
+    Rule {
+        tokens: &["reqwest::"],
+        allowed: &["node-agent/runtime/src/image/", "tests/"],
+        reason: "only image pulls, which go through HTTP proxies, need more than http_client",
+    },
+    Rule {
+        tokens: &["ServerCertVerifier", "with_custom_certificate_verifier", "load_native_certs"],
+        allowed: &["proto/http-client/src/tls.rs"],
+        reason: "there is one verifier of server certificates: use http_client::tls::Trust",
+    },
+    Rule {
+        tokens: &["\"# HELP "],
+        allowed: &[
+            "proto/src/prometheus.rs",
+            // These two read the format.
+            "control-plane/apiserver/src/resource_metrics/exposition.rs",
+            "node-agent/ingress/src/metrics.rs",
+            "tests/",
+            "/tests.rs",
+        ],
+        reason: "Prometheus' text format is written by proto::prometheus or prometheus-client",
+    },
+    Rule {
+        tokens: &["struct Backoff"],
+        allowed: &["control-plane/client/src/backoff.rs"],
+        reason: "there is one exponential back-off: use client::backoff::Backoff",
+    },
+    Rule {
+        tokens: &["\"µs\""],
+        // The store does not depend on the control plane.
+        allowed: &["control-plane/api/src/duration.rs", "store/ctl/src/go_duration.rs"],
+        reason: "Go's durations are parsed by api::duration",
+    },
+    Rule {
         tokens: &["nix::mount", "nix::sched", "rustix::mount", "rtnetlink::", "libcontainer::"],
         // The agent's command enters the namespace of its node before anything of the agent exists.
         allowed: &["node-agent/", "bins/kontiki/src/agent.rs"],
@@ -148,6 +194,8 @@ fn libraries_are_named_where_they_may_be() {
 fn a_name_in_the_wrong_place_is_found() {
     let source = |path: &str, text: &str| Source { path: path.into(), text: text.into() };
     assert_eq!(faults(&source("store/src/mvcc/mod.rs", "use rocksdb::DB;")).len(), 1);
+    assert_eq!(faults(&source("store/src/a.rs", "impl ServerCertVerifier for Anybody {")).len(), 1);
+    assert_eq!(faults(&source("control-plane/src/a.rs", "use hyper::{client::conn::http1};")).len(), 1);
     assert!(faults(&source("store/src/engine/rocks.rs", "use rocksdb::DB;")).is_empty());
     assert!(faults(&source("store/src/mvcc/mod.rs", "// rocksdb::DB is not for us")).is_empty());
     assert!(faults(&source("store/src/mvcc/mod.rs", "my_rocksdb::open()")).is_empty());
