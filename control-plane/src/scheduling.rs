@@ -67,8 +67,7 @@ impl Http {
 impl Transport for Http {
     async fn post(&self, verb: &str, body: Bytes) -> Result<Bytes, String> {
         let request = Request::post(format!("{}/{verb}", self.path)).header(header::HOST, &self.authority);
-        let request =
-            request.header(header::CONTENT_TYPE, "application/json").body(body).map_err(said)?;
+        let request = request.header(header::CONTENT_TYPE, "application/json").body(body).map_err(said)?;
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await.map_err(said)?;
         stream.set_nodelay(true).map_err(said)?;
         let stream: Box<dyn Stream> = match &self.tls {

@@ -11,7 +11,8 @@ use super::token::hash;
 /// Accepts the servers of the authority whose certificate has the hash `pinned`.
 pub(super) fn verify(pinned: &str, presented: &Presented<'_>) -> Result<(), Error> {
     let authority = presented.intermediates.iter().find(|certificate| hash(certificate) == pinned);
-    let authority = authority.ok_or_else(|| Error::General("the token names another authority".to_owned()))?;
+    let authority =
+        authority.ok_or_else(|| Error::General("the token names another authority".to_owned()))?;
     let mut roots = RootCertStore::empty();
     roots.add(authority.clone())?;
     presented.verify(&roots)
@@ -32,7 +33,8 @@ mod tests {
         let believes = |leaf: &str, ca: &str| {
             let name = ServerName::try_from("localhost").unwrap();
             let (certificate, intermediates, now) = (der(leaf), [der(ca)], UnixTime::now());
-            let presented = Presented { certificate: &certificate, intermediates: &intermediates, name: &name, now };
+            let presented =
+                Presented { certificate: &certificate, intermediates: &intermediates, name: &name, now };
             verify(&pinned, &presented).is_ok()
         };
         let server = |pki: &Pki| pki.server("s", &[], "cluster.local").unwrap().certificate;

@@ -44,6 +44,7 @@ fn tls(backend: &Backend, identity: &FrontProxy) -> Result<Arc<ClientConfig>, St
         false if backend.bundle.trim_ascii().is_empty() => Trust::system(),
         false => Trust::bundle(&backend.bundle).map_err(|why| why.to_string())?,
     };
-    let config = trust.builder().with_client_auth_cert(identity.certificates.clone(), identity.key.clone_key());
+    let config =
+        trust.builder().with_client_auth_cert(identity.certificates.clone(), identity.key.clone_key());
     config.map(Arc::new).map_err(|why| why.to_string())
 }

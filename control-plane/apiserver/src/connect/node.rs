@@ -91,10 +91,7 @@ impl NodeClient {
         self.handshake(Box::new(stream)).await
     }
 
-    async fn handshake(
-        &self,
-        stream: Box<dyn Stream>,
-    ) -> Result<Sender, Status> {
+    async fn handshake(&self, stream: Box<dyn Stream>) -> Result<Sender, Status> {
         let (sender, connection) = http_client::handshake(stream)
             .await
             .map_err(|e| Status::unavailable(format!("error dialing backend: {e}")))?;
@@ -136,10 +133,7 @@ fn unreachable(host: &str, port: u16, why: &str) -> Status {
 }
 
 /// Sends a request and waits for the head of the answer.
-pub async fn send(
-    sender: &mut Sender,
-    request: Request<Body>,
-) -> Result<http::Response<Incoming>, Status> {
+pub async fn send(sender: &mut Sender, request: Request<Body>) -> Result<http::Response<Incoming>, Status> {
     sender.send_request(request).await.map_err(|e| Status::internal(format!("error sending request: {e}")))
 }
 

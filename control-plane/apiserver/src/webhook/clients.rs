@@ -54,8 +54,9 @@ impl Clients {
             [] => Arc::clone(self.system.get_or_init(|| Arc::new(Trust::system().anonymous()))),
             bundle => Arc::new(Trust::bundle(bundle).map_err(|why| why.to_string())?.anonymous()),
         };
-        let http =
-            http_client::Client::builder(tls).dial(dial(to.service.clone(), Arc::clone(&self.services))).build();
+        let http = http_client::Client::builder(tls)
+            .dial(dial(to.service.clone(), Arc::clone(&self.services)))
+            .build();
         Ok(Client { http, places: Semaphore::new(limits::WEBHOOK_CALLS_MAX) })
     }
 }

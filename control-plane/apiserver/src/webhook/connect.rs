@@ -15,7 +15,11 @@ pub fn dial(service: Option<Service>, services: Arc<dyn ServiceResolver>) -> htt
 }
 
 /// Errors are in upstream's words.
-async fn open(service: Option<Service>, services: Arc<dyn ServiceResolver>, uri: Uri) -> io::Result<TcpStream> {
+async fn open(
+    service: Option<Service>,
+    services: Arc<dyn ServiceResolver>,
+    uri: Uri,
+) -> io::Result<TcpStream> {
     let (host, port) = match &service {
         Some(service) => services.resolve(service).await.map_err(io::Error::other)?,
         None => (uri.host().unwrap_or_default().to_owned(), uri.port_u16().unwrap_or(443)),
@@ -23,7 +27,8 @@ async fn open(service: Option<Service>, services: Arc<dyn ServiceResolver>, uri:
     let host = host.trim_matches(['[', ']']);
     let stream = tokio::time::timeout(limits::NODE_CONNECT_TIMEOUT, TcpStream::connect((host, port)));
     let stream = stream.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    let stream = stream.map_err(|why| io::Error::other(format!("dial tcp {host}:{port}: {}", explain(&why))))?;
+    let stream =
+        stream.map_err(|why| io::Error::other(format!("dial tcp {host}:{port}: {}", explain(&why))))?;
     _ = stream.set_nodelay(true);
     Ok(stream)
 }
