@@ -43,6 +43,8 @@ pub struct ApiResource {
     pub subresources: Vec<String>,
     /// Whether this is the storage version of a custom resource, which is read without a conversion webhook.
     pub storage_version: bool,
+    /// Whether a CustomResourceDefinition defines it.
+    pub custom: bool,
     /// Whether an aggregated API server serves it.
     pub aggregated: bool,
 }
@@ -104,6 +106,7 @@ impl ApiResource {
             verbs: verbs.iter().map(|verb| (*verb).to_owned()).collect(),
             subresources: Vec::new(),
             storage_version: false,
+            custom: false,
             aggregated: false,
         }
     }

@@ -63,7 +63,8 @@ fn own(row: &Resource) -> ApiResource {
     let mut resource = ApiResource::new(name, &row.kind, row.namespaced, &[]);
     resource.verbs.clone_from(&row.verbs);
     resource.subresources = row.subresources.iter().map(|sub| sub.name.clone()).collect();
-    resource.storage_version = !matches!(row.conversion, Conversion::Builtin)
+    resource.custom = !matches!(row.conversion, Conversion::Builtin);
+    resource.storage_version = resource.custom
         && row.location.as_ref().is_some_and(|location| location.kind.version == row.version);
     resource
 }
@@ -105,6 +106,7 @@ fn encode(discovery: Discovery) -> wire::DiscoverResponse {
             verbs: one.verbs,
             subresources: one.subresources,
             storage_version: one.storage_version,
+            custom: one.custom,
             aggregated: one.aggregated,
         }
     });

@@ -69,6 +69,7 @@ fn served_versions(spec: &Value) -> Vec<ApiResource> {
         let name = version["name"].as_str().unwrap_or_default();
         let resource = GroupVersionResource::new(text("/group"), name, text("/names/plural"));
         let mut one = ApiResource::new(resource, text("/names/kind"), spec["scope"] == "Namespaced", VERBS);
+        one.custom = true;
         one.storage_version = version["storage"] == true;
         one
     });

@@ -156,6 +156,7 @@ pub(super) fn discovery(response: wire::DiscoverResponse) -> Discovery {
         let name = GroupVersionResource { group, version, resource };
         let mut resource = ApiResource::new(name, &one.kind, one.namespaced, &[]);
         (resource.verbs, resource.subresources) = (one.verbs, one.subresources);
+        resource.custom = one.custom;
         (resource.storage_version, resource.aggregated) = (one.storage_version, one.aggregated);
         resource
     });
