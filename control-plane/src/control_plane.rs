@@ -344,11 +344,9 @@ impl ControlPlane {
                 signing_key: controllers::Secret(pki.ca_key().to_owned()),
                 external_cloud_provider: options.cloud_provider.is_some(),
                 node_eviction: options.node_eviction,
-                ..controller_options(cluster, options.node_grace_s, options.leadership_s, pki.ca().to_owned())
+                ..controller_options(cluster, options.node_grace_s, pki.ca().to_owned())
             };
-            let plugin =
-                controllers::Controllers::new(settings).map_err(|why| Error::Options(why.to_string()))?;
-            plugins.push(Arc::new(plugin));
+            plugins.extend(controllers::all(settings).map_err(|why| Error::Options(why.to_string()))?);
         }
         let (name, leadership_s) = (options.name.clone(), options.leadership_s);
         let hosting = Hosting { name, leadership_s, liveness, has_own_threads: !is_hosted };
@@ -453,11 +451,6 @@ async fn bootstrap(registry: &Registry, dns_address: IpAddr) {
         }
         tokio::time::sleep(BOOTSTRAP_RETRY).await;
     }
-}
-
-/// Seconds between two renewals of a leader.
-fn renewal_s(leadership_s: u64) -> u64 {
-    (leadership_s / 5).max(1)
 }
 
 /// Renews what the server shows, as long as it runs. The member of the store reads its files by itself.
@@ -604,15 +597,12 @@ fn api_options(options: &Options, pki: &Pki) -> Result<apiserver::Options, Error
 pub(crate) fn controller_options(
     cluster: Cidrs,
     node_grace_s: u64,
-    leadership_s: u64,
     ca: String,
 ) -> controllers::Options {
     controllers::Options {
         cluster_cidrs: cluster.iter().collect(),
         node_grace_seconds: node_grace_s,
         root_ca: ca,
-        lease_seconds: leadership_s,
-        retry_seconds: renewal_s(leadership_s),
         ..controllers::Options::default()
     }
 }

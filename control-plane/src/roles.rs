@@ -104,9 +104,9 @@ pub async fn controllers(options: Options, stop: CancellationToken) -> Result<()
     let settings = controllers::Options {
         external_cloud_provider: options.cloud_provider.is_some(),
         node_eviction: shared.node_eviction,
-        ..control_plane::controller_options(shared.cluster_cidr, shared.node_grace_s, shared.leadership_s, ca)
+        ..control_plane::controller_options(shared.cluster_cidr, shared.node_grace_s, ca)
     };
-    let plugin = controllers::Controllers::new(settings)
+    let all = controllers::all(settings)
         .map_err(|why| control_plane::Error::Options(why.to_string()))?;
-    supervisor.plugin(plugin).run(stop).await.map_err(|why| control_plane::Error::Options(why.to_string()))
+    supervisor.plugins(all).run(stop).await.map_err(|why| control_plane::Error::Options(why.to_string()))
 }

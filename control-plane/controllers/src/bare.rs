@@ -63,6 +63,8 @@ pub(crate) trait BareCache: Send + Sync {
     fn dependents(&self, uid: &str) -> Vec<ObjectKey>;
     /// As [`Informer::revision`].
     fn seen_revision(&self) -> u64;
+    /// As [`Informer::is_stopped`].
+    fn has_stopped(&self) -> bool;
     /// As [`Informer::on_change`].
     fn subscribe(&self, handler: Handler);
     /// As [`Informer::wait_synced`].
@@ -91,6 +93,10 @@ impl<K: Cached> BareCache for Informer<K> {
 
     fn seen_revision(&self) -> u64 {
         self.revision()
+    }
+
+    fn has_stopped(&self) -> bool {
+        self.is_stopped()
     }
 
     fn subscribe(&self, handler: Handler) {

@@ -103,3 +103,12 @@ pub const SERVICE_CIDR_RECHECK: Duration = Duration::from_secs(30);
 pub const CLAIMS_BYTES_MAX: usize = 900 * 1024;
 /// Ports, at the nodes or at external IPs, that the Services of one namespace may claim. The rest are left for others.
 pub const SERVICE_CLAIMS_MAX: usize = 4096;
+/// Time between discoveries, as upstream's garbage collector. Changes of definitions and APIServices cause one at once.
+pub const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
+/// Time until a discovery that failed is tried again.
+pub const DISCOVERY_RETRY: Duration = Duration::from_secs(2);
+/// How long a resource is still followed after it has left discovery. Its last objects were deleted just before, and their dependents
+/// can be collected only while the kind is known.
+pub const DISCOVERY_GRACE: Duration = Duration::from_secs(20);
+/// How long the measurement of a quota waits for the first list of a resource, which may never come.
+pub const QUOTA_SYNC_TIMEOUT: Duration = Duration::from_secs(30);

@@ -77,19 +77,11 @@ pub struct Options {
     /// Seconds that a deleted ServiceCIDR stays at least, so that every server has stopped taking addresses from it.
     /// Default 10, as upstream.
     pub service_cidr_grace_seconds: u64,
-    /// Keys each controller works on at the same time. Default 5, as upstream.
-    pub workers: usize,
     /// Certificates of the cluster's authority as PEM, published in every namespace; empty publishes none.
     pub root_ca: String,
     /// Private key of one of those certificates as PEM, to sign requests for certificates; empty signs none.
     #[serde(skip_serializing)]
     pub signing_key: Secret,
-    /// Namespace of the Lease that controllers are elected with. Default kube-system.
-    pub lease_namespace: String,
-    /// Seconds that others wait for a leader that has gone silent. Default 15, as upstream.
-    pub lease_seconds: u64,
-    /// Seconds between tries to lead or renew. Default 2, as upstream.
-    pub retry_seconds: u64,
 }
 
 impl Default for Options {
@@ -110,12 +102,8 @@ impl Default for Options {
             autoscaler_tolerance: 0.1,
             external_cloud_provider: false,
             service_cidr_grace_seconds: 10,
-            workers: 5,
             root_ca: String::new(),
             signing_key: Secret::default(),
-            lease_namespace: "kube-system".to_owned(),
-            lease_seconds: 15,
-            retry_seconds: 2,
         }
     }
 }
@@ -136,9 +124,6 @@ pub enum OptionsError {
     /// A node has one part of each family at most.
     #[error("clusterCidrs must be one range, or one of each address family")]
     Families,
-    /// The leader must renew before others take over.
-    #[error("retrySeconds must be at most half of leaseSeconds")]
-    Lease,
     /// The authority must be able to sign.
     #[error("signingKey does not go with rootCa")]
     Authority(#[from] AuthorityError),
@@ -179,9 +164,6 @@ impl Options {
                 return Err(OptionsError::NodePrefix { prefix, cluster, max });
             }
         }
-        if self.retry_seconds > self.lease_seconds / 2 {
-            return Err(OptionsError::Lease);
-        }
         let NodeEviction { rate, secondary_rate, unhealthy_zone_threshold, .. } = self.node_eviction;
         let is_rate = |rate: f64| rate.is_finite() && rate >= 0.0;
         if !(is_rate(rate) && is_rate(secondary_rate) && (0.0..=1.0).contains(&unhealthy_zone_threshold)) {
@@ -189,10 +171,8 @@ impl Options {
         }
         self.authority()?;
         let counts = [
-            ("workers", self.workers as u64),
             ("nodeGraceSeconds", self.node_grace_seconds),
             ("nodePeriodSeconds", self.node_period_seconds),
-            ("retrySeconds", self.retry_seconds),
             ("autoscalerPeriodSeconds", self.autoscaler_period_seconds),
         ];
         match counts.iter().find(|(_, count)| *count == 0) {
@@ -210,7 +190,6 @@ mod tests {
     fn settings_that_cannot_work_are_refused() {
         assert!(Options::default().validate().is_ok());
         assert!(Options { node_cidr_prefix: 8, ..Options::default() }.validate().is_err());
-        assert!(Options { retry_seconds: 15, ..Options::default() }.validate().is_err());
-        assert!(Options { workers: 0, ..Options::default() }.validate().is_err());
+        assert!(Options { node_period_seconds: 0, ..Options::default() }.validate().is_err());
     }
 }

@@ -1,6 +1,7 @@
 //! Whole controllers on an API server in memory, with a kubelet that only makes pods ready.
 
 mod attachments;
+mod bootstrap_tokens;
 mod decoding;
 mod deployments;
 mod jobs;
@@ -9,6 +10,7 @@ mod namespaces;
 mod nodes;
 mod ownership;
 mod resource_claims;
+pub(crate) mod restricted;
 mod service_cidrs;
 mod services;
 mod stateful_sets;
@@ -17,7 +19,7 @@ mod volumes;
 use std::sync::Arc;
 
 use api::objects::Objects as _;
-use client::{Client, Context, fake, typed::Deletion};
+use client::{Client, fake, typed::Deletion};
 use k8s_openapi::api::{
     apps::v1::Deployment,
     core::v1::{Event, Namespace, Pod},
@@ -25,11 +27,13 @@ use k8s_openapi::api::{
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Options, pods, run};
+use self::restricted::Running;
+use crate::{Options, pods};
 
 struct Cluster {
     objects: fake::Objects,
     client: Client,
+    controllers: Running,
     shutdown: CancellationToken,
 }
 
@@ -54,14 +58,15 @@ impl Cluster {
         let objects = fake::Objects::new();
         let client = Client::new(Arc::new(objects.clone()));
         let shutdown = CancellationToken::new();
-        let cluster = Self { objects, client, shutdown };
+        let cluster = Self { controllers: Running::new(&objects), objects, client, shutdown };
         cluster.create::<Namespace>(json!({"metadata": {"name": "ns"}})).await;
         cluster
     }
 
     fn lead(&self, options: Options) {
-        let context = Context::new(Arc::new(self.objects.clone()), "test", self.shutdown.clone());
-        tokio::spawn(run::lead(Arc::new(options), context));
+        for plugin in crate::all(options).unwrap() {
+            self.controllers.start(plugin);
+        }
     }
 
     /// Binds pods, makes them ready, and finishes those that are deleted.

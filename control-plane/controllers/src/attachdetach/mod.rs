@@ -13,7 +13,7 @@ use std::{
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, Written, attachments,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights, Written, attachments,
     driver::{After, Reconcile},
     events::Recorder,
     refs,
@@ -26,7 +26,8 @@ use k8s_openapi::api::{
 use parking_lot::Mutex;
 
 use crate::{
-    environment::Environment,
+    Options,
+    catalog::READ,
     limits,
     pods::{self, Pod},
 };
@@ -59,17 +60,25 @@ struct Controller {
     telling: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "", &["pods", "persistentvolumeclaims", "persistentvolumes", "nodes"])
+        .allow(READ, "storage.k8s.io", &["volumeattachments", "csidrivers"])
+        .allow(&["create", "delete"], "storage.k8s.io", &["volumeattachments"])
+        .allow(&["patch"], "", &["nodes/status"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
     let queue = Queue::default();
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("attachdetach-controller"),
-        pods: env.informers.get(),
-        claims: env.informers.get(),
-        volumes: env.informers.get(),
-        attachments: env.informers.get(),
-        nodes: env.informers.get(),
-        drivers: env.informers.get(),
+        client: context.client.clone(),
+        recorder: context.recorder("attachdetach-controller"),
+        pods: context.informers.get(),
+        claims: context.informers.get(),
+        volumes: context.informers.get(),
+        attachments: context.informers.get(),
+        nodes: context.informers.get(),
+        drivers: context.informers.get(),
         written: Written::default(),
         unwanted: Mutex::default(),
         refused: Mutex::default(),
@@ -84,7 +93,7 @@ pub(crate) fn start(env: &Environment) {
     });
     controller.attachments.add_index(BY_NODE, |attachment| vec![attachment.spec.node_name.clone()]);
     listen(&controller, &queue);
-    env.drive("attachdetach", controller, queue);
+    context.drive("attachdetach", controller, queue);
 }
 
 /// Puts the volumes that a change concerns into the queue.

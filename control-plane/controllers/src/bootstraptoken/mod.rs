@@ -7,8 +7,8 @@ mod plan;
 use api::bootstrap_token::{NAMESPACE, SECRET_TYPE};
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, clock,
-    driver::{After, Reconcile, after, enqueue},
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
+    driver::{After, Reconcile, after, enqueue, enqueue_changes},
     informer::Selection,
     refs,
     typed::Deletion,
@@ -17,36 +17,71 @@ use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use serde_json::json;
 
 use self::plan::Plan;
-use crate::environment::Environment;
+use crate::{Options, catalog::READ};
 
 const PUBLIC_NAMESPACE: &str = "kube-public";
 const CLUSTER_INFO: &str = "cluster-info";
 
-struct Controller {
+struct Signer {
     client: Client,
     tokens: Informer<Secret>,
     published: Informer<ConfigMap>,
 }
 
-pub(crate) fn start(env: &Environment) {
-    let within = |namespace: &str, fields: String| Selection {
-        namespace: namespace.to_owned(),
-        fields,
-        ..Selection::default()
-    };
-    let controller = Controller {
-        client: env.client.clone(),
-        tokens: env.informers.select(within(NAMESPACE, format!("type={SECRET_TYPE}"))),
-        published: env.informers.select(within(PUBLIC_NAMESPACE, format!("metadata.name={CLUSTER_INFO}"))),
+struct Cleaner {
+    client: Client,
+    tokens: Informer<Secret>,
+}
+
+pub(crate) fn signer_rights() -> Rights {
+    Rights::new().in_namespace(NAMESPACE, Rights::new().allow(READ, "", &["secrets"])).in_namespace(
+        PUBLIC_NAMESPACE,
+        Rights::new().allow(READ, "", &["configmaps"]).allow_named(
+            &["patch"],
+            "",
+            &["configmaps"],
+            &[CLUSTER_INFO],
+        ),
+    )
+}
+
+pub(crate) fn start_signer(context: &Context, _: &Options) {
+    let signer = Signer {
+        client: context.client.clone(),
+        tokens: tokens(context),
+        published: context
+            .informers
+            .select(within(PUBLIC_NAMESPACE, format!("metadata.name={CLUSTER_INFO}"))),
     };
     let queue = Queue::default();
-    enqueue(&controller.tokens, &queue, |_| vec![ObjectKey::new(PUBLIC_NAMESPACE, CLUSTER_INFO)]);
-    enqueue(&controller.published, &queue, |change| vec![change.key()]);
-    env.drive("bootstraptoken", controller, queue);
+    enqueue(&signer.tokens, &queue, |_| vec![ObjectKey::new(PUBLIC_NAMESPACE, CLUSTER_INFO)]);
+    enqueue_changes(&signer.published, &queue);
+    context.drive("bootstrapsigner", signer, queue);
+}
+
+pub(crate) fn cleaner_rights() -> Rights {
+    Rights::new().in_namespace(
+        NAMESPACE,
+        Rights::new().allow(READ, "", &["secrets"]).allow(&["delete"], "", &["secrets"]),
+    )
+}
+
+pub(crate) fn start_cleaner(context: &Context, _: &Options) {
+    let (tokens, queue) = (tokens(context), Queue::default());
+    enqueue_changes(&tokens, &queue);
+    context.drive("tokencleaner", Cleaner { client: context.client.clone(), tokens }, queue);
+}
+
+fn tokens(context: &Context) -> Informer<Secret> {
+    context.informers.select(within(NAMESPACE, format!("type={SECRET_TYPE}")))
+}
+
+fn within(namespace: &str, fields: String) -> Selection {
+    Selection { namespace: namespace.to_owned(), fields, ..Selection::default() }
 }
 
 #[async_trait]
-impl Reconcile for Controller {
+impl Reconcile for Signer {
     type Key = ObjectKey;
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
@@ -55,6 +90,17 @@ impl Reconcile for Controller {
         if let Some(published) = published.filter(|_| !plan.signatures.is_empty()) {
             self.client.merge_seen(&*published, json!({"data": plan.signatures})).await?;
         }
+        Ok(plan.next_expiration.map_or(After::Change, after))
+    }
+}
+
+#[async_trait]
+impl Reconcile for Cleaner {
+    type Key = ObjectKey;
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        let tokens = Vec::from_iter(self.tokens.get(key));
+        let plan = Plan::new(&tokens, None, clock::now());
         for token in plan.expired {
             let deletion = Deletion::of_uid(refs::uid(token));
             match self.client.delete::<Secret>(NAMESPACE, refs::name(token), &deletion).await {

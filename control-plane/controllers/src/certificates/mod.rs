@@ -1,6 +1,7 @@
 //! CertificateSigningRequests: approves those of nodes, signs those for the cluster's own signers, removes old ones.
 //!
-//! Owns the conditions and certificates that it writes. Requests for signers of others are theirs.
+//! Owns the conditions and certificates that it writes. Requests for signers of others are theirs. Approver, signer and cleaner
+//! are three plugins, so that an external signer or approver can take the place of one.
 
 mod addresses;
 mod nodes;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 use api::certificates::SigningRequest;
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, clock,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
     driver::{After, Reconcile, after, enqueue_changes},
     refs,
     typed::Deletion,
@@ -32,9 +33,18 @@ pub(crate) use self::sign::Authority;
 pub use self::sign::Error as AuthorityError;
 #[cfg(test)]
 pub(crate) use self::sign::tests;
-use crate::environment::Environment;
+use crate::{Options, catalog::READ};
+
+/// Which of the three a controller is.
+#[derive(Clone, Copy, PartialEq)]
+enum Role {
+    Approver,
+    Signer,
+    Cleaner,
+}
 
 struct Controller {
+    role: Role,
     client: Client,
     requests: Informer<CertificateSigningRequest>,
     /// Without it nothing is signed.
@@ -44,19 +54,74 @@ struct Controller {
     claiming: tokio::sync::Semaphore,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn approver_rights() -> Rights {
+    Rights::new()
+        .allow(READ, "certificates.k8s.io", &["certificatesigningrequests"])
+        .allow(&["update"], "certificates.k8s.io", &["certificatesigningrequests/approval"])
+        .allow_named(
+            &["approve"],
+            "certificates.k8s.io",
+            &["signers"],
+            &[rules::NODE_CLIENT, rules::NODE_SERVER],
+        )
+        .allow(&["create"], "authorization.k8s.io", &["subjectaccessreviews"])
+        // It deletes no Node, but removing the record of a node's departure takes that right.
+        .allow(&["get", "list", "create", "patch", "delete"], "", &["nodes"])
+        .allow(&["list"], "networking.k8s.io", &["servicecidrs"])
+        .in_namespace("kube-system", Rights::new().allow(&["list"], "coordination.k8s.io", &["leases"]))
+        .in_namespace(
+            api::identity::LEFT_NAMESPACE,
+            Rights::new().allow(&["get", "delete"], "", &["configmaps"]),
+        )
+}
+
+pub(crate) fn start_approver(context: &Context, options: &Options) {
+    start_as(Role::Approver, "csrapproving", context, options);
+}
+
+pub(crate) fn signer_rights() -> Rights {
+    Rights::new()
+        .allow(READ, "certificates.k8s.io", &["certificatesigningrequests"])
+        .allow(&["update"], "certificates.k8s.io", &["certificatesigningrequests/status"])
+        .allow_named(
+            &["sign"],
+            "certificates.k8s.io",
+            &["signers"],
+            &[rules::CLIENT, rules::NODE_CLIENT, rules::NODE_SERVER, rules::UNKNOWN],
+        )
+}
+
+pub(crate) fn start_signer(context: &Context, options: &Options) {
+    start_as(Role::Signer, "csrsigning", context, options);
+}
+
+pub(crate) fn cleaner_rights() -> Rights {
+    Rights::new().allow(READ, "certificates.k8s.io", &["certificatesigningrequests"]).allow(
+        &["delete"],
+        "certificates.k8s.io",
+        &["certificatesigningrequests"],
+    )
+}
+
+pub(crate) fn start_cleaner(context: &Context, options: &Options) {
+    start_as(Role::Cleaner, "csrcleaner", context, options);
+}
+
+fn start_as(role: Role, name: &'static str, context: &Context, options: &Options) {
     // The options were checked when the controllers were made.
-    let authority = env.options.authority().ok().flatten().map(Arc::new);
+    let authority =
+        (role == Role::Signer).then(|| options.authority().ok().flatten()).flatten().map(Arc::new);
     let controller = Controller {
-        client: env.client.clone(),
-        requests: env.informers.get(),
+        role,
+        client: context.client.clone(),
+        requests: context.informers.get(),
         authority,
-        pod_ranges: env.options.cluster_cidrs.clone(),
+        pod_ranges: options.cluster_cidrs.clone(),
         claiming: tokio::sync::Semaphore::new(1),
     };
     let queue = Queue::default();
     enqueue_changes(&controller.requests, &queue);
-    env.drive("certificates", controller, queue);
+    context.drive(name, controller, queue);
 }
 
 #[async_trait]
@@ -66,23 +131,31 @@ impl Reconcile for Controller {
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(object) = self.requests.get(key) else { return Ok(After::Change) };
         let obsolete = rules::obsolete_at(&object, expires(&object));
-        if obsolete.is_some_and(|at| at < clock::now()) {
-            let deletion = Deletion::of_uid(refs::uid(&*object));
-            self.client.delete::<CertificateSigningRequest>("", &key.name, &deletion).await?;
-            return Ok(After::Change);
+        let is_obsolete = obsolete.is_some_and(|at| at < clock::now());
+        match (self.role, is_obsolete) {
+            (Role::Cleaner, true) => {
+                let deletion = Deletion::of_uid(refs::uid(&*object));
+                self.client.delete::<CertificateSigningRequest>("", &key.name, &deletion).await?;
+            }
+            (Role::Cleaner, false) => return Ok(obsolete.map_or(After::Change, after)),
+            (Role::Approver | Role::Signer, true) => {}
+            (Role::Approver | Role::Signer, false) => self.decide(&object).await?,
         }
-        let request = SigningRequest::read(&object.spec.request.0).ok();
-        match (rules::next(&object, request.as_ref()), request, &self.authority) {
-            (Step::Approve(rights), Some(request), _) => self.approve(&object, &request, &rights).await?,
-            (Step::Fail(why), ..) => self.fail(&object, why).await?,
-            (Step::Sign, Some(request), Some(authority)) => self.sign(&object, &request, authority).await?,
-            (Step::Nothing | Step::Approve(_) | Step::Sign, ..) => {}
-        }
-        Ok(obsolete.map_or(After::Change, after))
+        Ok(After::Change)
     }
 }
 
 impl Controller {
+    async fn decide(&self, object: &CertificateSigningRequest) -> Result<(), Error> {
+        let Ok(request) = SigningRequest::read(&object.spec.request.0) else { return Ok(()) };
+        match (rules::next(object, Some(&request)), self.role, &self.authority) {
+            (Step::Approve(rights), Role::Approver, _) => self.approve(object, &request, &rights).await,
+            (Step::Fail(why), Role::Signer, _) => self.fail(object, why).await,
+            (Step::Sign, Role::Signer, Some(authority)) => self.sign(object, &request, authority).await,
+            (Step::Nothing | Step::Approve(_) | Step::Fail(_) | Step::Sign, ..) => Ok(()),
+        }
+    }
+
     async fn approve(
         &self,
         object: &CertificateSigningRequest,

@@ -13,10 +13,10 @@ use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestCondition, CertificateSigningRequestStatus,
 };
 
-const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
-const NODE_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
+pub(super) const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
+pub(super) const NODE_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 pub(super) const NODE_SERVER: &str = "kubernetes.io/kubelet-serving";
-const UNKNOWN: &str = "kubernetes.io/legacy-unknown";
+pub(super) const UNKNOWN: &str = "kubernetes.io/legacy-unknown";
 
 /// How long requests are kept after their end, and without an answer. As upstream.
 const KEPT_ANSWERED: Duration = Duration::from_secs(3600);

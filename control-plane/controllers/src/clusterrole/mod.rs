@@ -8,14 +8,14 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue},
     labels, refs,
 };
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use serde_json::json;
 
-use crate::environment::Environment;
+use crate::{Options, catalog::READ};
 
 /// Label of the roles that the server begins with.
 const DEFAULTS: &str = "kubernetes.io/bootstrapping";
@@ -25,8 +25,15 @@ struct Controller {
     roles: Informer<ClusterRole>,
 }
 
-pub(crate) fn start(env: &Environment) {
-    let roles = env.informers.get::<ClusterRole>();
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "rbac.authorization.k8s.io", &["clusterroles"])
+        // It writes rules that it does not hold itself.
+        .allow(&["patch", "escalate"], "rbac.authorization.k8s.io", &["clusterroles"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
+    let roles = context.informers.get::<ClusterRole>();
     let queue = Queue::default();
     enqueue(&roles, &queue, {
         let roles = roles.clone();
@@ -37,7 +44,7 @@ pub(crate) fn start(env: &Environment) {
             others.chain([change.key()]).collect()
         }
     });
-    env.drive("clusterrole", Controller { client: env.client.clone(), roles }, queue);
+    context.drive("clusterrole", Controller { client: context.client.clone(), roles }, queue);
 }
 
 fn collects(role: &ClusterRole) -> bool {

@@ -8,14 +8,14 @@ mod plan;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, Written, clock,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights, Written, clock,
     driver::{After, Reconcile, enqueue, enqueue_changes, owners},
     events::Recorder,
     refs,
 };
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 
-use crate::{environment::Environment, limits};
+use crate::{Options, catalog::READ, limits};
 
 struct Controller {
     client: Client,
@@ -27,19 +27,26 @@ struct Controller {
     created: Written,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "batch", &["cronjobs", "jobs"])
+        .allow(&["create", "delete"], "batch", &["jobs"])
+        .allow(&["update"], "batch", &["cronjobs/status", "cronjobs/finalizers"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("cronjob-controller"),
-        crons: env.informers.get(),
-        jobs: env.informers.get(),
+        client: context.client.clone(),
+        recorder: context.recorder("cronjob-controller"),
+        crons: context.informers.get(),
+        jobs: context.informers.get(),
         written: Written::default(),
         created: Written::default(),
     };
     let queue = Queue::default();
     enqueue_changes(&controller.crons, &queue);
     enqueue(&controller.jobs, &queue, |change| owners(change, "CronJob"));
-    env.drive("cronjob", controller, queue);
+    context.drive("cronjob", controller, queue);
 }
 
 #[async_trait]

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue, owners},
     labels, refs,
 };
@@ -24,8 +24,9 @@ use parking_lot::Mutex;
 
 use self::survey::Survey;
 use crate::{
+    Options,
+    catalog::READ,
     claim::{claim, concerned, selects, settle},
-    environment::Environment,
     limits,
     pacing::{enqueue_pods, enqueue_workloads},
     podcontrol::PodControl,
@@ -45,15 +46,24 @@ struct Controller {
     surveys: Arc<Mutex<BTreeMap<ObjectKey, Survey>>>,
 }
 
-pub(crate) fn start(env: &Environment) {
-    let recorder = env.recorder("daemonset-controller");
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "apps", &["daemonsets", "controllerrevisions"])
+        .allow(READ, "", &["pods", "nodes"])
+        .allow(&["create", "patch", "delete"], "apps", &["controllerrevisions"])
+        .allow(&["create", "patch", "delete"], "", &["pods"])
+        .allow(&["update"], "apps", &["daemonsets/status", "daemonsets/finalizers"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
+    let recorder = context.recorder("daemonset-controller");
     let controller = Controller {
-        client: env.client.clone(),
-        sets: env.informers.get(),
-        pods: pods::follow(&env.informers),
-        nodes: env.informers.get(),
-        revisions: env.informers.get(),
-        control: PodControl { client: env.client.clone(), recorder, expectations: Default::default() },
+        client: context.client.clone(),
+        sets: context.informers.get(),
+        pods: pods::follow(&context.informers),
+        nodes: context.informers.get(),
+        revisions: context.informers.get(),
+        control: PodControl { client: context.client.clone(), recorder, expectations: Default::default() },
         surveys: Arc::default(),
     };
     controller.pods.add_index(BY_DAEMON_NODE, |pod| {
@@ -94,7 +104,7 @@ pub(crate) fn start(env: &Environment) {
             surveys.keys().cloned().collect()
         }
     });
-    env.drive("daemonset", controller, queue);
+    context.drive("daemonset", controller, queue);
 }
 
 /// The DaemonSet that controls a pod.

@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, clock,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
     driver::{After, Reconcile, enqueue, enqueue_changes, owners},
     events::Recorder,
     informer::Change,
@@ -32,8 +32,9 @@ use client::{
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 
 use crate::{
+    Options,
+    catalog::READ,
     claim::{claim, settle},
-    environment::Environment,
     label_index,
     pacing::enqueue_pods,
     packed::{self, Packed},
@@ -51,13 +52,22 @@ struct Controller {
     pods: Informer<Pod>,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "apps", &["deployments", "replicasets"])
+        .allow(READ, "", &["pods"])
+        .allow(&["create", "patch", "delete"], "apps", &["replicasets"])
+        .allow(&["patch"], "apps", &["deployments", "deployments/status"])
+        .allow(&["update"], "apps", &["deployments/finalizers"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("deployment-controller"),
-        deployments: packed::follow(&env.informers),
-        sets: packed::follow(&env.informers),
-        pods: pods::follow(&env.informers),
+        client: context.client.clone(),
+        recorder: context.recorder("deployment-controller"),
+        deployments: packed::follow(&context.informers),
+        sets: packed::follow(&context.informers),
+        pods: pods::follow(&context.informers),
     };
     controller.sets.add_index(ORPHANS, |set| {
         let entries =
@@ -74,7 +84,7 @@ pub(crate) fn start(env: &Environment) {
         let sets = controller.sets.clone();
         move |change| ended_pod(&sets, change)
     });
-    env.drive("deployment", controller, queue);
+    context.drive("deployment", controller, queue);
 }
 
 /// Owners of the ReplicaSet, or the Deployments that might adopt it.

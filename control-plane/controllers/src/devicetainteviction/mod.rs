@@ -4,7 +4,7 @@ mod plan;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, clock,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
     driver::{After, Reconcile, after, enqueue, enqueue_changes},
     events::Recorder,
     refs,
@@ -13,7 +13,8 @@ use client::{
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceSlice};
 
 use crate::{
-    environment::Environment,
+    Options,
+    catalog::READ,
     pods::{self, Pod},
 };
 
@@ -27,12 +28,19 @@ struct Controller {
     slices: Informer<ResourceSlice>,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "resource.k8s.io", &["resourceclaims", "resourceslices"])
+        .allow(&["get", "delete"], "", &["pods"])
+        .allow(&["patch"], "", &["pods/status"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("device-taint-eviction-controller"),
-        claims: env.informers.get(),
-        slices: env.informers.get(),
+        client: context.client.clone(),
+        recorder: context.recorder("device-taint-eviction-controller"),
+        claims: context.informers.get(),
+        slices: context.informers.get(),
     };
     controller.claims.add_index(BY_POOL, pools_of);
     controller.slices.add_index(BY_POOL, |slice| vec![pool_of(slice)]);
@@ -42,7 +50,7 @@ pub(crate) fn start(env: &Environment) {
         let affected = claims.by_index(BY_POOL, &pool_of(change.object()));
         affected.iter().map(|claim| ObjectKey::of(&claim.metadata)).collect()
     });
-    env.drive("device-taint-eviction", controller, queue);
+    context.drive("device-taint-eviction", controller, queue);
 }
 
 fn pool_of(slice: &ResourceSlice) -> String {

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, clock,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
     driver::{After, Reconcile, enqueue, enqueue_changes},
     informer::{Cached, Change},
     labels, refs,
@@ -21,7 +21,8 @@ use k8s_openapi::api::{
 
 use self::ages::Ages;
 use crate::{
-    environment::Environment,
+    Options,
+    catalog::READ,
     label_index::{self, BY_SELECTOR},
     pacing::enqueue_pods,
     packed::{self, Packed},
@@ -38,14 +39,22 @@ struct Controller {
     ages: Ages,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "policy", &["poddisruptionbudgets"])
+        .allow(READ, "", &["pods"])
+        .allow(READ, "apps", &["deployments", "replicasets", "statefulsets"])
+        .allow(&["update"], "policy", &["poddisruptionbudgets/status"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
-        client: env.client.clone(),
-        budgets: env.informers.get(),
-        pods: pods::follow(&env.informers),
-        deployments: packed::follow(&env.informers),
-        replica_sets: packed::follow(&env.informers),
-        stateful_sets: env.informers.get(),
+        client: context.client.clone(),
+        budgets: context.informers.get(),
+        pods: pods::follow(&context.informers),
+        deployments: packed::follow(&context.informers),
+        replica_sets: packed::follow(&context.informers),
+        stateful_sets: context.informers.get(),
         ages: Ages::default(),
     };
     controller.budgets.add_index(BY_SELECTOR, |budget| {
@@ -66,7 +75,7 @@ pub(crate) fn start(env: &Environment) {
         let budgets = controller.budgets.clone();
         move |change| resized(&budgets, change, |s: &StatefulSet| s.spec.as_ref().and_then(|s| s.replicas))
     });
-    env.drive("disruption", controller, queue);
+    context.drive("disruption", controller, queue);
 }
 
 /// Budgets that select the pod before or after the change.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, Written,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights, Written,
     driver::{After, Reconcile, enqueue, enqueue_changes, owners},
     events::Recorder,
     informer::Change,
@@ -29,7 +29,8 @@ pub(crate) use self::{
     slices::{MANAGED_BY, SERVICE_NAME, slice_port, slice_ports},
 };
 use crate::{
-    environment::Environment,
+    Options,
+    catalog::READ,
     label_index::{self, BY_SELECTOR},
     limits, pacing,
     pods::{self, Pod},
@@ -49,15 +50,24 @@ struct Controller {
     written: Arc<Written>,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "", &["services", "pods", "nodes", "endpoints"])
+        .allow(READ, "discovery.k8s.io", &["endpointslices"])
+        .allow(&["create", "update", "delete"], "", &["endpoints"])
+        .allow(&["create", "update", "delete"], "discovery.k8s.io", &["endpointslices"])
+        .allow(&["update"], "", &["services/finalizers"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("endpoint-slice-controller"),
-        services: env.informers.get(),
-        pods: pods::follow(&env.informers),
-        nodes: env.informers.get(),
-        slices: env.informers.get(),
-        endpoints: env.informers.get(),
+        client: context.client.clone(),
+        recorder: context.recorder("endpoint-slice-controller"),
+        services: context.informers.get(),
+        pods: pods::follow(&context.informers),
+        nodes: context.informers.get(),
+        slices: context.informers.get(),
+        endpoints: context.informers.get(),
         written: Arc::default(),
     };
     controller.services.add_index(BY_SELECTOR, |service| match selector(service) {
@@ -91,7 +101,7 @@ pub(crate) fn start(env: &Environment) {
         let (services, pods) = (controller.services.clone(), controller.pods.clone());
         move |change| moved(&services, &pods, change)
     });
-    env.drive("endpoints", controller, queue);
+    context.drive("endpoints", controller, queue);
 }
 
 fn selector(service: &Service) -> Option<&labels::Labels> {

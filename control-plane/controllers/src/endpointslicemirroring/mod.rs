@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, Written,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights, Written,
     driver::{After, Reconcile, enqueue, enqueue_changes},
     events::Recorder,
     refs,
@@ -20,8 +20,9 @@ use k8s_openapi::api::{
 };
 
 use crate::{
+    Options,
+    catalog::READ,
     endpoints::{MANAGED_BY, SERVICE_NAME},
-    environment::Environment,
     limits,
 };
 
@@ -42,13 +43,21 @@ struct Controller {
     written: Written,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "", &["services", "endpoints"])
+        .allow(READ, "discovery.k8s.io", &["endpointslices"])
+        .allow(&["create", "update", "delete"], "discovery.k8s.io", &["endpointslices"])
+        .allow(&["update"], "", &["endpoints/finalizers"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("endpoint-slice-mirroring-controller"),
-        endpoints: env.informers.get(),
-        services: env.informers.get(),
-        slices: env.informers.get(),
+        client: context.client.clone(),
+        recorder: context.recorder("endpoint-slice-mirroring-controller"),
+        endpoints: context.informers.get(),
+        services: context.informers.get(),
+        slices: context.informers.get(),
         written: Written::default(),
     };
     controller.slices.add_index(MIRRORED, |slice| mirrored(slice).iter().map(ObjectKey::to_string).collect());
@@ -62,7 +71,7 @@ pub(crate) fn start(env: &Environment) {
     enqueue(&controller.slices, &queue, |change| {
         [&change.old, &change.new].into_iter().flatten().filter_map(|slice| mirrored(slice)).collect()
     });
-    env.drive("endpointslicemirroring", controller, queue);
+    context.drive("endpointslicemirroring", controller, queue);
 }
 
 /// The Endpoints that one of our slices mirrors.

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue},
     events::Recorder,
     refs, volumes,
@@ -13,7 +13,8 @@ use k8s_openapi::{
 };
 
 use crate::{
-    environment::Environment,
+    Options,
+    catalog::READ,
     pods::{Pod, claim_of},
 };
 
@@ -24,12 +25,19 @@ struct Controller {
     claims: Informer<PersistentVolumeClaim>,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "", &["pods", "persistentvolumeclaims"])
+        .allow(&["create"], "", &["persistentvolumeclaims"])
+        .allow(&["update"], "", &["pods/finalizers"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("ephemeral_volume"),
-        pods: env.informers.get(),
-        claims: env.informers.get(),
+        client: context.client.clone(),
+        recorder: context.recorder("ephemeral_volume"),
+        pods: context.informers.get(),
+        claims: context.informers.get(),
     };
     let queue = Queue::default();
     enqueue(&controller.pods, &queue, |change| {
@@ -43,7 +51,7 @@ pub(crate) fn start(env: &Environment) {
         let pod = owner.filter(|_| change.new.is_none());
         pod.map(|pod| ObjectKey::new(refs::namespace(&**change.object()), &pod.name)).into_iter().collect()
     });
-    env.drive("ephemeral-volume", controller, queue);
+    context.drive("ephemeral-volume", controller, queue);
 }
 
 /// Name of each ephemeral volume, the name of its claim, and what that is made from.

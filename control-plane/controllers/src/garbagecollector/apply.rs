@@ -18,7 +18,7 @@ use k8s_openapi::{
 use serde_json::{Value, json};
 
 use super::{Controller, Item, plan};
-use crate::{bare::BareObject, limits};
+use crate::{bare::BareObject, discovery, limits};
 
 impl Controller {
     pub(super) async fn apply(&self, item: &Item, meta: &ObjectMeta) -> Result<After, Error> {
@@ -77,13 +77,14 @@ impl Controller {
         meta: &ObjectMeta,
         owner: &OwnerReference,
     ) -> Result<Option<plan::Owner>, Error> {
-        let Some(kind) = self.kinds.find(&owner.api_version, &owner.kind) else { return Ok(None) };
+        let Some(kind) = self.graph.kind_of(owner) else { return Ok(None) };
         let namespace = if kind.namespaced { meta.namespace.as_deref().unwrap_or("") } else { "" };
         if kind.namespaced && namespace.is_empty() {
             // Nothing outside of namespaces can be owned by something in one: the reference means nothing.
             return Ok(Some(plan::Owner::Solid));
         }
-        let item = Item { resource: kind.resource, key: client::ObjectKey::new(namespace, &owner.name) };
+        let item =
+            Item { resource: kind.resource.clone(), key: client::ObjectKey::new(namespace, &owner.name) };
         let cached = self.graph.get(&item).filter(|o| o.bare().uid.as_ref() == Some(&owner.uid));
         if let Some(cached) = cached {
             return Ok(Some(present(cached.bare())));
@@ -94,8 +95,12 @@ impl Controller {
                 let same = found.metadata.uid.as_ref() == Some(&owner.uid);
                 Ok(Some(if same { present(&found.metadata) } else { plan::Owner::Absent }))
             }
+            // An aggregated API server that is being removed or replaced answers 404 for its whole resource.
+            Err(status) if kind.aggregated && !discovery::names_object(&status) => {
+                Err(failed(&item, "get owner", status))
+            }
             Err(status)
-                if crate::kinds::proves_absence(&**self.client.objects(), &item.resource, &status).await =>
+                if discovery::proves_absence(&**self.client.objects(), &item.resource, &status).await =>
             {
                 Ok(Some(plan::Owner::Absent))
             }
@@ -105,7 +110,7 @@ impl Controller {
 
     /// Tells people why an object goes although its owner is there: in another namespace it does not count.
     fn report_elsewhere(&self, item: &Item, meta: &ObjectMeta, owner: &OwnerReference) {
-        let kind = self.kinds.find(&owner.api_version, &owner.kind);
+        let kind = self.graph.kind_of(owner);
         if !kind.is_some_and(|kind| self.graph.is_elsewhere(&kind, &owner.name, &owner.uid)) {
             return;
         }
@@ -120,10 +125,10 @@ impl Controller {
 
     /// What an event about the object refers to.
     pub(super) fn reference(&self, item: &Item, meta: &ObjectMeta) -> Option<ObjectReference> {
-        let kind = self.kinds.of(&item.resource)?;
+        let kind = self.graph.kinds.read().iter().find(|kind| kind.resource == item.resource).cloned()?;
         Some(ObjectReference {
             api_version: Some(kind.api_version()),
-            kind: Some(kind.kind),
+            kind: Some(kind.kind.clone()),
             namespace: meta.namespace.clone(),
             name: meta.name.clone(),
             uid: meta.uid.clone(),
@@ -142,7 +147,7 @@ impl Controller {
                 }
             };
             if tokio::time::timeout(limits::DEPENDENTS_SYNC_TIMEOUT, synced).await.is_err() {
-                tracing::warn!("a custom resource cannot be listed; its objects are not known as dependents");
+                tracing::warn!("a resource cannot be listed; its objects are not known as dependents");
             }
         };
         self.synced.get_or_init(wait).await;
@@ -193,7 +198,7 @@ impl Controller {
             return Ok(());
         };
         // A server that does not serve the resource yet answers 404 for a dependent that still names its owner.
-        let is_gone = crate::kinds::proves_absence(&**objects, &item.resource, &status).await;
+        let is_gone = discovery::proves_absence(&**objects, &item.resource, &status).await;
         if is_gone { Ok(()) } else { Err(failed(item, "patch", status)) }
     }
 }

@@ -4,6 +4,8 @@
 //! where others remain, and carries out foreground and orphan deletion through the finalizers
 //! `foregroundDeletion` and `orphan`. An owner is absent only if the API says so, never because a cache does
 //! not have it. Owners that wait for each other in a circle all go.
+//!
+//! It learns the resources from discovery. An aggregated API server that is down holds up only the objects that own or are owned by its own.
 
 mod apply;
 mod orphan;
@@ -14,22 +16,25 @@ use std::{
     sync::Arc,
 };
 
-use api::GroupVersionResource;
+use api::{GroupVersionResource, discovery::ApiResource};
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informers, ObjectKey, Queue,
+    Client, Context, Error, Informers, ObjectKey, Queue, Rights,
     driver::{After, Reconcile},
     events::Recorder,
 };
-use k8s_openapi::{api::core::v1::Namespace, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use k8s_openapi::{
+    api::core::v1::Namespace,
+    apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
+};
 use parking_lot::RwLock;
 use tokio::sync::OnceCell;
 
 use crate::{
-    bare::{self, Bare, BareCache},
-    environment::Environment,
-    kinds::{Kind, Kinds},
-    limits,
+    Options,
+    bare::{Bare, BareCache},
+    catalog::READ,
+    discovery, limits,
 };
 
 /// One object of any resource.
@@ -40,59 +45,76 @@ struct Item {
 }
 
 /// Everything that is followed, by resource.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct Graph {
-    kinds: Kinds,
-    informers: Informers,
+    /// All that are served. An owner may be of a kind that is not followed.
+    kinds: Arc<RwLock<Vec<Arc<ApiResource>>>>,
     followed: Arc<RwLock<BTreeMap<GroupVersionResource, Arc<dyn BareCache>>>>,
 }
 
 struct Controller {
     client: Client,
     recorder: Recorder,
-    kinds: Kinds,
     graph: Graph,
     /// Set once the caches of custom resources have been waited for.
     synced: OnceCell<()>,
     timed_out: orphan::TimedOut,
 }
 
-pub(crate) fn start(env: &Environment) {
-    let kinds = Kinds::new(&env.informers);
-    let graph = Graph { kinds: kinds.clone(), informers: env.informers.clone(), followed: Arc::default() };
-    let queue = Queue::default();
-    for kind in Kinds::ownable() {
-        graph.follow(&kind, &queue);
-    }
-    // Custom resources are followed as their definitions appear. One that cannot be listed must not hold up the collector.
-    kinds.definitions().on_change({
-        let (graph, queue) = (
-            Graph { kinds: kinds.clone(), informers: env.informers.separate(), ..graph.clone() },
-            queue.clone(),
-        );
-        move |change| {
-            if let Some(kind) = change.new.as_ref().and_then(|d| d.kind()) {
-                graph.follow(&kind, &queue);
-            }
-        }
+pub(crate) fn rights() -> Rights {
+    Rights::new().allow(READ, "*", &["*"]).allow(&["patch", "delete"], "*", &["*"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
+    let (graph, queue) = (Graph::default(), Queue::default());
+    let mut controller = Some(Controller {
+        client: context.client.clone(),
+        recorder: context.recorder("garbage-collector-controller"),
+        graph: graph.clone(),
+        synced: OnceCell::new(),
+        timed_out: orphan::TimedOut::default(),
     });
-    let recorder = env.recorder("garbage-collector-controller");
-    let (synced, timed_out) = (OnceCell::new(), orphan::TimedOut::default());
-    let controller = Controller { client: env.client.clone(), recorder, kinds, graph, synced, timed_out };
-    env.drive("garbagecollector", controller, queue);
+    let own = context.clone();
+    context.spawn(discovery::follow(context.client.clone(), context.informers.clone(), move |kinds| {
+        graph.update(kinds, &own.informers, &queue);
+        // After the first discovery, so that the workers wait for the caches of the built-in resources.
+        if let Some(controller) = controller.take() {
+            own.drive("garbagecollector", controller, queue.clone());
+        }
+    }));
 }
 
 impl Graph {
-    fn follow(&self, kind: &Kind, queue: &Queue<Item>) {
-        let mut followed = self.followed.write();
-        if followed.contains_key(&kind.resource) {
-            return;
+    /// Follows these resources and no others.
+    fn update(&self, kinds: &[Arc<ApiResource>], informers: &Informers, queue: &Queue<Item>) {
+        *self.kinds.write() = kinds.to_vec();
+        let before = self.followed.read().clone();
+        let (mut followed, mut added) = (BTreeMap::new(), Vec::new());
+        for kind in kinds.iter().filter(|kind| discovery::is_followed(kind)) {
+            let running = before.get(&kind.resource).filter(|cache| !cache.has_stopped()).cloned();
+            let cache = running.unwrap_or_else(|| {
+                let cache = discovery::cache(informers, kind);
+                added.push((kind.resource.clone(), cache.clone()));
+                cache
+            });
+            followed.insert(kind.resource.clone(), cache);
         }
-        let informer = bare::follow(&self.informers, &kind.resource);
-        followed.insert(kind.resource.clone(), informer.clone());
-        drop(followed);
-        let (graph, queue, resource) = (self.clone(), queue.clone(), kind.resource.clone());
-        informer.subscribe(Box::new(move |old, new| graph.note(&resource, old, new, &queue)));
+        *self.followed.write() = followed;
+        // Only now, or every object that is cached already would seem to lack its owner.
+        for (resource, cache) in added {
+            let (graph, queue) = (self.clone(), queue.clone());
+            cache.subscribe(Box::new(move |old, new| graph.note(&resource, old, new, &queue)));
+        }
+    }
+
+    /// The resource of an owner's kind; any version of a group will do.
+    fn kind_of(&self, owner: &OwnerReference) -> Option<Arc<ApiResource>> {
+        let group = discovery::group_of(&owner.api_version);
+        let kinds = self.kinds.read();
+        let found = kinds
+            .iter()
+            .find(|one| one.kind == owner.kind && one.resource.group == group && one.supports("get"));
+        found.cloned()
     }
 
     /// Puts what a change concerns into the queue: the object itself if it has owners or ends, its dependents
@@ -130,7 +152,7 @@ impl Graph {
     /// Whether all its owners are known to exist and to stay. Then it needs no pass until one of them changes.
     fn has_all_owners(&self, meta: &ObjectMeta) -> bool {
         meta.owner_references.iter().flatten().all(|owner| {
-            let found = self.kinds.find(&owner.api_version, &owner.kind).and_then(|kind| {
+            let found = self.kind_of(owner).and_then(|kind| {
                 let namespace = meta.namespace.as_deref().filter(|_| kind.namespaced).unwrap_or("");
                 self.followed.read().get(&kind.resource)?.object(namespace, &owner.name)
             });
@@ -160,7 +182,7 @@ impl Graph {
     }
 
     /// Whether an owner that a reference does not find in its own namespace is in another one.
-    fn is_elsewhere(&self, kind: &Kind, name: &str, uid: &str) -> bool {
+    fn is_elsewhere(&self, kind: &ApiResource, name: &str, uid: &str) -> bool {
         let followed = self.followed.read();
         let namespaces = followed.get(&client::typed::resource_of::<Namespace>()).map(|all| all.keys_in(""));
         let Some(informer) = followed.get(&kind.resource).filter(|_| kind.namespaced) else { return false };
@@ -193,7 +215,7 @@ impl Graph {
     /// The object a reference means, if it is in the cache under that UID.
     fn find_uid(&self, owner: plan::OwnerKey<'_>) -> Option<Item> {
         let followed = self.followed.read();
-        let group = owner.api_version.split_once('/').map_or("", |(group, _)| group);
+        let group = discovery::group_of(owner.api_version);
         followed.iter().filter(|(resource, _)| resource.group == group).find_map(|(resource, informer)| {
             let places = [ObjectKey::new(owner.namespace, owner.name), ObjectKey::new("", owner.name)];
             let fits = |key: &ObjectKey| {

@@ -3,11 +3,15 @@
 //! A dependent that is missed here is deleted later, because its owner is gone. So the cache of a custom resource counts only if it
 //! has reached the owner's revision. Otherwise the resource is listed, and the finalizer stays until that succeeds. Only the owner's
 //! namespace is listed: a conversion webhook that is down holds up no namespace that has nothing to convert.
+//!
+//! The resource versions of an aggregated API server say nothing about ours, so its resources are always listed. If that fails, their
+//! caches have to do, as upstream's: such a server would otherwise hold up every orphan deletion in the cluster.
 
 use std::{collections::HashMap, sync::Arc};
 
 use api::{
     Status,
+    discovery::ApiResource,
     objects::{ListOptions, Scope},
 };
 use client::{Error, ObjectKey, driver::After, error::chain, events::EventType, refs, typed::decode};
@@ -18,7 +22,7 @@ use tokio::time::{Instant, timeout};
 use super::{Controller, Item, plan};
 use crate::{
     bare::{Bare, BareObject},
-    kinds::{Kinds, proves_absence},
+    discovery::{self, proves_absence},
     limits,
 };
 
@@ -31,22 +35,29 @@ type Dependent = (Item, Arc<dyn Bare>);
 impl Controller {
     pub(super) async fn orphan(&self, item: &Item, meta: &ObjectMeta) -> Result<After, Error> {
         let uid = meta.uid.clone().unwrap_or_default();
-        let (mut cached, mut dependents): (Vec<_>, Vec<Dependent>) =
-            (Kinds::ownable().into_iter().map(|kind| kind.resource).collect(), Vec::new());
-        let definitions = self.kinds.definitions().list();
-        let custom: Vec<_> = definitions.iter().filter_map(|definition| definition.kind()).collect();
-        for kind in custom {
-            if self.graph.has_reached(&kind.resource, refs::revision(meta)) {
-                cached.push(kind.resource);
-            } else if kind.namespaced || item.key.namespace.is_empty() {
-                let scope = Scope { resource: kind.resource, namespace: item.key.namespace.clone() };
-                let listed = self.list_dependents(&scope, &uid).await;
-                dependents.extend(listed.inspect_err(|error| self.report_blocked(item, meta, error))?);
+        let (mut listed, mut dependents): (Vec<_>, Vec<Dependent>) = (Vec::new(), Vec::new());
+        let served = discovery::discover(&self.client).await?;
+        let uncertain: Vec<&ApiResource> =
+            served.preferred().filter(|kind| self.may_lack_dependents(kind, item, meta)).collect();
+        for kind in uncertain {
+            let scope = Scope { resource: kind.resource.clone(), namespace: item.key.namespace.clone() };
+            match self.list_dependents(&scope, &uid).await {
+                Ok(found) => {
+                    dependents.extend(found);
+                    listed.push(kind.resource.group_resource());
+                }
+                Err(error) if kind.aggregated => {
+                    tracing::warn!(error = chain(&error), "only cached dependents are orphaned");
+                }
+                Err(error) => {
+                    self.report_blocked(item, meta, &error);
+                    return Err(error);
+                }
             }
         }
         for dependent in self.graph.dependents(&uid) {
-            if let Some(object) = self.graph.get(&dependent).filter(|_| cached.contains(&dependent.resource))
-            {
+            let is_listed = listed.contains(&dependent.resource.group_resource());
+            if let Some(object) = self.graph.get(&dependent).filter(|_| !is_listed) {
                 dependents.push((dependent, object));
             }
         }
@@ -55,6 +66,14 @@ impl Controller {
         }
         self.remove_finalizer(item, meta, plan::ORPHAN).await?;
         Ok(After::Change)
+    }
+
+    /// Whether the owner can have dependents of this resource that are not in its cache.
+    fn may_lack_dependents(&self, kind: &ApiResource, owner: &Item, meta: &ObjectMeta) -> bool {
+        discovery::is_followed(kind)
+            && !discovery::is_built_in(kind)
+            && (kind.namespaced || owner.key.namespace.is_empty())
+            && (kind.aggregated || !self.graph.has_reached(&kind.resource, refs::revision(meta)))
     }
 
     /// Asks the API for the objects that name this UID among their owners.

@@ -27,7 +27,7 @@ mod tracking;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, Written, clock,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights, Written, clock,
     driver::{After, Reconcile, enqueue, enqueue_changes},
     events::Recorder,
     labels, refs,
@@ -35,8 +35,9 @@ use client::{
 use k8s_openapi::api::batch::v1::Job;
 
 use crate::{
+    Options,
+    catalog::READ,
     claim::{claim, concerned, selects, settle_holding},
-    environment::Environment,
     limits,
     pacing::enqueue_pods,
     podcontrol::PodControl,
@@ -54,18 +55,27 @@ struct Controller {
     released: Written,
 }
 
-pub(crate) fn start(env: &Environment) {
-    let recorder = env.recorder("job-controller");
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "batch", &["jobs"])
+        .allow(READ, "", &["pods"])
+        .allow(&["create", "patch", "delete"], "", &["pods"])
+        .allow(&["delete"], "batch", &["jobs"])
+        .allow(&["update"], "batch", &["jobs/status", "jobs/finalizers"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
+    let recorder = context.recorder("job-controller");
     let control = PodControl {
-        client: env.client.clone(),
+        client: context.client.clone(),
         recorder: recorder.clone(),
         expectations: Default::default(),
     };
     let controller = Controller {
-        client: env.client.clone(),
+        client: context.client.clone(),
         recorder,
-        jobs: env.informers.get(),
-        pods: pods::follow(&env.informers),
+        jobs: context.informers.get(),
+        pods: pods::follow(&context.informers),
         control,
         written: Written::default(),
         released: Written::default(),
@@ -94,7 +104,7 @@ pub(crate) fn start(env: &Environment) {
             holder.filter(|job| jobs.get(job).is_none()).into_iter().collect()
         }
     });
-    env.drive("job", controller, queue);
+    context.drive("job", controller, queue);
 }
 
 #[async_trait]

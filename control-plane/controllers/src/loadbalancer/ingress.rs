@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use api::objects::PatchType;
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue, enqueue_changes},
     refs,
 };
@@ -16,7 +16,7 @@ use k8s_openapi::api::{
 use serde_json::json;
 
 use super::plan::offered;
-use crate::environment::Environment;
+use crate::{Options, catalog::READ};
 
 struct Controller {
     client: Client,
@@ -25,12 +25,19 @@ struct Controller {
     nodes: Informer<Node>,
 }
 
-pub(super) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "networking.k8s.io", &["ingresses", "ingressclasses"])
+        .allow(READ, "", &["nodes"])
+        .allow(&["patch"], "networking.k8s.io", &["ingresses/status"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
-        client: env.client.clone(),
-        ingresses: env.informers.get(),
-        classes: env.informers.get(),
-        nodes: env.informers.get(),
+        client: context.client.clone(),
+        ingresses: context.informers.get(),
+        classes: context.informers.get(),
+        nodes: context.informers.get(),
     };
     let queue = Queue::default();
     enqueue_changes(&controller.ingresses, &queue);
@@ -42,7 +49,7 @@ pub(super) fn start(env: &Environment) {
         let offers = |node: &Option<Arc<Node>>| node.as_ref().map(|node| offered(node));
         if offers(&change.old) == offers(&change.new) { Vec::new() } else { all() }
     });
-    env.drive("ingress", controller, queue);
+    context.drive("ingress", controller, queue);
 }
 
 /// The addresses at which all nodes are reached.

@@ -4,9 +4,9 @@
 //! somebody else has written an address there. The service proxies of all nodes lead what comes for these addresses to the pods.
 //! A Service gets the addresses of the nodes only when [`claims`] has given it all its ports there.
 
-mod claims;
-mod gateway;
-mod ingress;
+pub(crate) mod claims;
+pub(crate) mod gateway;
+pub(crate) mod ingress;
 mod plan;
 mod pools;
 
@@ -18,7 +18,7 @@ use api::{
 };
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue},
     events::Recorder,
     informer::Selection,
@@ -32,7 +32,7 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
 use self::{plan::Answer, pools::Pools};
-use crate::{endpoints::SERVICE_NAME, environment::Environment, limits};
+use crate::{Options, catalog::READ, endpoints::SERVICE_NAME, limits};
 
 /// Name of the index of slices by namespace and Service.
 const OF_SERVICE: &str = "service";
@@ -55,21 +55,25 @@ struct Controller {
     given_at: Mutex<u64>,
 }
 
-pub(crate) fn start(env: &Environment) {
-    let services = env.informers.get::<Service>();
-    services.add_index(EXPOSED, |service| is_exposed(service).then(String::new).into_iter().collect());
-    ingress::start(env);
-    gateway::start(env);
-    claims::start(env);
-    let has_cloud = env.options.external_cloud_provider;
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "", &["services", "nodes"])
+        .allow(READ, "discovery.k8s.io", &["endpointslices"])
+        .allow(&["patch"], "", &["services", "services/status"])
+        .in_namespace(pools::NAMESPACE, Rights::new().allow(READ, "", &["configmaps"]))
+}
+
+pub(crate) fn start(context: &Context, options: &Options) {
+    let services = follow_services(context);
+    let has_cloud = options.external_cloud_provider;
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("service-controller"),
+        client: context.client.clone(),
+        recorder: context.recorder("service-controller"),
         services,
-        nodes: env.informers.get(),
-        slices: env.informers.get(),
-        pools: config_map(env, pools::NAMESPACE, pools::NAME),
-        claims: config_map(env, traffic_claims::NAMESPACE, traffic_claims::NAME),
+        nodes: context.informers.get(),
+        slices: context.informers.get(),
+        pools: config_map(context, pools::NAMESPACE, pools::NAME),
+        claims: config_map(context, traffic_claims::NAMESPACE, traffic_claims::NAME),
         table: parking_lot::Mutex::default(),
         has_cloud,
         given_at: Mutex::default(),
@@ -104,7 +108,7 @@ pub(crate) fn start(env: &Environment) {
         keys.filter(|key| services.get(key).is_some_and(|service| plan::is_ours(&service, has_cloud)))
             .collect()
     });
-    env.drive("loadbalancer", controller, queue);
+    context.drive("loadbalancer", controller, queue);
 }
 
 /// The Services that are reached from outside.
@@ -119,10 +123,17 @@ fn is_exposed(service: &Service) -> bool {
     })
 }
 
+/// All Services, with the index that [`exposed`] reads.
+fn follow_services(context: &Context) -> Informer<Service> {
+    let services = context.informers.get::<Service>();
+    services.add_index(EXPOSED, |service| is_exposed(service).then(String::new).into_iter().collect());
+    services
+}
+
 /// Follows one ConfigMap.
-fn config_map(env: &Environment, namespace: &str, name: &str) -> Informer<ConfigMap> {
+fn config_map(context: &Context, namespace: &str, name: &str) -> Informer<ConfigMap> {
     let by_name = Selection::of_fields(&format!("metadata.name={name}"));
-    env.informers.select(Selection { namespace: namespace.into(), ..by_name })
+    context.informers.select(Selection { namespace: namespace.into(), ..by_name })
 }
 
 impl Controller {

@@ -12,7 +12,7 @@ mod plan;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile},
     events::Recorder,
 };
@@ -21,7 +21,7 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 
-use crate::environment::Environment;
+use crate::{Options, catalog::READ};
 
 /// What to look at.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -39,14 +39,22 @@ struct Controller {
     nodes: Informer<Node>,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "", &["persistentvolumeclaims", "persistentvolumes", "nodes"])
+        .allow(READ, "storage.k8s.io", &["storageclasses"])
+        .allow(&["create", "patch", "delete"], "", &["persistentvolumes"])
+        .allow(&["patch"], "", &["persistentvolumeclaims", "nodes"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("local-volume-provisioner"),
-        claims: env.informers.get(),
-        volumes: env.informers.get(),
-        classes: env.informers.get(),
-        nodes: env.informers.get(),
+        client: context.client.clone(),
+        recorder: context.recorder("local-volume-provisioner"),
+        claims: context.informers.get(),
+        volumes: context.informers.get(),
+        classes: context.informers.get(),
+        nodes: context.informers.get(),
     };
     let queue = Queue::default();
     controller.claims.on_change({
@@ -72,7 +80,7 @@ pub(crate) fn start(env: &Environment) {
             waiting.for_each(|claim| queue.add(Item::Claim(ObjectKey::of(&claim.metadata))));
         }
     });
-    env.drive("local-volume", controller, queue);
+    context.drive("local-volume", controller, queue);
 }
 
 #[async_trait]

@@ -1,11 +1,13 @@
 //! Deletes the content of an ending namespace and lets it go.
 
 use api::{
-    Reason, Status, meta,
-    objects::{ListOptions, Scope},
+    Reason, Status,
+    discovery::{ApiResource, Discovery},
+    meta,
+    objects::{ListOptions, Scope, Target},
 };
 use bytes::Bytes;
-use client::{Error, clock, driver::After, refs, typed};
+use client::{Error, clock, driver::After, error::chain, refs, typed};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::Namespace;
 use serde_json::Value;
@@ -15,7 +17,7 @@ use super::{
     plan::{self, Remains},
 };
 use crate::{
-    kinds::{Kind, proves_absence},
+    discovery::{self, proves_absence},
     limits,
 };
 
@@ -39,14 +41,24 @@ impl Controller {
     }
 
     async fn delete_content(&self, namespace: &str) -> Remains {
+        let served = match discovery::discover(&self.client).await {
+            Ok(served) => served,
+            Err(error) => return Remains { undiscovered: vec![chain(&error)], ..Remains::default() },
+        };
         // Pods go first: what they were given (policies, secrets, volumes) must outlive them.
-        let (pods, others) = self.kinds.namespaced().into_iter().partition(is_pods);
-        let remains = self.delete_kinds(pods, namespace).await;
-        if remains.is_nothing() { self.delete_kinds(others, namespace).await } else { remains }
+        let (pods, others) = content(&served).into_iter().partition(is_pods);
+        let mut remains = self.delete_kinds(pods, namespace).await;
+        if remains.is_nothing() {
+            remains = self.delete_kinds(others, namespace).await;
+        }
+        let failed = served.failed.iter();
+        remains.undiscovered =
+            failed.map(|one| format!("{}/{}: {}", one.group, one.version, one.message)).collect();
+        remains
     }
 
-    async fn delete_kinds(&self, kinds: Vec<Kind>, namespace: &str) -> Remains {
-        let outcomes: Vec<(Kind, Result<Vec<Bytes>, Status>)> = futures::stream::iter(kinds)
+    async fn delete_kinds(&self, kinds: Vec<ApiResource>, namespace: &str) -> Remains {
+        let outcomes: Vec<(ApiResource, Result<Vec<Bytes>, Status>)> = futures::stream::iter(kinds)
             .map(|kind| async move {
                 let left = self.delete_all(&kind, namespace).await;
                 (kind, left)
@@ -70,7 +82,7 @@ impl Controller {
     }
 
     /// Deletes all objects of a kind; answers those that are still there.
-    async fn delete_all(&self, kind: &Kind, namespace: &str) -> Result<Vec<Bytes>, Status> {
+    async fn delete_all(&self, kind: &ApiResource, namespace: &str) -> Result<Vec<Bytes>, Status> {
         let objects = self.client.objects();
         let scope = Scope { resource: kind.resource.clone(), namespace: namespace.to_owned() };
         let (found, _) = typed::list_all(&**objects, &scope, &ListOptions::default()).await?;
@@ -81,12 +93,38 @@ impl Controller {
         let body =
             typed::Deletion { propagation: Some(typed::Propagation::Background), ..Default::default() }
                 .body();
-        objects.delete_collection(&scope, &all, body, self.client.write_options()).await?;
+        let options = self.client.write_options();
+        if kind.supports("deletecollection") {
+            objects.delete_collection(&scope, &all, body, options).await?;
+        } else {
+            for object in found {
+                let object: Value = serde_json::from_slice(&object).map_err(Status::internal)?;
+                let target = Target::new(kind.resource.clone(), namespace, meta::name(&object));
+                match objects.delete(&target, body.clone(), options).await {
+                    Err(status) if !status.is(Reason::NotFound) => return Err(status),
+                    Ok(_) | Err(_) => {}
+                }
+            }
+        }
         Ok(typed::list_all(&**objects, &scope, &all).await?.0)
     }
 }
 
-fn is_pods(kind: &Kind) -> bool {
+/// The resources whose objects are deleted with their namespace. Events are last: they tell what happened to the others.
+fn content(served: &Discovery) -> Vec<ApiResource> {
+    // That group serves the core group's events a second time.
+    let is_content = |kind: &&ApiResource| {
+        kind.namespaced
+            && kind.supports("list")
+            && kind.supports("delete")
+            && kind.resource.group != "events.k8s.io"
+    };
+    let mut kinds: Vec<ApiResource> = served.preferred().filter(is_content).cloned().collect();
+    kinds.sort_by_key(|kind| kind.resource.resource == "events");
+    kinds
+}
+
+fn is_pods(kind: &ApiResource) -> bool {
     kind.resource.group.is_empty() && kind.resource.resource == "pods"
 }
 

@@ -1,28 +1,36 @@
 //! Namespaces that end: their pods are deleted, then everything else in them, then they are let go.
 //!
-//! Owns the `kubernetes` finalizer in `spec.finalizers` and the conditions of ending namespaces.
+//! Owns the `kubernetes` finalizer in `spec.finalizers` and the conditions of ending namespaces. A namespace stays while some API
+//! group cannot be discovered, because that group may have objects in it.
 
 mod apply;
 mod plan;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile},
     refs,
 };
 use k8s_openapi::api::core::v1::Namespace;
 
-use crate::{environment::Environment, kinds::Kinds, limits};
+use crate::{Options, catalog::READ, limits};
 
 struct Controller {
     client: Client,
     namespaces: Informer<Namespace>,
-    kinds: Kinds,
 }
 
-pub(crate) fn start(env: &Environment) {
-    let namespaces = env.informers.get::<Namespace>();
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "", &["namespaces"])
+        .allow(&["update"], "", &["namespaces/status", "namespaces/finalize"])
+        .allow(&["list", "delete", "deletecollection"], "*", &["*"])
+        .allow(&["get"], "apiextensions.k8s.io", &["customresourcedefinitions"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
+    let namespaces = context.informers.get::<Namespace>();
     let queue = Queue::default();
     let ending = queue.clone();
     namespaces.on_change(move |change| {
@@ -33,8 +41,8 @@ pub(crate) fn start(env: &Environment) {
             (_, false) => {}
         }
     });
-    let controller = Controller { client: env.client.clone(), namespaces, kinds: Kinds::new(&env.informers) };
-    env.drive("namespace", controller, queue);
+    let controller = Controller { client: context.client.clone(), namespaces };
+    context.drive("namespace", controller, queue);
 }
 
 #[async_trait]

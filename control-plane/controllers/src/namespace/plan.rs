@@ -18,11 +18,13 @@ pub(super) struct Remains {
     pub(super) finalizers: BTreeMap<String, usize>,
     /// What could not be deleted, and why.
     pub(super) failures: Vec<String>,
+    /// The group versions that could not be discovered, and why.
+    pub(super) undiscovered: Vec<String>,
 }
 
 impl Remains {
     pub(super) fn is_nothing(&self) -> bool {
-        self.objects.is_empty() && self.failures.is_empty()
+        self.objects.is_empty() && self.failures.is_empty() && self.undiscovered.is_empty()
     }
 }
 
@@ -69,6 +71,12 @@ pub(super) fn with_status(namespace: &Namespace, remains: &Remains, now: Timesta
 }
 
 fn conditions_of(remains: &Remains) -> [(&'static str, &'static str, &'static str, String); 5] {
+    let discovered = if remains.undiscovered.is_empty() {
+        ("False", "ResourcesDiscovered", "All resources successfully discovered".to_owned())
+    } else {
+        let (count, list) = (remains.undiscovered.len(), remains.undiscovered.join(", "));
+        ("True", "DiscoveryFailed", format!("Discovery failed for some groups, {count} failing: {list}"))
+    };
     let failed = if remains.failures.is_empty() {
         (
             "False",
@@ -101,12 +109,7 @@ fn conditions_of(remains: &Remains) -> [(&'static str, &'static str, &'static st
         )
     };
     [
-        (
-            "NamespaceDeletionDiscoveryFailure",
-            "False",
-            "ResourcesDiscovered",
-            "All resources successfully discovered".to_owned(),
-        ),
+        ("NamespaceDeletionDiscoveryFailure", discovered.0, discovered.1, discovered.2),
         (
             "NamespaceDeletionGroupVersionParsingFailure",
             "False",
@@ -132,7 +135,7 @@ mod tests {
         let remains = Remains {
             objects: [("pods.".to_owned(), 2)].into(),
             finalizers: [("example.com/hold".to_owned(), 1)].into(),
-            failures: Vec::new(),
+            ..Remains::default()
         };
         let now = Timestamp::from_second(1000).unwrap();
         let namespace = with_status(&Namespace::default(), &remains, now);

@@ -6,7 +6,7 @@
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue_changes},
     refs,
     typed::Deletion,
@@ -17,7 +17,8 @@ use k8s_openapi::{
 };
 
 use crate::{
-    environment::Environment,
+    Options,
+    catalog::READ,
     joining::{JOIN_KEY, LEAVING, LEFT_NAMESPACE},
 };
 
@@ -26,11 +27,18 @@ struct Controller {
     nodes: Informer<Node>,
 }
 
-pub(crate) fn start(env: &Environment) {
-    let nodes = env.informers.get::<Node>();
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "", &["nodes"])
+        .allow(&["delete"], "", &["nodes"])
+        .in_namespace(LEFT_NAMESPACE, Rights::new().allow(&["create"], "", &["configmaps"]))
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
+    let nodes = context.informers.get::<Node>();
     let queue = Queue::default();
     enqueue_changes(&nodes, &queue);
-    env.drive("nodedeparture", Controller { client: env.client.clone(), nodes }, queue);
+    context.drive("nodedeparture", Controller { client: context.client.clone(), nodes }, queue);
 }
 
 #[async_trait]

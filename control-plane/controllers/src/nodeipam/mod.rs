@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue},
     events::Recorder,
     refs,
@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use self::plan::Parts;
-use crate::environment::Environment;
+use crate::{Options, catalog::READ};
 
 struct Controller {
     client: Client,
@@ -56,17 +56,16 @@ impl Taken {
     }
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new().allow(READ, "", &["nodes"]).allow(&["patch"], "", &["nodes"])
+}
+
+pub(crate) fn start(context: &Context, options: &Options) {
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("cidrAllocator"),
-        nodes: env.informers.get(),
-        parts: env
-            .options
-            .cluster_cidrs
-            .iter()
-            .map(|all| Parts::new(*all, env.options.node_prefix(*all)))
-            .collect(),
+        client: context.client.clone(),
+        recorder: context.recorder("cidrAllocator"),
+        nodes: context.informers.get(),
+        parts: options.cluster_cidrs.iter().map(|all| Parts::new(*all, options.node_prefix(*all))).collect(),
         taken: Arc::default(),
     };
     let queue = Queue::default();
@@ -79,7 +78,7 @@ pub(crate) fn start(env: &Environment) {
         }
         taken.observe(&nodes, &key.name).map(|_| key).into_iter().collect()
     });
-    env.drive("nodeipam", controller, queue);
+    context.drive("nodeipam", controller, queue);
 }
 
 #[async_trait]

@@ -29,7 +29,7 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue_changes},
     events::Recorder,
     informer::Change,
@@ -45,7 +45,8 @@ use self::{
     watch::{Verdicts, Watch},
 };
 use crate::{
-    environment::Environment,
+    Options,
+    catalog::READ,
     limits,
     pods::{self, Pod},
 };
@@ -62,13 +63,23 @@ struct Controller {
     verdicts: Verdicts,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "", &["nodes", "pods"])
+        .allow(READ, "coordination.k8s.io", &["leases"])
+        .allow(&["patch"], "", &["nodes", "pods/status"])
+        .allow(&["update"], "", &["nodes/status"])
+        .allow(&["delete"], "", &["pods"])
+        .in_namespace(LEASES, Rights::new().allow(&["create", "patch"], "coordination.k8s.io", &["leases"]))
+}
+
+pub(crate) fn start(context: &Context, options: &Options) {
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("node-controller"),
-        nodes: env.informers.get(),
-        leases: env.informers.get(),
-        pods: pods::follow(&env.informers),
+        client: context.client.clone(),
+        recorder: context.recorder("node-controller"),
+        nodes: context.informers.get(),
+        leases: context.informers.get(),
+        pods: pods::follow(&context.informers),
         verdicts: Verdicts::default(),
     };
     let (queue, news) = (Queue::default(), Arc::new(Notify::new()));
@@ -86,22 +97,22 @@ pub(crate) fn start(env: &Environment) {
         }
     });
     let watch = Arc::new(Watch {
-        client: env.client.clone(),
+        client: context.client.clone(),
         nodes: controller.nodes.clone(),
         leases: controller.leases.clone(),
         verdicts: controller.verdicts.clone(),
         queue: queue.clone(),
         news,
-        period: Duration::from_secs(env.options.node_period_seconds),
+        period: Duration::from_secs(options.node_period_seconds),
     });
-    let options = env.options.clone();
+    let options = options.clone();
     // It runs a second time only after a panic.
-    env.every(watch.period, move || {
+    context.every(watch.period, move || {
         let (watch, monitor) = (watch.clone(), Monitor::new(&options));
         async move { watch.run(monitor).await }
     });
-    env.drive_with(env.options.workers.max(limits::NODE_WORKERS), "nodelifecycle", controller, queue);
-    readiness::start(env);
+    context.drive_with(limits::NODE_WORKERS, "nodelifecycle", controller, queue);
+    readiness::start(context);
 }
 
 /// The node of a pod that has come to it, or whose tolerations have changed.

@@ -4,7 +4,7 @@
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, clock,
+    Client, Context, Error, Informer, ObjectKey, Queue, clock,
     driver::{After, Reconcile, enqueue},
     events::Recorder,
     informer::Change,
@@ -14,7 +14,6 @@ use k8s_openapi::api::core::v1::Node;
 
 use super::{concerned, health};
 use crate::{
-    environment::Environment,
     limits,
     pods::{self, BY_NODE, Pod},
 };
@@ -26,12 +25,12 @@ struct Controller {
     pods: Informer<Pod>,
 }
 
-pub(super) fn start(env: &Environment) {
+pub(super) fn start(context: &Context) {
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("node-controller"),
-        nodes: env.informers.get(),
-        pods: pods::follow(&env.informers),
+        client: context.client.clone(),
+        recorder: context.recorder("node-controller"),
+        nodes: context.informers.get(),
+        pods: pods::follow(&context.informers),
     };
     let queue = Queue::default();
     // The taint that follows the condition would bring a second pass, on pods whose change the cache does not show yet.
@@ -49,7 +48,7 @@ pub(super) fn start(env: &Environment) {
             }
         }
     });
-    env.drive("pod-readiness", controller, queue);
+    context.drive("pod-readiness", controller, queue);
 }
 
 /// The cache of pods may lag, and show only after the node's pass that a pod had become ready. What an agent writes after the node's

@@ -3,20 +3,16 @@
 use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
 
 use api::objects::PatchType;
-use client::{Client, Informers, fake, neighbors, refs};
+use client::{Client, fake, neighbors, refs};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::{coordination::v1::Lease, core::v1::Node},
     apimachinery::pkg::apis::meta::v1::MicroTime,
 };
 use serde_json::{Value, json};
-use tokio_util::{
-    sync::{CancellationToken, DropGuard},
-    task::TaskTracker,
-};
 
 use super::{LEASES, health, taints};
-use crate::{Options, environment::Environment, joining::CONTROL_PLANE};
+use crate::{joining::CONTROL_PLANE, tests::restricted::Running};
 
 #[derive(Clone, Copy, PartialEq)]
 enum State {
@@ -37,7 +33,7 @@ struct Cluster {
     /// The request for a heartbeat that each node has answered.
     answered: Vec<Option<String>>,
     second: usize,
-    _stop: DropGuard,
+    _controller: Running,
 }
 
 impl Cluster {
@@ -47,7 +43,7 @@ impl Cluster {
     }
 
     async fn labeled(nodes: usize, labels: fn(usize) -> Value) -> Self {
-        let (objects, shutdown) = (fake::Objects::new(), CancellationToken::new());
+        let objects = fake::Objects::new();
         let client = Client::new(Arc::new(objects.clone()));
         for at in 0..nodes {
             let status = json!({
@@ -59,16 +55,9 @@ impl Cluster {
             let lease = json!({"metadata": {"name": at.to_string(), "namespace": LEASES}});
             client.create::<Lease>(&serde_json::from_value(lease).unwrap()).await.unwrap();
         }
-        super::start(&Environment {
-            client: client.clone(),
-            informers: Informers::new(Arc::new(objects.clone()), shutdown.clone()),
-            options: Arc::new(Options::default()),
-            shutdown: shutdown.clone(),
-            tasks: TaskTracker::new(),
-            recovered: Arc::default(),
-        });
+        let controller = Running::only(&objects, "nodelifecycle");
         let (states, answered) = (vec![State::Well; nodes], vec![None; nodes]);
-        let mut cluster = Self { objects, client, states, answered, second: 0, _stop: shutdown.drop_guard() };
+        let mut cluster = Self { objects, client, states, answered, second: 0, _controller: controller };
         cluster.run(12).await;
         cluster
     }

@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue_changes},
 };
 use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 
-use crate::environment::Environment;
+use crate::{Options, catalog::READ};
 
 const TTL: &str = "node.alpha.kubernetes.io/ttl";
 /// Fewest and most nodes, and seconds. The sizes overlap, so that a node that comes and goes changes nothing.
@@ -27,12 +27,16 @@ struct Controller {
     step: AtomicUsize,
 }
 
-pub(crate) fn start(env: &Environment) {
-    let nodes = env.informers.get::<Node>();
+pub(crate) fn rights() -> Rights {
+    Rights::new().allow(READ, "", &["nodes"]).allow(&["patch"], "", &["nodes"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
+    let nodes = context.informers.get::<Node>();
     let queue = Queue::default();
     enqueue_changes(&nodes, &queue);
-    let controller = Controller { client: env.client.clone(), nodes, step: AtomicUsize::new(0) };
-    env.drive("nodettl", controller, queue);
+    let controller = Controller { client: context.client.clone(), nodes, step: AtomicUsize::new(0) };
+    context.drive("nodettl", controller, queue);
 }
 
 /// The step for this many nodes, coming from another one.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, Written,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights, Written,
     driver::{After, Reconcile},
     events::Recorder,
     informer::Change,
@@ -22,7 +22,8 @@ use k8s_openapi::api::{
 };
 
 use crate::{
-    environment::Environment,
+    Options,
+    catalog::READ,
     limits,
     pods::{self, Pod},
 };
@@ -46,15 +47,23 @@ struct Controller {
     written_volumes: Written,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "", &["persistentvolumeclaims", "persistentvolumes", "pods"])
+        .allow(READ, "storage.k8s.io", &["storageclasses"])
+        .allow(&["patch"], "", &["persistentvolumeclaims", "persistentvolumeclaims/status"])
+        .allow(&["patch"], "", &["persistentvolumes", "persistentvolumes/status"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
     let queue = Queue::default();
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("persistentvolume-controller"),
-        claims: env.informers.get(),
-        volumes: env.informers.get(),
-        classes: env.informers.get(),
-        pods: env.informers.get(),
+        client: context.client.clone(),
+        recorder: context.recorder("persistentvolume-controller"),
+        claims: context.informers.get(),
+        volumes: context.informers.get(),
+        classes: context.informers.get(),
+        pods: context.informers.get(),
         queue: queue.clone(),
         written_claims: Written::default(),
         written_volumes: Written::default(),
@@ -81,7 +90,7 @@ pub(crate) fn start(env: &Environment) {
         let (queue, claims) = (queue.clone(), controller.claims.clone());
         move |_| pending(&claims).for_each(|claim| queue.add(Item::Claim(ObjectKey::of(&claim.metadata))))
     });
-    env.drive("persistentvolume", controller, queue);
+    context.drive("persistentvolume", controller, queue);
 }
 
 fn pending(claims: &Informer<PersistentVolumeClaim>) -> impl Iterator<Item = Arc<PersistentVolumeClaim>> {

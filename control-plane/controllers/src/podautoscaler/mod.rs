@@ -25,10 +25,10 @@ use std::{
     time::Duration,
 };
 
-use api::selector::LabelSelector;
+use api::{discovery::Discovery, selector::LabelSelector};
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, clock,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
     driver::{After, Reconcile, enqueue},
     events::Recorder,
 };
@@ -44,12 +44,11 @@ use self::{
     sources::Sources,
     target::Size,
 };
-use crate::{environment::Environment, kinds::Kinds, pods::Pod};
+use crate::{Options, catalog::READ, discovery, pods::Pod};
 
 struct Controller {
     client: Client,
     recorder: Recorder,
-    kinds: Kinds,
     autoscalers: Informer<HorizontalPodAutoscaler>,
     pods: Informer<Pod>,
     settings: Settings,
@@ -59,15 +58,25 @@ struct Controller {
     selectors: Mutex<BTreeMap<ObjectKey, LabelSelector>>,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "autoscaling", &["horizontalpodautoscalers"])
+        .allow(READ, "", &["pods"])
+        .allow(&["update"], "autoscaling", &["horizontalpodautoscalers/status"])
+        .allow(&["get", "patch"], "*", &["*/scale"])
+        .allow(&["list"], "metrics.k8s.io", &["pods"])
+        .allow(&["get", "list"], "custom.metrics.k8s.io", &["*"])
+        .allow(&["get", "list"], "external.metrics.k8s.io", &["*"])
+}
+
+pub(crate) fn start(context: &Context, options: &Options) {
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("horizontal-pod-autoscaler"),
-        kinds: Kinds::new(&env.informers),
-        autoscalers: env.informers.get(),
-        pods: env.informers.get(),
-        settings: Settings::of(&env.options),
-        period: Duration::from_secs(env.options.autoscaler_period_seconds),
+        client: context.client.clone(),
+        recorder: context.recorder("horizontal-pod-autoscaler"),
+        autoscalers: context.informers.get(),
+        pods: context.informers.get(),
+        settings: Settings::of(options),
+        period: Duration::from_secs(options.autoscaler_period_seconds),
         histories: Mutex::default(),
         selectors: Mutex::default(),
     };
@@ -77,7 +86,7 @@ pub(crate) fn start(env: &Environment) {
         let spec = |object: &Option<Arc<HorizontalPodAutoscaler>>| object.as_ref().map(|o| o.spec.clone());
         if spec(&change.old) == spec(&change.new) { Vec::new() } else { vec![change.key()] }
     });
-    env.drive("podautoscaler", controller, queue);
+    context.drive("podautoscaler", controller, queue);
 }
 
 #[async_trait]
@@ -115,7 +124,11 @@ impl Controller {
         report: &mut Report,
     ) {
         let reference = &autoscaler.spec.scale_target_ref;
-        let found = match target::find(&self.kinds, &key.namespace, reference) {
+        let kinds = match discovery::discover(&self.client).await {
+            Ok(kinds) => kinds,
+            Err(error) => return report.no_scale(&client::error::chain(&error)),
+        };
+        let found = match target::find(&kinds, &key.namespace, reference) {
             Ok(target) => target::size(&self.client, &target).await.map(|size| (target, size)),
             Err(why) => Err(why),
         };
@@ -134,7 +147,7 @@ impl Controller {
             Step::Measure => match self.select(key, &size, report) {
                 None => Decision::Unknown,
                 Some(pods) => {
-                    let judged = self.judge(key, autoscaler, &size, &pods, report).await;
+                    let judged = self.judge(&kinds, key, autoscaler, &size, &pods, report).await;
                     plan::decide(&autoscaler.spec, size.wanted, judged, history, &self.settings, report)
                 }
             },
@@ -190,6 +203,7 @@ impl Controller {
     /// What each metric asks for.
     async fn judge(
         &self,
+        kinds: &Discovery,
         key: &ObjectKey,
         autoscaler: &HorizontalPodAutoscaler,
         size: &Size,
@@ -199,7 +213,7 @@ impl Controller {
         let judge = Judge {
             sources: Sources {
                 objects: &**self.client.objects(),
-                kinds: &self.kinds,
+                kinds,
                 namespace: &key.namespace,
                 selector: &size.selector,
             },

@@ -1,6 +1,6 @@
 //! Where metrics come from: `metrics.k8s.io`, which every cluster has, and the APIs that adapters add.
 
-use api::{Status, objects::Objects, quantity::Quantity};
+use api::{Status, discovery::Discovery, objects::Objects, quantity::Quantity};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
     api::autoscaling::v2::{CrossVersionObjectReference, MetricIdentifier},
@@ -9,7 +9,7 @@ use k8s_openapi::{
 use serde_json::Value;
 
 use super::replicas::{Reading, Readings};
-use crate::kinds::Kinds;
+use crate::discovery::group_of;
 
 /// Versions of the API for custom metrics, the newest first: adapters have one of them or both.
 const CUSTOM_VERSIONS: [&str; 2] = ["v1beta2", "v1beta1"];
@@ -19,7 +19,7 @@ const WINDOW: SignedDuration = SignedDuration::from_secs(60);
 /// The metrics about one target.
 pub(super) struct Sources<'a> {
     pub(super) objects: &'a dyn Objects,
-    pub(super) kinds: &'a Kinds,
+    pub(super) kinds: &'a Discovery,
     pub(super) namespace: &'a str,
     /// The pods of the target.
     pub(super) selector: &'a str,
@@ -65,7 +65,7 @@ impl Sources<'_> {
             // Its own one, whatever name is said.
             format!("metrics/{name}?{selector}")
         } else {
-            let kind = self.kinds.find(api_version, &object.kind);
+            let kind = self.kinds.find_kind(group_of(api_version), &object.kind);
             let kind =
                 kind.ok_or_else(|| format!("no matches for kind {:?} in {api_version:?}", object.kind))?;
             format!("{}/{}/{name}?{selector}", kind.resource.group_resource(), encode(&object.name))

@@ -2,13 +2,14 @@
 
 use api::{
     Status,
+    discovery::Discovery,
     objects::{PatchType, Target},
 };
 use client::{Client, typed::decode};
 use k8s_openapi::api::autoscaling::{v1::Scale, v2::CrossVersionObjectReference};
 use serde_json::json;
 
-use crate::kinds::Kinds;
+use crate::discovery::group_of;
 
 /// How large a target is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,16 +24,14 @@ pub(super) struct Size {
 
 /// The scale of what is named. Which version of its group is named does not matter.
 pub(super) fn find(
-    kinds: &Kinds,
+    kinds: &Discovery,
     namespace: &str,
     reference: &CrossVersionObjectReference,
 ) -> Result<Target, String> {
-    let api_version = reference.api_version.as_deref().unwrap_or_default();
-    let kind = kinds.find(api_version, &reference.kind).ok_or_else(|| {
-        let group = api_version.split_once('/').map_or("", |(group, _)| group);
-        format!("no matches for kind {:?} in group {group:?}", reference.kind)
-    })?;
-    Ok(Target::new(kind.resource, namespace, &reference.name).subresource("scale"))
+    let group = group_of(reference.api_version.as_deref().unwrap_or_default());
+    let kind = kinds.find_kind(group, &reference.kind);
+    let kind = kind.ok_or_else(|| format!("no matches for kind {:?} in group {group:?}", reference.kind))?;
+    Ok(Target::new(kind.resource.clone(), namespace, &reference.name).subresource("scale"))
 }
 
 /// Reads the size.

@@ -2,21 +2,20 @@
 
 use std::{sync::Arc, time::Duration};
 
-use client::{Client, Context, fake};
+use client::{Client, fake};
 use k8s_openapi::api::{
     apps::v1::Deployment,
     autoscaling::v2::HorizontalPodAutoscaler,
     core::v1::{Event, Pod},
 };
 use serde_json::{Value, json};
-use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{Options, environment::Environment};
+use crate::tests::restricted::Running;
 
 struct Cluster {
     objects: fake::Objects,
     client: Client,
-    _stop: DropGuard,
+    _controller: Running,
 }
 
 impl Cluster {
@@ -24,9 +23,8 @@ impl Cluster {
     async fn start(spec: Value) -> Self {
         let objects = fake::Objects::new();
         let client = Client::new(Arc::new(objects.clone()));
-        let shutdown = CancellationToken::new();
-        let context = Context::new(Arc::new(objects.clone()), "test", shutdown.clone());
-        let cluster = Self { objects, client, _stop: shutdown.clone().drop_guard() };
+        let cluster =
+            Self { _controller: Running::only(&objects, "horizontalpodautoscaling"), objects, client };
         let labels = json!({"app": "web"});
         let web = json!({"metadata": {"name": "web", "namespace": "ns"}, "status": {"replicas": 2},
             "spec": {"replicas": 2, "selector": {"matchLabels": labels}, "template": {}}});
@@ -43,14 +41,6 @@ impl Cluster {
         spec["scaleTargetRef"] = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
         let autoscaler = json!({"metadata": {"name": "web", "namespace": "ns"}, "spec": spec});
         cluster.create::<HorizontalPodAutoscaler>(autoscaler).await;
-        super::start(&Environment {
-            client: context.client("test"),
-            informers: context.informers.clone(),
-            options: Arc::new(Options::default()),
-            shutdown,
-            tasks: Default::default(),
-            recovered: Arc::default(),
-        });
         cluster
     }
 

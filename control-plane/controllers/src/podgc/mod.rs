@@ -5,14 +5,17 @@ mod plan;
 
 use std::{collections::HashMap, sync::Arc};
 
-use client::{Client, Error, Informer, error::chain, events::Recorder, refs, typed::Deletion};
+use client::{
+    Client, Context, Error, Informer, Rights, error::chain, events::Recorder, refs, typed::Deletion,
+};
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::warn;
 
 use crate::{
-    environment::Environment,
+    Options,
+    catalog::READ,
     limits,
     pods::{self, Pod},
 };
@@ -30,19 +33,27 @@ struct Controller {
     missing: Mutex<HashMap<String, Instant>>,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new().allow(READ, "", &["nodes", "pods"]).allow(&["delete"], "", &["pods"]).allow(
+        &["patch"],
+        "",
+        &["pods/status"],
+    )
+}
+
+pub(crate) fn start(context: &Context, options: &Options) {
     let controller = Arc::new(Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("pod-garbage-collector"),
-        nodes: env.informers.get(),
-        pods: pods::follow(&env.informers),
-        terminated_max: env.options.terminated_pods_max,
+        client: context.client.clone(),
+        recorder: context.recorder("pod-garbage-collector"),
+        nodes: context.informers.get(),
+        pods: pods::follow(&context.informers),
+        terminated_max: options.terminated_pods_max,
         missing: Mutex::default(),
     });
     controller
         .pods
         .add_index(INACTIVE, |pod| (!pods::is_active(pod)).then(String::new).into_iter().collect());
-    env.every(limits::POD_GC_PERIOD, move || {
+    context.every(limits::POD_GC_PERIOD, move || {
         let controller = controller.clone();
         async move { controller.pass().await }
     });

@@ -10,7 +10,7 @@ mod rank;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile},
     labels, refs,
 };
@@ -18,8 +18,9 @@ use k8s_openapi::api::{apps::v1::ReplicaSet, core::v1::ReplicationController};
 
 use self::kind::Replicated;
 use crate::{
+    Options,
+    catalog::READ,
     claim::{claim, concerned, settle},
-    environment::Environment,
     limits,
     pacing::{enqueue_pods, enqueue_workloads},
     packed::{self, Packed},
@@ -34,22 +35,40 @@ struct Controller<S> {
     control: PodControl,
 }
 
-pub(crate) fn start(env: &Environment) {
-    start_one::<ReplicaSet>(env);
-    start_one::<ReplicationController>(env);
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "apps", &["replicasets"])
+        .allow(READ, "", &["pods"])
+        .allow(&["create", "patch", "delete"], "", &["pods"])
+        .allow(&["update"], "apps", &["replicasets/status", "replicasets/finalizers"])
 }
 
-fn start_one<S: Replicated>(env: &Environment) {
-    let recorder = env.recorder(S::COMPONENT);
-    let (sets, pods) = (packed::follow::<S>(&env.informers), pods::follow(&env.informers));
+pub(crate) fn start(context: &Context, _: &Options) {
+    start_for::<ReplicaSet>(context);
+}
+
+pub(crate) fn legacy_rights() -> Rights {
+    Rights::new()
+        .allow(READ, "", &["replicationcontrollers", "pods"])
+        .allow(&["create", "patch", "delete"], "", &["pods"])
+        .allow(&["update"], "", &["replicationcontrollers/status", "replicationcontrollers/finalizers"])
+}
+
+pub(crate) fn start_legacy(context: &Context, _: &Options) {
+    start_for::<ReplicationController>(context);
+}
+
+fn start_for<S: Replicated>(context: &Context) {
+    let recorder = context.recorder(S::COMPONENT);
+    let (sets, pods) = (packed::follow::<S>(&context.informers), pods::follow(&context.informers));
     let queue = Queue::default();
     enqueue_workloads(&sets, &queue);
     enqueue_pods(&pods, &queue, {
         let sets = sets.clone();
         move |change| concerned(S::KIND, &sets, change, Packed::may_select)
     });
-    let control = PodControl { client: env.client.clone(), recorder, expectations: Default::default() };
-    env.drive(S::NAME, Controller { client: env.client.clone(), sets, pods, control }, queue);
+    let control = PodControl { client: context.client.clone(), recorder, expectations: Default::default() };
+    context.drive(S::NAME, Controller { client: context.client.clone(), sets, pods, control }, queue);
 }
 
 #[async_trait]

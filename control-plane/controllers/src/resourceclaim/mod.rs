@@ -7,19 +7,30 @@ mod apply;
 mod plan;
 
 use client::{
-    Informer, ObjectKey, Queue, Written,
+    Context, Informer, ObjectKey, Queue, Rights, Written,
     driver::{enqueue, enqueue_changes, owners},
     refs,
 };
 use k8s_openapi::api::resource::v1::ResourceClaim;
 
-use crate::{environment::Environment, pods::Pod};
+use crate::{Options, catalog::READ, pods::Pod};
 
 /// Name of the index of pods by the ResourceClaims that they use.
 const BY_RESOURCE_CLAIM: &str = "resource-claim";
 
-pub(crate) fn start(env: &Environment) {
-    let (pods, claims): (Informer<Pod>, Informer<ResourceClaim>) = (env.informers.get(), env.informers.get());
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "", &["pods"])
+        .allow(READ, "resource.k8s.io", &["resourceclaims", "resourceclaimtemplates"])
+        .allow(&["create", "patch", "delete"], "resource.k8s.io", &["resourceclaims"])
+        // Admission asks for `binding` when the allocation or the consumers change.
+        .allow(&["patch"], "resource.k8s.io", &["resourceclaims/status", "resourceclaims/binding"])
+        .allow(&["patch"], "", &["pods/status"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
+    let (pods, claims): (Informer<Pod>, Informer<ResourceClaim>) =
+        (context.informers.get(), context.informers.get());
     pods.add_index(BY_RESOURCE_CLAIM, |pod| used_by(pod).iter().map(ObjectKey::to_string).collect());
 
     let queue = Queue::default();
@@ -32,14 +43,14 @@ pub(crate) fn start(env: &Environment) {
         users.iter().map(|pod| ObjectKey::of(&pod.metadata)).chain(owners(change, "Pod")).collect()
     });
     let for_pods = apply::ForPods {
-        client: env.client.clone(),
-        recorder: env.recorder("resource_claim"),
+        client: context.client.clone(),
+        recorder: context.recorder("resource_claim"),
         pods: pods.clone(),
         claims: claims.clone(),
-        templates: env.informers.get(),
+        templates: context.informers.get(),
         created: Written::default(),
     };
-    env.drive("resource-claim-creation", for_pods, queue);
+    context.drive("resource-claim-creation", for_pods, queue);
 
     let queue = Queue::default();
     enqueue_changes(&claims, &queue);
@@ -49,7 +60,11 @@ pub(crate) fn start(env: &Environment) {
         let gone = change.old.iter().filter(|old| !remains(old));
         gone.chain(change.new.iter().filter(|new| plan::is_done(new))).flat_map(|pod| used_by(pod)).collect()
     });
-    env.drive("resource-claim-release", apply::Release { client: env.client.clone(), pods, claims }, queue);
+    context.drive(
+        "resource-claim-release",
+        apply::Release { client: context.client.clone(), pods, claims },
+        queue,
+    );
 }
 
 fn used_by(pod: &Pod) -> Vec<ObjectKey> {

@@ -14,7 +14,7 @@ use api::{
 };
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, clock,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
     driver::{After, Reconcile, after},
     informer::Change,
     refs, typed,
@@ -26,7 +26,7 @@ use k8s_openapi::{
 use serde_json::Value;
 
 use self::sources::{Measured, Source, Sources};
-use crate::{environment::Environment, kinds::Kinds, limits};
+use crate::{Options, catalog::READ, limits};
 
 /// What to measure anew.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -42,12 +42,18 @@ struct Controller {
     sources: Sources,
 }
 
-pub(crate) fn start(env: &Environment) {
-    let quotas = env.informers.get::<ResourceQuota>();
+pub(crate) fn rights() -> Rights {
+    Rights::new().allow(&["list", "watch"], "*", &["*"]).allow(READ, "", &["resourcequotas"]).allow(
+        &["update"],
+        "",
+        &["resourcequotas/status"],
+    )
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
+    let quotas = context.informers.get::<ResourceQuota>();
     let queue = Queue::default();
-    let kinds = Kinds::new(&env.informers);
-    // Each measurement waits for its own source.
-    let sources = Sources::new(env.informers.separate(), quotas.clone(), queue.clone(), kinds);
+    let sources = Sources::new(context, quotas.clone(), queue.clone());
     quotas.on_change({
         let (sources, queue) = (sources.clone(), queue.clone());
         move |change| {
@@ -60,7 +66,7 @@ pub(crate) fn start(env: &Environment) {
             }
         }
     });
-    env.every(limits::QUOTA_ROUND, {
+    context.every(limits::QUOTA_ROUND, {
         let (quotas, queue) = (quotas.clone(), queue.clone());
         move || {
             for quota in quotas.list() {
@@ -69,7 +75,7 @@ pub(crate) fn start(env: &Environment) {
             std::future::ready(())
         }
     });
-    env.drive("resourcequota", Controller { client: env.client.clone(), quotas, sources }, queue);
+    context.drive("resourcequota", Controller { client: context.client.clone(), quotas, sources }, queue);
 }
 
 /// Whether somebody changed what is limited. Our own first status counts too: what was created while it was measured
@@ -114,6 +120,7 @@ impl Controller {
             source,
         })?;
         let quota = Quota::of(&tree);
+        self.sources.wait_discovered().await;
         let mut used = quota.used().within(quota.wished());
         let mut ends = None;
         for (resource, source) in self.sources.limited_by(&quota, item.resource.as_ref()) {
@@ -137,7 +144,13 @@ impl Controller {
         source: &dyn Source,
     ) -> Result<Measured, Error> {
         let (namespace, since) = (refs::namespace(object), refs::revision(&object.metadata));
-        source.wait_synced().await;
+        if tokio::time::timeout(limits::QUOTA_SYNC_TIMEOUT, source.wait_synced()).await.is_err() {
+            return Err(Error::internal(
+                "count",
+                resource.group_resource().to_string(),
+                "they cannot be listed",
+            ));
+        }
         for pause in [limits::QUOTA_CATCH_UP, std::time::Duration::ZERO] {
             let is_new = source.revision() >= since;
             let measured = source.measure(quota, namespace, clock::now());
@@ -199,9 +212,8 @@ mod tests {
         tokio::time::sleep(limits::QUOTA_CATCH_UP).await;
         charge("1").await;
 
-        let informers = Informers::new(objects, CancellationToken::new());
-        let sources =
-            Sources::new(informers.clone(), quotas.clone(), Queue::default(), Kinds::new(&informers));
+        let context = Context::new(objects, "test", CancellationToken::new());
+        let sources = Sources::new(&context, quotas.clone(), Queue::default());
         sources.start();
         let secrets = GroupVersionResource::new("", "v1", "secrets");
         let item = Item { quota: ObjectKey::of(&quota.metadata), resource: Some(secrets) };

@@ -3,22 +3,16 @@
 //! Of pods, services and claims only their cost is kept. Of everything else the number is enough, so the metadata is
 //! shared with the garbage collector.
 
-use std::{
-    collections::BTreeMap,
-    marker::PhantomData,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-};
+use std::{collections::BTreeMap, marker::PhantomData, sync::Arc};
 
 use api::{
     GroupResource, GroupVersionResource,
+    discovery::ApiResource,
     quota::{self, Amounts, Cost, Quota},
 };
 use async_trait::async_trait;
 use client::{
-    Informer, Informers, ObjectKey, Queue,
+    Context, Informer, Informers, ObjectKey, Queue,
     informer::{Cached, Selection},
     typed::resource_of,
 };
@@ -33,12 +27,10 @@ use k8s_openapi::{
 use parking_lot::RwLock;
 use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::Value;
+use tokio::sync::{Notify, watch};
 
 use super::Item;
-use crate::{
-    bare::{self, BareCache},
-    kinds::{Kind, Kinds},
-};
+use crate::{bare::BareCache, discovery};
 
 /// What objects take, and when some of it will be given back by itself.
 pub(super) struct Measured {
@@ -55,6 +47,10 @@ pub(super) trait Source: Send + Sync {
     fn measure(&self, quota: &Quota, namespace: &str, now: Timestamp) -> Measured;
     /// Waits until everything that was there is known.
     async fn wait_synced(&self);
+    /// Whether its informer was stopped.
+    fn has_stopped(&self) -> bool {
+        false
+    }
 }
 
 /// The same from objects that were just read.
@@ -133,12 +129,18 @@ impl<K: client::Object> Source for Informer<Priced<K>> {
 struct Counted {
     resource: GroupResource,
     informer: Arc<dyn BareCache>,
+    is_aggregated: bool,
 }
 
 #[async_trait]
 impl Source for Counted {
     fn revision(&self) -> u64 {
-        self.informer.seen_revision()
+        // The resource versions of another server cannot be compared with that of a quota.
+        if self.is_aggregated { 0 } else { self.informer.seen_revision() }
+    }
+
+    fn has_stopped(&self) -> bool {
+        self.informer.has_stopped()
     }
 
     fn measure(&self, quota: &Quota, namespace: &str, now: Timestamp) -> Measured {
@@ -162,38 +164,62 @@ struct Shared {
     informers: Informers,
     quotas: Informer<ResourceQuota>,
     queue: Queue<Item>,
-    kinds: Kinds,
-    started: AtomicBool,
+    wanted: Notify,
+    discovered: watch::Sender<bool>,
     followed: RwLock<BTreeMap<GroupVersionResource, Arc<dyn Source>>>,
 }
 
 impl Sources {
-    pub(super) fn new(
-        informers: Informers,
-        quotas: Informer<ResourceQuota>,
-        queue: Queue<Item>,
-        kinds: Kinds,
-    ) -> Self {
-        let (started, followed) = (AtomicBool::new(false), RwLock::default());
-        Self { shared: Arc::new(Shared { informers, quotas, queue, kinds, started, followed }) }
+    pub(super) fn new(context: &Context, quotas: Informer<ResourceQuota>, queue: Queue<Item>) -> Self {
+        let shared = Shared {
+            // Each measurement waits for its own source.
+            informers: context.informers.separate(),
+            quotas,
+            queue,
+            wanted: Notify::new(),
+            discovered: watch::Sender::new(false),
+            followed: RwLock::default(),
+        };
+        let sources = Self { shared: Arc::new(shared) };
+        let (own, client) = (sources.clone(), context.client.clone());
+        context.spawn(async move {
+            own.shared.wanted.notified().await;
+            let informers = own.shared.informers.clone();
+            discovery::follow(client, informers, move |kinds| own.update(kinds)).await;
+        });
+        sources
     }
 
-    /// Begins to follow everything, once.
+    /// Begins to follow everything, unless that has begun.
     pub(super) fn start(&self) {
-        if self.shared.started.swap(true, Ordering::Relaxed) {
-            return;
-        }
-        self.price::<Pod>();
-        self.price::<Service>();
-        self.price::<PersistentVolumeClaim>();
-        self.price::<ResourceClaim>();
-        Kinds::ownable().iter().for_each(|kind| self.count(kind));
-        let sources = self.clone();
-        self.shared.kinds.definitions().on_change(move |change| {
-            if let Some(kind) = change.new.as_ref().and_then(|definition| definition.kind()) {
-                sources.count(&kind);
-            }
+        self.shared.wanted.notify_one();
+    }
+
+    /// Waits until it is known what there is to measure.
+    pub(super) async fn wait_discovered(&self) {
+        let mut discovered = self.shared.discovered.subscribe();
+        let _ = discovered.wait_for(|discovered| *discovered).await;
+    }
+
+    /// Follows these resources and no others.
+    fn update(&self, kinds: &[Arc<ApiResource>]) {
+        self.shared.followed.write().retain(|resource, source| {
+            !source.has_stopped() && kinds.iter().any(|kind| kind.resource == *resource)
         });
+        for kind in kinds.iter().filter(|kind| kind.namespaced && discovery::is_followed(kind)) {
+            if self.shared.followed.read().contains_key(&kind.resource) {
+                continue;
+            }
+            let resource = kind.resource.clone();
+            match (kind.resource.group.as_str(), kind.resource.resource.as_str()) {
+                ("", "pods") => self.price::<Pod>(resource),
+                ("", "services") => self.price::<Service>(resource),
+                ("", "persistentvolumeclaims") => self.price::<PersistentVolumeClaim>(resource),
+                ("resource.k8s.io", "resourceclaims") => self.price::<ResourceClaim>(resource),
+                _ => self.count(kind),
+            }
+        }
+        self.shared.discovered.send_replace(true);
     }
 
     /// The followed resources that a quota limits: all, or this one.
@@ -213,8 +239,7 @@ impl Sources {
         chosen.map(|(resource, source)| (resource.clone(), Arc::clone(source))).collect()
     }
 
-    fn price<K: client::Object>(&self) {
-        let resource = resource_of::<K>();
+    fn price<K: client::Object>(&self, resource: GroupVersionResource) {
         let informer = self.shared.informers.custom::<Priced<K>>(&resource, Selection::default());
         self.shared.followed.write().insert(resource.clone(), Arc::new(informer.clone()));
         let sources = self.clone();
@@ -228,16 +253,14 @@ impl Sources {
         });
     }
 
-    fn count(&self, kind: &Kind) {
-        let resource = kind.resource.clone();
-        let mut followed = self.shared.followed.write();
-        if !kind.namespaced || followed.contains_key(&resource) {
-            return;
-        }
-        let informer = bare::follow(&self.shared.informers, &resource);
-        let counted = Counted { resource: resource.group_resource(), informer: informer.clone() };
-        followed.insert(resource.clone(), Arc::new(counted));
-        drop(followed);
+    fn count(&self, kind: &ApiResource) {
+        let (resource, informer) = (kind.resource.clone(), discovery::cache(&self.shared.informers, kind));
+        let counted = Counted {
+            resource: resource.group_resource(),
+            informer: informer.clone(),
+            is_aggregated: kind.aggregated,
+        };
+        self.shared.followed.write().insert(resource.clone(), Arc::new(counted));
         self.measure_first(&resource);
         let sources = self.clone();
         informer.subscribe(Box::new(move |old, new| {

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue, enqueue_changes},
     informer::{Cached, Change, Selection},
     refs,
@@ -12,7 +12,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 
-use crate::environment::Environment;
+use crate::{Options, catalog::READ};
 
 const ACCOUNT: &str = "default";
 const ROOT_CA: &str = "kube-root-ca.crt";
@@ -22,27 +22,64 @@ const DESCRIPTION_TEXT: &str = "Contains a CA bundle that can be used to verify 
                                 endpoints such as the internal service IP or kubernetes.default.svc. No other usage is \
                                 guaranteed across distributions of Kubernetes clusters.";
 
-struct Controller {
+struct Accounts {
     client: Client,
     namespaces: Informer<Namespace>,
     accounts: Informer<ServiceAccount>,
+}
+
+struct Publisher {
+    client: Client,
+    namespaces: Informer<Namespace>,
     bundles: Informer<ConfigMap>,
     root_ca: String,
 }
 
-pub(crate) fn start(env: &Environment) {
-    let controller = Controller {
-        client: env.client.clone(),
-        namespaces: env.informers.get(),
-        accounts: env.informers.select(Selection::of_fields(&format!("metadata.name={ACCOUNT}"))),
-        bundles: env.informers.select(Selection::of_fields(&format!("metadata.name={ROOT_CA}"))),
-        root_ca: env.options.root_ca.clone(),
+pub(crate) fn rights() -> Rights {
+    Rights::new().allow(READ, "", &["namespaces", "serviceaccounts"]).allow(
+        &["create"],
+        "",
+        &["serviceaccounts"],
+    )
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
+    let controller = Accounts {
+        client: context.client.clone(),
+        namespaces: context.informers.get(),
+        accounts: context.informers.select(Selection::of_fields(&format!("metadata.name={ACCOUNT}"))),
     };
     let queue = Queue::default();
     enqueue_changes(&controller.namespaces, &queue);
     enqueue(&controller.accounts, &queue, namespace_of);
+    context.drive("serviceaccount", controller, queue);
+}
+
+pub(crate) fn publisher_rights() -> Rights {
+    Rights::new()
+        .allow(READ, "", &["namespaces", "configmaps"])
+        .allow(&["create"], "", &["configmaps"])
+        .allow_named(&["update"], "", &["configmaps"], &[ROOT_CA])
+}
+
+pub(crate) fn start_publisher(context: &Context, options: &Options) {
+    if options.root_ca.is_empty() {
+        return;
+    }
+    let controller = Publisher {
+        client: context.client.clone(),
+        namespaces: context.informers.get(),
+        bundles: context.informers.select(Selection::of_fields(&format!("metadata.name={ROOT_CA}"))),
+        root_ca: options.root_ca.clone(),
+    };
+    let queue = Queue::default();
+    enqueue_changes(&controller.namespaces, &queue);
     enqueue(&controller.bundles, &queue, namespace_of);
-    env.drive("serviceaccount", controller, queue);
+    context.drive("root-ca-cert-publisher", controller, queue);
+}
+
+fn is_active(namespaces: &Informer<Namespace>, key: &ObjectKey) -> bool {
+    namespaces.get(key).is_some_and(|namespace| !refs::is_terminating(&*namespace))
 }
 
 fn namespace_of<K: Cached>(change: &Change<K>) -> Vec<ObjectKey> {
@@ -50,26 +87,31 @@ fn namespace_of<K: Cached>(change: &Change<K>) -> Vec<ObjectKey> {
 }
 
 #[async_trait]
-impl Reconcile for Controller {
+impl Reconcile for Accounts {
     type Key = ObjectKey;
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-        let Some(namespace) = self.namespaces.get(key).filter(|n| !refs::is_terminating(&**n)) else {
-            return Ok(After::Change);
-        };
-        let name = refs::name(&*namespace);
-        if self.accounts.find(name, ACCOUNT).is_none() {
-            let account = ServiceAccount { metadata: named(name, ACCOUNT), ..ServiceAccount::default() };
+        if is_active(&self.namespaces, key) && self.accounts.find(&key.name, ACCOUNT).is_none() {
+            let account = ServiceAccount { metadata: named(&key.name, ACCOUNT), ..ServiceAccount::default() };
             tolerant(self.client.create(&account).await)?;
-        }
-        if !self.root_ca.is_empty() {
-            self.publish_root_ca(name).await?;
         }
         Ok(After::Change)
     }
 }
 
-impl Controller {
+#[async_trait]
+impl Reconcile for Publisher {
+    type Key = ObjectKey;
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        if is_active(&self.namespaces, key) {
+            self.publish_root_ca(&key.name).await?;
+        }
+        Ok(After::Change)
+    }
+}
+
+impl Publisher {
     async fn publish_root_ca(&self, namespace: &str) -> Result<(), Error> {
         let known = self.bundles.find(namespace, ROOT_CA);
         let current = known.as_ref().and_then(|b| b.data.as_ref()).and_then(|d| d.get(ROOT_CA_KEY));

@@ -8,7 +8,7 @@ use api::{
 };
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue, enqueue_changes},
     informer::Selection,
     refs,
@@ -20,7 +20,7 @@ use k8s_openapi::{
 };
 use serde_json::{Value, json};
 
-use crate::environment::Environment;
+use crate::{Options, catalog::READ};
 
 struct Controller {
     client: Client,
@@ -29,12 +29,19 @@ struct Controller {
     root_ca: String,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "", &["secrets", "serviceaccounts"])
+        .allow(&["patch", "delete"], "", &["secrets"])
+        .allow(&["create"], "", &["serviceaccounts/token"])
+}
+
+pub(crate) fn start(context: &Context, options: &Options) {
     let controller = Controller {
-        client: env.client.clone(),
-        secrets: env.informers.select(Selection::of_fields(&format!("type={TOKEN_SECRET_TYPE}"))),
-        accounts: env.informers.get(),
-        root_ca: env.options.root_ca.clone(),
+        client: context.client.clone(),
+        secrets: context.informers.select(Selection::of_fields(&format!("type={TOKEN_SECRET_TYPE}"))),
+        accounts: context.informers.get(),
+        root_ca: options.root_ca.clone(),
     };
     let (queue, secrets) = (Queue::default(), controller.secrets.clone());
     enqueue_changes(&controller.secrets, &queue);
@@ -46,7 +53,7 @@ pub(crate) fn start(env: &Environment) {
             .filter(|secret| annotation(secret, ACCOUNT_NAME) == account.name);
         own.map(|secret| ObjectKey::of(&secret.metadata)).collect()
     });
-    env.drive("serviceaccounttoken", controller, queue);
+    context.drive("serviceaccounttoken", controller, queue);
 }
 
 #[async_trait]

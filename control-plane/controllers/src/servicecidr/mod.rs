@@ -9,7 +9,7 @@ use std::{net::IpAddr, time::Duration};
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue, clock,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
     driver::{After, Reconcile, after, enqueue, enqueue_changes},
     finalizer::{Due, add, due, remove},
     refs,
@@ -19,7 +19,7 @@ use k8s_openapi::api::{
     networking::v1::{IPAddress, ServiceCIDR},
 };
 
-use crate::{environment::Environment, limits};
+use crate::{Options, catalog::READ, limits};
 
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 /// Selects the IPAddresses of Services.
@@ -33,14 +33,23 @@ struct Controller {
     grace: Duration,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "networking.k8s.io", &["servicecidrs"])
+        .allow(READ, "", &["services"])
+        .allow(&["list"], "networking.k8s.io", &["ipaddresses"])
+        .allow(&["patch"], "networking.k8s.io", &["servicecidrs"])
+        .allow(&["update"], "networking.k8s.io", &["servicecidrs/status"])
+}
+
+pub(crate) fn start(context: &Context, options: &Options) {
     let queue = Queue::default();
     let controller = Controller {
-        client: env.client.clone(),
-        cidrs: env.informers.get(),
-        services: env.informers.get(),
+        client: context.client.clone(),
+        cidrs: context.informers.get(),
+        services: context.informers.get(),
         queue: queue.clone(),
-        grace: Duration::from_secs(env.options.service_cidr_grace_seconds),
+        grace: Duration::from_secs(options.service_cidr_grace_seconds),
     };
     enqueue_changes(&controller.cidrs, &queue);
     let cidrs = controller.cidrs.clone();
@@ -48,7 +57,7 @@ pub(crate) fn start(env: &Environment) {
         let [old, new] = [&change.old, &change.new].map(|service| service.as_deref().map(addresses));
         if old == new { Vec::new() } else { terminating(&cidrs) }
     });
-    env.drive("service-cidr", controller, queue);
+    context.drive("service-cidr", controller, queue);
 }
 
 fn terminating(cidrs: &Informer<ServiceCIDR>) -> Vec<ObjectKey> {

@@ -10,7 +10,7 @@ mod pod;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Expectations, Informer, ObjectKey, Queue,
+    Client, Context, Error, Expectations, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue, enqueue_changes, owners},
     events::Recorder,
     labels, refs,
@@ -21,8 +21,9 @@ use k8s_openapi::api::{
 };
 
 use crate::{
+    Options,
+    catalog::READ,
     claim::{claim, concerned, selects, settle},
-    environment::Environment,
     limits,
     pacing::enqueue_pods,
     pods::{self, Pod},
@@ -38,14 +39,25 @@ struct Controller {
     expectations: Expectations,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "apps", &["statefulsets", "controllerrevisions"])
+        .allow(READ, "", &["pods", "persistentvolumeclaims"])
+        .allow(&["create", "patch", "delete"], "apps", &["controllerrevisions"])
+        .allow(&["create", "patch", "delete"], "", &["pods"])
+        .allow(&["create", "patch"], "", &["persistentvolumeclaims"])
+        .allow(&["update"], "apps", &["statefulsets/status", "statefulsets/finalizers"])
+        .allow(&["update"], "", &["pods/finalizers"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("statefulset-controller"),
-        sets: env.informers.get(),
-        pods: pods::follow(&env.informers),
-        revisions: env.informers.get(),
-        claims: env.informers.get(),
+        client: context.client.clone(),
+        recorder: context.recorder("statefulset-controller"),
+        sets: context.informers.get(),
+        pods: pods::follow(&context.informers),
+        revisions: context.informers.get(),
+        claims: context.informers.get(),
         expectations: Expectations::default(),
     };
     let queue = Queue::default();
@@ -59,7 +71,7 @@ pub(crate) fn start(env: &Environment) {
         }
     });
     enqueue(&controller.revisions, &queue, |change| owners(change, "StatefulSet"));
-    env.drive("statefulset", controller, queue);
+    context.drive("statefulset", controller, queue);
 }
 
 #[async_trait]

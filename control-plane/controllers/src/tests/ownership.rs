@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use api::{
     GroupVersionResource,
+    discovery::ApiResource,
     objects::{Objects as _, Target, WriteOptions},
 };
 use client::typed::{Deletion, Propagation};
@@ -205,7 +206,11 @@ async fn an_owner_in_another_namespace_does_not_count() {
 
 #[tokio::test(start_paused = true)]
 async fn a_webhook_goes_with_the_role_it_belongs_to() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::without_leader().await;
+    let webhooks = client::typed::resource_of::<ValidatingWebhookConfiguration>();
+    let verbs = ["get", "list", "watch", "delete"];
+    cluster.objects.serve(ApiResource::new(webhooks, "ValidatingWebhookConfiguration", false, &verbs));
+    cluster.lead(Options::default());
     let role = cluster.create::<ClusterRole>(json!({"metadata": {"name": "policies"}})).await;
     let owner = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "name": "policies", "uid": role.metadata.uid});
     let webhook = json!({"metadata": {"name": "policies", "ownerReferences": [owner]}});
@@ -217,4 +222,71 @@ async fn a_webhook_goes_with_the_role_it_belongs_to() {
             found.is_none().then_some(())
         })
         .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_informer_of_a_deleted_definition_stops() {
+    let cluster = Cluster::with_unlisted_dependent().await;
+    sleep(Duration::from_secs(60)).await;
+    let cache = crate::bare::follow(cluster.controllers.informers.as_ref().unwrap(), &boats());
+    assert!(!cache.has_stopped());
+    let definitions = GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
+    let target = Target::new(definitions, "", "boats.example.com");
+    cluster.objects.delete(&target, Deletion::default().body(), &WriteOptions::default()).await.unwrap();
+    sleep(limits::DISCOVERY_PERIOD * 2).await;
+    assert!(cache.has_stopped());
+}
+
+impl Cluster {
+    /// The ConfigMap `ns/owner` owns `ns/boat` of an aggregated API server, which has no `deletecollection`.
+    async fn with_aggregated_dependent() -> Self {
+        let cluster = Self::without_leader().await;
+        let mut served =
+            ApiResource::new(boats(), "Boat", true, &["get", "list", "watch", "patch", "delete"]);
+        served.aggregated = true;
+        cluster.objects.serve(served);
+        let owner =
+            cluster.create::<ConfigMap>(json!({"metadata": {"name": "owner", "namespace": "ns"}})).await;
+        let owner =
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.metadata.uid});
+        let boat = json!({"metadata": {"name": "boat", "namespace": "ns", "ownerReferences": [owner]}});
+        let (target, options) = (Target::new(boats(), "ns", ""), WriteOptions::default());
+        cluster.objects.create(&target, boat.to_string().into(), &options).await.unwrap();
+        cluster
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_aggregated_api_that_is_down_holds_up_only_its_own_objects() {
+    let cluster = Cluster::with_aggregated_dependent().await;
+    cluster.objects.fail_discovery("example.com", "v1", true);
+    cluster.lead(Options::default());
+    cluster.delete_owner("ns", Propagation::Foreground).await;
+    cluster.owner_gone("ns").await;
+    assert!(cluster.boat().await.is_some());
+    cluster.objects.fail_discovery("example.com", "v1", false);
+    cluster.wait("the boat to go", async |c| c.boat().await.is_none().then_some(())).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_namespace_stays_until_all_groups_are_discovered() {
+    let cluster = Cluster::with_aggregated_dependent().await;
+    cluster.objects.fail_discovery("example.com", "v1", true);
+    // Without the garbage collector, which would delete the boat after its owner.
+    let _namespaces = super::restricted::Running::only(&cluster.objects, "namespace");
+    cluster.client.delete::<Namespace>("", "ns", &Deletion::default()).await.unwrap();
+    cluster.owner_gone("ns").await;
+    sleep(Duration::from_secs(10)).await;
+    let status = cluster.client.get::<Namespace>("", "ns").await.unwrap().status.unwrap();
+    let condition = status.conditions.unwrap().remove(0);
+    assert_eq!((&*condition.type_, &*condition.status), ("NamespaceDeletionDiscoveryFailure", "True"));
+    assert!(condition.message.unwrap().contains("example.com/v1"));
+
+    cluster.objects.fail_discovery("example.com", "v1", false);
+    cluster
+        .wait("the namespace to go", async |c| {
+            c.client.find::<Namespace>("", "ns").await.unwrap().is_none().then_some(())
+        })
+        .await;
+    assert!(cluster.boat().await.is_none());
 }

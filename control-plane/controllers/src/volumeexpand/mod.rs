@@ -8,7 +8,7 @@ mod plan;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue, enqueue_changes},
     events::Recorder,
     informer::Change,
@@ -16,7 +16,7 @@ use client::{
 };
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 
-use crate::environment::Environment;
+use crate::{Options, catalog::READ};
 
 struct Controller {
     client: Client,
@@ -26,19 +26,27 @@ struct Controller {
     nodes: Informer<Node>,
 }
 
-pub(crate) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new().allow(READ, "", &["persistentvolumeclaims", "persistentvolumes", "nodes"]).allow(
+        &["patch"],
+        "",
+        &["persistentvolumes", "persistentvolumeclaims/status", "nodes"],
+    )
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("volume_expand"),
-        claims: env.informers.get(),
-        volumes: env.informers.get(),
-        nodes: env.informers.get(),
+        client: context.client.clone(),
+        recorder: context.recorder("volume_expand"),
+        claims: context.informers.get(),
+        volumes: context.informers.get(),
+        nodes: context.informers.get(),
     };
     let queue = Queue::default();
     enqueue_changes(&controller.claims, &queue);
     let volumes = controller.volumes.clone();
     enqueue(&controller.nodes, &queue, move |change| done(change, &volumes));
-    env.drive("persistentvolume-expander", controller, queue);
+    context.drive("persistentvolume-expander", controller, queue);
 }
 
 /// The claims of volumes with which a node has just done its part.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue, enqueue_changes},
     finalizer::{Due, add, due, remove},
     informer::{Cached, Change},
@@ -14,7 +14,7 @@ use k8s_openapi::api::{
     storage::v1::VolumeAttributesClass,
 };
 
-use crate::environment::Environment;
+use crate::{Options, catalog::READ};
 
 const FINALIZER: &str = "kubernetes.io/vac-protection";
 
@@ -25,18 +25,25 @@ struct Controller {
     volumes: Informer<PersistentVolume>,
 }
 
-pub(super) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(READ, "storage.k8s.io", &["volumeattributesclasses"])
+        .allow(READ, "", &["persistentvolumeclaims", "persistentvolumes"])
+        .allow(&["patch"], "storage.k8s.io", &["volumeattributesclasses"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
-        client: env.client.clone(),
-        classes: env.informers.get(),
-        claims: env.informers.get(),
-        volumes: env.informers.get(),
+        client: context.client.clone(),
+        classes: context.informers.get(),
+        claims: context.informers.get(),
+        volumes: context.informers.get(),
     };
     let queue = Queue::default();
     enqueue_changes(&controller.classes, &queue);
     enqueue(&controller.claims, &queue, |change| freed(change, of_claim));
     enqueue(&controller.volumes, &queue, |change| freed(change, of_volume));
-    env.drive("vac-protection", controller, queue);
+    context.drive("vac-protection", controller, queue);
 }
 
 /// The classes that an object named until this change.

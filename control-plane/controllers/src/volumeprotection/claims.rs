@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue, enqueue_changes},
     finalizer::{Due, add, due, remove},
     informer::Change,
@@ -11,7 +11,8 @@ use client::{
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
 use crate::{
-    environment::Environment,
+    Options,
+    catalog::READ,
     pods::{self, Pod, claim_of},
 };
 
@@ -23,14 +24,25 @@ struct Controller {
     pods: Informer<Pod>,
 }
 
-pub(super) fn start(env: &Environment) {
-    let controller =
-        Controller { client: env.client.clone(), claims: env.informers.get(), pods: env.informers.get() };
+pub(crate) fn rights() -> Rights {
+    Rights::new().allow(READ, "", &["persistentvolumeclaims", "pods"]).allow(
+        &["patch"],
+        "",
+        &["persistentvolumeclaims"],
+    )
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
+    let controller = Controller {
+        client: context.client.clone(),
+        claims: context.informers.get(),
+        pods: context.informers.get(),
+    };
     controller.pods.add_index(pods::BY_CLAIM, pods::claims);
     let queue = Queue::default();
     enqueue_changes(&controller.claims, &queue);
     enqueue(&controller.pods, &queue, freed);
-    env.drive("pvc-protection", controller, queue);
+    context.drive("pvc-protection", controller, queue);
 }
 
 /// The claims that a pod may have used until this change.

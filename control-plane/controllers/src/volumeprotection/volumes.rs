@@ -2,13 +2,13 @@
 
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, ObjectKey, Queue,
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights,
     driver::{After, Reconcile, enqueue_changes},
     finalizer::{Due, add, due, remove},
 };
 use k8s_openapi::api::core::v1::PersistentVolume;
 
-use crate::environment::Environment;
+use crate::{Options, catalog::READ};
 
 const FINALIZER: &str = "kubernetes.io/pv-protection";
 
@@ -17,11 +17,15 @@ struct Controller {
     volumes: Informer<PersistentVolume>,
 }
 
-pub(super) fn start(env: &Environment) {
-    let controller = Controller { client: env.client.clone(), volumes: env.informers.get() };
+pub(crate) fn rights() -> Rights {
+    Rights::new().allow(READ, "", &["persistentvolumes"]).allow(&["patch"], "", &["persistentvolumes"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
+    let controller = Controller { client: context.client.clone(), volumes: context.informers.get() };
     let queue = Queue::default();
     enqueue_changes(&controller.volumes, &queue);
-    env.drive("pv-protection", controller, queue);
+    context.drive("pv-protection", controller, queue);
 }
 
 #[async_trait]

@@ -14,7 +14,7 @@ use std::{
 use api::traffic_claims::{self, Table};
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, Queue,
+    Client, Context, Error, Informer, Queue, Rights,
     driver::{After, Reconcile},
     events::Recorder,
     informer::Change,
@@ -36,7 +36,8 @@ use super::{
     pools::{self, Pools},
 };
 use crate::{
-    environment::Environment,
+    Options,
+    catalog::READ,
     limits,
     pods::{self, Pod},
 };
@@ -66,21 +67,35 @@ pub(super) fn text<'a>(map: Option<&'a ConfigMap>, key: &str) -> &'a str {
     map.and_then(|map| map.data.as_ref()?.get(key)).map_or("", String::as_str)
 }
 
-pub(super) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .and(Followed::rights())
+        .allow(READ, "", &["services", "nodes", "pods"])
+        .allow(READ, "networking.k8s.io", &["ingresses", "ingressclasses"])
+        .in_namespace(
+            traffic_claims::NAMESPACE,
+            Rights::new()
+                .allow(READ, "", &["configmaps"])
+                .allow(&["create"], "", &["configmaps"])
+                .allow_named(&["patch"], "", &["configmaps"], &[traffic_claims::NAME]),
+        )
+}
+
+pub(crate) fn start(context: &Context, options: &Options) {
     let queue = Queue::default();
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("service-controller"),
-        table: config_map(env, traffic_claims::NAMESPACE, traffic_claims::NAME),
-        pools: config_map(env, pools::NAMESPACE, pools::NAME),
-        services: env.informers.get(),
-        nodes: env.informers.get(),
-        pods: pods::follow(&env.informers),
-        ingresses: follow(env, &queue),
-        classes: follow(env, &queue),
-        gateway_api: Followed::new(env, &queue),
+        client: context.client.clone(),
+        recorder: context.recorder("service-controller"),
+        table: config_map(context, traffic_claims::NAMESPACE, traffic_claims::NAME),
+        pools: config_map(context, pools::NAMESPACE, pools::NAME),
+        services: super::follow_services(context),
+        nodes: context.informers.get(),
+        pods: pods::follow(&context.informers),
+        ingresses: follow(context, &queue),
+        classes: follow(context, &queue),
+        gateway_api: Followed::new(context, &queue),
         patterns: pattern::Cache::default(),
-        has_cloud: env.options.external_cloud_provider,
+        has_cloud: options.external_cloud_provider,
         reported: Mutex::default(),
     };
     fn ring<K: client::Object>(informer: &Informer<K>, queue: &Queue<()>, concerns: fn(&Change<K>) -> bool) {
@@ -107,7 +122,7 @@ pub(super) fn start(env: &Environment) {
     });
     // The ConfigMap is there also while it is empty, so that administrators can patch it.
     queue.add(());
-    env.drive("traffic-claims", controller, queue);
+    context.drive("traffic-claims", controller, queue);
 }
 
 #[async_trait]

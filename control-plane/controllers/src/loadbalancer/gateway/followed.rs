@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use client::{Informer, Object, Queue};
+use client::{Context, Informer, Object, Queue, Rights};
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use routes::gateway::{
     self,
     kinds::{
-        BackendTLSPolicy, GRPCRoute, Gateway, GatewayClass, HTTPRoute, ListenerSet, ReferenceGrant, TCPRoute,
-        TLSRoute, UDPRoute,
+        BackendTLSPolicy, GROUP, GRPCRoute, Gateway, GatewayClass, HTTPRoute, ListenerSet, ReferenceGrant,
+        TCPRoute, TLSRoute, UDPRoute,
     },
 };
 
-use crate::environment::Environment;
+use crate::catalog::READ;
 
 pub(crate) struct Followed {
     pub classes: Informer<GatewayClass>,
@@ -29,26 +29,37 @@ pub(crate) struct Followed {
 }
 
 /// An informer whose every change asks for a pass.
-pub(crate) fn follow<K: Object>(env: &Environment, queue: &Queue<()>) -> Informer<K> {
-    let (informer, queue) = (env.informers.get::<K>(), queue.clone());
+pub(crate) fn follow<K: Object>(context: &Context, queue: &Queue<()>) -> Informer<K> {
+    let (informer, queue) = (context.informers.get::<K>(), queue.clone());
     informer.on_change(move |_| queue.add(()));
     informer
 }
 
 impl Followed {
-    pub fn new(env: &Environment, queue: &Queue<()>) -> Self {
+    pub fn rights() -> Rights {
+        Rights::new()
+            .allow(
+                READ,
+                GROUP,
+                &["gatewayclasses", "gateways", "listenersets", "backendtlspolicies", "referencegrants"],
+            )
+            .allow(READ, GROUP, &["httproutes", "grpcroutes", "tlsroutes", "tcproutes", "udproutes"])
+            .allow(READ, "", &["namespaces"])
+    }
+
+    pub fn new(context: &Context, queue: &Queue<()>) -> Self {
         Self {
-            classes: follow(env, queue),
-            gateways: follow(env, queue),
-            listener_sets: follow(env, queue),
-            http_routes: follow(env, queue),
-            grpc_routes: follow(env, queue),
-            tls_routes: follow(env, queue),
-            tcp_routes: follow(env, queue),
-            udp_routes: follow(env, queue),
-            backend_tls_policies: follow(env, queue),
-            grants: follow(env, queue),
-            namespaces: follow(env, queue),
+            classes: follow(context, queue),
+            gateways: follow(context, queue),
+            listener_sets: follow(context, queue),
+            http_routes: follow(context, queue),
+            grpc_routes: follow(context, queue),
+            tls_routes: follow(context, queue),
+            tcp_routes: follow(context, queue),
+            udp_routes: follow(context, queue),
+            backend_tls_policies: follow(context, queue),
+            grants: follow(context, queue),
+            namespaces: follow(context, queue),
         }
     }
 

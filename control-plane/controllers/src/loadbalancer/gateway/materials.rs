@@ -7,15 +7,12 @@ use std::{
 };
 
 use api::GroupVersionResource;
-use client::{Client, Error, Queue};
+use client::{Client, Context, Error, Queue};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use parking_lot::Mutex;
 use routes::material::{Lookup, Material, Source};
 
-use crate::{
-    bare::{self, BareCache},
-    environment::Environment,
-};
+use crate::bare::{self, BareCache};
 
 /// What the last pass read; nothing for an object that did not exist.
 type Known = BTreeMap<Source, Option<Arc<Material>>>;
@@ -29,14 +26,16 @@ pub(super) struct Materials {
 
 impl Materials {
     /// Asks for a pass whenever a Secret or ConfigMap changes.
-    pub fn new(env: &Environment, queue: &Queue<()>) -> Self {
+    pub fn new(context: &Context, queue: &Queue<()>) -> Self {
         let [secrets, config_maps] = ["secrets", "configmaps"].map(|resource| {
-            let (informer, queue) =
-                (bare::follow(&env.informers, &GroupVersionResource::new("", "v1", resource)), queue.clone());
+            let (informer, queue) = (
+                bare::follow(&context.informers, &GroupVersionResource::new("", "v1", resource)),
+                queue.clone(),
+            );
             informer.subscribe(Box::new(move |_, _| queue.add(())));
             informer
         });
-        Self { client: env.client.clone(), secrets, config_maps, known: Mutex::default() }
+        Self { client: context.client.clone(), secrets, config_maps, known: Mutex::default() }
     }
 
     /// Runs `plan` to learn what it reads, reads that, and runs it again until it has all that it asks for.

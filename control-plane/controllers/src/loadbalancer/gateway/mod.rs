@@ -11,7 +11,7 @@ mod status;
 use api::{GroupVersionResource, objects::PatchType};
 use async_trait::async_trait;
 use client::{
-    Client, Error, Informer, Object, Queue,
+    Client, Context, Error, Informer, Object, Queue, Rights,
     driver::{After, Reconcile},
     events::Recorder,
     informer::{PartialObject, Selection},
@@ -33,7 +33,7 @@ use serde_json::{Value, json};
 pub(super) use self::followed::{Followed, follow};
 use self::materials::Materials;
 use super::ingress;
-use crate::environment::Environment;
+use crate::{Options, catalog::READ};
 
 struct Controller {
     client: Client,
@@ -51,23 +51,51 @@ struct Controller {
 /// The only key: all Gateways.
 const ALL: () = ();
 
-pub(super) fn start(env: &Environment) {
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .and(Followed::rights())
+        .allow(READ, "", &["services", "nodes", "secrets", "configmaps"])
+        .allow(READ, "discovery.k8s.io", &["endpointslices"])
+        .allow(READ, "apiextensions.k8s.io", &["customresourcedefinitions"])
+        .allow(&["create", "patch", "delete"], "", &["services"])
+        .allow(&["create", "patch", "delete"], "discovery.k8s.io", &["endpointslices"])
+        .allow(
+            &["patch"],
+            gateway::kinds::GROUP,
+            &["gatewayclasses/status", "gateways/status", "listenersets/status", "backendtlspolicies/status"],
+        )
+        .allow(
+            &["patch"],
+            gateway::kinds::GROUP,
+            &[
+                "httproutes/status",
+                "grpcroutes/status",
+                "tlsroutes/status",
+                "tcproutes/status",
+                "udproutes/status",
+            ],
+        )
+        .allow(&["update"], gateway::kinds::GROUP, &["gateways/finalizers"])
+        .allow(&["update"], "", &["services/finalizers"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
     let queue = Queue::default();
-    let definition: Informer<PartialObject> = env.informers.custom(
+    let definition: Informer<PartialObject> = context.informers.custom(
         &GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions"),
         Selection::of_fields("metadata.name=httproutes.gateway.networking.k8s.io"),
     );
     let rings = queue.clone();
     definition.on_change(move |_| rings.add(ALL));
     let controller = Controller {
-        client: env.client.clone(),
-        recorder: env.recorder("gateway-controller"),
-        followed: Followed::new(env, &queue),
-        services: follow(env, &queue),
-        slices: env.informers.get(),
-        nodes: follow(env, &queue),
+        client: context.client.clone(),
+        recorder: context.recorder("gateway-controller"),
+        followed: Followed::new(context, &queue),
+        services: follow(context, &queue),
+        slices: context.informers.get(),
+        nodes: follow(context, &queue),
         definition,
-        materials: Materials::new(env, &queue),
+        materials: Materials::new(context, &queue),
         patterns: pattern::Cache::default(),
     };
     let rings = queue.clone();
@@ -76,7 +104,7 @@ pub(super) fn start(env: &Environment) {
             rings.add(ALL);
         }
     });
-    env.drive("gateway", controller, queue);
+    context.drive("gateway", controller, queue);
 }
 
 #[async_trait]

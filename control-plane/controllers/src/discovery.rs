@@ -1,0 +1,181 @@
+//! Which resources the cluster serves, for the controllers that work on objects of every kind.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use api::{
+    GroupResource, GroupVersionResource, Reason, Status,
+    discovery::{ApiResource, Discovery},
+    known_bugs::{self, Bug},
+    objects::{Objects, Target},
+};
+use client::{Client, Error, Informers, error::chain};
+use tokio::{sync::Notify, time::Instant};
+
+use crate::{
+    bare::{self, BareCache, BareObject},
+    limits,
+};
+
+/// Asks the API server. The answer has every resource that was registered before the call.
+pub(crate) async fn discover(client: &Client) -> Result<Arc<Discovery>, Error> {
+    let failed =
+        |source| Error::Api { doing: "discover", what: "resources".into(), source: Box::new(source) };
+    client.objects().discover().await.map_err(failed)
+}
+
+/// The group of an `apiVersion`.
+pub(crate) fn group_of(api_version: &str) -> &str {
+    api_version.split_once('/').map_or("", |(group, _)| group)
+}
+
+/// Whether it is neither a custom nor an aggregated resource. Only those can be listed whatever else is down.
+pub(crate) fn is_built_in(resource: &ApiResource) -> bool {
+    !resource.custom && !resource.aggregated
+}
+
+/// Whether its objects are followed, to collect or count them. Events change often and nobody owns them, and IPAddresses go with their
+/// Service in another way.
+pub(crate) fn is_followed(resource: &ApiResource) -> bool {
+    let name = (resource.resource.group.as_str(), resource.resource.resource.as_str());
+    !matches!(name, ("" | "events.k8s.io", "events") | ("networking.k8s.io", "ipaddresses"))
+        && ["list", "watch", "delete"].iter().all(|verb| resource.supports(verb))
+}
+
+/// The objects of a resource. `wait_synced` of `informers` waits for built-in resources only.
+pub(crate) fn cache(informers: &Informers, resource: &ApiResource) -> Arc<dyn BareCache> {
+    let informers = match (resource.aggregated, resource.custom) {
+        (true, _) => informers.aggregated(),
+        (false, true) => informers.separate(),
+        (false, false) => informers.clone(),
+    };
+    bare::follow(&informers, &resource.resource)
+}
+
+/// Tells `on_discovery` all resources, each in one version: when definitions or APIServices change, and from time to time. Stops the
+/// informers of resources that are gone. Never returns.
+pub(crate) async fn follow(
+    client: Client,
+    informers: Informers,
+    mut on_discovery: impl FnMut(&[Arc<ApiResource>]) + Send,
+) {
+    let changed = Arc::new(Notify::new());
+    let services = GroupVersionResource::new("apiregistration.k8s.io", "v1", "apiservices");
+    for resource in [definitions(), services] {
+        let changed = changed.clone();
+        bare::follow(&informers.separate(), &resource).subscribe(Box::new(move |_, _| changed.notify_one()));
+    }
+    let mut served = Served { informers, known: BTreeMap::new() };
+    loop {
+        let pause = match discover(&client).await {
+            Ok(discovery) => {
+                on_discovery(&served.update(&discovery));
+                limits::DISCOVERY_PERIOD
+            }
+            Err(error) => {
+                tracing::warn!(error = chain(&error), "discovery failed; will try again");
+                limits::DISCOVERY_RETRY
+            }
+        };
+        let _ = tokio::time::timeout(pause, changed.notified()).await;
+    }
+}
+
+/// The resources of the last discovery, those of groups that fail, and those that went a moment ago.
+struct Served {
+    informers: Informers,
+    known: BTreeMap<GroupResource, Known>,
+}
+
+struct Known {
+    resource: Arc<ApiResource>,
+    missing_since: Option<Instant>,
+}
+
+impl Served {
+    fn update(&mut self, discovery: &Discovery) -> Vec<Arc<ApiResource>> {
+        let mut before = std::mem::take(&mut self.known);
+        for resource in discovery.preferred() {
+            let name = resource.resource.group_resource();
+            if let Some(old) = before.remove(&name).filter(|old| old.resource.resource != resource.resource) {
+                self.stop(&old);
+            }
+            self.known.insert(name, Known { resource: Arc::new(resource.clone()), missing_since: None });
+        }
+        for (name, mut known) in before {
+            let missing = known.missing_since.get_or_insert_with(Instant::now).elapsed();
+            if discovery.has_failed(&name.group) || missing < limits::DISCOVERY_GRACE {
+                self.known.insert(name, known);
+            } else {
+                self.stop(&known);
+            }
+        }
+        self.known.values().map(|known| known.resource.clone()).collect()
+    }
+
+    fn stop(&self, known: &Known) {
+        if !is_built_in(&known.resource) {
+            self.informers.stop::<BareObject>(&known.resource.resource);
+        }
+    }
+}
+
+/// Informers outlive a term of leadership, and a standby would not notice that their resources go.
+impl Drop for Served {
+    fn drop(&mut self) {
+        self.known.values().for_each(|known| self.stop(known));
+    }
+}
+
+fn definitions() -> GroupVersionResource {
+    GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions")
+}
+
+/// Whether a failure is about one object, not about its whole resource.
+pub(crate) fn names_object(status: &Status) -> bool {
+    status.details.as_ref().is_some_and(|details| !details.name.is_empty())
+}
+
+/// Whether a failure proves that what was asked for does not exist. A 404 that names no object only says that the server does not
+/// serve the resource in this version; while its definition is established, objects may well be stored.
+pub(crate) async fn proves_absence(
+    objects: &dyn Objects,
+    resource: &GroupVersionResource,
+    status: &Status,
+) -> bool {
+    if !status.is(Reason::NotFound) {
+        return false;
+    }
+    if names_object(status) || known_bugs::is_on(Bug::K5) {
+        return true;
+    }
+    let name = format!("{}.{}", resource.resource, resource.group);
+    match objects.get(&Target::new(definitions(), "", name.trim_end_matches('.'))).await {
+        Ok(body) => serde_json::from_slice::<serde_json::Value>(&body).is_ok_and(|definition| {
+            let mut conditions = definition["status"]["conditions"].as_array().into_iter().flatten();
+            !conditions.any(|condition| condition["type"] == "Established" && condition["status"] == "True")
+        }),
+        Err(status) => status.is(Reason::NotFound),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::objects::WriteOptions;
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_unknown_resource_proves_nothing_while_its_definition_is_established() {
+        let (objects, boats) =
+            (client::fake::Objects::new(), GroupVersionResource::new("example.com", "v1", "boats"));
+        let (unknown, options) = (Status::no_such_resource(), WriteOptions::default());
+        assert!(proves_absence(&objects, &boats, &unknown).await);
+        let definition = json!({"metadata": {"name": "boats.example.com"},
+            "status": {"conditions": [{"type": "Established", "status": "True"}]}});
+        let target = Target::new(definitions(), "", "");
+        objects.create(&target, definition.to_string().into(), &options).await.unwrap();
+        assert!(!proves_absence(&objects, &boats, &unknown).await);
+        assert!(proves_absence(&objects, &boats, &Status::not_found(&boats.group_resource(), "a")).await);
+    }
+}

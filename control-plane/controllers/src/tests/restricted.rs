@@ -1,0 +1,225 @@
+//! Runs controllers against an API server that refuses what their rights do not allow, and fails the test if it had to.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use api::{
+    Status,
+    discovery::Discovery,
+    objects::{
+        List, ListOptions, Objects, PatchType, Scope, Target, WatchOptions, WatchStream, Write, WriteOptions,
+    },
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use client::{Context, Informers, Plugin, Rights, fake};
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use crate::Options;
+
+/// The controllers of a test. Dropping it stops them, and panics if one was refused something.
+pub(crate) struct Running {
+    objects: fake::Objects,
+    /// Shared by all controllers, as in a server, and not restricted. With `None` each lists under its own rights.
+    pub(crate) informers: Option<Informers>,
+    shutdown: CancellationToken,
+    refused: Arc<Mutex<BTreeSet<String>>>,
+}
+
+impl Running {
+    pub(crate) fn new(objects: &fake::Objects) -> Self {
+        let shutdown = CancellationToken::new();
+        let informers = Some(Informers::new(Arc::new(objects.clone()), shutdown.clone()));
+        Self { objects: objects.clone(), informers, shutdown, refused: Arc::default() }
+    }
+
+    /// Starts one controller with the default options.
+    pub(crate) fn only(objects: &fake::Objects, name: &str) -> Self {
+        let running = Self::new(objects);
+        let all = crate::all(Options::default()).unwrap();
+        running.start(all.into_iter().find(|plugin| plugin.name() == name).unwrap());
+        running
+    }
+
+    pub(crate) fn start(&self, plugin: Arc<dyn Plugin>) {
+        let objects = Restricted {
+            objects: self.objects.clone(),
+            plugin: plugin.name().to_owned(),
+            // The supervisor adds these.
+            rights: plugin.rights().allow(&["create", "patch"], "", &["events"]),
+            refused: self.refused.clone(),
+        };
+        let mut context = Context::new(Arc::new(objects), "test", self.shutdown.clone());
+        if let Some(shared) = &self.informers {
+            context.informers = shared.separate();
+        }
+        tokio::spawn(async move { plugin.run(context).await.unwrap() });
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.shutdown.cancel();
+        let refused = self.refused.lock();
+        if std::thread::panicking() {
+            eprintln!("refused for lack of rights: {refused:#?}");
+        } else {
+            assert!(refused.is_empty(), "refused for lack of rights: {refused:#?}");
+        }
+    }
+}
+
+struct Restricted {
+    objects: fake::Objects,
+    plugin: String,
+    rights: Rights,
+    refused: Arc<Mutex<BTreeSet<String>>>,
+}
+
+impl Restricted {
+    fn require(
+        &self,
+        verb: &str,
+        group: &str,
+        resource: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<(), Status> {
+        if self.rights.allows(verb, group, resource, namespace, name) {
+            return Ok(());
+        }
+        let why = format!("{} may not {verb} {resource}.{group} {namespace}/{name}", self.plugin);
+        self.refused.lock().insert(why.clone());
+        Err(Status::internal(why))
+    }
+
+    fn on_all(&self, verb: &str, scope: &Scope) -> Result<(), Status> {
+        self.require(verb, &scope.resource.group, &scope.resource.resource, &scope.namespace, "")
+    }
+
+    fn on_one(&self, verb: &str, target: &Target) -> Result<(), Status> {
+        let Target { scope, name, subresource } = target;
+        // RBAC does not know the name of what is being created.
+        if verb == "create" && subresource.is_empty() {
+            return self.on_all(verb, scope);
+        }
+        let resource = format!("{}/{subresource}", scope.resource.resource);
+        self.require(verb, &scope.resource.group, resource.trim_end_matches('/'), &scope.namespace, name)
+    }
+}
+
+#[async_trait]
+impl Objects for Restricted {
+    async fn discover(&self) -> Result<Arc<Discovery>, Status> {
+        self.objects.discover().await
+    }
+
+    async fn get(&self, target: &Target) -> Result<Bytes, Status> {
+        self.on_one("get", target)?;
+        self.objects.get(target).await
+    }
+
+    async fn read(&self, path: &str) -> Result<Bytes, Status> {
+        let parts: Vec<&str> = path.split('?').next().unwrap().split('/').collect();
+        match parts[..] {
+            ["", "apis", group, _, "namespaces", namespace, resource] => {
+                self.require("list", group, resource, namespace, "")?;
+            }
+            ["", "apis", group, _, "namespaces", namespace, resource, name, ..] => {
+                self.require("get", group, resource, namespace, name)?;
+            }
+            _ => self.require("get", "", path, "", "")?,
+        }
+        self.objects.read(path).await
+    }
+
+    async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<List, Status> {
+        self.on_all("list", scope)?;
+        self.objects.list(scope, options).await
+    }
+
+    async fn watch(&self, scope: &Scope, options: &WatchOptions) -> Result<WatchStream, Status> {
+        self.on_all("watch", scope)?;
+        self.objects.watch(scope, options).await
+    }
+
+    async fn create(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {
+        self.on_one("create", target)?;
+        self.objects.create(target, body, options).await
+    }
+
+    async fn update(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {
+        self.on_one("update", target)?;
+        self.objects.update(target, body, options).await
+    }
+
+    async fn patch(
+        &self,
+        target: &Target,
+        kind: PatchType,
+        body: Bytes,
+        options: &WriteOptions,
+    ) -> Result<Bytes, Status> {
+        self.on_one("patch", target)?;
+        self.objects.patch(target, kind, body, options).await
+    }
+
+    async fn delete(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {
+        self.on_one("delete", target)?;
+        self.objects.delete(target, body, options).await
+    }
+
+    async fn delete_collection(
+        &self,
+        scope: &Scope,
+        selectors: &ListOptions,
+        body: Bytes,
+        options: &WriteOptions,
+    ) -> Result<(), Status> {
+        self.on_all("deletecollection", scope)?;
+        self.objects.delete_collection(scope, selectors, body, options).await
+    }
+
+    async fn batch(
+        &self,
+        writes: Vec<Write>,
+        options: &WriteOptions,
+    ) -> Result<Vec<Result<Bytes, Status>>, Status> {
+        for write in &writes {
+            match write {
+                Write::Create(target, _) => self.on_one("create", target)?,
+                Write::Update(target, _) => self.on_one("update", target)?,
+                Write::Patch(target, ..) => self.on_one("patch", target)?,
+                Write::Delete(target, _) => self.on_one("delete", target)?,
+            }
+        }
+        self.objects.batch(writes, options).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_controller_may_list_and_watch_what_it_follows() {
+    let objects = fake::Objects::new();
+    // Without a quota, its controller follows nothing else.
+    let quota =
+        serde_json::json!({"metadata": {"name": "q", "namespace": "ns"}, "spec": {"hard": {"pods": "1"}}});
+    let target = Target::new(api::GroupVersionResource::new("", "v1", "resourcequotas"), "ns", "");
+    objects.create(&target, quota.to_string().into(), &WriteOptions::default()).await.unwrap();
+    let mut running = Running::new(&objects);
+    running.informers = None;
+    for plugin in crate::all(Options { root_ca: "PEM".into(), ..Options::default() }).unwrap() {
+        running.start(plugin);
+    }
+    tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+}
+
+#[tokio::test]
+#[should_panic(expected = "cronjob may not list secrets")]
+async fn a_refusal_fails_the_test() {
+    let running = Running::new(&fake::Objects::new());
+    let (objects, refused) = (running.objects.clone(), running.refused.clone());
+    let cronjob = Restricted { objects, plugin: "cronjob".into(), rights: crate::cronjob::rights(), refused };
+    let secrets =
+        Scope { resource: api::GroupVersionResource::new("", "v1", "secrets"), namespace: String::new() };
+    assert!(cronjob.list(&secrets, &ListOptions::default()).await.is_err());
+}
