@@ -594,11 +594,7 @@ fn api_options(options: &Options, pki: &Pki) -> Result<apiserver::Options, Error
     })
 }
 
-pub(crate) fn controller_options(
-    cluster: Cidrs,
-    node_grace_s: u64,
-    ca: String,
-) -> controllers::Options {
+pub(crate) fn controller_options(cluster: Cidrs, node_grace_s: u64, ca: String) -> controllers::Options {
     controllers::Options {
         cluster_cidrs: cluster.iter().collect(),
         node_grace_seconds: node_grace_s,

@@ -106,7 +106,6 @@ pub async fn controllers(options: Options, stop: CancellationToken) -> Result<()
         node_eviction: shared.node_eviction,
         ..control_plane::controller_options(shared.cluster_cidr, shared.node_grace_s, ca)
     };
-    let all = controllers::all(settings)
-        .map_err(|why| control_plane::Error::Options(why.to_string()))?;
+    let all = controllers::all(settings).map_err(|why| control_plane::Error::Options(why.to_string()))?;
     supervisor.plugins(all).run(stop).await.map_err(|why| control_plane::Error::Options(why.to_string()))
 }

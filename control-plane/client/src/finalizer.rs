@@ -26,20 +26,6 @@ pub enum Due {
     /// The object lacks the finalizer and is not being deleted.
     Add,
     /// The object is being deleted: clean up, then remove the finalizer.
-//!
-//! ```
-//! use k8s_openapi::api::core::v1::ConfigMap;
-//! use kontiki_client::{Client, Error, finalizer::{self, Due}};
-//!
-//! async fn protect(client: &Client, map: &ConfigMap, is_in_use: bool) -> Result<(), Error> {
-//!     const NAME: &str = "example.com/in-use";
-//!     match finalizer::due(map, NAME) {
-//!         Due::Add => finalizer::add(client, map, NAME).await,
-//!         Due::Remove if !is_in_use => finalizer::remove(client, map, NAME).await,
-//!         Due::Remove | Due::Nothing => Ok(()),
-//!     }
-//! }
-//! ```
     Remove,
 }
 

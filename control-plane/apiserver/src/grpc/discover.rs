@@ -64,8 +64,8 @@ fn own(row: &Resource) -> ApiResource {
     resource.verbs.clone_from(&row.verbs);
     resource.subresources = row.subresources.iter().map(|sub| sub.name.clone()).collect();
     resource.custom = !matches!(row.conversion, Conversion::Builtin);
-    resource.storage_version = resource.custom
-        && row.location.as_ref().is_some_and(|location| location.kind.version == row.version);
+    resource.storage_version =
+        resource.custom && row.location.as_ref().is_some_and(|location| location.kind.version == row.version);
     resource
 }
 
