@@ -273,6 +273,25 @@ pub const AGGREGATED_CLIENTS_MAX: usize = 64;
 /// Bytes of what an extension server says it serves.
 pub const DISCOVERY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
+/// Time for an aggregated API server to begin its answer to a gRPC call, and again to finish it. Both together are below
+/// the 30 s after which our client blames this server.
+pub const AGGREGATED_TIMEOUT: Duration = Duration::from_secs(14);
+
+/// Bytes of such an answer: a page of 500 objects of 64 KiB.
+pub const AGGREGATED_BODY_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// Time between the bookmarks that this server adds to a gRPC watch of an aggregated resource; that of stored ones.
+pub const AGGREGATED_BOOKMARK_PERIOD: Duration = Duration::from_secs(60);
+
+/// Time after which such a watch ends and is resumed, which replaces a dead connection; client-go's longest.
+pub const AGGREGATED_WATCH_LIFETIME: Duration = Duration::from_secs(600);
+
+/// Bytes of a reflection request, which holds one name.
+pub const GRPC_REFLECTION_BYTES_MAX: usize = 4096;
+
+/// Time between checks that the token of an open gRPC watch is still valid. Unlike a REST watch, it has no timeout.
+pub const GRPC_REAUTHENTICATION_PERIOD: Duration = Duration::from_secs(60);
+
 /// Bytes of what an extension server answers to a plugin: the metrics of ten thousand pods.
 pub const EXTENSION_ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
 

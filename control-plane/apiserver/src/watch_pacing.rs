@@ -13,7 +13,7 @@ use crate::limits;
 
 /// The queues.
 #[derive(Debug)]
-pub(crate) struct WatchPacing {
+pub struct WatchPacing {
     pods: Semaphore,
     config_maps: Semaphore,
     secrets: Semaphore,

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 /// Time to open one connection. A dead server must not hold up the switch to a living one.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a token that was read from a file is used before the file is read again.
+pub const TOKEN_FILE_AGE_MAX: Duration = Duration::from_secs(1);
 /// Deadline of one unary call; longer than the server's own (a write may wait for an election of the store).
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Idle time after which a connection in use is pinged, and how long the answer or a TLS handshake may take. A frozen server

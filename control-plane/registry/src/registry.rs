@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use api::{
     GroupVersionResource, Status,
-    objects::{Scope, Target},
+    objects::{Fence, Scope, Target},
 };
 use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
@@ -149,6 +149,12 @@ impl Registry {
     #[boxed]
     pub async fn definitions_current(&self) -> Result<(), Status> {
         custom::current(&self.core).await
+    }
+
+    /// Fails with `Conflict` unless the fence holds now. For writes that are stored elsewhere (invariant C4).
+    #[boxed]
+    pub async fn check_fence(&self, fence: &Fence) -> Result<(), Status> {
+        verbs::fence::check(&self.core, fence).await
     }
 
     /// Every resource that is served now.

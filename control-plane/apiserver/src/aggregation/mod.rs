@@ -26,7 +26,7 @@ use serde_json::Value;
 
 pub use availability::{catch_up, follow};
 pub use discovery::{group_versions, resources};
-pub use proxy::{get, serve};
+pub use proxy::{call, get, serve};
 
 use self::{clients::Clients, identity::FrontProxy};
 use crate::webhook::{Endpoints, Service};
@@ -106,6 +106,11 @@ pub struct Elsewhere {
 /// Who answers requests for a path, when it is not this server.
 pub fn elsewhere(registry: &Registry, path: &str) -> Option<Elsewhere> {
     let (group, version) = group_version(path)?;
+    server_of(registry, group, version)
+}
+
+/// The aggregated API server of a group version, if it has one.
+pub fn server_of(registry: &Registry, group: &str, version: &str) -> Option<Elsewhere> {
     let is_ours = group.is_empty() || group != YIELDED && registry.catalog().has_version(group, version);
     if is_ours {
         return None;

@@ -5,7 +5,7 @@
 use api::Status;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
-use http_body_util::{BodyExt as _, Limited};
+use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 
 use super::{Aggregator, Backend, Elsewhere};
@@ -15,6 +15,7 @@ use crate::{
     context::Context,
     limits,
     reply::{self, Body, BoxError, Response},
+    rest,
     webhook::failure,
 };
 
@@ -32,6 +33,11 @@ pub async fn serve(
         Ok(onward) => onward,
         Err(why) => return Ok(plain(503, &why)),
     };
+    if !context.what.is_read_only()
+        && let Some(fence) = rest::options::fence(&context.headers)?
+    {
+        aggregator.registry.check_fence(&fence).await?;
+    }
     if tunnel::is_upgrade(request.headers()) {
         let client = tunnel::ask(&mut request, &mut onward)?;
         return match send(aggregator, &to.backend, onward).await {
@@ -97,6 +103,23 @@ pub async fn get(
     }
     let refused = serde_json::from_slice::<Status>(&body);
     Err(refused.unwrap_or_else(|_| Status::internal(format!("{} answered {code}", host(backend)))))
+}
+
+/// Sends a request for somebody, and waits for the head of the answer.
+pub async fn call(
+    aggregator: &Aggregator,
+    who: &Identity,
+    backend: &Backend,
+    method: Method,
+    path: &str,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, String> {
+    let mut onward = request(method, backend, path, who)?;
+    onward.headers_mut().extend(headers);
+    *onward.body_mut() = Full::new(body).map_err(|never| match never {}).boxed_unsync();
+    let answer = send(aggregator, backend, onward).await?;
+    Ok(answer.map(|body| body.map_err(BoxError::from).boxed_unsync()))
 }
 
 /// Reads what is not longer than so many bytes.

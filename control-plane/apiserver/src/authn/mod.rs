@@ -1,6 +1,6 @@
 //! Who asks: turns a connection and its headers into an [`Identity`], or refuses.
 //!
-//! Tried in this order: the identity fixed by the connection (in-memory channels), the headers of a proxy, the client certificate, the
+//! Tried in this order: the identity fixed by the connection (in-memory channels without a token), the headers of a proxy, the client certificate, the
 //! bearer token: a static one, a [`bootstrap_token`], one of another issuer ([`jwt`]), one of a service account, or one that the token webhook
 //! knows. A token that is not valid is refused even when anonymous requests would be allowed.
 
@@ -175,6 +175,8 @@ impl Authenticator {
         }
         match peer {
             Peer::Ambiguous => return Err(unauthorized()),
+            // Its holder means to act as the user of the token.
+            Peer::Fixed(_) if headers.contains_key(header::AUTHORIZATION) => {}
             Peer::Fixed(who) => return Ok(who.clone()),
             Peer::Certificate(who) => return Ok(who.clone()),
             Peer::FrontProxy(itself) => {

@@ -25,7 +25,7 @@ pub async fn discover(call: &Call, request: wire::DiscoverRequest) -> Result<wir
         call.handler.registry.definitions_settled().await;
         Ok(discovery)
     };
-    let discovery = Box::pin(call.perform(&what, action)).await?;
+    let discovery = Box::pin(call.perform(&what, |_| action)).await?;
     if discovery.tag == request.tag {
         return Ok(wire::DiscoverResponse { tag: request.tag, ..wire::DiscoverResponse::default() });
     }
@@ -39,7 +39,7 @@ fn collect(call: &Call) -> Discovery {
     let (mut resources, mut failed) = (Vec::new(), Vec::new());
     for (group, versions) in std::iter::once((String::new(), vec!["v1".to_owned()])).chain(groups) {
         for version in &versions {
-            let Some(server) = aggregation::elsewhere(registry, &format!("/apis/{group}/{version}")) else {
+            let Some(server) = aggregation::server_of(registry, &group, version) else {
                 let rows = catalog.rows().iter().filter(|row| row.group == group && row.version == *version);
                 resources.extend(rows.map(|row| own(row)));
                 continue;

@@ -1,12 +1,14 @@
 //! `kontiki.objects.v1`: the verbs for plugins, on the same port, with the same identities and rules as REST.
 //!
 //! Every call is authorized by itself; a batch is authorized write by write, and each watch of a multiplexed stream
-//! when it starts. Failures carry the Kubernetes `Status` as JSON in the binary metadata `kontiki-status-bin`.
+//! when it starts, where its token is checked again too. Failures carry the Kubernetes `Status` as JSON in the binary metadata `kontiki-status-bin`.
 
+mod aggregated;
 mod convert;
 mod discover;
 mod pod_addresses;
 mod read;
+mod reflection;
 mod service;
 mod watch;
 mod write;
@@ -15,7 +17,7 @@ use std::{convert::Infallible, sync::Arc};
 
 use api::Status;
 use bytes::Bytes;
-use http::Request;
+use http::{HeaderMap, Request};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use prometheus_client::metrics::gauge::Gauge;
@@ -24,14 +26,13 @@ use registry::{AuditAnnotations, Registry};
 use tower::ServiceExt;
 
 use crate::{
-    aggregation::{self, Aggregator},
+    aggregation::{self, Aggregator, Elsewhere},
     audit,
-    authn::{Authenticator, Identity},
-    authz::Authorizer,
+    authn::{Authenticator, Identity, Peer, unauthorized},
+    authz::{Authorizer, impersonate},
     connect,
     deadline::Timed,
     filters::{self, Filters},
-    flow_control::Seats,
     inflight::{self, Inflight},
     lifecycle::Lifecycle,
     limits,
@@ -72,6 +73,27 @@ pub struct Sent {
     pub sender: Option<Identity>,
     /// What the request says of itself.
     pub origin: audit::Origin,
+    /// Set for a stream that may outlast its token or its right to impersonate.
+    pub credentials: Option<Box<Credentials>>,
+}
+
+/// What a stream of watches was authenticated with.
+pub struct Credentials {
+    peer: Peer,
+    headers: HeaderMap,
+}
+
+impl Credentials {
+    /// Keeps them if they must be checked again. A revoked client certificate closes its connection instead.
+    pub fn of(peer: &Peer, request: &Request<Incoming>) -> Option<Box<Self>> {
+        let headers = request.headers();
+        let may_lapse = || matches!(peer, Peer::Unknown) || headers.contains_key(http::header::AUTHORIZATION) || impersonate::is_asked(headers);
+        (is_watch(request) && may_lapse()).then(|| Box::new(Self { peer: peer.clone(), headers: headers.clone() }))
+    }
+}
+
+fn is_watch(request: &Request<Incoming>) -> bool {
+    request.uri().path().ends_with("/Watch")
 }
 
 /// Answers one gRPC request of an authenticated sender.
@@ -86,19 +108,25 @@ pub async fn serve(
         true => limits::GRPC_MESSAGE_BYTES_MAX,
         false => limits::GRPC_MESSAGE_BYTES_MAX_OF_OTHERS,
     };
-    let service = ObjectsServer::new(service::Objects { call })
-        .max_decoding_message_size(bytes_max)
-        .max_encoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX);
-    // Watches are asked for as long as their stream is open.
-    let place = match request.uri().path().ends_with("/Watch") {
-        true => return answer(service.oneshot(request).await),
-        false => handler.inflight.enter_message(&who),
+    let objects = |call| {
+        ObjectsServer::new(service::Objects { call })
+            .max_decoding_message_size(bytes_max)
+            .max_encoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
     };
-    let deadline = tokio::time::Instant::now() + limits::REQUEST_TIMEOUT;
-    match place {
-        Ok(place) => answer(service.oneshot(request.map(|body| Timed::new(deadline, place, body))).await),
-        Err(status) => refusal(&status),
+    // Watches are asked for as long as their stream is open.
+    if is_watch(&request) {
+        return answer(objects(call).oneshot(request).await);
     }
+    let deadline = tokio::time::Instant::now() + limits::REQUEST_TIMEOUT;
+    let request = match handler.inflight.enter_message(&who) {
+        Ok(place) => request.map(|body| Timed::new(deadline, place, body)),
+        Err(status) => return refusal(&status),
+    };
+    if reflection::handles(request.uri().path()) {
+        let reflected = Box::pin(reflection::serve(&call, request.map(tonic::body::Body::new))).await;
+        return reflected.unwrap_or_else(|status| refusal(&status));
+    }
+    answer(objects(call).oneshot(request).await)
 }
 
 fn answer(outcome: Result<http::Response<tonic::body::Body>, Infallible>) -> Response {
@@ -123,48 +151,67 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Takes seats for an action, authorizes it, and looks whether it is served.
-    async fn admit(&self, entry: &audit::Entry<'_>, what: &Attributes) -> Result<Option<Seats>, Status> {
-        let filters = &self.handler.filters;
-        let class = filters.classify(&self.who, what);
-        let seats = filters.with_priority_and_fairness(&class, &self.who, what).await?;
-        filters.with_authorization(entry).await?;
-        if !pod_addresses::is_asked(what)
-            && aggregation::elsewhere(&self.handler.registry, &what.path).is_none()
-        {
-            if served::depends_on_definitions(&self.handler.registry, what) {
-                self.handler.registry.definitions_current().await?;
-            }
-            if what.path == discover::PATH {
-                return Ok(seats);
-            }
-            let row = served::find(&self.handler.registry, what).await?;
-            if connect::handles(what) {
-                let mut status = Status::method_not_allowed(&row.group_resource(), &what.verb);
-                status.message = format!("{} is spoken over HTTP only", what.qualified_resource());
-                return Err(status);
-            }
+    /// Checks again that the credentials of a stream name the same user.
+    async fn reauthenticate(&self) -> Result<(), Status> {
+        let Some(credentials) = &self.sent.credentials else { return Ok(()) };
+        let sender = self.handler.authenticator.authenticate(&credentials.peer, None, &credentials.headers).await?;
+        if sender != *self.sent.sender.as_ref().unwrap_or(&self.who) {
+            return Err(unauthorized());
         }
-        Ok(seats)
+        impersonate::apply(&self.handler.authorizer, sender, &credentials.headers).await.map(drop)
     }
 
-    /// Performs a short action that was admitted, within the time limit, and counts and records its outcome.
-    async fn perform<T>(
+    /// Finds the aggregated API server of an action, or makes sure that this one serves it.
+    async fn route(&self, what: &Attributes) -> Result<Option<Elsewhere>, Status> {
+        if pod_addresses::is_asked(what) {
+            return Ok(None);
+        }
+        let registry = &self.handler.registry;
+        let find = || match what.is_resource() {
+            true => aggregation::server_of(registry, &what.group, &what.version),
+            false => aggregation::elsewhere(registry, &what.path),
+        };
+        let mut server = find();
+        if server.is_none() && served::depends_on_definitions(registry, what) {
+            registry.definitions_current().await?;
+            server = find();
+        }
+        if server.is_some() || what.path == discover::PATH {
+            return Ok(server);
+        }
+        let row = served::find(registry, what).await?;
+        if connect::handles(what) {
+            let mut status = Status::method_not_allowed(&row.group_resource(), &what.verb);
+            status.message = format!("{} is spoken over HTTP only", what.qualified_resource());
+            return Err(status);
+        }
+        Ok(None)
+    }
+
+    /// Passes a short action through the filters. It is told which aggregated API server is to serve it, if any.
+    async fn perform<T, F: Future<Output = Result<T, Status>>>(
         &self,
         what: &Attributes,
-        action: impl Future<Output = Result<T, Status>>,
+        action: impl FnOnce(Option<Elsewhere>) -> F,
     ) -> Result<T, Status> {
-        self.recorded(self.begin(what).await, what, action).await
+        let entry = self.begin(what).await;
+        let outcome = self.filtered(&entry, what, action).await;
+        self.ended(entry, what, outcome)
     }
 
     /// Begins what lasts, such as a watch. Its record ends when that of the outcome is dropped.
-    async fn begin_lasting<T>(
+    async fn begin_lasting<T, F: Future<Output = Result<T, Status>>>(
         &self,
         what: &Attributes,
-        action: impl Future<Output = Result<T, Status>>,
+        action: impl FnOnce(Option<Elsewhere>) -> F,
     ) -> Result<(T, Option<audit::Open>), Status> {
         let entry = self.begin(what).await;
-        let outcome = self.admitted(&entry, what, action).await;
+        if self.sent.credentials.is_some()
+            && let Err(status) = Box::pin(self.reauthenticate()).await
+        {
+            return self.ended(entry, what, Err(status));
+        }
+        let outcome = self.filtered(&entry, what, action).await;
         match outcome {
             Err(status) => self.ended(entry, what, Err(status)),
             Ok(begun) => {
@@ -180,22 +227,23 @@ impl Call {
         &self,
         what: &Attributes,
         sent: &Bytes,
-        action: impl FnOnce(AuditAnnotations) -> F,
+        action: impl FnOnce(AuditAnnotations, Option<Elsewhere>) -> F,
     ) -> Result<Bytes, Status> {
         let entry = self.begin(what).await;
-        let objects = entry.objects();
+        let objects = &entry.objects();
         objects.sent_bytes(sent);
-        let action = async {
+        let action = move |server: Option<Elsewhere>| async move {
             registry::offload::weigh(sent.len()).await;
-            let answer = action(objects.annotations()).await?;
+            let answer = action(objects.annotations(), server).await?;
             objects.answered(&answer);
-            Ok(answer)
+            Ok::<_, Status>(answer)
         };
-        self.recorded(entry, what, action).await
+        let outcome = self.filtered(&entry, what, action).await;
+        self.ended(entry, what, outcome)
     }
 
     async fn begin<'a>(&'a self, what: &'a Attributes) -> audit::Entry<'a> {
-        let Sent { sender, origin } = &*self.sent;
+        let Sent { sender, origin, .. } = &*self.sent;
         let (sender, acting) = match sender {
             Some(sender) => (sender, Some(&self.who)),
             None => (&self.who, None),
@@ -203,26 +251,23 @@ impl Call {
         self.handler.filters.with_audit(sender, acting, what, origin).await
     }
 
-    async fn recorded<T>(
-        &self,
-        entry: audit::Entry<'_>,
-        what: &Attributes,
-        action: impl Future<Output = Result<T, Status>>,
-    ) -> Result<T, Status> {
-        let outcome = self.admitted(&entry, what, action).await;
-        self.ended(entry, what, outcome)
-    }
-
-    async fn admitted<T>(
+    async fn filtered<T, F: Future<Output = Result<T, Status>>>(
         &self,
         entry: &audit::Entry<'_>,
         what: &Attributes,
-        action: impl Future<Output = Result<T, Status>>,
+        action: impl FnOnce(Option<Elsewhere>) -> F,
     ) -> Result<T, Status> {
-        let _seats = self.admit(entry, what).await?;
+        let filters = &self.handler.filters;
+        let class = filters.classify(&self.who, what);
+        let seats = filters.with_priority_and_fairness(&class, &self.who, what).await?;
+        filters.with_authorization(entry).await?;
+        let server = self.route(what).await?;
+        // A watch has its seat until it begins. Nobody knows when another server lets it begin.
+        let _seats = seats.filter(|_| !(what.is_long_running() && server.is_some()));
         filters::assert_authorized(entry, &self.who, what);
         let deadline = tokio::time::Instant::now() + limits::REQUEST_TIMEOUT;
-        self.handler.filters.with_timeout(deadline, &what.namespace, std::pin::pin!(action)).await
+        let action = std::pin::pin!(action(server));
+        filters.with_timeout(deadline, &what.namespace, action).await
     }
 
     fn ended<T>(

@@ -24,15 +24,17 @@ pub fn is_asked(what: &Attributes) -> bool {
 pub enum View {
     /// Everything.
     Whole,
+    /// `PartialObjectMetadata`.
+    Metadata,
     /// Only the fields of [`Pod`].
     PodAddresses,
 }
 
 impl View {
     /// How a request is answered, and which stored objects it is answered from.
-    pub fn of(what: &Attributes) -> Result<(Self, Scope), Status> {
+    pub fn of(what: &Attributes, metadata_only: bool) -> Result<(Self, Scope), Status> {
         if !is_asked(what) {
-            return Ok((Self::Whole, what.scope()));
+            return Ok((if metadata_only { Self::Metadata } else { Self::Whole }, what.scope()));
         }
         if !what.field_selector.is_empty() {
             // Which pods a selector finds would tell the values of fields that are not shown.
@@ -48,6 +50,10 @@ impl View {
     pub fn show(self, json: &Bytes) -> Bytes {
         match self {
             Self::Whole => json.clone(),
+            Self::Metadata => {
+                let Ok(Head { metadata }) = serde_json::from_slice(json) else { return json.clone() };
+                format!(r#"{{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/v1","metadata":{metadata}}}"#).into()
+            }
             Self::PodAddresses => {
                 // A stored pod fits its schema. If one did not, nothing of it would be shown.
                 let mut pod: Pod = serde_json::from_slice(json).unwrap_or_default();
@@ -60,6 +66,12 @@ impl View {
             }
         }
     }
+}
+
+#[derive(Deserialize)]
+struct Head<'a> {
+    #[serde(borrow)]
+    metadata: &'a serde_json::value::RawValue,
 }
 
 /// The fields that are shown, at the places where a Pod has them.

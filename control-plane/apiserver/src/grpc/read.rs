@@ -2,24 +2,39 @@
 
 use api::Status;
 use bytes::Bytes;
+use futures::{StreamExt as _, stream::BoxStream};
 use http::Method;
 use proto::objects as wire;
-use registry::{ListOptions, Listed};
+use registry::{AuditAnnotations, ListOptions, Listed};
 
-use super::{Call, convert, pod_addresses::View};
+use super::{Call, aggregated, convert, pod_addresses::View};
 use crate::{
-    aggregation, limits,
+    aggregation::{self, Elsewhere},
+    limits,
     query::Query,
     request::{self, Attributes},
     resource_metrics,
 };
+
+/// The messages of a list.
+type Chunks = BoxStream<'static, Result<wire::ListChunk, tonic::Status>>;
 
 /// Reads one object or subresource.
 pub async fn get(call: &Call, request: wire::GetRequest) -> Result<Bytes, Status> {
     let wire::GetRequest { resource, namespace, name, subresource, resource_version } = request;
     let what = Attributes::of("get", &convert::target(resource, namespace, name, subresource)?);
     let target = what.target();
-    call.exchange(&what, &Bytes::new(), |_| call.handler.registry.get(&target, &resource_version)).await
+    let (what, target, version, handler) = (&what, &target, resource_version.as_str(), &call.handler);
+    call.exchange(what, &Bytes::new(), move |_, server| async move {
+        match server {
+            Some(server) => aggregated::get(call, server, what, version).await,
+            None if what.group == resource_metrics::GROUP => {
+                Box::pin(resource_metrics::read(&handler.resource_metrics, what)).await
+            }
+            None => handler.registry.get(target, version).await,
+        }
+    })
+    .await
 }
 
 /// Reads what is not stored: metrics, and whatever extension servers serve.
@@ -27,25 +42,25 @@ pub async fn path(call: &Call, sent: &str) -> Result<Bytes, Status> {
     let (path, query) = sent.split_once('?').unwrap_or((sent, ""));
     let what =
         request::parse(&Method::GET, path, &Query::parse(query)).map_err(|_| Status::no_such_resource())?;
-    let handler = &call.handler;
-    let action = async {
-        match aggregation::elsewhere(&handler.registry, path) {
+    let (what, handler) = (&what, &call.handler);
+    let action = move |_: AuditAnnotations, server: Option<Elsewhere>| async move {
+        match server {
             _ if what.is_long_running() => Err(Status::bad_request("only what ends can be read")),
             Some(to) => aggregation::get(&handler.aggregator, &call.who, &to.backend, sent).await,
             None if what.group == resource_metrics::GROUP => {
-                resource_metrics::read(&handler.resource_metrics, &what).await
+                resource_metrics::read(&handler.resource_metrics, what).await
             }
             None => Err(Status::bad_request("stored objects are read with get and list")),
         }
     };
-    Box::pin(call.exchange(&what, &Bytes::new(), |_| action)).await
+    Box::pin(call.exchange(what, &Bytes::new(), action)).await
 }
 
 /// Reads many. The chunks are made as the client takes them; the objects themselves are shared with the cache.
 pub async fn list(
     call: &Call,
     request: wire::ListRequest,
-) -> Result<impl Iterator<Item = Result<wire::ListChunk, tonic::Status>> + Send + use<>, Status> {
+) -> Result<Chunks, Status> {
     let asked = convert::scope(request.resource, request.namespace)?;
     let what = Attributes::of_many("list", &asked, &request.field_selector, &request.label_selector);
     let options = ListOptions {
@@ -56,21 +71,40 @@ pub async fn list(
         resource_version: request.resource_version,
         resource_version_match: request.resource_version_match,
     };
-    let (view, scope) = View::of(&what)?;
-    let listed = call.perform(&what, call.handler.registry.list(&scope, &options)).await?;
-    Ok(chunks(listed, view))
+    let metadata_only = request.metadata_only;
+    let (view, scope) = View::of(&what, metadata_only)?;
+    let (what, scope, options, handler) = (&what, &scope, &options, &call.handler);
+    call.perform(what, move |server| async move {
+        let listed = match server {
+            Some(server) => {
+                let (head, items) = aggregated::list(call, server, what, options, metadata_only).await?;
+                return Ok(chunks(head, items.into_iter()));
+            }
+            None if what.group == resource_metrics::GROUP => {
+                let items = Box::pin(resource_metrics::many(&handler.resource_metrics, what)).await?;
+                Listed { revision: 0, continue_token: String::new(), remaining: None, items }
+            }
+            None => handler.registry.list(scope, options).await?,
+        };
+        Ok::<_, Status>(stored_chunks(listed, view))
+    })
+    .await
 }
 
-fn chunks(listed: Listed, view: View) -> impl Iterator<Item = Result<wire::ListChunk, tonic::Status>> + Send {
+fn stored_chunks(listed: Listed, view: View) -> Chunks {
     let Listed { revision, continue_token, remaining, items } = listed;
-    let mut head = Some(wire::ListChunk {
+    let head = wire::ListChunk {
         resource_version: revision.to_string(),
         r#continue: continue_token,
         remaining: remaining.and_then(|n| i64::try_from(n).ok()).unwrap_or(0),
         items: Vec::new(),
-    });
-    let mut items = items.into_iter().map(move |item| view.show(&item.json.bytes())).peekable();
-    std::iter::from_fn(move || {
+    };
+    chunks(head, items.into_iter().map(move |item| view.show(&item.json.bytes())))
+}
+
+fn chunks(head: wire::ListChunk, items: impl Iterator<Item = Bytes> + Send + 'static) -> Chunks {
+    let (mut head, mut items) = (Some(head), items.peekable());
+    let chunks = std::iter::from_fn(move || {
         let mut chunk = match head.take() {
             Some(head) => head,
             None if items.peek().is_none() => return None,
@@ -78,7 +112,8 @@ fn chunks(listed: Listed, view: View) -> impl Iterator<Item = Result<wire::ListC
         };
         fill(&mut chunk.items, &mut items);
         Some(Ok(chunk))
-    })
+    });
+    futures::stream::iter(chunks).boxed()
 }
 
 /// Takes items up to the size of a chunk, but at least one.
@@ -98,8 +133,8 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_list_is_cut_into_chunks_of_bounded_size() {
+    #[tokio::test]
+    async fn a_list_is_cut_into_chunks_of_bounded_size() {
         let item = |n: usize| {
             Arc::new(Encoded {
                 json: vec![b'x'; n].into(),
@@ -114,7 +149,7 @@ mod tests {
         let half = limits::GRPC_CHUNK_BYTES / 2;
         let items = vec![item(half), item(half), item(1), item(3 * half), item(1)];
         let listed = Listed { revision: 7, continue_token: "c".into(), remaining: Some(2), items };
-        let chunks: Vec<_> = chunks(listed, View::Whole).map(Result::unwrap).collect();
+        let chunks: Vec<_> = stored_chunks(listed, View::Whole).map(Result::unwrap).collect().await;
         assert_eq!(chunks.iter().map(|c| c.items.len()).collect::<Vec<_>>(), [2, 1, 1, 1]);
         assert_eq!((chunks[0].resource_version.as_str(), chunks[1].resource_version.as_str()), ("7", ""));
     }

@@ -39,7 +39,7 @@ impl objects_server::Objects for Objects {
 
     async fn list(&self, request: Request<wire::ListRequest>) -> Answer<Self::ListStream> {
         let chunks = read::list(&self.call, request.into_inner()).await.map_err(|s| failure(&s))?;
-        Ok(Response::new(Box::pin(futures::stream::iter(chunks))))
+        Ok(Response::new(chunks))
     }
 
     async fn watch(&self, request: Request<Streaming<wire::WatchRequest>>) -> Answer<Self::WatchStream> {

@@ -25,8 +25,9 @@ use tokio::sync::SemaphorePermit;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::Streaming;
 
-use super::{Call, convert, pod_addresses::View};
+use super::{Call, aggregated, convert, pod_addresses::View};
 use crate::{
+    aggregation::Elsewhere,
     limits,
     request::Attributes,
     rest::{Counted, Review},
@@ -114,9 +115,13 @@ enum State {
     Ended,
 }
 
+enum Source {
+    Stored(WatchStream, View),
+    Aggregated(BoxStream<'static, Result<wire::WatchEvent, Status>>),
+}
+
 struct Open {
-    events: WatchStream,
-    view: View,
+    source: Source,
     /// Completes when the watch is stopped or no longer allowed. The watch's audit record ends when this is dropped.
     end: BoxFuture<'static, Option<Status>>,
 }
@@ -171,8 +176,14 @@ impl Open {
         }
         let mut bytes = 0;
         while events.len() < limits::WATCH_BATCH_EVENTS && bytes < limits::GRPC_WATCH_MESSAGE_BYTES {
-            let event = match ready!(self.events.poll_next_unpin(context)) {
-                Some(Ok(event)) => encode(&event, self.view),
+            let next = match &mut self.source {
+                Source::Stored(stored, view) => {
+                    ready!(stored.poll_next_unpin(context)).map(|event| event.map(|event| encode(&event, *view)))
+                }
+                Source::Aggregated(aggregated) => ready!(aggregated.poll_next_unpin(context)),
+            };
+            let event = match next {
+                Some(Ok(event)) => event,
                 Some(Err(status)) => return Poll::Ready(Some(status)),
                 None => return Poll::Ready(None),
             };
@@ -201,11 +212,19 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
         starts_with_bookmark: true,
         bookmark_phase: Some(BuildHasherDefault::<DefaultHasher>::default().hash_one(&call.who.caller.user)),
     };
-    let (view, scope) = View::of(&what)?;
+    let metadata_only = start.metadata_only;
+    let (view, scope) = View::of(&what, metadata_only)?;
     let review = Review::new(call.handler.authorizer.clone(), call.who.clone(), what.clone());
-    let watch = async {
-        let slot = call.handler.inflight.enter_watch(&call.who)?;
-        call.handler.registry.watch(&scope, &options).await.map(|events| (events, slot))
+    let watch = {
+        let (call, what, scope, options) = (&*call, &what, &scope, &options);
+        move |server: Option<Elsewhere>| async move {
+            let slot = call.handler.inflight.enter_watch(&call.who)?;
+            let source = match server {
+                Some(server) => Source::Aggregated(aggregated::watch(call, server, what, options, metadata_only).await?),
+                None => Source::Stored(call.handler.registry.watch(scope, options).await?, view),
+            };
+            Ok::<_, Status>((source, slot))
+        }
     };
     let turn =
         stop.run_until_cancelled(wait_for_turn(&call, &what.resource, &options.resource_version)).await;
@@ -213,18 +232,33 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
     if call.handler.authorizer.is_behind() || call.handler.registry.readiness().is_stale {
         return Err(Status::unavailable("this server is not current"));
     }
-    let ((events, slot), record) = call.begin_lasting(&what, watch).await?;
+    let ((source, slot), record) = call.begin_lasting(&what, watch).await?;
     drop(turn);
     let held = (record.map(Box::new), Counted::new(call.handler.watches.clone()), slot);
+    let lapsed = match call.sent.credentials {
+        Some(_) => credentials_lapsed(Arc::clone(&call)).boxed(),
+        None => std::future::pending().boxed(),
+    };
     let end = async move {
         let status = tokio::select! {
             () = stop.cancelled() => None,
+            status = lapsed => Some(status),
             () = review.refused() => Some(Status::failure(Reason::Forbidden, "the right to watch was taken away")),
         };
         drop(held);
         status
     };
-    Ok(Open { events, view, end: end.boxed() })
+    Ok(Open { source, end: end.boxed() })
+}
+
+/// Completes when the token of the stream has expired or was revoked.
+async fn credentials_lapsed(call: Arc<Call>) -> Status {
+    loop {
+        tokio::time::sleep(limits::GRPC_REAUTHENTICATION_PERIOD).await;
+        if let Err(status) = Box::pin(call.reauthenticate()).await {
+            return status;
+        }
+    }
 }
 
 /// Paces a watch of a node that resumes from before this server's start. Others do not wait.
@@ -273,7 +307,7 @@ mod tests {
         let call = Call {
             handler,
             who: Identity::new("system:node:n1", &["system:nodes"]),
-            sent: Arc::new(Sent { sender: None, origin }),
+            sent: Arc::new(Sent { sender: None, origin, credentials: None }),
         };
         let secrets =
             wire::Resource { group: String::new(), version: "v1".into(), resource: "secrets".into() };

@@ -6,7 +6,7 @@ use futures::{StreamExt, stream};
 use proto::objects as wire;
 use registry::{Deleted, ListOptions, PatchBody, WriteOptions};
 
-use super::{Call, convert};
+use super::{Call, aggregated, convert};
 use crate::{
     authn::token,
     authz::{escalation, upsert},
@@ -25,7 +25,10 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
     let target = what.target();
     let options = convert::options(dry_run, field_manager, fence, &call.who.caller.user);
     let handler = &call.handler;
-    call.exchange(&what, &body, |audit| async {
+    call.exchange(&what, &body, |audit, server| async {
+        if let Some(server) = server {
+            return aggregated::write(call, server, &what, None, &body, &options).await;
+        }
         let options = WriteOptions { audit, ..options };
         let body = convert::body(&body)?;
         if what.is_token_request() {
@@ -72,7 +75,10 @@ pub async fn update(call: &Call, request: wire::UpdateRequest) -> Result<Bytes, 
     let target = what.target();
     let options = convert::options(dry_run, field_manager, fence, &call.who.caller.user);
     let handler = &call.handler;
-    call.exchange(&what, &body, |audit| async {
+    call.exchange(&what, &body, |audit, server| async {
+        if let Some(server) = server {
+            return aggregated::write(call, server, &what, None, &body, &options).await;
+        }
         let options = WriteOptions { audit, ..options };
         let row = handler.registry.catalog().get(&target.scope.resource).cloned();
         if row.is_some_and(|row| row.strategy.create_on_update()) {
@@ -103,7 +109,10 @@ pub async fn patch(call: &Call, request: wire::PatchRequest) -> Result<Bytes, St
     let target = what.target();
     let options = convert::options(dry_run, field_manager, fence, &call.who.caller.user);
     let handler = &call.handler;
-    call.exchange(&what, &body, |audit| async {
+    call.exchange(&what, &body, |audit, server| async {
+        if let Some(server) = server {
+            return aggregated::write(call, server, &what, Some((kind, force)), &body, &options).await;
+        }
         let options = WriteOptions { audit, ..options };
         let patch = read_patch(kind, force, &body)?;
         if matches!(patch, PatchBody::Apply { .. }) {
@@ -139,7 +148,10 @@ pub async fn delete(call: &Call, request: wire::DeleteRequest) -> Result<Bytes, 
     let what = Attributes::of("delete", &convert::target(resource, namespace, name, String::new())?);
     let target = what.target();
     let options = convert::options(false, String::new(), fence, &call.who.caller.user);
-    call.exchange(&what, &body, |audit| async {
+    call.exchange(&what, &body, |audit, server| async {
+        if let Some(server) = server {
+            return aggregated::write(call, server, &what, None, &body, &options).await;
+        }
         let options = WriteOptions { audit, ..options };
         let delete_options = convert::delete_options(&body)?;
         let registry = &call.handler.registry;
@@ -163,7 +175,10 @@ pub async fn delete_collection(call: &Call, request: wire::DeleteCollectionReque
         field_selector: request.field_selector,
         ..ListOptions::default()
     };
-    call.exchange(&what, &request.options, |audit| async {
+    call.exchange(&what, &request.options, |audit, server| async {
+        if let Some(server) = server {
+            return aggregated::write(call, server, &what, None, &request.options, &options).await;
+        }
         let options = WriteOptions { audit, ..options };
         let body = convert::delete_options(&request.options)?;
         let registry = &call.handler.registry;

@@ -155,7 +155,7 @@ pub fn write(query: &Query, headers: &HeaderMap, kind: &str) -> Result<WriteOpti
 }
 
 /// A fence that cannot be read refuses the write: to ignore it would let a former leader write (invariant C4).
-fn fence(headers: &HeaderMap) -> Result<Option<Fence>, Status> {
+pub fn fence(headers: &HeaderMap) -> Result<Option<Fence>, Status> {
     let mut values = headers.get_all(Fence::HEADER).iter();
     let Some(value) = values.next() else { return Ok(None) };
     match (Fence::from_header(value.as_bytes()), values.next()) {

@@ -205,7 +205,8 @@ impl HandlerChain {
             }
             let who = who.clone();
             let sender = acting.is_some().then_some(sender);
-            return grpc::serve(&self.grpc, who, grpc::Sent { sender, origin }, request).await;
+            let credentials = grpc::Credentials::of(&from.peer, &request);
+            return grpc::serve(&self.grpc, who, grpc::Sent { sender, origin, credentials }, request).await;
         }
         if !is_path {
             return refused(&sender, &Status::no_such_resource());

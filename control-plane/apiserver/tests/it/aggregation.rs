@@ -2,8 +2,13 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
+use api::{
+    GroupVersionResource, Reason,
+    objects::{Fence, ListOptions, Objects as _, PatchType, Target, WatchEvent, WatchOptions, WriteOptions},
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use futures::StreamExt as _;
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use hyper::{body::Incoming, service::service_fn};
@@ -76,8 +81,9 @@ async fn tell(
             Response::builder().status(101).header("connection", "upgrade").header("upgrade", "chat");
         return Ok(answer.body(Full::default()).unwrap());
     }
+    let line = format!("{} {}", request.method(), request.uri());
     let body = request.into_body().collect().await?.to_bytes();
-    let told = json!({"kind": "Told", "headers": headers, "connection": connection, "length": body.len()});
+    let told = json!({"kind": "Told", "line": line, "metadata": {}, "headers": headers, "connection": connection, "length": body.len()});
     let answer = Response::builder().header("content-type", "application/json");
     let thing = json!({"properties": {"size": {"type": "integer"}}});
     let published = match path.as_str() {
@@ -93,6 +99,13 @@ async fn tell(
     };
     Ok(match path.rsplit('/').next().unwrap_or_default() {
         _ if !published.is_null() => answer.body(Full::from(published.to_string())),
+        "boats" if line.contains("watch=true") => {
+            answer.body(Full::from(format!("{}\n", json!({"type": "ADDED", "object": told}))))
+        }
+        "boats" => {
+            let list = json!({"kind": "BoatList", "metadata": {"resourceVersion": "9"}, "items": [told]});
+            answer.body(Full::from(list.to_string()))
+        }
         "elsewhere" => answer.status(302).header("location", "https://example.com/").body(Full::default()),
         // It is not what it says, and must come back as it is.
         "packed" => answer.header("content-encoding", "gzip").body(Full::from("{ not gzip }")),
@@ -220,4 +233,34 @@ async fn a_group_is_in_discovery_and_in_openapi_as_soon_as_it_is_available() {
     let merged = admin.get("/openapi/v2").await.json();
     assert!(merged["definitions"]["io.behind.Thing"].is_object() && merged["paths"][THINGS].is_object());
     assert!(merged["definitions"]["io.k8s.api.core.v1.Pod"].is_object());
+}
+
+#[tokio::test]
+async fn grpc_reaches_aggregated_resources_as_its_authorized_user() {
+    let cluster = Cluster::start().await;
+    behind(&cluster).await;
+    let (remote, boats) = (cluster.remote(), GroupVersionResource::new("behind.io", "v1", "boats"));
+    assert!(remote.discover().await.unwrap().find_kind("behind.io", "Thing").unwrap().aggregated);
+    let (target, options) = (Target::new(boats, "n", "a"), WriteOptions::default());
+    let line = |body: &Bytes| {
+        let told: Value = serde_json::from_slice(body).unwrap();
+        assert_eq!(told["headers"]["x-remote-user"], "admin");
+        told["line"].as_str().unwrap().replace("/apis/behind.io/v1/namespaces/n/", "")
+    };
+    assert!(line(&remote.get(&target).await.unwrap()).starts_with("GET boats/a"));
+    let applied = remote.patch(&target, PatchType::Apply { force: true }, "{}".into(), &options).await;
+    assert_eq!(line(&applied.unwrap()), "PATCH boats/a?fieldManager=admin&force=true");
+    assert!(line(&remote.delete(&target, Bytes::new(), &options).await.unwrap()).starts_with("DELETE boats/a"));
+    let selected = ListOptions { label_selector: "a=b".into(), ..ListOptions::default() };
+    let list = remote.list(&target.scope, &selected).await.unwrap();
+    assert_eq!((list.resource_version.as_str(), line(&list.items[0]).as_str()), ("9", "GET boats?labelSelector=a%3Db"));
+    let mut events = remote.watch(&target.scope, &WatchOptions::default()).await.unwrap();
+    let Some(Ok(WatchEvent::Added(added))) = events.next().await else { panic!("no event") };
+    assert_eq!(line(&added), "GET boats?watch=true");
+    remote.delete_collection(&target.scope, &selected, Bytes::new(), &options).await.unwrap();
+
+    assert!(remote.impersonating("nobody", &[]).get(&target).await.unwrap_err().is(Reason::Forbidden));
+    let lost = Fence { namespace: "default".into(), name: "gone".into(), holder: "me".into(), transitions: 0 };
+    let fenced = WriteOptions { fence: Some(lost), ..WriteOptions::default() };
+    assert!(remote.update(&target, "{}".into(), &fenced).await.unwrap_err().is(Reason::Conflict));
 }

@@ -12,6 +12,7 @@ mod kubectl;
 mod metrics;
 mod protection;
 mod records;
+mod remote;
 mod representations;
 mod rest;
 mod type_checking;

@@ -3,7 +3,7 @@
 //! All calls and watches of a client use one server and leave it together (invariant C7). So a node whose Lease is renewed also
 //! hears of its pods.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use parking_lot::RwLock;
 use tokio::{
@@ -20,7 +20,7 @@ use crate::limits;
 pub struct ClientTls {
     /// Certificates of the cluster's authority.
     pub ca: Vec<u8>,
-    /// Our certificate chain.
+    /// The client certificate chain; empty if calls carry a bearer token instead.
     pub cert: Vec<u8>,
     /// Its private key.
     pub key: Vec<u8>,
@@ -32,9 +32,34 @@ impl std::fmt::Debug for ClientTls {
     }
 }
 
-/// An address or certificate that cannot be used.
+/// A configuration, address or certificate that cannot be used.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConnectError {
+    /// An environment variable is missing.
+    #[error("the environment variable {0} is not set")]
+    Environment(&'static str),
+    /// A file cannot be read.
+    #[error("read {}", .path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// Why.
+        #[source]
+        source: std::io::Error,
+    },
+    /// A kubeconfig is malformed.
+    #[error("use kubeconfig {}", .path.display())]
+    Kubeconfig {
+        /// The file.
+        path: PathBuf,
+        /// Why.
+        #[source]
+        source: api::kubeconfig::Error,
+    },
+    /// The configuration asks for something that this client does not do.
+    #[error("{0} is not supported")]
+    Unsupported(&'static str),
     /// There is no address at all.
     #[error("no API server address given")]
     NoEndpoint,
@@ -153,6 +178,18 @@ impl Endpoints {
         self.state.read().servers.len()
     }
 
+    /// Whether connections authenticate with a client certificate.
+    pub(super) fn has_certificate(&self) -> bool {
+        self.state.read().tls.as_ref().is_some_and(|tls| !tls.cert.is_empty())
+    }
+
+    /// The channels to the servers that are not in use.
+    pub(super) fn others(&self) -> Vec<Channel> {
+        let state = self.state.read();
+        let others = state.servers.iter().enumerate().filter(|(index, _)| *index != state.current);
+        others.map(|(_, server)| server.channel.clone()).collect()
+    }
+
     /// The server to talk to.
     pub(super) fn current(&self) -> Route {
         let state = self.state.read();
@@ -237,11 +274,9 @@ fn open(addresses: &[String], tls: Option<&ClientTls>, dial: Dial) -> Result<Vec
         _ => (limits::KEEP_ALIVE_INTERVAL, limits::KEEP_ALIVE_TIMEOUT),
     };
     let config = tls.map(|tls| {
-        ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(&tls.ca))
-            .identity(Identity::from_pem(&tls.cert, &tls.key))
-            // The kernel accepts connections for a frozen server, and only the handshake hangs.
-            .timeout(timeout)
+        // The kernel accepts connections for a frozen server, and only the handshake hangs.
+        let config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&tls.ca)).timeout(timeout);
+        if tls.cert.is_empty() { config } else { config.identity(Identity::from_pem(&tls.cert, &tls.key)) }
     });
     let open_one = |address: &String| {
         let failed = |source| ConnectError::Endpoint { endpoint: address.clone(), source };

@@ -7,7 +7,9 @@
 //! A server that is cut off from the store says so. A frozen server or a dead connection is found by one HTTP/2 ping for
 //! the whole connection, and a single watch that is stuck by its missing bookmarks. Watches of one object or one node share a stream.
 
+mod config;
 mod convert;
+mod credentials;
 mod endpoints;
 mod multiplex;
 mod status;
@@ -22,7 +24,7 @@ use std::{
 };
 
 use api::{
-    Status,
+    Reason, Status,
     discovery::Discovery,
     known_bugs::{self, Bug},
     objects::{
@@ -34,18 +36,33 @@ use bytes::Bytes;
 use proto::objects::{self as wire, objects_client::ObjectsClient};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
-use tonic::transport::{Channel, Endpoint};
+use tonic::{codegen::http::HeaderMap, transport::{Channel, Endpoint}};
 
-pub use self::endpoints::{ClientTls, ConnectError};
+pub use self::{config::Config, credentials::Token, endpoints::{ClientTls, ConnectError}};
 use self::{
+    credentials::{Credentials, Transport},
     endpoints::{Endpoints, Fault, Route},
     multiplex::SharedStream,
 };
 use crate::limits;
 
 /// The verbs on a remote API server. Cheap to clone.
+///
+/// ```no_run
+/// use api::objects::Objects as _;
+/// use kontiki_client::grpc::Remote;
+///
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let remote = Remote::infer()?;
+/// for served in remote.discover().await?.preferred() {
+///     println!("{} in {}", served.kind, served.api_version());
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 pub struct Remote {
+    credentials: Option<Arc<Credentials>>,
     endpoints: Arc<Endpoints>,
     /// Where the next narrow watch starts. Locked while a stream is opened, so that watches which start together share it.
     shared_stream: Arc<Mutex<Weak<SharedStream>>>,
@@ -54,6 +71,39 @@ pub struct Remote {
 }
 
 impl Remote {
+    /// Connects as [`Config::infer`] says: by the kubeconfig, or as the pod's service account.
+    pub fn infer() -> Result<Self, ConnectError> {
+        Self::from_config(&Config::infer()?)
+    }
+
+    /// Connects as the configuration says. Connections open on first use.
+    pub fn from_config(config: &Config) -> Result<Self, ConnectError> {
+        if config.servers.iter().any(|server| !server.starts_with("https://")) {
+            return Err(ConnectError::Unsupported("a server without https://"));
+        }
+        Ok(Self::connect(&config.servers, &config.tls)?.with_credentials(|credentials| {
+            credentials.token = config.token.clone().filter(|_| config.tls.cert.is_empty());
+            credentials.impersonate_user.clone_from(&config.impersonate_user);
+            credentials.impersonate_groups.clone_from(&config.impersonate_groups);
+        }))
+    }
+
+    /// A client that shares these connections and authenticates with a bearer token.
+    ///
+    /// Servers prefer a client certificate to a token, so all its calls fail if the connections have one. Use
+    /// [`impersonating`](Self::impersonating) there.
+    pub fn with_token(&self, token: Token) -> Self {
+        self.with_credentials(|credentials| credentials.token = Some(token))
+    }
+
+    /// A client that shares these connections and acts as `user` in `groups`, which needs the right to `impersonate` each of them.
+    pub fn impersonating(&self, user: &str, groups: &[String]) -> Self {
+        self.with_credentials(|credentials| {
+            credentials.impersonate_user = Some(user.to_owned());
+            credentials.impersonate_groups = groups.to_vec();
+        })
+    }
+
     /// Talks to the API servers at these `https://host:port` addresses. Connections open on first use, so an
     /// unreachable server is not an error here.
     pub fn connect(endpoints: &[String], tls: &ClientTls) -> Result<Self, ConnectError> {
@@ -77,12 +127,27 @@ impl Remote {
     }
 
     fn of(endpoints: Endpoints) -> Self {
-        Self { endpoints: Arc::new(endpoints), shared_stream: Arc::default(), discovered: Arc::default() }
+        Self { credentials: None, endpoints: Arc::new(endpoints), shared_stream: Arc::default(), discovered: Arc::default() }
+    }
+
+    fn with_credentials(&self, change: impl FnOnce(&mut Credentials)) -> Self {
+        let mut credentials = self.credentials.as_deref().cloned().unwrap_or_default();
+        change(&mut credentials);
+        // A stream has one user.
+        Self { credentials: Some(Arc::new(credentials)), shared_stream: Arc::default(), ..self.clone() }
+    }
+
+    async fn headers(&self) -> Result<Option<Arc<HeaderMap>>, Status> {
+        let Some(credentials) = &self.credentials else { return Ok(None) };
+        if credentials.token.is_some() && self.endpoints.has_certificate() {
+            return Err(Status::bad_request("a bearer token has no effect on a connection with a client certificate"));
+        }
+        Ok(Some(Arc::new(Box::pin(credentials.headers()).await?)))
     }
 
     /// Opens a stream and starts its first watch.
     async fn open_stream(&self, start: &wire::WatchStart) -> Result<stream::Watch, Status> {
-        let send = |mut client: ObjectsClient<Channel>| {
+        let send = |mut client: ObjectsClient<Transport>| {
             let (requests, outgoing) = stream::requests(start.clone());
             async move {
                 let response = client.watch(outgoing).await?;
@@ -101,7 +166,7 @@ impl Remote {
 
     async fn call<T, F, Fut>(&self, repeatable: Repeatable, call: F) -> Result<T, Status>
     where
-        F: Fn(ObjectsClient<Channel>) -> Fut + Send + Sync,
+        F: Fn(ObjectsClient<Transport>) -> Fut + Send + Sync,
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
         T: Send,
     {
@@ -111,16 +176,17 @@ impl Remote {
     /// Makes a call; also says which server answered it.
     async fn call_routed<T, F, Fut>(&self, repeatable: Repeatable, call: F) -> Result<(T, Route), Status>
     where
-        F: Fn(ObjectsClient<Channel>) -> Fut + Send + Sync,
+        F: Fn(ObjectsClient<Transport>) -> Fut + Send + Sync,
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
         T: Send,
     {
+        let headers = self.headers().await?;
         let mut last = status::moved();
         for _ in 0..self.endpoints.len().max(2) {
             let route = self.endpoints.current();
             let answer = tokio::select! {
                 biased;
-                answer = tokio::time::timeout(limits::CALL_TIMEOUT, call(client(route.channel.clone()))) => answer,
+                answer = tokio::time::timeout(limits::CALL_TIMEOUT, call(client(route.channel.clone(), headers.clone()))) => answer,
                 // A write stays where it is: abandoning it would leave its outcome unknown.
                 () = route.left.cancelled(), if repeatable != Repeatable::IfNeverSent => continue,
             };
@@ -159,8 +225,8 @@ enum Repeatable {
     IfNeverSent,
 }
 
-fn client(channel: Channel) -> ObjectsClient<Channel> {
-    ObjectsClient::new(channel)
+fn client(channel: Channel, headers: Option<Arc<HeaderMap>>) -> ObjectsClient<Transport> {
+    ObjectsClient::new(Transport { channel, headers })
         .max_decoding_message_size(limits::MESSAGE_RECEIVE_BYTES_MAX)
         .max_encoding_message_size(limits::MESSAGE_SEND_BYTES_MAX)
 }
@@ -170,11 +236,23 @@ impl Objects for Remote {
     async fn discover(&self) -> Result<Arc<Discovery>, Status> {
         let known = self.discovered.lock().clone();
         let tag = known.as_ref().map(|known| known.tag.clone()).unwrap_or_default();
-        let send = |mut client: ObjectsClient<Channel>| {
+        let send = |mut client: ObjectsClient<Transport>| {
             let request = wire::DiscoverRequest { tag: tag.clone() };
             async move { client.discover(request).await }
         };
-        let response = self.call(Repeatable::Always, send).await?;
+        let mut response = self.call(Repeatable::Always, send).await;
+        if response.as_ref().is_err_and(|status| status.is(Reason::MethodNotAllowed)) {
+            // During an upgrade another server may have this call already.
+            let headers = self.headers().await?;
+            for channel in self.endpoints.others() {
+                let asked = Box::pin(send(client(channel, headers.clone())));
+                if let Ok(Ok(answer)) = tokio::time::timeout(limits::CALL_TIMEOUT, asked).await {
+                    response = Ok(answer.into_inner());
+                    break;
+                }
+            }
+        }
+        let response = response?;
         if let Some(known) = known.filter(|known| known.tag == response.tag) {
             return Ok(known);
         }
@@ -185,7 +263,7 @@ impl Objects for Remote {
 
     async fn get(&self, target: &Target) -> Result<Bytes, Status> {
         let request = convert::get(target);
-        let send = |mut client: ObjectsClient<Channel>| {
+        let send = |mut client: ObjectsClient<Transport>| {
             let request = request.clone();
             async move { client.get(request).await }
         };
@@ -194,7 +272,7 @@ impl Objects for Remote {
 
     async fn read(&self, path: &str) -> Result<Bytes, Status> {
         let request = wire::ReadRequest { path: path.to_owned() };
-        let send = |mut client: ObjectsClient<Channel>| {
+        let send = |mut client: ObjectsClient<Transport>| {
             let request = request.clone();
             async move { client.read(request).await }
         };
@@ -203,7 +281,7 @@ impl Objects for Remote {
 
     async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<List, Status> {
         let request = convert::list(scope, options);
-        let send = |mut client: ObjectsClient<Channel>| {
+        let send = |mut client: ObjectsClient<Transport>| {
             let request = request.clone();
             async move {
                 let response = client.list(request).await?;
@@ -230,7 +308,7 @@ impl Objects for Remote {
 
     async fn create(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {
         let request = convert::create(target, body, options);
-        let send = |mut client: ObjectsClient<Channel>| {
+        let send = |mut client: ObjectsClient<Transport>| {
             let request = request.clone();
             async move { client.create(request).await }
         };
@@ -239,7 +317,7 @@ impl Objects for Remote {
 
     async fn update(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {
         let request = convert::update(target, body, options);
-        let send = |mut client: ObjectsClient<Channel>| {
+        let send = |mut client: ObjectsClient<Transport>| {
             let request = request.clone();
             async move { client.update(request).await }
         };
@@ -254,7 +332,7 @@ impl Objects for Remote {
         options: &WriteOptions,
     ) -> Result<Bytes, Status> {
         let request = convert::patch(target, kind, body, options);
-        let send = |mut client: ObjectsClient<Channel>| {
+        let send = |mut client: ObjectsClient<Transport>| {
             let request = request.clone();
             async move { client.patch(request).await }
         };
@@ -263,7 +341,7 @@ impl Objects for Remote {
 
     async fn delete(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {
         let request = convert::delete(target, body, options);
-        let send = |mut client: ObjectsClient<Channel>| {
+        let send = |mut client: ObjectsClient<Transport>| {
             let request = request.clone();
             async move { client.delete(request).await }
         };
@@ -278,7 +356,7 @@ impl Objects for Remote {
         options: &WriteOptions,
     ) -> Result<(), Status> {
         let request = convert::delete_collection(scope, selectors, body, options);
-        let send = |mut client: ObjectsClient<Channel>| {
+        let send = |mut client: ObjectsClient<Transport>| {
             let request = request.clone();
             async move { client.delete_collection(request).await }
         };
@@ -292,7 +370,7 @@ impl Objects for Remote {
     ) -> Result<Vec<Result<Bytes, Status>>, Status> {
         let writes = writes.into_iter().map(|write| convert::write(write, options)).collect();
         let request = wire::BatchRequest { writes };
-        let send = |mut client: ObjectsClient<Channel>| {
+        let send = |mut client: ObjectsClient<Transport>| {
             let request = request.clone();
             async move { client.batch(request).await }
         };

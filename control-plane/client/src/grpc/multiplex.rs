@@ -215,7 +215,8 @@ impl Table {
         if message.ended {
             let status = stream::end_status(&message);
             // The server may be stale or shutting down. It says so when a new stream is opened, and the client then leaves it.
-            state.is_retired |= status.is(Reason::ServiceUnavailable);
+            // And only a new stream carries a new token.
+            state.is_retired |= status.is(Reason::ServiceUnavailable) || status.is(Reason::Unauthorized);
             inbox.put(Err(status));
             return;
         }

@@ -27,7 +27,9 @@ pub(super) fn judge(failure: &tonic::Status) -> Verdict {
         if failure.metadata().contains_key(NOT_READY_KEY) {
             return Verdict { status, fault: Some(Fault::NotCurrent), never_sent: true };
         }
-        let fault = status.is(Reason::ServiceUnavailable).then_some(Fault::Degraded);
+        // A 503 that names an API group is about its aggregated API server, which no other server would reach either.
+        let names_group = status.details.as_ref().is_some_and(|details| !details.group.is_empty());
+        let fault = (status.is(Reason::ServiceUnavailable) && !names_group).then_some(Fault::Degraded);
         return Verdict { status, fault, never_sent: false };
     }
     let is_broken =

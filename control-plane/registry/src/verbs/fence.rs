@@ -37,3 +37,8 @@ pub(super) async fn side(core: &Core, fence: Option<&Fence>, fresh: bool) -> Res
     let key = core.storage.key(&cache.location, &fence.namespace, &fence.name);
     Ok(Side { compare: vec![Compare::mod_revision(key, Revision(found.revision))], ops: Vec::new() })
 }
+
+/// Fails unless the store says now that the writer leads.
+pub(crate) async fn check(core: &Core, fence: &Fence) -> Result<(), Status> {
+    side(core, Some(fence), true).await.map(drop)
+}

@@ -12,7 +12,7 @@ pub(crate) mod delete;
 pub(crate) mod delete_collection;
 mod eviction;
 mod facet;
-mod fence;
+pub(crate) mod fence;
 pub(crate) mod get;
 mod heartbeats;
 pub(crate) mod list;

@@ -87,6 +87,17 @@ impl Cluster {
         self.as_user("admin", &["system:masters"]).await
     }
 
+    /// An in-memory gRPC channel of the administrator.
+    pub fn channel(&self) -> tonic::transport::Channel {
+        let groups = vec!["system:masters".into()];
+        self.handle.local_channel(registry::Caller { user: "admin".into(), groups, ..Default::default() })
+    }
+
+    /// The gRPC client over that channel.
+    pub fn remote(&self) -> client::grpc::Remote {
+        client::grpc::Remote::from_channel(self.channel())
+    }
+
     /// A connection of the administrator, to speak HTTP by hand.
     pub async fn admin_stream(&self) -> TlsStream<TcpStream> {
         let issued = self.authority.issue_client("admin", &["system:masters"]).unwrap();

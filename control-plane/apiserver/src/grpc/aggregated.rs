@@ -1,0 +1,388 @@
+//! The verbs on resources of aggregated API servers. An action that has been authorized becomes the REST request that says the same.
+
+use api::{GroupResource, Reason, Status};
+use async_recursion::async_recursion as boxed;
+use bytes::{Bytes, BytesMut};
+use futures::{StreamExt as _, stream::BoxStream};
+use http::{HeaderMap, HeaderValue, Method, header};
+use http_body_util::BodyExt as _;
+use proto::objects::{self as wire, patch_request::Type as Patch, watch_event::Type as Change};
+use registry::{ListOptions, WatchOptions, WriteOptions};
+use serde::Deserialize;
+use serde_json::{Value, value::RawValue};
+use tokio::time::{Instant, Interval, MissedTickBehavior};
+
+use super::{Call, convert};
+use crate::{
+    aggregation::{self, Elsewhere},
+    limits,
+    query::{self, Query},
+    reply::{Body, JSON},
+    request::{self, Attributes},
+};
+
+const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
+const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
+
+/// What the attributes of a request do not say.
+struct Onward {
+    query: Query,
+    accept: &'static str,
+    content_type: &'static str,
+    body: Bytes,
+}
+
+impl Onward {
+    /// Parameters without a value are left out.
+    fn new(parameters: &[(&str, &str)]) -> Self {
+        let mut query = Query::default();
+        for (key, value) in parameters.iter().filter(|(_, value)| !value.is_empty()) {
+            query.push(key, *value);
+        }
+        Self { query, accept: JSON, content_type: JSON, body: Bytes::new() }
+    }
+}
+
+/// Reads one object or subresource.
+#[boxed]
+pub async fn get(call: &Call, server: Elsewhere, what: &Attributes, version: &str) -> Result<Bytes, Status> {
+    let onward = Onward::new(&[("resourceVersion", version)]);
+    read(what, send(call, &server, what, onward).await?).await
+}
+
+/// Reads one page: the head of the list, and its items.
+#[boxed]
+pub async fn list(
+    call: &Call,
+    server: Elsewhere,
+    what: &Attributes,
+    options: &ListOptions,
+    metadata_only: bool,
+) -> Result<(wire::ListChunk, Vec<Bytes>), Status> {
+    let limit = options.limit.to_string();
+    let mut onward = Onward::new(&[
+        ("limit", when(options.limit > 0, &limit)),
+        ("continue", &options.continue_token),
+        ("resourceVersion", &options.resource_version),
+        ("resourceVersionMatch", &options.resource_version_match),
+    ]);
+    onward.accept = if metadata_only { METADATA_LIST } else { JSON };
+    let body = read(what, send(call, &server, what, onward).await?).await?;
+    page(&body)
+}
+
+/// Creates, updates, patches or deletes. `patch` is the type of a patch, and whether it is forced.
+///
+/// The fence is checked before the write is sent. The other server cannot make it a condition of its transaction, so a write
+/// that is under way when leadership ends may still happen.
+#[boxed]
+pub async fn write(
+    call: &Call,
+    server: Elsewhere,
+    what: &Attributes,
+    patch: Option<(Patch, bool)>,
+    body: &Bytes,
+    options: &WriteOptions,
+) -> Result<Bytes, Status> {
+    let mut onward = Onward::new(&[
+        ("dryRun", when(options.dry_run, "All")),
+        ("fieldManager", when(!what.verb.starts_with("delete"), &options.field_manager)),
+        ("force", when(patch == Some((Patch::Apply, true)), "true")),
+    ]);
+    onward.body = body.clone();
+    onward.content_type = match patch.map(|(kind, _)| kind) {
+        None => JSON,
+        Some(Patch::Json) => "application/json-patch+json",
+        Some(Patch::Merge) => "application/merge-patch+json",
+        Some(Patch::Strategic) => "application/strategic-merge-patch+json",
+        Some(Patch::Apply) => "application/apply-patch+yaml",
+        Some(Patch::Unspecified) => return Err(Status::bad_request("the message names no type of patch")),
+    };
+    if let Some(fence) = &options.fence {
+        call.handler.registry.check_fence(fence).await?;
+    }
+    let answer = send(call, &server, what, onward).await?;
+    if what.verb == "deletecollection" {
+        // The answer lists all that was deleted, however much that is.
+        return Ok(convert::json(&Status::success(&resource(what), "", "")).into());
+    }
+    read(what, answer).await
+}
+
+/// Begins a watch.
+#[boxed]
+pub async fn watch(
+    call: &Call,
+    server: Elsewhere,
+    what: &Attributes,
+    options: &WatchOptions,
+    metadata_only: bool,
+) -> Result<BoxStream<'static, Result<wire::WatchEvent, Status>>, Status> {
+    let initial = options.send_initial_events;
+    let mut onward = Onward::new(&[
+        ("watch", "true"),
+        ("resourceVersion", &options.resource_version),
+        ("allowWatchBookmarks", when(options.bookmarks || initial, "true")),
+        ("sendInitialEvents", when(initial, "true")),
+        ("resourceVersionMatch", when(initial, "NotOlderThan")),
+    ]);
+    onward.accept = if metadata_only { METADATA } else { JSON };
+    let body = send(call, &server, what, onward).await?;
+    Ok(Events::new(body, options).into_stream())
+}
+
+fn when(condition: bool, value: &str) -> &str {
+    if condition { value } else { "" }
+}
+
+fn resource(what: &Attributes) -> GroupResource {
+    GroupResource { group: what.group.clone(), resource: what.resource.clone() }
+}
+
+/// Sends the request, and returns the body of its answer if that is a success.
+async fn send(call: &Call, server: &Elsewhere, what: &Attributes, onward: Onward) -> Result<Body, Status> {
+    let (method, uri) = request_line(what, onward.query)?;
+    if !server.is_available {
+        return Err(unavailable(what, "service unavailable"));
+    }
+    let mut headers = HeaderMap::new();
+    headers.insert(header::ACCEPT, HeaderValue::from_static(onward.accept));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(onward.content_type));
+    let aggregator = &call.handler.aggregator;
+    let sent = aggregation::call(aggregator, &call.who, &server.backend, method, &uri, headers, onward.body);
+    let answer = tokio::time::timeout(limits::AGGREGATED_TIMEOUT, sent).await.map_err(|_| too_slow())?;
+    let answer = answer.map_err(|why| unavailable(what, &format!("error trying to reach service: {why}")))?;
+    let code = answer.status();
+    if code.is_success() {
+        return Ok(answer.into_body());
+    }
+    let body = read(what, answer.into_body()).await?;
+    Err(match serde_json::from_slice::<Status>(&body) {
+        Ok(status) if status.is(Reason::ServiceUnavailable) => unavailable(what, &status.message),
+        Ok(status) => status,
+        // Not NotFound, even for a 404: only a Status proves that an object is absent.
+        Err(_) => Status::internal(format!("the aggregated API server answered {code}")),
+    })
+}
+
+async fn read(what: &Attributes, mut body: Body) -> Result<Bytes, Status> {
+    let deadline = Instant::now() + limits::AGGREGATED_TIMEOUT;
+    let mut whole = BytesMut::new();
+    while let Some(frame) = tokio::time::timeout_at(deadline, body.frame()).await.map_err(|_| too_slow())? {
+        let frame = frame.map_err(|why| unavailable(what, &format!("reading the answer: {why}")))?;
+        whole.extend_from_slice(&frame.into_data().unwrap_or_default());
+        if whole.len() > limits::AGGREGATED_BODY_BYTES_MAX {
+            return Err(Status::internal("the answer of the aggregated API server is too large"));
+        }
+    }
+    Ok(whole.freeze())
+}
+
+fn too_slow() -> Status {
+    Status::timeout("the aggregated API server did not answer in time")
+}
+
+/// A 503 that names the API group, by which a client knows that this server is not at fault.
+fn unavailable(what: &Attributes, why: &str) -> Status {
+    let mut status = Status::unavailable(why);
+    let details = status.details.get_or_insert_default();
+    (details.group, details.kind) = (what.group.clone(), what.resource.clone());
+    status
+}
+
+/// The method and the URI that mean these attributes.
+///
+/// Invariant C2: the other server parses the URI, so it must parse into just what was authorized. A name such as `../x` or a
+/// resource called `watch` does not.
+fn request_line(what: &Attributes, mut query: Query) -> Result<(Method, String), Status> {
+    let (method, is_collection) = match what.verb.as_str() {
+        "list" | "watch" => (Method::GET, true),
+        "deletecollection" => (Method::DELETE, true),
+        "get" if !what.is_long_running() => (Method::GET, false),
+        "create" if !what.is_long_running() => (Method::POST, false),
+        "update" if !what.is_long_running() => (Method::PUT, false),
+        "patch" if !what.is_long_running() => (Method::PATCH, false),
+        "delete" => (Method::DELETE, false),
+        verb => return Err(Status::method_not_allowed(&resource(what), verb)),
+    };
+    let segments: [&str; 7] = [
+        &what.group,
+        &what.version,
+        when(!what.namespace.is_empty(), "namespaces"),
+        &what.namespace,
+        &what.resource,
+        when(!is_collection, &what.name),
+        &what.subresource,
+    ];
+    let segments: Vec<String> = segments.into_iter().filter(|one| !one.is_empty()).map(query::encode).collect();
+    let path = format!("/apis/{}", segments.join("/"));
+    for (key, selector) in [("fieldSelector", &what.field_selector), ("labelSelector", &what.label_selector)] {
+        if !selector.is_empty() {
+            query.push(key, selector.as_str());
+        }
+    }
+    let parsed = request::parse(&method, &path, &query);
+    if parsed != Ok(Attributes { path: path.clone(), ..what.clone() }) {
+        return Err(Status::bad_request("the message cannot be expressed as a REST request"));
+    }
+    Ok((method, format!("{path}?{}", query.encode())))
+}
+
+fn page(body: &Bytes) -> Result<(wire::ListChunk, Vec<Bytes>), Status> {
+    #[derive(Deserialize)]
+    struct Page<'a> {
+        kind: String,
+        #[serde(default)]
+        metadata: Value,
+        #[serde(borrow)]
+        items: Option<Vec<&'a RawValue>>,
+    }
+    // What is no list must not pass for an empty one.
+    let page = serde_json::from_slice::<Page<'_>>(body).ok().filter(|page| page.kind.ends_with("List"));
+    let page = page.ok_or_else(|| Status::internal("the aggregated API server did not answer with a list"))?;
+    let text = |field: &str| page.metadata[field].as_str().unwrap_or_default().to_owned();
+    let head = wire::ListChunk {
+        resource_version: text("resourceVersion"),
+        r#continue: text("continue"),
+        remaining: page.metadata["remainingItemCount"].as_i64().unwrap_or(0),
+        items: Vec::new(),
+    };
+    Ok((head, page.items.iter().flatten().map(|item| body.slice_ref(item.get().as_bytes())).collect()))
+}
+
+/// The events of a watch, which arrive as lines of JSON.
+struct Events {
+    body: Body,
+    buffer: BytesMut,
+    /// Bytes of the buffer that are known to hold no line break.
+    searched: usize,
+    /// The resource version to resume from. Empty during the initial events, which come in no order.
+    position: String,
+    /// Clients take a watch without bookmarks for a sign of a stuck server, and not every API server sends any.
+    bookmarks: Option<Interval>,
+}
+
+impl Events {
+    fn new(body: Body, options: &WatchOptions) -> Self {
+        let resumes = !options.send_initial_events && options.resource_version != "0";
+        let bookmarks = options.bookmarks.then(|| {
+            let mut ticks = tokio::time::interval(limits::AGGREGATED_BOOKMARK_PERIOD);
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            ticks
+        });
+        let position = when(resumes, &options.resource_version).to_owned();
+        Self { body, buffer: BytesMut::new(), searched: 0, position, bookmarks }
+    }
+
+    fn into_stream(self) -> BoxStream<'static, Result<wire::WatchEvent, Status>> {
+        let events = futures::stream::unfold(self, |mut events| async move {
+            let event = events.receive().await?;
+            Some((event, events))
+        });
+        // Our own bookmarks would hide a dead connection for ever.
+        events.take_until(tokio::time::sleep(limits::AGGREGATED_WATCH_LIFETIME)).boxed()
+    }
+
+    async fn receive(&mut self) -> Option<Result<wire::WatchEvent, Status>> {
+        loop {
+            if let Some(end) = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n') {
+                let line = self.buffer.split_to(std::mem::take(&mut self.searched) + end + 1).freeze();
+                if line.trim_ascii().is_empty() {
+                    continue;
+                }
+                return Some(self.decode(&line));
+            }
+            self.searched = self.buffer.len();
+            if self.searched > limits::EXTENSION_ANSWER_BYTES_MAX {
+                return Some(Err(Status::internal("an event of the aggregated API server is too large")));
+            }
+            let tick = futures::future::OptionFuture::from(self.bookmarks.as_mut().map(|ticks| ticks.tick()));
+            let frame = tokio::select! {
+                biased;
+                Some(_) = tick => None,
+                frame = self.body.frame() => Some(frame?.ok()?),
+            };
+            match frame {
+                Some(frame) => self.buffer.extend_from_slice(&frame.into_data().unwrap_or_default()),
+                None => return Some(Ok(bookmark(self.position.clone(), false))),
+            }
+        }
+    }
+
+    fn decode(&mut self, line: &Bytes) -> Result<wire::WatchEvent, Status> {
+        #[derive(Deserialize)]
+        struct Line<'a> {
+            r#type: String,
+            #[serde(borrow)]
+            object: &'a RawValue,
+        }
+        #[derive(Deserialize)]
+        struct Head {
+            metadata: Value,
+        }
+        let wrong = |why: serde_json::Error| Status::internal(format!("an event of the aggregated API server: {why}"));
+        let Line { r#type: kind, object } = serde_json::from_slice(line).map_err(wrong)?;
+        let change = match kind.as_str() {
+            "ADDED" => Change::Added,
+            "MODIFIED" => Change::Modified,
+            "DELETED" => Change::Deleted,
+            "BOOKMARK" => Change::Bookmark,
+            _ => return Err(serde_json::from_str::<Status>(object.get()).map_err(wrong)?),
+        };
+        let Head { metadata } = serde_json::from_str(object.get()).map_err(wrong)?;
+        if change == Change::Bookmark || !self.position.is_empty() {
+            self.position = metadata["resourceVersion"].as_str().unwrap_or_default().to_owned();
+        }
+        if change == Change::Bookmark {
+            return Ok(bookmark(self.position.clone(), metadata["annotations"]["k8s.io/initial-events-end"] == "true"));
+        }
+        let object = line.slice_ref(object.get().as_bytes());
+        Ok(wire::WatchEvent { r#type: change.into(), object, ..wire::WatchEvent::default() })
+    }
+}
+
+fn bookmark(resource_version: String, initial_events_end: bool) -> wire::WatchEvent {
+    wire::WatchEvent { r#type: Change::Bookmark.into(), object: Bytes::new(), resource_version, initial_events_end }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::{GroupVersionResource, objects::Target};
+
+    use super::*;
+    use crate::reply::{self, BoxError};
+
+    #[test]
+    fn c2_only_what_parses_back_into_the_authorized_attributes_is_sent() {
+        let uri = |verb: &str, resource: &str, namespace: &str, name: &str, subresource: &str| {
+            let target = Target::new(GroupVersionResource::new("a.io", "v1", resource), namespace, name);
+            let what = Attributes::of(verb, &target.subresource(subresource));
+            request_line(&what, Query::default()).ok().map(|(_, uri)| uri)
+        };
+        assert_eq!(uri("get", "boats", "n", "a?b", "status").unwrap(), "/apis/a.io/v1/namespaces/n/boats/a%3Fb/status?");
+        for (verb, resource, namespace, name, subresource) in [
+            ("get", "boats", "n", "../ships/a", ""),
+            ("get", "boats", "..", "a", ""),
+            ("get", "boats", "n", "", ""),
+            ("get", "boats", "n", "", "a"),
+            ("get", "watch", "", "ships", ""),
+            ("get", "namespaces", "", "n", "ships"),
+            ("get", "boats", "n", "a", "proxy"),
+            ("delete", "boats", "n", "", ""),
+        ] {
+            assert_eq!(uri(verb, resource, namespace, name, subresource), None, "{verb} {resource} {name}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_quiet_watch_gets_bookmarks_at_its_last_event() {
+        let pieces = [r#"{"type":"ADDED","object":{"meta"#, "data\":{\"resourceVersion\":\"7\"}}}\n"];
+        let pieces = futures::stream::iter(pieces.map(|piece| Ok::<_, BoxError>(Bytes::from(piece))));
+        let body = reply::stream(JSON, pieces.chain(futures::stream::pending())).into_body();
+        let options = WatchOptions { resource_version: "5".into(), bookmarks: true, ..WatchOptions::default() };
+        let events: Vec<_> = Events::new(body, &options).into_stream().map(Result::unwrap).collect().await;
+        let seen: Vec<_> = events.iter().map(|event| (event.r#type(), event.resource_version.as_str())).collect();
+        assert!(seen.contains(&(Change::Added, "")));
+        assert_eq!(seen.last(), Some(&(Change::Bookmark, "7")));
+    }
+}

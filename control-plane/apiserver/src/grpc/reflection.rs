@@ -1,0 +1,32 @@
+//! gRPC server reflection, v1 and v1alpha, so that tools such as grpcurl need no protocol file.
+
+use api::Status;
+use http::{Method, Request};
+use proto::objects::DESCRIPTORS;
+use tonic::body::Body;
+use tonic_reflection::server::Builder;
+use tower::ServiceExt as _;
+
+use super::{Call, answer, discover};
+use crate::{limits, reply::Response, request::Attributes};
+
+/// Whether a path belongs to reflection.
+pub fn handles(path: &str) -> bool {
+    path.starts_with("/grpc.reflection.")
+}
+
+/// Answers a stream of reflection requests. It is authorized and audited as discovery is.
+pub async fn serve(call: &Call, request: Request<Body>) -> Result<Response, Status> {
+    let what = Attributes::of_path(&Method::GET, discover::PATH);
+    call.perform(&what, |_| std::future::ready(Ok(()))).await?;
+    let builder = Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
+    let bytes_max = limits::GRPC_REFLECTION_BYTES_MAX;
+    let outcome = if request.uri().path().starts_with("/grpc.reflection.v1alpha.") {
+        let service = builder.build_v1alpha().map_err(Status::internal)?;
+        service.max_decoding_message_size(bytes_max).oneshot(request).await
+    } else {
+        let service = builder.build_v1().map_err(Status::internal)?;
+        service.max_decoding_message_size(bytes_max).oneshot(request).await
+    };
+    Ok(answer(outcome))
+}
