@@ -22,7 +22,8 @@ use crate::{
 };
 
 const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
-const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
+const METADATA_LIST: &str =
+    "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
 /// What the attributes of a request do not say.
 struct Onward {
@@ -214,9 +215,11 @@ fn request_line(what: &Attributes, mut query: Query) -> Result<(Method, String),
         when(!is_collection, &what.name),
         &what.subresource,
     ];
-    let segments: Vec<String> = segments.into_iter().filter(|one| !one.is_empty()).map(query::encode).collect();
+    let segments: Vec<String> =
+        segments.into_iter().filter(|one| !one.is_empty()).map(query::encode).collect();
     let path = format!("/apis/{}", segments.join("/"));
-    for (key, selector) in [("fieldSelector", &what.field_selector), ("labelSelector", &what.label_selector)] {
+    for (key, selector) in [("fieldSelector", &what.field_selector), ("labelSelector", &what.label_selector)]
+    {
         if !selector.is_empty() {
             query.push(key, selector.as_str());
         }
@@ -239,7 +242,8 @@ fn page(body: &Bytes) -> Result<(wire::ListChunk, Vec<Bytes>), Status> {
     }
     // What is no list must not pass for an empty one.
     let page = serde_json::from_slice::<Page<'_>>(body).ok().filter(|page| page.kind.ends_with("List"));
-    let page = page.ok_or_else(|| Status::internal("the aggregated API server did not answer with a list"))?;
+    let page =
+        page.ok_or_else(|| Status::internal("the aggregated API server did not answer with a list"))?;
     let text = |field: &str| page.metadata[field].as_str().unwrap_or_default().to_owned();
     let head = wire::ListChunk {
         resource_version: text("resourceVersion"),
@@ -320,7 +324,9 @@ impl Events {
         struct Head {
             metadata: Value,
         }
-        let wrong = |why: serde_json::Error| Status::internal(format!("an event of the aggregated API server: {why}"));
+        let wrong = |why: serde_json::Error| {
+            Status::internal(format!("an event of the aggregated API server: {why}"))
+        };
         let Line { r#type: kind, object } = serde_json::from_slice(line).map_err(wrong)?;
         let change = match kind.as_str() {
             "ADDED" => Change::Added,
@@ -334,7 +340,10 @@ impl Events {
             self.position = metadata["resourceVersion"].as_str().unwrap_or_default().to_owned();
         }
         if change == Change::Bookmark {
-            return Ok(bookmark(self.position.clone(), metadata["annotations"]["k8s.io/initial-events-end"] == "true"));
+            return Ok(bookmark(
+                self.position.clone(),
+                metadata["annotations"]["k8s.io/initial-events-end"] == "true",
+            ));
         }
         let object = line.slice_ref(object.get().as_bytes());
         Ok(wire::WatchEvent { r#type: change.into(), object, ..wire::WatchEvent::default() })
@@ -342,7 +351,12 @@ impl Events {
 }
 
 fn bookmark(resource_version: String, initial_events_end: bool) -> wire::WatchEvent {
-    wire::WatchEvent { r#type: Change::Bookmark.into(), object: Bytes::new(), resource_version, initial_events_end }
+    wire::WatchEvent {
+        r#type: Change::Bookmark.into(),
+        object: Bytes::new(),
+        resource_version,
+        initial_events_end,
+    }
 }
 
 #[cfg(test)]
@@ -359,7 +373,10 @@ mod tests {
             let what = Attributes::of(verb, &target.subresource(subresource));
             request_line(&what, Query::default()).ok().map(|(_, uri)| uri)
         };
-        assert_eq!(uri("get", "boats", "n", "a?b", "status").unwrap(), "/apis/a.io/v1/namespaces/n/boats/a%3Fb/status?");
+        assert_eq!(
+            uri("get", "boats", "n", "a?b", "status").unwrap(),
+            "/apis/a.io/v1/namespaces/n/boats/a%3Fb/status?"
+        );
         for (verb, resource, namespace, name, subresource) in [
             ("get", "boats", "n", "../ships/a", ""),
             ("get", "boats", "..", "a", ""),
@@ -379,9 +396,11 @@ mod tests {
         let pieces = [r#"{"type":"ADDED","object":{"meta"#, "data\":{\"resourceVersion\":\"7\"}}}\n"];
         let pieces = futures::stream::iter(pieces.map(|piece| Ok::<_, BoxError>(Bytes::from(piece))));
         let body = reply::stream(JSON, pieces.chain(futures::stream::pending())).into_body();
-        let options = WatchOptions { resource_version: "5".into(), bookmarks: true, ..WatchOptions::default() };
+        let options =
+            WatchOptions { resource_version: "5".into(), bookmarks: true, ..WatchOptions::default() };
         let events: Vec<_> = Events::new(body, &options).into_stream().map(Result::unwrap).collect().await;
-        let seen: Vec<_> = events.iter().map(|event| (event.r#type(), event.resource_version.as_str())).collect();
+        let seen: Vec<_> =
+            events.iter().map(|event| (event.r#type(), event.resource_version.as_str())).collect();
         assert!(seen.contains(&(Change::Added, "")));
         assert_eq!(seen.last(), Some(&(Change::Bookmark, "7")));
     }

@@ -87,8 +87,13 @@ impl Credentials {
     /// Keeps them if they must be checked again. A revoked client certificate closes its connection instead.
     pub fn of(peer: &Peer, request: &Request<Incoming>) -> Option<Box<Self>> {
         let headers = request.headers();
-        let may_lapse = || matches!(peer, Peer::Unknown) || headers.contains_key(http::header::AUTHORIZATION) || impersonate::is_asked(headers);
-        (is_watch(request) && may_lapse()).then(|| Box::new(Self { peer: peer.clone(), headers: headers.clone() }))
+        let may_lapse = || {
+            matches!(peer, Peer::Unknown)
+                || headers.contains_key(http::header::AUTHORIZATION)
+                || impersonate::is_asked(headers)
+        };
+        (is_watch(request) && may_lapse())
+            .then(|| Box::new(Self { peer: peer.clone(), headers: headers.clone() }))
     }
 }
 
@@ -154,7 +159,8 @@ impl Call {
     /// Checks again that the credentials of a stream name the same user.
     async fn reauthenticate(&self) -> Result<(), Status> {
         let Some(credentials) = &self.sent.credentials else { return Ok(()) };
-        let sender = self.handler.authenticator.authenticate(&credentials.peer, None, &credentials.headers).await?;
+        let sender =
+            self.handler.authenticator.authenticate(&credentials.peer, None, &credentials.headers).await?;
         if sender != *self.sent.sender.as_ref().unwrap_or(&self.who) {
             return Err(unauthorized());
         }

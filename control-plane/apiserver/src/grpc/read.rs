@@ -57,10 +57,7 @@ pub async fn path(call: &Call, sent: &str) -> Result<Bytes, Status> {
 }
 
 /// Reads many. The chunks are made as the client takes them; the objects themselves are shared with the cache.
-pub async fn list(
-    call: &Call,
-    request: wire::ListRequest,
-) -> Result<Chunks, Status> {
+pub async fn list(call: &Call, request: wire::ListRequest) -> Result<Chunks, Status> {
     let asked = convert::scope(request.resource, request.namespace)?;
     let what = Attributes::of_many("list", &asked, &request.field_selector, &request.label_selector);
     let options = ListOptions {

@@ -177,9 +177,8 @@ impl Open {
         let mut bytes = 0;
         while events.len() < limits::WATCH_BATCH_EVENTS && bytes < limits::GRPC_WATCH_MESSAGE_BYTES {
             let next = match &mut self.source {
-                Source::Stored(stored, view) => {
-                    ready!(stored.poll_next_unpin(context)).map(|event| event.map(|event| encode(&event, *view)))
-                }
+                Source::Stored(stored, view) => ready!(stored.poll_next_unpin(context))
+                    .map(|event| event.map(|event| encode(&event, *view))),
                 Source::Aggregated(aggregated) => ready!(aggregated.poll_next_unpin(context)),
             };
             let event = match next {
@@ -220,7 +219,9 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
         move |server: Option<Elsewhere>| async move {
             let slot = call.handler.inflight.enter_watch(&call.who)?;
             let source = match server {
-                Some(server) => Source::Aggregated(aggregated::watch(call, server, what, options, metadata_only).await?),
+                Some(server) => {
+                    Source::Aggregated(aggregated::watch(call, server, what, options, metadata_only).await?)
+                }
                 None => Source::Stored(call.handler.registry.watch(scope, options).await?, view),
             };
             Ok::<_, Status>((source, slot))

@@ -173,14 +173,15 @@ impl HandlerChain {
             Ok(what) => (what, true),
             Err(_) => (Attributes::of_path(request.method(), request.uri().path()), false),
         };
+        let is_grpc = is_grpc(&headers);
         let refused = |sender: &Identity, status: &Status| {
             self.filters.audit_refusal(sender, &what, &origin, status);
-            reply::status(status)
+            if is_grpc { grpc::refusal(status) } else { reply::status(status) }
         };
-        if (is_grpc(&headers) || !request::is_open_to_all(&what))
+        if (is_grpc || !request::is_open_to_all(&what))
             && let Err(why) = self.readiness.let_in(from.remote.is_some(), &what).await
         {
-            return not_ready(from, &request, &what, is_grpc(&headers), why);
+            return not_ready(from, &request, &what, is_grpc, why);
         }
         let sender =
             match self.authenticator.authenticate(&from.peer, from.certificate.as_ref(), &headers).await {
@@ -197,11 +198,9 @@ impl HandlerChain {
             },
         };
         let who = acting.as_ref().unwrap_or(&sender);
-        if is_grpc(&headers) {
+        if is_grpc {
             if who.is_anonymous() {
-                let status = unauthorized();
-                refused(&sender, &status);
-                return grpc::refusal(&status);
+                return refused(&sender, &unauthorized());
             }
             let who = who.clone();
             let sender = acting.is_some().then_some(sender);

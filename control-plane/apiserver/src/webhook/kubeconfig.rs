@@ -28,10 +28,11 @@ impl Endpoint {
     pub(crate) fn read(path: &Path) -> Result<Self, String> {
         let text = std::fs::read_to_string(path).map_err(|why| why.to_string())?;
         let dir = path.parent().unwrap_or(Path::new("."));
-        let context = Context::parse(&text, None, &|file| std::fs::read(dir.join(file))).map_err(|why| match why {
-            kubeconfig::Error::File(file, why) => format!("{file}: {why}"),
-            other => other.to_string(),
-        })?;
+        let context =
+            Context::parse(&text, None, &|file| std::fs::read(dir.join(file))).map_err(|why| match why {
+                kubeconfig::Error::File(file, why) => format!("{file}: {why}"),
+                other => other.to_string(),
+            })?;
         Self::new(&context, dir)
     }
 

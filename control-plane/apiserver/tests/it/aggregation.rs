@@ -250,17 +250,23 @@ async fn grpc_reaches_aggregated_resources_as_its_authorized_user() {
     assert!(line(&remote.get(&target).await.unwrap()).starts_with("GET boats/a"));
     let applied = remote.patch(&target, PatchType::Apply { force: true }, "{}".into(), &options).await;
     assert_eq!(line(&applied.unwrap()), "PATCH boats/a?fieldManager=admin&force=true");
-    assert!(line(&remote.delete(&target, Bytes::new(), &options).await.unwrap()).starts_with("DELETE boats/a"));
+    assert!(
+        line(&remote.delete(&target, Bytes::new(), &options).await.unwrap()).starts_with("DELETE boats/a")
+    );
     let selected = ListOptions { label_selector: "a=b".into(), ..ListOptions::default() };
     let list = remote.list(&target.scope, &selected).await.unwrap();
-    assert_eq!((list.resource_version.as_str(), line(&list.items[0]).as_str()), ("9", "GET boats?labelSelector=a%3Db"));
+    assert_eq!(
+        (list.resource_version.as_str(), line(&list.items[0]).as_str()),
+        ("9", "GET boats?labelSelector=a%3Db")
+    );
     let mut events = remote.watch(&target.scope, &WatchOptions::default()).await.unwrap();
     let Some(Ok(WatchEvent::Added(added))) = events.next().await else { panic!("no event") };
     assert_eq!(line(&added), "GET boats?watch=true");
     remote.delete_collection(&target.scope, &selected, Bytes::new(), &options).await.unwrap();
 
     assert!(remote.impersonating("nobody", &[]).get(&target).await.unwrap_err().is(Reason::Forbidden));
-    let lost = Fence { namespace: "default".into(), name: "gone".into(), holder: "me".into(), transitions: 0 };
+    let lost =
+        Fence { namespace: "default".into(), name: "gone".into(), holder: "me".into(), transitions: 0 };
     let fenced = WriteOptions { fence: Some(lost), ..WriteOptions::default() };
     assert!(remote.update(&target, "{}".into(), &fenced).await.unwrap_err().is(Reason::Conflict));
 }

@@ -76,7 +76,9 @@ async fn a_revoked_token_opens_no_further_watch_on_its_stream() {
     const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
-    admin.post(ACCOUNTS, &json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "robot"}})).await;
+    admin
+        .post(ACCOUNTS, &json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "robot"}}))
+        .await;
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "robot"},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
         "subjects": [{"kind": "ServiceAccount", "namespace": "default", "name": "robot"}]});
@@ -106,17 +108,20 @@ async fn a_revoked_token_opens_no_further_watch_on_its_stream() {
 async fn a_list_can_be_of_metadata_only() {
     let cluster = Cluster::start().await;
     let (remote, scope) = (cluster.remote(), config_maps());
-    let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"k": "v"}});
+    let object =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"k": "v"}});
     let target = Target::new(scope.resource.clone(), "default", "");
     remote.create(&target, object.to_string().into(), &Default::default()).await.unwrap();
-    let options = ListOptions { metadata_only: true, field_selector: "metadata.name=a".into(), ..Default::default() };
+    let options =
+        ListOptions { metadata_only: true, field_selector: "metadata.name=a".into(), ..Default::default() };
     let item: Value = serde_json::from_slice(&remote.list(&scope, &options).await.unwrap().items[0]).unwrap();
     assert!(item["metadata"]["name"] == "a" && item["data"].is_null(), "{item}");
 }
 
 macro_rules! services {
     ($version:ident, $channel:expr) => {{
-        let message_request = Some($version::server_reflection_request::MessageRequest::ListServices(String::new()));
+        let message_request =
+            Some($version::server_reflection_request::MessageRequest::ListServices(String::new()));
         let request = $version::ServerReflectionRequest { host: String::new(), message_request };
         let mut client = $version::server_reflection_client::ServerReflectionClient::new($channel);
         match client.server_reflection_info(tokio_stream::once(request)).await {

@@ -85,8 +85,9 @@ impl Config {
 
     fn read(path: &Path, context: Option<&str>) -> Result<Self, ConnectError> {
         let dir = path.parent().unwrap_or(Path::new("."));
-        let context = kubeconfig::Context::parse(&text(path)?, context, &|file| std::fs::read(dir.join(file)))
-            .map_err(|source| ConnectError::Kubeconfig { path: path.to_owned(), source })?;
+        let context =
+            kubeconfig::Context::parse(&text(path)?, context, &|file| std::fs::read(dir.join(file)))
+                .map_err(|source| ConnectError::Kubeconfig { path: path.to_owned(), source })?;
         let unsupported = context
             .unsupported
             .or(context.insecure_skip_tls_verify.then_some("insecure-skip-tls-verify"))
@@ -94,7 +95,9 @@ impl Config {
         if let Some(field) = unsupported {
             return Err(ConnectError::Unsupported(field));
         }
-        let ca = context.certificate_authority.ok_or(ConnectError::Unsupported("a cluster without certificate-authority"))?;
+        let ca = context
+            .certificate_authority
+            .ok_or(ConnectError::Unsupported("a cluster without certificate-authority"))?;
         let mut config = Self::new(vec![context.server], ca);
         config.tls.cert = context.client_certificate.unwrap_or_default();
         config.tls.key = context.client_key.unwrap_or_default();

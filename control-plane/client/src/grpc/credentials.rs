@@ -73,7 +73,9 @@ impl Token {
         let mut cached = cached.lock().await;
         if cached.as_ref().is_none_or(|(_, read)| read.elapsed() >= limits::TOKEN_FILE_AGE_MAX) {
             match tokio::fs::read_to_string(path).await {
-                Ok(text) if !text.trim().is_empty() => *cached = Some((text.trim().to_owned(), Instant::now())),
+                Ok(text) if !text.trim().is_empty() => {
+                    *cached = Some((text.trim().to_owned(), Instant::now()))
+                }
                 Ok(_) => {}
                 Err(why) => tracing::debug!(path = %path.display(), %why, "the token file cannot be read"),
             }
@@ -95,7 +97,8 @@ impl Credentials {
     /// A value that no header can carry fails the call: without it the call would act as somebody else.
     pub(super) async fn headers(&self) -> Result<HeaderMap, Status> {
         let value = |text: &str| {
-            let wrong = |_| Status::bad_request("a token, user or group has characters that no header can carry");
+            let wrong =
+                |_| Status::bad_request("a token, user or group has characters that no header can carry");
             HeaderValue::from_bytes(text.as_bytes()).map_err(wrong)
         };
         let mut headers = HeaderMap::new();

@@ -36,9 +36,16 @@ use bytes::Bytes;
 use proto::objects::{self as wire, objects_client::ObjectsClient};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
-use tonic::{codegen::http::HeaderMap, transport::{Channel, Endpoint}};
+use tonic::{
+    codegen::http::HeaderMap,
+    transport::{Channel, Endpoint},
+};
 
-pub use self::{config::Config, credentials::Token, endpoints::{ClientTls, ConnectError}};
+pub use self::{
+    config::Config,
+    credentials::Token,
+    endpoints::{ClientTls, ConnectError},
+};
 use self::{
     credentials::{Credentials, Transport},
     endpoints::{Endpoints, Fault, Route},
@@ -127,7 +134,12 @@ impl Remote {
     }
 
     fn of(endpoints: Endpoints) -> Self {
-        Self { credentials: None, endpoints: Arc::new(endpoints), shared_stream: Arc::default(), discovered: Arc::default() }
+        Self {
+            credentials: None,
+            endpoints: Arc::new(endpoints),
+            shared_stream: Arc::default(),
+            discovered: Arc::default(),
+        }
     }
 
     fn with_credentials(&self, change: impl FnOnce(&mut Credentials)) -> Self {
@@ -140,7 +152,9 @@ impl Remote {
     async fn headers(&self) -> Result<Option<Arc<HeaderMap>>, Status> {
         let Some(credentials) = &self.credentials else { return Ok(None) };
         if credentials.token.is_some() && self.endpoints.has_certificate() {
-            return Err(Status::bad_request("a bearer token has no effect on a connection with a client certificate"));
+            return Err(Status::bad_request(
+                "a bearer token has no effect on a connection with a client certificate",
+            ));
         }
         Ok(Some(Arc::new(Box::pin(credentials.headers()).await?)))
     }
