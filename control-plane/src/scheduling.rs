@@ -9,6 +9,7 @@ use std::{
 use async_trait::async_trait;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use client::PluginError;
 use http::{Request, StatusCode, Uri, header};
 use http_client::{Stream, tls::Trust};
 use rustls::{ClientConfig, pki_types::ServerName};
@@ -49,10 +50,10 @@ struct Http {
 }
 
 impl Http {
-    fn to(endpoint: Endpoint<'_>) -> Result<Arc<dyn Transport>, String> {
+    fn to(endpoint: Endpoint<'_>) -> Result<Arc<dyn Transport>, PluginError> {
         let url: Uri = endpoint.url.parse().map_err(|why| format!("urlPrefix: {why}"))?;
         let (Some(scheme @ ("http" | "https")), Some(authority)) = (url.scheme_str(), url.authority()) else {
-            return Err("urlPrefix must begin with http:// or https://".to_owned());
+            return Err("urlPrefix must begin with http:// or https://".into());
         };
         let host = authority.host().trim_matches(['[', ']']).to_owned();
         let tls = (scheme == "https").then(|| secure(endpoint.tls, &host)).transpose();
@@ -65,7 +66,7 @@ impl Http {
 
 #[async_trait]
 impl Transport for Http {
-    async fn post(&self, verb: &str, body: Bytes) -> Result<Bytes, String> {
+    async fn post(&self, verb: &str, body: Bytes) -> Result<Bytes, PluginError> {
         let request = Request::post(format!("{}/{verb}", self.path)).header(header::HOST, &self.authority);
         let request = request.header(header::CONTENT_TYPE, "application/json").body(body).map_err(said)?;
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await.map_err(said)?;
@@ -79,9 +80,9 @@ impl Transport for Http {
         };
         let answer = http_client::exchange(stream, request, EXTENDER_ANSWER_BYTES_MAX).await.map_err(said)?;
         if answer.status != StatusCode::OK {
-            return Err(format!("code {}", answer.status.as_u16()));
+            return Err(format!("code {}", answer.status.as_u16()).into());
         }
-        answer.body.map_err(said)
+        Ok(answer.body.map_err(said)?)
     }
 }
 

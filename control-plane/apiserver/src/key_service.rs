@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 use bytes::Bytes;
 use hyper_util::rt::TokioIo;
 use proto::kms::{self as wire, key_management_service_client::KeyManagementServiceClient};
-use registry::encryption::{KeyService, KeyServiceStatus, WrappedKey};
+use registry::encryption::{KeyService, KeyServiceError, KeyServiceStatus, WrappedKey};
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint};
 
@@ -13,9 +13,10 @@ use tonic::transport::{Channel, Endpoint};
 struct Client(KeyManagementServiceClient<Channel>);
 
 /// A client for an endpoint such as `unix:///run/kms.sock`. Nothing is asked yet. Must be called within a runtime.
-pub fn connect(endpoint: &str) -> Result<Arc<dyn KeyService>, String> {
+pub fn connect(endpoint: &str) -> Result<Arc<dyn KeyService>, KeyServiceError> {
     let path = endpoint.strip_prefix("unix://").filter(|path| !path.is_empty());
-    let path = PathBuf::from(path.ok_or_else(|| format!("{endpoint:?} names no Unix socket"))?);
+    let path =
+        PathBuf::from(path.ok_or_else(|| KeyServiceError(format!("{endpoint:?} names no Unix socket")))?);
     let connector = tower::service_fn(move |_| {
         let path = path.clone();
         async move { UnixStream::connect(path).await.map(TokioIo::new) }
@@ -24,19 +25,19 @@ pub fn connect(endpoint: &str) -> Result<Arc<dyn KeyService>, String> {
     Ok(Arc::new(Client(KeyManagementServiceClient::new(channel))))
 }
 
-fn failed(status: tonic::Status) -> String {
-    format!("{:?}: {}", status.code(), status.message())
+fn failed(status: tonic::Status) -> KeyServiceError {
+    KeyServiceError(format!("{:?}: {}", status.code(), status.message()))
 }
 
 #[tonic::async_trait]
 impl KeyService for Client {
-    async fn status(&self) -> Result<KeyServiceStatus, String> {
+    async fn status(&self) -> Result<KeyServiceStatus, KeyServiceError> {
         let answer = self.0.clone().status(wire::StatusRequest {}).await.map_err(failed)?;
         let wire::StatusResponse { version, healthz, key_id } = answer.into_inner();
         Ok(KeyServiceStatus { version, healthz, key_id })
     }
 
-    async fn encrypt(&self, uid: &str, plain: &[u8]) -> Result<WrappedKey, String> {
+    async fn encrypt(&self, uid: &str, plain: &[u8]) -> Result<WrappedKey, KeyServiceError> {
         let request = wire::EncryptRequest { plaintext: Bytes::copy_from_slice(plain), uid: uid.to_owned() };
         let answer = self.0.clone().encrypt(request).await.map_err(failed)?;
         let wire::EncryptResponse { ciphertext, key_id, annotations } = answer.into_inner();
@@ -47,7 +48,7 @@ impl KeyService for Client {
         })
     }
 
-    async fn decrypt(&self, uid: &str, wrapped: &WrappedKey) -> Result<Vec<u8>, String> {
+    async fn decrypt(&self, uid: &str, wrapped: &WrappedKey) -> Result<Vec<u8>, KeyServiceError> {
         let request = wire::DecryptRequest {
             ciphertext: wrapped.ciphertext.clone(),
             uid: uid.to_owned(),
@@ -120,7 +121,7 @@ mod tests {
         assert_eq!(wrapped.ciphertext, b"cba".as_slice());
         assert_eq!(client.decrypt("2", &wrapped).await.unwrap(), b"abc");
         let lost = WrappedKey { key_id: "k0".into(), ..wrapped };
-        assert_eq!(client.decrypt("3", &lost).await.unwrap_err(), "NotFound: no such key");
+        assert_eq!(client.decrypt("3", &lost).await.unwrap_err().0, "NotFound: no such key");
         connect("http://localhost").err().unwrap();
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::{Client, error::chain, refs};
+use client::{Client, PluginError, error::chain, refs};
 use k8s_openapi::api::core::v1::{Node, Pod as KubePod};
 use serde_json::{Value, json};
 use tracing::warn;
@@ -24,7 +24,7 @@ const EXTENDER_SCORE_MAX: i64 = 10;
 #[async_trait]
 pub trait Transport: fmt::Debug + Send + Sync {
     /// Posts JSON to the extender's URL with `/verb` behind it. Answers the body if the status is 200.
-    async fn post(&self, verb: &str, body: Bytes) -> Result<Bytes, String>;
+    async fn post(&self, verb: &str, body: Bytes) -> Result<Bytes, PluginError>;
 }
 
 /// One extender. It is not asked for what it has no verb for.

@@ -13,7 +13,8 @@ use async_trait::async_trait;
 use registry::{
     Caller, ListOptions, Options, Registry,
     encryption::{
-        Encryption, KeyChange, KeyService, KeyServiceStatus, WrappedKey, new_configuration, with_keys_changed,
+        Encryption, KeyChange, KeyService, KeyServiceError, KeyServiceStatus, WrappedKey, new_configuration,
+        with_keys_changed,
     },
 };
 use serde_json::json;
@@ -33,26 +34,26 @@ struct Service {
 }
 
 impl Service {
-    fn answer<T>(&self, answer: T) -> Result<T, String> {
-        if self.is_down.load(Ordering::SeqCst) { Err("down".to_owned()) } else { Ok(answer) }
+    fn answer<T>(&self, answer: T) -> Result<T, KeyServiceError> {
+        if self.is_down.load(Ordering::SeqCst) { Err(KeyServiceError("down".to_owned())) } else { Ok(answer) }
     }
 }
 
 #[async_trait]
 impl KeyService for Service {
-    async fn status(&self) -> Result<KeyServiceStatus, String> {
+    async fn status(&self) -> Result<KeyServiceStatus, KeyServiceError> {
         let key_id = self.key.load(Ordering::SeqCst).to_string();
         self.answer(KeyServiceStatus { version: "v2".into(), healthz: "ok".into(), key_id })
     }
 
-    async fn encrypt(&self, _: &str, plain: &[u8]) -> Result<WrappedKey, String> {
+    async fn encrypt(&self, _: &str, plain: &[u8]) -> Result<WrappedKey, KeyServiceError> {
         let key = self.key.load(Ordering::SeqCst);
         let ciphertext = plain.iter().map(|byte| byte.wrapping_add(key as u8 + 1)).collect();
         let annotations = [("a.example.com".to_owned(), "x".into())].into();
         self.answer(WrappedKey { key_id: key.to_string(), ciphertext, annotations })
     }
 
-    async fn decrypt(&self, _: &str, wrapped: &WrappedKey) -> Result<Vec<u8>, String> {
+    async fn decrypt(&self, _: &str, wrapped: &WrappedKey) -> Result<Vec<u8>, KeyServiceError> {
         self.unwrapped.fetch_add(1, Ordering::SeqCst);
         assert_eq!(wrapped.annotations["a.example.com"], "x");
         let key: u8 = wrapped.key_id.parse().unwrap();
@@ -276,7 +277,7 @@ async fn a_silent_key_service_hides_no_object_for_good() {
     assert!(other.list("secrets", ListOptions::default()).await.is_err());
     assert!(third.registry.encryption().key_services()[0].1.is_ok());
     tokio::time::sleep(Duration::from_secs(240)).await;
-    assert_eq!(third.registry.encryption().key_services()[0].1, Err("down".to_owned()));
+    assert_eq!(third.registry.encryption().key_services()[0].1, Err(KeyServiceError("down".to_owned())));
     assert_eq!(third.create("secrets", secret("d")).await.unwrap_err().code, 503);
     third.create("configmaps", json!({"metadata": {"name": "a"}})).await.unwrap();
 

@@ -8,6 +8,7 @@ mod profiles;
 
 use std::{collections::HashSet, path::PathBuf, sync::Arc, time::Duration};
 
+use client::PluginError;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 
@@ -68,7 +69,7 @@ pub struct Tls {
 }
 
 /// Makes the way to an extender, or says why it cannot.
-pub type Connect<'a> = &'a dyn Fn(Endpoint<'_>) -> Result<Arc<dyn Transport>, String>;
+pub type Connect<'a> = &'a dyn Fn(Endpoint<'_>) -> Result<Arc<dyn Transport>, PluginError>;
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
@@ -173,7 +174,7 @@ fn extender(written: &WrittenExtender, connect: Connect<'_>) -> Result<Extender,
     let url = written.url_prefix.trim_end_matches('/');
     Ok(Extender {
         name: url.to_owned(),
-        transport: connect(Endpoint { url, tls: &written.tls_config })?,
+        transport: connect(Endpoint { url, tls: &written.tls_config }).map_err(|why| why.to_string())?,
         filter_verb: verb(&written.filter_verb),
         prioritize_verb: verb(&written.prioritize_verb),
         bind_verb: verb(&written.bind_verb),

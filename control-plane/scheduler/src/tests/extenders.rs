@@ -18,7 +18,7 @@ struct Picky {
 
 #[async_trait]
 impl Transport for Picky {
-    async fn post(&self, verb: &str, body: Bytes) -> Result<Bytes, String> {
+    async fn post(&self, verb: &str, body: Bytes) -> Result<Bytes, client::PluginError> {
         let mut asked: Value = serde_json::from_slice(&body).unwrap();
         let answer = match verb {
             "filter" => {
@@ -33,7 +33,7 @@ impl Transport for Picky {
                 self.bound.lock().unwrap().push(asked);
                 json!({"Error": ""})
             }
-            _ => return Err("code 404".to_owned()),
+            _ => return Err("code 404".into()),
         };
         Ok(answer.to_string().into())
     }

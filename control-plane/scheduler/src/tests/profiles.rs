@@ -9,7 +9,7 @@ use crate::{Options, configuration, cycle::Scheduler, profile::Profile};
 fn read(rest: &str) -> Result<Options, String> {
     let text =
         format!("apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n{rest}");
-    configuration::read(&text, crate::Registry::default(), &|_| Err("not reached".to_owned()))
+    configuration::read(&text, crate::Registry::default(), &|_| Err("not reached".into()))
         .map_err(|why| why.to_string())
 }
 

@@ -42,7 +42,7 @@ pub(crate) use envelope::is_sealed;
 pub(crate) use kv::Encrypted;
 pub use report::{KeyUse, Overview, ResourceUse, Rewritten};
 pub use rotation::{KeyChange, RotationError, new_configuration, with_keys_changed};
-pub use service::{KeyService, KeyServiceStatus, WrappedKey};
+pub use service::{KeyService, KeyServiceError, KeyServiceStatus, WrappedKey};
 
 use self::{
     configuration::Configuration,
@@ -52,7 +52,7 @@ use self::{
 use crate::limits;
 
 /// Makes the client of a key service from its endpoint, `unix:///run/kms.sock`.
-pub type Connect = dyn Fn(&str) -> Result<Arc<dyn KeyService>, String> + Send + Sync;
+pub type Connect = dyn Fn(&str) -> Result<Arc<dyn KeyService>, KeyServiceError> + Send + Sync;
 
 /// Why a configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -102,7 +102,7 @@ struct File {
 impl Default for Encryption {
     /// Encrypts nothing.
     fn default() -> Self {
-        let connect = |_: &str| Err("there is no configuration".to_owned());
+        let connect = |_: &str| Err(KeyServiceError("there is no configuration".to_owned()));
         Self(Arc::new(Shared {
             path: None,
             connect: Box::new(connect),
@@ -139,8 +139,11 @@ impl Encryption {
     }
 
     /// The key services that are asked, and what is wrong with each.
-    pub fn key_services(&self) -> Vec<(String, Result<(), String>)> {
-        self.ring().services().map(|service| (service.name().to_owned(), service.health())).collect()
+    pub fn key_services(&self) -> Vec<(String, Result<(), KeyServiceError>)> {
+        self.ring()
+            .services()
+            .map(|service| (service.name().to_owned(), service.health().map_err(KeyServiceError)))
+            .collect()
     }
 
     /// Looks at the file and at the key services now and then, until shutdown.

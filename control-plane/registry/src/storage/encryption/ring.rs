@@ -68,7 +68,9 @@ impl Ring {
                         let known = ring.services.iter().chain(&before.services).find(|known| known.is(kms));
                         let service = match known {
                             Some(known) => Arc::clone(known),
-                            None => Arc::new(Service::new(kms, connect(&kms.endpoint)?)?),
+                            None => {
+                                Arc::new(Service::new(kms, connect(&kms.endpoint).map_err(|why| why.0)?)?)
+                            }
                         };
                         if !ring.services.iter().any(|known| Arc::ptr_eq(known, &service)) {
                             ring.services.push(Arc::clone(&service));

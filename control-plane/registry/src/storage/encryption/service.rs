@@ -45,17 +45,22 @@ pub struct WrappedKey {
     pub annotations: BTreeMap<String, Bytes>,
 }
 
-/// A key service, as `kms.proto` version 2 has it. Errors are for people.
+/// Why a key service cannot be used or did not answer.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct KeyServiceError(pub String);
+
+/// A key service, as `kms.proto` version 2 has it.
 #[async_trait]
 pub trait KeyService: Send + Sync + 'static {
     /// How it is, and which key it uses.
-    async fn status(&self) -> Result<KeyServiceStatus, String>;
+    async fn status(&self) -> Result<KeyServiceStatus, KeyServiceError>;
 
     /// Wraps a key. `uid` names the request in the logs of both sides.
-    async fn encrypt(&self, uid: &str, plain: &[u8]) -> Result<WrappedKey, String>;
+    async fn encrypt(&self, uid: &str, plain: &[u8]) -> Result<WrappedKey, KeyServiceError>;
 
     /// Unwraps a key.
-    async fn decrypt(&self, uid: &str, wrapped: &WrappedKey) -> Result<Vec<u8>, String>;
+    async fn decrypt(&self, uid: &str, wrapped: &WrappedKey) -> Result<Vec<u8>, KeyServiceError>;
 }
 
 /// A wrapped key as it is stored with each value.
@@ -290,9 +295,9 @@ impl Service {
         Ok(secret)
     }
 
-    async fn ask<T>(&self, question: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    async fn ask<T>(&self, question: impl Future<Output = Result<T, KeyServiceError>>) -> Result<T, String> {
         let answer = tokio::time::timeout(self.timeout, question).await;
-        answer.unwrap_or_else(|_| Err(format!("no answer within {:?}", self.timeout)))
+        answer.map_err(|_| format!("no answer within {:?}", self.timeout))?.map_err(|why| why.0)
     }
 }
 
@@ -337,17 +342,17 @@ mod tests {
 
     #[async_trait]
     impl KeyService for Fake {
-        async fn status(&self) -> Result<KeyServiceStatus, String> {
-            Err("nobody asks".to_owned())
+        async fn status(&self) -> Result<KeyServiceStatus, KeyServiceError> {
+            Err(KeyServiceError("nobody asks".to_owned()))
         }
 
-        async fn encrypt(&self, _: &str, _: &[u8]) -> Result<WrappedKey, String> {
-            Err("nobody asks".to_owned())
+        async fn encrypt(&self, _: &str, _: &[u8]) -> Result<WrappedKey, KeyServiceError> {
+            Err(KeyServiceError("nobody asks".to_owned()))
         }
 
-        async fn decrypt(&self, _: &str, wrapped: &WrappedKey) -> Result<Vec<u8>, String> {
+        async fn decrypt(&self, _: &str, wrapped: &WrappedKey) -> Result<Vec<u8>, KeyServiceError> {
             match wrapped.key_id.as_str() {
-                "lost" => Err("no such key".to_owned()),
+                "lost" => Err(KeyServiceError("no such key".to_owned())),
                 _ => Ok(wrapped.ciphertext.to_vec()),
             }
         }
