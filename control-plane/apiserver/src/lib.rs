@@ -9,64 +9,79 @@
 //!                                            └─ connect ──── node agents (logs, exec, port-forward)
 //! ```
 //!
+//! ```no_run
+//! use kontiki_apiserver::{Options, Pem, Server};
+//!
+//! # async fn serve(registry: registry::Registry) -> Result<(), kontiki_apiserver::Error> {
+//! let mut options = Options::default();
+//! options.certificate = Pem::Path("server.crt".into());
+//! options.key = Pem::Path("server.key".into());
+//! options.client_ca = Pem::Path("ca.crt".into());
+//! let shutdown = tokio_util::sync::CancellationToken::new();
+//! Server::bind(options, registry).await?.run(shutdown).await
+//! # }
+//! ```
+//!
 //! # A request
 //!
-//! [`server`] accepts a connection and learns what it says about its peer. Its handler chain does for every request what
-//! must be done exactly once: [`authn`] finds the identity, [`request`] reads method and path into one canonical
-//! value, [`flow_control`] gives it seats, [`authz`] decides about that value, the answer is counted and, if
-//! the policy says so, recorded by [`audit`]. Then [`rest`], [`grpc`], [`connect`] or [`discovery`] execute the same
-//! value that was authorized. [`presentation`] gives the answer its last touch.
+//! `server` accepts a connection and learns what it says about its peer. Its handler chain does for every request what
+//! must be done exactly once: `authn` finds the identity, `request` reads method and path into one canonical
+//! value, `flow_control` gives it seats, `authz` decides about that value, the answer is counted and, if
+//! the policy says so, recorded by `audit`. Then `rest`, `grpc`, `connect` or `discovery` execute the same
+//! value that was authorized. `presentation` gives the answer its last touch.
 //!
 //! # Invariants
 //!
 //! * C1: every write passes authentication, authorization and audit once, whoever sends it: network, or an
 //!   in-memory channel of the same process.
-//! * C2: what is authorized is what is executed: [`request::Attributes`] is made once and never read again from
-//!   the URL.
-//! * S8: every body, stream, queue and wait has a bound in [`limits`].
+//! * C2: what is authorized is what is executed: `request::Attributes` is made once and never read again from
+//!   the URL. `filters` asserts both before a handler runs.
+//! * S8: every body, stream, queue and wait has a bound in `limits`.
 
 #![allow(
     clippy::result_large_err,
     reason = "a Status is built once per refused request and moved, never copied"
 )]
 
-pub mod aggregation;
+mod aggregation;
 pub mod audit;
 pub mod authn;
-pub mod authz;
-pub mod connect;
+mod authz;
+mod connect;
 mod context;
 mod deadline;
-pub mod discovery;
+mod discovery;
 mod filters;
-pub mod flow_control;
-pub mod grpc;
-pub mod inflight;
+mod flow_control;
+mod grpc;
+mod inflight;
 pub mod key_service;
 mod lifecycle;
 pub mod limits;
 pub mod membership;
-pub mod metrics;
-pub mod options;
+mod metrics;
+mod options;
 pub mod pki;
-pub mod presentation;
+mod presentation;
 pub mod query;
 mod readiness;
 mod reconcile;
-pub mod reply;
+mod reply;
 mod report;
-pub mod request;
-pub mod resource_metrics;
-pub mod rest;
-pub mod served;
-pub mod server;
-pub mod tables;
+mod request;
+mod resource_metrics;
+mod rest;
+mod served;
+mod server;
+mod tables;
 mod type_checking;
 mod watch_pacing;
-pub mod webhook;
-pub mod websocket;
+mod webhook;
+mod websocket;
 
-pub use authn::Identity;
-pub use options::{ClientCertificate, Options, Pem, StaticToken};
+pub use options::{ClientCertificate, Options, Pem, PemError, StaticToken};
 pub use report::Report;
+// The tests of representations encode their bodies with it.
+#[doc(hidden)]
+pub use rest::cbor;
 pub use server::{Error, Handle, Server, Transport};

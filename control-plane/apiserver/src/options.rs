@@ -5,7 +5,7 @@ use std::{fmt, net::SocketAddr, path::PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    audit,
+    Error, audit,
     authn::{Identity, delegated},
     limits,
 };
@@ -80,7 +80,7 @@ impl fmt::Debug for StaticToken {
 
 impl StaticToken {
     /// The token with the identity it stands for.
-    pub fn identity(&self) -> (String, Identity) {
+    pub(crate) fn identity(&self) -> (String, Identity) {
         let groups: Vec<&str> = self.groups.iter().map(String::as_str).collect();
         (self.token.clone(), Identity::new(&self.user, &groups))
     }
@@ -163,7 +163,11 @@ impl Default for Options {
 
 impl Options {
     /// Checks what can be checked without reading files.
-    pub fn validate(&self) -> Result<(), String> {
+    pub fn validate(&self) -> Result<(), Error> {
+        self.check().map_err(Error::Options)
+    }
+
+    fn check(&self) -> Result<(), String> {
         if !(1..=limits::CONCURRENCY_LIMIT_MAX).contains(&self.concurrency_limit) {
             return Err(format!("concurrencyLimit must be from 1 to {}", limits::CONCURRENCY_LIMIT_MAX));
         }

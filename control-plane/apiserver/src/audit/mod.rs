@@ -82,6 +82,7 @@ impl Default for Options {
 
 /// Why auditing cannot begin.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// The policy or the webhook's configuration cannot be used.
     #[error("{path}: {why}", path = path.display())]

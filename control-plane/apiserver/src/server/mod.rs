@@ -37,6 +37,7 @@ use crate::{
 
 /// Why the server cannot start or stopped.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// The options contradict themselves.
     #[error("options: {0}")]
@@ -125,7 +126,7 @@ impl Server {
 
     /// Like [`Server::bind`], but opens no socket: the caller brings connections to [`Handle::serve_connection`].
     pub fn without_listener(options: Options, registry: Registry) -> Result<Self, Error> {
-        options.validate().map_err(Error::Options)?;
+        options.validate()?;
         let tls = Arc::new(tls::Reloadable::load(&options)?);
         let nodes = tls::node_client(&options)?;
         let chain = Arc::new(HandlerChain::new(registry, nodes, &options)?);
@@ -154,7 +155,7 @@ impl Server {
         self.handle.local_channel(caller)
     }
 
-    /// Serves until `shutdown`, then lets open requests finish for [`limits::DRAIN_TIMEOUT`].
+    /// Serves until `shutdown`, then lets open requests finish for a limited time.
     #[boxed]
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
         let Self { listener, shared, address, handle } = self;

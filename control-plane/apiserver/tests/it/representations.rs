@@ -5,7 +5,7 @@ use futures::StreamExt;
 use http::Method;
 use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
-use kontiki_apiserver::rest::cbor;
+use kontiki_apiserver::cbor;
 use serde_json::{Value, json};
 use tokio_tungstenite::{
     WebSocketStream,
