@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     context::Context,
-    reply::{self, Body, BoxError, Response},
+    reply::{self, BoxError, Response},
 };
 
 /// `[scheme:]name[:port]`.
