@@ -7,7 +7,7 @@ use std::{
 };
 
 use async_recursion::async_recursion as boxed;
-use client::{Client, Informers, events::Recorder, grpc::Remote};
+use client::{Client, Informers, Supervisor, events::Recorder, grpc::Remote};
 use network::{firewall, policy::Enforcer, proxy};
 use node_agent::cri;
 use tokio::task::JoinSet;
@@ -182,18 +182,30 @@ impl Agent {
         }
 
         let runtime = cri::Remote::new(&socket).map_err(|why| Error::Cri(why.to_string()))?;
-        let agent = node_agent::Agent::new(options.node_agent(socket), objects, Arc::new(runtime))?;
-        let agent = agent.sharing(informers.clone(), informers.clone());
-        let agent = agent.isolated_by(Arc::new(move |pod, addresses| {
+        let supervisor = Supervisor::new(&options.name, objects.clone()).informers(informers);
+        let monitor = supervisor.monitor();
+        let isolate: node_agent::Isolate = Arc::new(move |pod, addresses| {
             let policies = policies.clone();
             Box::pin(async move { policies.isolate(&pod, &addresses).await })
-        }));
-        let agent = agent.with_prober(Arc::new(node_agent::TcpProber));
-        let agent = agent.with_health_check(Arc::new(move || outages.describe()));
-        let agent = agent.with_metrics(Arc::new(move |text| dns_feed.write_metrics(text)));
-        let agent = agent.with_metrics(Arc::new(move |text| text.push_str(&ingress_metrics.to_string())));
-        let (handle, ending) = (agent.handle(), stop.clone());
-        parts.spawn(async move { ("the node agent", agent.run(ending).await.map_err(Error::from)) });
+        });
+        let health: node_agent::HealthCheck = Arc::new(move || outages.describe());
+        let metrics: node_agent::WriteMetrics = Arc::new(move |text| {
+            dns_feed.write_metrics(text);
+            text.push_str(&ingress_metrics.to_string());
+            monitor.write_metrics(text);
+        });
+        let (of, runtime) = (options.node_agent(socket), Arc::new(runtime));
+        let agent = node_agent::AgentPlugin::new(Box::new(move || {
+            let agent = node_agent::Agent::new(of.clone(), objects.clone(), runtime.clone())?;
+            let agent = agent.isolated_by(isolate.clone()).with_prober(Arc::new(node_agent::TcpProber));
+            Ok(agent.with_health_check(health.clone()).with_metrics(metrics.clone()))
+        }))?;
+        let handle = agent.handle();
+        let running = supervisor.plugin(agent).prepare(stop.clone()).map_err(|why| Error::Options(why.to_string()))?;
+        parts.spawn(async move {
+            running.await;
+            ("the node agent", Ok(()))
+        });
         info!(node = options.name, address = %options.address, "node started");
         Ok(Self { parts, stop, handle, _lock: lock })
     }

@@ -45,8 +45,8 @@ use crate::{
 
 /// A node agent, ready to run.
 pub struct Agent {
-    options: Options,
-    objects: Arc<dyn Objects>,
+    pub(crate) options: Options,
+    pub(crate) objects: Arc<dyn Objects>,
     runtime: Arc<dyn cri::Runtime>,
     isolate: Option<Isolate>,
     prober: Option<Arc<dyn Prober>>,
@@ -63,7 +63,7 @@ pub struct Agent {
     cpus: Cpus,
     credential_providers: Providers,
     server: Option<Server>,
-    ready: watch::Sender<bool>,
+    pub(crate) ready: watch::Sender<bool>,
 }
 
 /// Looks at a running agent. Cheap to clone.

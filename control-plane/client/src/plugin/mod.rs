@@ -19,7 +19,7 @@ mod supervisor;
 #[cfg(test)]
 mod tests;
 
-use api::identity::{PLUGINS, service_account_groups, service_account_of, service_account_user};
+use api::identity::{NODES, PLUGINS, node_in, node_user, service_account_groups, service_account_of, service_account_user};
 use async_trait::async_trait;
 
 pub use self::{
@@ -126,6 +126,11 @@ impl Identity {
         Self { user: service_account_user(namespace, name) }
     }
 
+    /// A node, which has its rights from the node authorizer.
+    pub fn node(name: &str) -> Self {
+        Self { user: node_user(name) }
+    }
+
     /// The user name, as `kubectl auth can-i --as` takes it.
     pub fn name(&self) -> &str {
         &self.user
@@ -134,6 +139,7 @@ impl Identity {
     /// The groups of the user, apart from `system:authenticated`.
     pub fn groups(&self) -> Vec<String> {
         let mut groups = vec![PLUGINS.to_owned()];
+        groups.extend(node_in(&self.user).map(|_| NODES.to_owned()));
         if let Some((namespace, _)) = self.account() {
             groups.extend(service_account_groups(namespace));
         }

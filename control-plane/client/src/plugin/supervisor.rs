@@ -20,7 +20,7 @@ use super::{
     monitor::State,
 };
 use crate::{
-    Client,
+    Client, Informers,
     backoff::Backoff,
     election::{self, Elector, Liveness},
     grpc::Remote,
@@ -48,6 +48,7 @@ pub struct Supervisor {
     plugins: Vec<Arc<dyn Plugin>>,
     connect: Option<Box<Connect>>,
     election_objects: Option<Arc<dyn Objects>>,
+    informers: Option<Informers>,
     lease: Duration,
     liveness: Option<Liveness>,
     runtimes: BTreeMap<String, Handle>,
@@ -110,6 +111,7 @@ impl Supervisor {
             plugins: Vec::new(),
             connect: None,
             election_objects: None,
+            informers: None,
             lease: limits::LEASE_DURATION,
             liveness: None,
             runtimes: BTreeMap::new(),
@@ -144,6 +146,12 @@ impl Supervisor {
     /// A connection for the Leases alone, so that renewals do not queue behind the lists and writes of plugins.
     pub fn election_objects(mut self, objects: Arc<dyn Objects>) -> Self {
         self.election_objects = Some(objects);
+        self
+    }
+
+    /// Informers that the process has already. The plugins that are not elected share them, and so read as the user of the process.
+    pub fn informers(mut self, informers: Informers) -> Self {
+        self.informers = Some(informers);
         self
     }
 
@@ -284,6 +292,7 @@ impl Supervisor {
                 .then(|| Client::new(self.objects.clone()).managed_by("kontiki")),
             grant,
             reader: reader.objects,
+            informers: self.informers.clone().filter(|_| election.is_none()),
             election,
             liveness: self.liveness.clone(),
             members,
@@ -309,6 +318,7 @@ struct Unit {
     /// Rights of the informers and the election, which standbys need too.
     grant: Arc<Grant>,
     reader: Arc<dyn Objects>,
+    informers: Option<Informers>,
     election: Option<(election::Options, Arc<dyn Objects>)>,
     liveness: Option<Liveness>,
     members: Vec<Arc<Member>>,
@@ -316,7 +326,10 @@ struct Unit {
 
 impl Unit {
     async fn run(self: Arc<Self>, renewals: Handle, shutdown: CancellationToken) {
-        let context = Context::new(self.reader.clone(), &self.instance, shutdown.clone());
+        let mut context = Context::new(self.reader.clone(), &self.instance, shutdown.clone());
+        if let Some(informers) = &self.informers {
+            context.informers = informers.clone();
+        }
         let Some((options, objects)) = self.election.clone() else { return self.lead(context).await };
         let mut granting = JoinSet::new();
         if let Some(administrator) = self.administrator.clone() {
