@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use client::{Connection, Identity, Leadership, Plugin, Supervisor, election::Liveness, grpc::Remote};
+use client::{Connection, Identity, Leadership, Monitor, Plugin, Supervisor, election::Liveness, grpc::Remote};
 use futures::future::BoxFuture;
 use registry::Caller;
 use tokio::runtime::{Builder, Runtime};
@@ -67,6 +67,7 @@ pub(crate) fn host(
         }
     }
     let supervisor = supervisor.plugins(plugins);
+    api.add_report(Arc::new(Report(supervisor.monitor())));
     let running = supervisor.prepare(stop).map_err(|why| Error::Options(why.to_string()))?;
     Ok(Box::pin(async move {
         let _threads = threads;
@@ -88,6 +89,19 @@ fn pool_of(unit: &str) -> &'static str {
         "kube-scheduler" => "scheduler",
         "kube-controller-manager" => "controllers",
         _ => "plugins",
+    }
+}
+
+/// Shows the plugins at `/metrics` and `/healthz/plugins`.
+struct Report(Monitor);
+
+impl apiserver::Report for Report {
+    fn metrics(&self, text: &mut String) {
+        self.0.write_metrics(text);
+    }
+
+    fn health(&self) -> Vec<(String, Result<(), String>)> {
+        self.0.health()
     }
 }
 
