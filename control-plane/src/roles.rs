@@ -5,7 +5,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use api::Cidrs;
 use async_recursion::async_recursion as boxed;
 use client::{
-    Supervisor,
+    Connection, Identity, Supervisor,
     grpc::{ClientTls, Remote},
 };
 use serde::{Deserialize, Serialize};
@@ -68,7 +68,7 @@ impl Options {
             .map_err(|source| crate::FileError { action: "read", path: path.clone(), source }.into())
     }
 
-    fn supervisor(&self) -> Result<Supervisor, control_plane::Error> {
+    fn connect(&self) -> Result<Remote, control_plane::Error> {
         crate::install_crypto();
         let tls = ClientTls {
             ca: Self::read(&self.ca)?,
@@ -79,8 +79,11 @@ impl Options {
         if self.name.is_empty() || self.servers.is_empty() {
             return Err(bad(&"name and servers must be set"));
         }
-        let connect = || Remote::connect(&self.servers, &tls).map(Arc::new).map_err(|why| bad(&why));
-        let supervisor = Supervisor::new(&self.name, connect()?).election_objects(connect()?);
+        Remote::connect(&self.servers, &tls).map_err(|why| bad(&why))
+    }
+
+    fn supervisor(&self, remote: Remote) -> Result<Supervisor, control_plane::Error> {
+        let supervisor = Supervisor::new(&self.name, Arc::new(remote)).election_objects(Arc::new(self.connect()?));
         Ok(supervisor.lease_duration(Duration::from_secs(self.cluster.leadership_s)))
     }
 }
@@ -88,17 +91,26 @@ impl Options {
 /// Schedules pods while elected, until `stop`.
 #[boxed]
 pub async fn scheduler(options: Options, stop: CancellationToken) -> Result<(), control_plane::Error> {
-    let supervisor = options.supervisor()?;
+    let supervisor = options.supervisor(options.connect()?)?;
     let scheduling =
         crate::scheduling::options(options.scheduler_config.as_deref(), scheduler::Registry::default())?;
     let supervisor = supervisor.plugin(scheduler::Scheduling::new(scheduling));
     supervisor.run(stop).await.map_err(|why| control_plane::Error::Options(why.to_string()))
 }
 
-/// Runs the controllers while elected, until `stop`.
+/// Runs the controllers while elected, until `stop`. The process impersonates the service account of each.
 #[boxed]
 pub async fn controllers(options: Options, stop: CancellationToken) -> Result<(), control_plane::Error> {
-    let supervisor = options.supervisor()?;
+    let remote = options.connect()?;
+    let granter = Identity::service_account("kube-system", "kontiki-plugin-supervisor");
+    let supervisor = options.supervisor(remote.impersonating(granter.name(), &granter.groups()))?;
+    let supervisor = supervisor.identities(move |identity: &Identity| {
+        let objects = match identity.name() {
+            "system:kube-controller-manager" => remote.clone(),
+            user => remote.impersonating(user, &identity.groups()),
+        };
+        Ok(Connection::new(Arc::new(objects)))
+    });
     let ca = String::from_utf8_lossy(&Options::read(&options.ca)?).into_owned();
     let shared = &options.cluster;
     let settings = controllers::Options {

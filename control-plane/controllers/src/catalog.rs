@@ -124,7 +124,8 @@ impl Plugin for Controller {
     fn identity(&self) -> Identity {
         match self.account {
             Some(account) => Identity::service_account("kube-system", account),
-            None => Identity::plugin(self.name),
+            // Flow schemas count the service accounts of kube-system as part of the control plane.
+            None => Identity::service_account("kube-system", &format!("kontiki-{}", self.name)),
         }
     }
 

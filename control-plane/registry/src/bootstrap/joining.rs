@@ -16,7 +16,6 @@ const APPROVED: &str = "system:certificates.k8s.io:certificatesigningrequests";
 /// Every such role and binding.
 pub(super) fn all(apis: Apis) -> Vec<Value> {
     let nodes = [("Group", "system:nodes")];
-    let controllers = [("User", "system:kube-controller-manager")];
     let create = |group: &str, resource: &str| json!([{"apiGroups": [group], "resources": [resource], "verbs": ["create"]}]);
     let serving = create("certificates.k8s.io", "certificatesigningrequests/selfnodeserver");
     let mut all = vec![
@@ -26,8 +25,6 @@ pub(super) fn all(apis: Apis) -> Vec<Value> {
     ];
     for (name, rules, subjects) in [
         ("kontiki:node-autoapprove-serving", serving, nodes),
-        // The name of a node that joins is reserved by making its Node.
-        ("kontiki:node-approver", create("", "nodes"), controllers),
         (
             "kontiki:server-joiner",
             json!([{"nonResourceURLs": ["/kontiki/servers"], "verbs": ["post"]}]),
