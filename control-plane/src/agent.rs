@@ -201,7 +201,8 @@ impl Agent {
             Ok(agent.with_health_check(health.clone()).with_metrics(metrics.clone()))
         }))?;
         let handle = agent.handle();
-        let running = supervisor.plugin(agent).prepare(stop.clone()).map_err(|why| Error::Options(why.to_string()))?;
+        let running =
+            supervisor.plugin(agent).prepare(stop.clone()).map_err(|why| Error::Options(why.to_string()))?;
         parts.spawn(async move {
             running.await;
             ("the node agent", Ok(()))

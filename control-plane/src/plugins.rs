@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use client::{Connection, Identity, Leadership, Monitor, Plugin, Supervisor, election::Liveness, grpc::Remote};
+use client::{
+    Connection, Identity, Leadership, Monitor, Plugin, Supervisor, election::Liveness, grpc::Remote,
+};
 use futures::future::BoxFuture;
 use registry::Caller;
 use tokio::runtime::{Builder, Runtime};

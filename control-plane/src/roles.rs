@@ -83,7 +83,8 @@ impl Options {
     }
 
     fn supervisor(&self, remote: Remote) -> Result<Supervisor, control_plane::Error> {
-        let supervisor = Supervisor::new(&self.name, Arc::new(remote)).election_objects(Arc::new(self.connect()?));
+        let supervisor =
+            Supervisor::new(&self.name, Arc::new(remote)).election_objects(Arc::new(self.connect()?));
         Ok(supervisor.lease_duration(Duration::from_secs(self.cluster.leadership_s)))
     }
 }

@@ -20,7 +20,8 @@ impl AgentPlugin {
     /// informers of its run, whatever it was built with.
     pub fn new(build: Box<dyn Fn() -> Result<Agent, Error> + Send + Sync>) -> Result<Self, Error> {
         let first = build()?;
-        let (node_name, handle, ready) = (first.options.node_name.clone(), first.handle(), first.ready.clone());
+        let (node_name, handle, ready) =
+            (first.options.node_name.clone(), first.handle(), first.ready.clone());
         Ok(Self { node_name, handle, ready, first: Mutex::new(Some(first)), build })
     }
 

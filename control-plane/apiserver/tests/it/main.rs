@@ -10,6 +10,7 @@ mod grpc;
 mod harness;
 mod kubectl;
 mod metrics;
+mod plugins;
 mod protection;
 mod records;
 mod remote;

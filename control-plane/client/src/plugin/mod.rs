@@ -19,7 +19,9 @@ mod supervisor;
 #[cfg(test)]
 mod tests;
 
-use api::identity::{NODES, PLUGINS, node_in, node_user, service_account_groups, service_account_of, service_account_user};
+use api::identity::{
+    NODES, PLUGINS, node_in, node_user, service_account_groups, service_account_of, service_account_user,
+};
 use async_trait::async_trait;
 
 pub use self::{
