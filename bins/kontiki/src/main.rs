@@ -5,10 +5,13 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
+use crate::help::Grouped as _;
+
 mod agent;
 mod certificate;
 mod down;
 mod encryption;
+mod help;
 mod image;
 mod join;
 mod kubeconfig;
@@ -29,43 +32,32 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// To try it: `kontiki up`, then use kubectl with the kubeconfig it names.
 #[derive(Parser)]
 #[command(name = "kontiki", version, propagate_version = true, arg_required_else_help = true)]
+#[command(with_grouped_help())]
 struct Cli {
     #[command(subcommand)]
     command: Command,
 }
 
+// A comment on a variant would replace the longer help text of its struct.
 #[derive(Subcommand)]
 enum Command {
-    /// Start a cluster on this machine, wait until it is ready, and leave it running
     Up(up::Up),
-    /// Stop a cluster that `up` started, and remove its containers, networks and mounts
     Down(down::Down),
-    /// Show the servers and agents of a cluster, and which servers answer
     Status(status::Status),
-    /// Run one server in the foreground: store, API server, scheduler and controllers
     Server(Box<server::Server>),
-    /// Run one node in the foreground: containers, pod network, service proxy and DNS
     Agent(Box<agent::Agent>),
-    /// Add simulated nodes to a cluster, and run them in the foreground
     Simulate(simulate::Simulate),
-    /// Make, list and revoke the tokens with which machines join a cluster
     Token(token::Token),
-    /// Revoke client certificates, and list those that are revoked
     Certificate(certificate::Certificate),
-    /// Take this machine out of its cluster
     Leave(leave::Leave),
-    /// Run only the replicated key-value store, with the etcd v3 API
     Store(Box<store::Store>),
     #[command(flatten)]
     Ask(Box<store_ctl::Command>),
-    /// Print a kubeconfig for a user of a cluster
     Kubeconfig(kubeconfig::Kubeconfig),
-    /// Show and change the keys with which Secrets are encrypted in the store
     Encryption(encryption::Encryption),
-    /// Build, import and list container images without a registry
     #[command(subcommand)]
     Image(image::Image),
-    /// Print a script for a shell that completes commands and flags
+    /// Print a shell completion script
     Completion {
         /// The shell.
         shell: clap_complete::Shell,

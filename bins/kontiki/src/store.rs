@@ -3,7 +3,9 @@
 use clap::Args;
 use commands::program;
 
-/// Run only the replicated key-value store, with the etcd v3 API. Flags are etcd's where they mean the same.
+/// Run only the replicated key-value store, with the etcd v3 API.
+///
+/// Flags have etcd's names where they mean the same.
 #[derive(Args)]
 pub struct Store {
     #[command(flatten)]

@@ -1,0 +1,41 @@
+//! `kontiki help` lists the commands under headings, which clap cannot do by itself.
+
+use clap::{Command, Subcommand as _};
+
+const LOCAL: &str = "A cluster on this machine";
+const MACHINES: &str = "Servers and nodes";
+const SECURITY: &str = "Credentials and encryption";
+const STORE: &str = "The key-value store (as etcd and etcdctl)";
+const OTHER: &str = "Other";
+
+fn heading_of(command: &str) -> &'static str {
+    match command {
+        "up" | "down" | "status" | "image" => LOCAL,
+        "server" | "agent" | "simulate" | "leave" => MACHINES,
+        "token" | "certificate" | "kubeconfig" | "encryption" => SECURITY,
+        _ if command == "store" || store_ctl::Command::has_subcommand(command) => STORE,
+        _ => OTHER,
+    }
+}
+
+/// A trait, so that `#[command(...)]` can call it after the subcommands have been added.
+pub trait Grouped {
+    fn with_grouped_help(self) -> Self;
+}
+
+impl Grouped for Command {
+    fn with_grouped_help(self) -> Self {
+        let (header, literal) = (*self.get_styles().get_header(), *self.get_styles().get_literal());
+        let width = self.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
+        let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
+        for heading in [LOCAL, MACHINES, SECURITY, STORE, OTHER] {
+            template += &format!("\n{header}{heading}:{header:#}\n");
+            for command in self.get_subcommands().filter(|command| heading_of(command.get_name()) == heading) {
+                let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+                template += &format!("  {literal}{:width$}{literal:#}  {about}\n", command.get_name());
+            }
+        }
+        template += "\n`kontiki help COMMAND` describes a command and its flags.";
+        self.help_template(template)
+    }
+}
