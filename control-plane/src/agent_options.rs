@@ -24,39 +24,39 @@ use crate::{agent::Error, ranges, resolver::resolv_conf};
 pub struct Options {
     /// Name of the node. No default.
     pub name: String,
-    /// Address by which servers and other nodes reach this one.
+    /// Node IP, at which servers and other nodes reach this one.
     pub address: IpAddr,
-    /// Its address of the other family, in a cluster that has both.
+    /// Node IP of the other address family, in a dual-stack cluster.
     pub secondary_address: Option<IpAddr>,
     /// Port of the agent's HTTPS server.
     pub port: u16,
-    /// Where the node keeps its state. No default.
+    /// Data directory of the node, as an absolute path. No default.
     pub data_dir: PathBuf,
     /// Tells this agent from others on the machine; the node's name when empty. Names of the cgroup and the
     /// nftables tables carry it.
     pub instance: String,
-    /// Addresses of the API servers, `https://host:port`. No default.
+    /// URLs of the API servers, `https://host:port`. No default.
     pub servers: Vec<String>,
-    /// Certificate of the cluster's authority.
+    /// Certificate of the cluster CA.
     pub ca: PathBuf,
-    /// This node's certificate as a client.
+    /// Client certificate of the node.
     pub client_certificate: PathBuf,
-    /// Its key.
+    /// Key of the client certificate.
     pub client_key: PathBuf,
-    /// This node's certificate as a server.
+    /// Serving certificate of the node.
     pub server_certificate: PathBuf,
-    /// Its key.
+    /// Key of the serving certificate.
     pub server_key: PathBuf,
     /// Network namespace the process must be in. Entered by whoever starts the process, before any thread runs:
     /// a namespace belongs to a thread.
     pub network_namespace: Option<PathBuf>,
-    /// Ports on which Ingresses are served, plain and by TLS, while there are any.
+    /// HTTP and HTTPS port of the ingress proxy. They are open only while there are Ingresses.
     pub ingress_ports: [u16; 2],
-    /// Ranges of the proxies and load balancers that Ingresses and Gateways believe about the addresses of clients.
+    /// CIDRs of the proxies and load balancers that Ingresses and Gateways trust to report client addresses.
     pub ingress_trusted_proxies: Vec<ipnet::IpNet>,
-    /// Whether those begin each connection with the PROXY protocol.
+    /// Whether the trusted proxies use the PROXY protocol.
     pub ingress_proxy_protocol: bool,
-    /// Memory of the ingress proxy, in MiB. If it needs more, it is killed and started again.
+    /// Memory limit of the ingress proxy, in MiB. If it needs more, it is killed and restarted.
     #[serde(rename = "ingressMemoryLimitMiB")]
     pub ingress_memory_limit_mib: u32,
     /// Directories whose image archives are imported at start.
@@ -67,56 +67,56 @@ pub struct Options {
     pub private_registry: Option<PathBuf>,
     /// Socket of another CRI runtime; our own when not set.
     pub container_runtime_endpoint: Option<PathBuf>,
-    /// Program and first arguments that become a pod's shim; this program's `shim` when empty.
+    /// Command that starts a pod's shim; this binary's `shim` when empty.
     pub shim_command: Vec<String>,
-    /// Addresses of pods: one range, or one of each family.
+    /// Pod CIDRs of the cluster: one, or one of each address family.
     pub cluster_cidr: Cidrs,
-    /// Addresses of Services, in the same families.
+    /// Service CIDRs, of the same address families.
     pub service_cidr: Cidrs,
-    /// When packets to the pods of other nodes go through VXLAN; when a router is between the nodes.
+    /// When traffic to pods on other nodes is encapsulated in VXLAN; by default when a router is between the nodes.
     pub encapsulation: Encapsulation,
     /// DNS suffix of the cluster.
     pub domain: String,
-    /// With one, the node waits for the cloud to initialize it, and leaves its addresses to the cloud.
+    /// With `external`, the node waits for a cloud-controller-manager and leaves its addresses to it.
     pub cloud_provider: Option<crate::CloudProvider>,
-    /// What the cloud calls this machine, where its controller cannot find that out.
+    /// Provider ID of this machine, if the cloud-controller-manager cannot find it out.
     #[serde(rename = "providerID")]
     pub provider_id: Option<String>,
-    /// Pods the node takes.
+    /// Maximum number of pods on the node.
     pub pods_max: u32,
-    /// Pods that say nothing about system calls get the profile `RuntimeDefault` instead of none.
+    /// Whether pods without a seccomp profile get `RuntimeDefault` instead of none.
     pub seccomp_default: bool,
-    /// Kernel settings that pods may have besides the safe ones, such as `kernel.msg*`.
+    /// Unsafe sysctls that pods may set, such as `kernel.msg*`.
     pub allowed_unsafe_sysctls: Vec<String>,
-    /// Folder of manifests of static pods; `agent/manifests` in the data directory when not set.
+    /// Directory of static pod manifests; `agent/manifests` in the data directory when not set.
     pub static_pod_path: Option<PathBuf>,
-    /// What has to be left of memory, disk and process ids, such as `memory.available: 100Mi`; with less, pods are evicted.
+    /// Hard eviction thresholds for memory, disk and PIDs, such as `memory.available: 100Mi`.
     pub eviction_hard: BTreeMap<String, String>,
-    /// The same, where pods are evicted only after a grace period.
+    /// Soft eviction thresholds: pods are evicted only after a grace period.
     pub eviction_soft: BTreeMap<String, String>,
-    /// The grace period of each, such as `memory.available: 1m30s`.
+    /// The grace period of each soft threshold, such as `memory.available: 1m30s`.
     pub eviction_soft_grace_period: BTreeMap<String, String>,
-    /// Most seconds that a pod has to end when it is evicted for one of them.
+    /// Maximum termination grace period, in seconds, of a pod that is evicted for a soft threshold.
     pub eviction_max_pod_grace_period: u32,
-    /// With `static`, containers of Guaranteed pods that ask for whole CPUs have them to themselves.
+    /// With `static`, containers of Guaranteed pods that request whole CPUs get exclusive CPUs.
     pub cpu_manager_policy: node_agent::cpu::Policy,
-    /// CPUs for the system, such as `0-1`.
+    /// CPUs that are reserved for the system, such as `0-1`.
     #[serde(rename = "reservedSystemCPUs")]
     pub reserved_system_cpus: String,
-    /// `cpu` and `memory` that pods leave to the system; 100m and 256Mi by default, and at most a tenth of the memory.
+    /// `cpu` and `memory` that are reserved for the system; 100m and 256Mi by default, and at most a tenth of the memory.
     pub system_reserved: BTreeMap<String, String>,
-    /// Under cgroup v2, whether a container that is out of memory loses one process and not all.
+    /// Under cgroup v2, whether the OOM killer ends one process of a container instead of all.
     #[serde(rename = "singleProcessOOMKill")]
     pub single_process_oom_kill: bool,
     /// Whether containers may use swap.
     pub memory_swap: node_agent::MemorySwap,
-    /// File of kind `CredentialProviderConfig`: programs that get credentials for registries.
+    /// A `CredentialProviderConfig` file, which names the image credential providers.
     pub image_credential_provider_config: Option<PathBuf>,
-    /// Folder of those programs.
+    /// Directory of the credential providers' binaries.
     pub image_credential_provider_bin_dir: Option<PathBuf>,
-    /// Seconds that all pods have to end when the machine shuts down; 0 leaves them to the machine.
+    /// Seconds for graceful node shutdown; 0 disables it.
     pub shutdown_grace_period_seconds: u64,
-    /// The last part of them, for pods that the system needs.
+    /// The last part of that time, which is reserved for critical pods.
     pub shutdown_grace_period_critical_pods_seconds: u64,
 }
 

@@ -6,11 +6,11 @@ use clap::Parser;
 use commands::program;
 use kontiki::{ControlPlane, Options};
 
-/// The Kubernetes API over a store at `etcdServers`.
+/// Runs the Kubernetes API server over an external store, the setting `etcdServers`.
 #[derive(Parser)]
 #[command(version)]
 struct Command {
-    /// Options as JSON; `kontiki::Options` in the library's documentation lists them
+    /// JSON configuration file; the chapter "Settings" of the documentation lists its keys
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
 }

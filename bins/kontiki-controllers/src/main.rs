@@ -6,11 +6,11 @@ use clap::Parser;
 use commands::program;
 use kontiki::roles;
 
-/// Runs the controllers: Deployments, endpoints, nodes and the rest.
+/// Runs the controllers, as kube-controller-manager does.
 #[derive(Parser)]
 #[command(version)]
 struct Command {
-    /// Options as JSON; `kontiki::roles::Options` in the library's documentation lists them
+    /// JSON configuration file; the chapter "Settings" of the documentation lists its keys
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
 }

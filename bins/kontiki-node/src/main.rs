@@ -10,7 +10,7 @@ use kontiki::agent::{self, Agent, Options};
 #[derive(Parser)]
 #[command(version)]
 struct Command {
-    /// Options as JSON; `kontiki::agent::Options` in the library's documentation lists them
+    /// JSON configuration file; the chapter "Settings" of the documentation lists its keys
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
 }

@@ -6,11 +6,11 @@ use clap::Parser;
 use commands::program;
 use kontiki::roles;
 
-/// Gives every pod a node.
+/// Runs the scheduler, as kube-scheduler does.
 #[derive(Parser)]
 #[command(version)]
 struct Command {
-    /// Options as JSON; `kontiki::roles::Options` in the library's documentation lists them
+    /// JSON configuration file; the chapter "Settings" of the documentation lists its keys
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
 }

@@ -32,12 +32,12 @@ struct Command {
 enum Ask {
     #[command(flatten)]
     Store(Box<store_ctl::Command>),
-    /// Print a script for a shell that completes commands and flags
+    /// Print a shell completion script
     Completion {
         /// The shell.
         shell: clap_complete::Shell,
     },
-    /// Print the version, and that of etcd's API
+    /// Print the version, and the etcd API version
     Version,
 }
 

@@ -18,48 +18,48 @@ use nix::sched::{CloneFlags, setns, unshare};
 
 use crate::join::{AGENT_DIR, Join};
 
-/// Run one node in the foreground: containers, pod network, service proxy and DNS. Needs root.
+/// Run one node in the foreground: containers, pod network, service proxy and DNS.
 ///
-/// It joins a cluster with --join and --token; `kontiki token create` on a server makes the token.
+/// It needs root. It joins a cluster with --join and --token; `kontiki token create` on a server makes the token.
 /// Stopping or killing the agent stops no container; the next one takes them over.
 #[derive(Args)]
 pub struct Agent {
-    /// Read all options from this JSON file; other flags change what it says
+    /// JSON configuration file; flags override its settings
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
     join: Join,
-    /// Name of the node [default with --join: that of the machine]
+    /// Name of the node [default with --join: the host name]
     #[arg(long)]
     name: Option<String>,
-    /// Where the node keeps its state [default with --join: /var/lib/kontiki-agent]
+    /// Data directory of the node [default with --join: /var/lib/kontiki-agent]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Address by which servers and other nodes reach this one [default with --join: the one that leads to the cluster]
+    /// Node IP, at which servers and other nodes reach this one [default with --join: the source address towards the cluster]
     #[arg(long)]
     address: Option<IpAddr>,
-    /// An API server; may be repeated. For a node that does not join
+    /// URL of an API server; may be repeated. Only without --join
     #[arg(long = "server", value_name = "URL", conflicts_with = "join")]
     servers: Vec<String>,
-    /// Directory with ca.crt, client.crt, client.key, server.crt and server.key. For a node that does not join
+    /// Directory with ca.crt, client.crt, client.key, server.crt and server.key. Only without --join
     #[arg(long, value_name = "DIR")]
     pki_dir: Option<PathBuf>,
-    /// The node's address of the other family, in a cluster that has both
+    /// Node IP of the other address family, in a dual-stack cluster
     #[arg(long, value_name = "ADDRESS")]
     secondary_address: Option<IpAddr>,
-    /// Addresses of pods, as the servers have them [default: 10.244.0.0/16]
+    /// Pod CIDRs of the cluster, the same as on the servers [default: 10.244.0.0/16]
     #[arg(long, value_name = "CIDRS")]
     cluster_cidr: Option<Cidrs>,
-    /// Addresses of Services, as the servers have them [default: 10.96.0.0/16]
+    /// Service CIDRs, the same as on the servers [default: 10.96.0.0/16]
     #[arg(long, value_name = "CIDRS")]
     service_cidr: Option<Cidrs>,
     /// With `external`, the node waits for a cloud-controller-manager and leaves its addresses to it
     #[arg(long, value_name = "external")]
     cloud_provider: Option<CloudProvider>,
-    /// What the cloud calls this machine, where its controller cannot find that out
+    /// Provider ID of this machine, if the cloud-controller-manager cannot find it out
     #[arg(long, value_name = "ID")]
     provider_id: Option<String>,
-    /// Mirrors, credentials and certificates of registries, as in k3s; changes hold at once [default: /etc/kontiki/registries.yaml]
+    /// Registry mirrors, credentials and certificates, as in k3s; changes apply at once [default: /etc/kontiki/registries.yaml]
     #[arg(long, value_name = "FILE")]
     private_registry: Option<PathBuf>,
     /// Socket of another CRI runtime, such as containerd's

@@ -11,7 +11,7 @@ use crate::{join::SERVER_DIR, token::LOCAL_DIR};
 
 /// Revoke client certificates, and list those that are revoked.
 ///
-/// Reads the cluster's keys, so it runs where a server runs.
+/// Run it on a server: it reads the cluster's keys.
 #[derive(Args)]
 pub struct Certificate {
     /// Directory of a server, or of a cluster that `up` started [default: .kontiki if it exists, or /var/lib/kontiki]
@@ -26,9 +26,9 @@ pub struct Certificate {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Have all servers and nodes refuse a certificate; servers also close its open connections
+    /// Make all servers and nodes refuse a certificate; servers also close its open connections
     Revoke(Which),
-    /// Show what is revoked
+    /// List the revoked certificates
     List,
 }
 
@@ -40,7 +40,7 @@ struct Which {
     /// The serial number of the certificate, in hexadecimal
     #[arg(long, value_name = "HEX")]
     serial: Option<String>,
-    /// All certificates of this user so far. New ones are dated back by five minutes, so issue them after that time
+    /// All certificates issued to this user so far. Certificates are backdated by five minutes, so wait that long before issuing a new one
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
 }

@@ -7,16 +7,16 @@ use commands::{local, program};
 
 /// Stop a cluster that `up` started, and remove its containers, networks and mounts.
 ///
-/// What the cluster stored stays, so that `up` continues where it was, unless --delete-data is given.
+/// Without --delete-data the cluster's data stays, and `up` continues with it.
 #[derive(Args)]
 pub struct Down {
     /// Directory of the cluster
     #[arg(long, value_name = "DIR", default_value = ".kontiki", env = "KONTIKI_DATA_DIR")]
     data_dir: PathBuf,
-    /// Delete the directory and all it holds
+    /// Also delete the data directory
     #[arg(long)]
     delete_data: bool,
-    /// Say nothing but errors
+    /// Print only errors
     #[arg(long, short)]
     quiet: bool,
 }

@@ -8,9 +8,9 @@ use commands::{
     program,
 };
 
-/// Show and change the keys with which Secrets are encrypted in the store.
+/// Show and rotate the keys that encrypt Secrets at rest.
 ///
-/// Reads the cluster's keys, so it runs where a server runs.
+/// Run it on a server: it reads the cluster's keys.
 ///
 /// To change the key of a cluster that `up` started: `rotate`, then `rewrite`. With servers on several machines: `add-key`, copy the file to
 /// all of them, `use-key`, copy it again, then `rewrite`. After that, old keys can be deleted from the file.
@@ -28,15 +28,15 @@ pub struct Encryption {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Show what is encrypted with which key
+    /// Show which resources are encrypted with which key
     Status,
-    /// Encrypt everything anew that is not encrypted with the key that writes now
+    /// Re-encrypt all objects that are not encrypted with the current write key
     Rewrite,
-    /// Make a new key that writes from now on
+    /// Generate a key and make it the write key
     Rotate,
-    /// Make a new key that only reads
+    /// Generate a key that is used only for decryption
     AddKey,
-    /// Let the newest key write
+    /// Make the newest key the write key
     UseKey,
 }
 

@@ -30,7 +30,8 @@ impl Grouped for Command {
         let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
         for heading in [LOCAL, MACHINES, SECURITY, STORE, OTHER] {
             template += &format!("\n{header}{heading}:{header:#}\n");
-            for command in self.get_subcommands().filter(|command| heading_of(command.get_name()) == heading) {
+            for command in self.get_subcommands().filter(|command| heading_of(command.get_name()) == heading)
+            {
                 let about = command.get_about().map(ToString::to_string).unwrap_or_default();
                 template += &format!("  {literal}{:width$}{literal:#}  {about}\n", command.get_name());
             }

@@ -33,10 +33,10 @@ pub enum Image {
         /// Name of the image
         #[arg(long, default_value = "docker.io/library/kontiki-hello:1")]
         name: String,
-        /// Version its page shows
+        /// Version that its web page shows
         #[arg(long, default_value = "1")]
         version: String,
-        /// The static busybox
+        /// Path of a statically linked busybox
         #[arg(long, default_value = "/bin/busybox")]
         busybox: PathBuf,
     },

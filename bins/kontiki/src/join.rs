@@ -10,10 +10,10 @@ pub const AGENT_DIR: &str = "/var/lib/kontiki-agent";
 
 #[derive(Args)]
 pub struct Join {
-    /// Join the cluster of this server, or of this virtual address. Has no effect once the machine has joined
+    /// Join the cluster at this server or virtual IP. Has no effect once the machine has joined
     #[arg(long, value_name = "ADDRESS", requires = "token")]
     join: Option<String>,
-    /// The token to join with, from `kontiki token create`
+    /// Bootstrap token, from `kontiki token create`
     #[arg(long, env = "KONTIKI_TOKEN", hide_env_values = true)]
     token: Option<String>,
 }

@@ -9,7 +9,7 @@ use kontiki::pki::{self, Pki};
 
 /// Print a kubeconfig for a user of a cluster, or write the certificates of a node.
 ///
-/// Reads the cluster's keys, so it runs where a server runs.
+/// Run it on a server: it reads the cluster's keys.
 #[derive(Args)]
 pub struct Kubeconfig {
     /// Directory of a cluster that `up` started, or of a server
@@ -18,7 +18,7 @@ pub struct Kubeconfig {
     /// URL of the API server [default: those of the cluster that `up` started]
     #[arg(long = "server", value_name = "URL")]
     servers: Vec<String>,
-    /// User the kubeconfig stands for
+    /// User name in the client certificate
     #[arg(long, default_value = "kubernetes-admin")]
     user: String,
     /// Group of the user; may be repeated [default: system:masters for kubernetes-admin]
@@ -27,7 +27,7 @@ pub struct Kubeconfig {
     /// Write the certificates of this node instead
     #[arg(long, requires_all = ["address", "out"])]
     node: Option<String>,
-    /// Address of that node
+    /// IP address of that node
     #[arg(long)]
     address: Option<std::net::IpAddr>,
     /// Directory for the certificates of the node

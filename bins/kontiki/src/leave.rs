@@ -9,12 +9,12 @@ use kontiki::join::{node, server};
 
 use crate::join::{AGENT_DIR, SERVER_DIR};
 
-/// Take this machine out of its cluster.
+/// Remove this machine from its cluster.
 ///
-/// On a node: ends the agent, removes its containers and networks, and deletes the Node. Volumes stay on the disk. To move the pods
+/// On a node: stops the agent, removes its containers and networks, and deletes the Node. Volumes stay on the disk. To move the pods
 /// away first, run `kubectl drain`.
 ///
-/// On a server, which must be running: removes it from the store, whereupon it ends.
+/// On a server, which must be running: removes its member from the store. The server then exits.
 #[derive(Args)]
 pub struct Leave {
     /// Directory of the agent or the server [default: /var/lib/kontiki-agent or /var/lib/kontiki]

@@ -14,62 +14,61 @@ use crate::join::{Join, SERVER_DIR};
 
 /// Run one server in the foreground: store, API server, scheduler and controllers.
 ///
-/// Without --join it founds a cluster, which others can join if it has --advertise. For that they need a token from
+/// Without --join it bootstraps a cluster, which others can join if it has --advertise. For that they need a token from
 /// `kontiki token create --server`.
 #[derive(Args)]
 pub struct Server {
-    /// Read all options from this JSON file; other flags change what it says
+    /// JSON configuration file; flags override its settings
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
     join: Join,
-    /// Name of this server [default: server-1; with --join that of the machine]
+    /// Name of this server [default: server-1; with --join the host name]
     #[arg(long)]
     name: Option<String>,
-    /// Where this server keeps its state [default with --join: /var/lib/kontiki]
+    /// Data directory of this server [default with --join: /var/lib/kontiki]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Where the keys are that all servers share [default: DATA_DIR/pki]
+    /// Directory of the CAs and keys that all servers share [default: DATA_DIR/pki]
     #[arg(long, value_name = "DIR")]
     pki_dir: Option<PathBuf>,
-    /// Where the Kubernetes API is served [default: 0.0.0.0:6443]
+    /// Listen address of the Kubernetes API [default: 0.0.0.0:6443]
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen: Option<SocketAddr>,
-    /// Address by which nodes, pods and other servers reach this one [default with --join: the one that leads to the cluster]
+    /// Address at which nodes, pods and other servers reach this one [default with --join: the source address towards the cluster]
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<IpAddr>,
-    /// A free address of the servers' network, at which a healthy server always answers. Servers that join take it over
+    /// Virtual IP of the API: a free address in the servers' network, which a healthy server holds. Servers that join inherit it
     #[arg(long, value_name = "ADDRESS")]
     virtual_ip: Option<IpAddr>,
-    /// A server that founds the cluster together with this one, or this one; repeated for each. All need the same keys
+    /// An initial member of the cluster; repeat it for each, including this server. All need the same keys
     #[arg(long = "peer", value_name = "NAME=URL", value_parser = parse_peer, conflicts_with = "join")]
     peers: Vec<Peer>,
-    /// Where the other servers are listened to [default: port 2380 of --advertise]
+    /// Listen address for Raft peers [default: port 2380 of --advertise]
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen_peer: Option<SocketAddr>,
-    /// Where the etcd API is served to clients with a certificate of the store's authority
+    /// Listen address of the etcd API; clients need a certificate of the store CA
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen_etcd: Option<SocketAddr>,
-    /// Addresses of pods: a range of IPv4, of IPv6, or both with a comma between them [default: 10.244.0.0/16]
+    /// Pod CIDRs: IPv4, IPv6, or both separated by a comma [default: 10.244.0.0/16]
     #[arg(long, value_name = "CIDRS")]
     cluster_cidr: Option<Cidrs>,
-    /// Addresses of Services, in the same families [default: 10.96.0.0/16]
+    /// Service CIDRs, of the same address families [default: 10.96.0.0/16]
     #[arg(long, value_name = "CIDRS")]
     service_cidr: Option<Cidrs>,
     /// With `external`, Services of type LoadBalancer without a class are left to a cloud-controller-manager
     #[arg(long, value_name = "external")]
     cloud_provider: Option<CloudProvider>,
-    /// Profiles and extenders of the scheduler, a KubeSchedulerConfiguration of Kubernetes
+    /// Scheduler profiles and extenders, as a KubeSchedulerConfiguration
     #[arg(long, value_name = "FILE")]
     scheduler_config: Option<PathBuf>,
-    /// What is encrypted in the store, an EncryptionConfiguration of Kubernetes [default: PKI_DIR/encryption.yaml]
+    /// Encryption at rest, as an EncryptionConfiguration [default: PKI_DIR/encryption.yaml]
     #[arg(long, value_name = "FILE")]
     encryption_provider_config: Option<PathBuf>,
-    /// Whose tokens are taken besides our own, an AuthenticationConfiguration of Kubernetes
+    /// JWT and OpenID Connect authenticators, as an AuthenticationConfiguration
     #[arg(long, value_name = "FILE")]
     authentication_config: Option<PathBuf>,
-    /// Bearer tokens with their users, in the form of kube-apiserver; a token is valid until it is taken out and all
-    /// servers started again
+    /// Static token file in kube-apiserver's format; a token is valid until it is removed and all servers are restarted
     #[arg(long, value_name = "FILE")]
     token_auth_file: Option<PathBuf>,
     #[command(flatten)]
@@ -78,25 +77,25 @@ pub struct Server {
     audit: Audit,
 }
 
-/// Who gets in, and how many at once. The names are those of kube-apiserver, but for the last.
+/// Authentication, authorization and concurrency. The names are those of kube-apiserver, but for the last.
 #[derive(Args)]
 struct Access {
-    /// A kubeconfig that names a service which is asked about tokens that the server does not know
+    /// Kubeconfig of a webhook for token authentication
     #[arg(long, value_name = "FILE")]
     authentication_token_webhook_config_file: Option<PathBuf>,
-    /// The version of the TokenReviews that it is sent, v1 or v1beta1 [default: v1beta1]
+    /// API version of the TokenReviews that the webhook gets, v1 or v1beta1 [default: v1beta1]
     #[arg(long, value_name = "VERSION")]
     authentication_token_webhook_version: Option<String>,
-    /// The authority of proxies that may name the user in X-Remote-User and X-Remote-Group
+    /// CA certificate of authenticating proxies, which name the user in X-Remote-User and X-Remote-Group
     #[arg(long, value_name = "FILE")]
     requestheader_client_ca_file: Option<PathBuf>,
-    /// The common names that the certificates of these proxies may have [default: any]
+    /// Allowed common names in the client certificates of these proxies [default: any]
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     requestheader_allowed_names: Option<Vec<String>>,
-    /// Who is asked what somebody may do, an AuthorizationConfiguration of Kubernetes [default: Node and RBAC]
+    /// The chain of authorizers, as an AuthorizationConfiguration [default: Node and RBAC]
     #[arg(long, value_name = "FILE")]
     authorization_config: Option<PathBuf>,
-    /// Seats that the priority levels share; most requests take one [default: 600]
+    /// Concurrency limit of API Priority and Fairness, in seats; most requests take one [default: 600]
     #[arg(long, value_name = "SEATS")]
     concurrency_limit: Option<usize>,
 }
@@ -122,22 +121,22 @@ impl Access {
 /// Flags of kube-apiserver, with its names.
 #[derive(Args)]
 struct Audit {
-    /// What is recorded of requests, a Policy of Kubernetes [default: writes, reads of Secrets, shells and refusals]
+    /// Audit policy [default: writes, reads of Secrets, exec and refused requests]
     #[arg(long, value_name = "FILE")]
     audit_policy_file: Option<PathBuf>,
-    /// Where it is recorded; - for standard output, /dev/null for nowhere [default: DATA_DIR/audit/audit.log]
+    /// Audit log file; - for standard output, /dev/null for none [default: DATA_DIR/audit/audit.log]
     #[arg(long, value_name = "FILE")]
     audit_log_path: Option<PathBuf>,
-    /// Megabytes of that file before it is put aside [default: 100]
+    /// Size in megabytes at which the audit log is rotated [default: 100]
     #[arg(long, value_name = "MB")]
     audit_log_maxsize: Option<u64>,
-    /// Old files that are kept [default: 10]
+    /// Number of rotated audit logs to keep [default: 10]
     #[arg(long, value_name = "NUMBER")]
     audit_log_maxbackup: Option<usize>,
-    /// Days for which old files are kept [default: 30]
+    /// Days to keep rotated audit logs [default: 30]
     #[arg(long, value_name = "DAYS")]
     audit_log_maxage: Option<u64>,
-    /// A kubeconfig that names a service to which records are sent, too
+    /// Kubeconfig of an audit webhook
     #[arg(long, value_name = "FILE")]
     audit_webhook_config_file: Option<PathBuf>,
 }

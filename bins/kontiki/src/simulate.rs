@@ -32,19 +32,19 @@ pub struct Simulate {
     /// Label of every node; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
     labels: Vec<(String, String)>,
-    /// Let all pods be scheduled there, not only those that tolerate the taint kontiki.io/simulated
+    /// Do not taint the nodes with kontiki.io/simulated, so that all pods can be scheduled on them
     #[arg(long)]
     no_taint: bool,
-    /// Processors of each node
+    /// CPUs of each node
     #[arg(long, value_name = "N", default_value_t = defaults().cpus)]
     cpus: u64,
     /// Memory of each node, in GiB
     #[arg(long, value_name = "N", default_value_t = defaults().memory_gib)]
     memory_gib: u32,
-    /// Pods that each node takes
+    /// Maximum number of pods on each node
     #[arg(long, value_name = "N", default_value_t = defaults().pods_max)]
     max_pods: u32,
-    /// Take all options from this JSON file, as `up` writes it
+    /// JSON configuration file, as `up` writes it
     #[arg(long, value_name = "FILE", conflicts_with = "nodes")]
     config: Option<PathBuf>,
 }

@@ -12,16 +12,16 @@ enum Output {
     Json,
 }
 
-/// Show the servers and agents of a cluster that `up` started, or, on a server, the servers of its cluster.
+/// Show the servers and agents of a cluster, and which servers answer.
 #[derive(Args)]
 pub struct Status {
     /// Directory of the cluster, or of the server
     #[arg(long, value_name = "DIR", default_value = ".kontiki", env = "KONTIKI_DATA_DIR")]
     data_dir: PathBuf,
-    /// Port of the API of that server [default: 6443]
+    /// Port of the API server on this machine [default: 6443]
     #[arg(long)]
     port: Option<u16>,
-    /// How to show it
+    /// Output format
     #[arg(long, short, value_enum, default_value = "table")]
     output: Output,
 }

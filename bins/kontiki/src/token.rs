@@ -11,9 +11,9 @@ use crate::join::SERVER_DIR;
 /// Directory of a cluster that `up` started, unless it was given another.
 pub const LOCAL_DIR: &str = ".kontiki";
 
-/// Make, list and revoke the tokens with which machines join a cluster.
+/// Create, list and revoke the bootstrap tokens with which machines join a cluster.
 ///
-/// Reads the cluster's keys, so it runs where a server runs.
+/// Run it on a server: it reads the cluster's keys.
 #[derive(Args)]
 pub struct Token {
     /// Directory of a server, or of a cluster that `up` started [default: .kontiki if it exists, or /var/lib/kontiki]
@@ -28,22 +28,22 @@ pub struct Token {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Make a token and print it; any number of machines can join with it until it expires
+    /// Create a token and print it; any number of machines can join with it until it expires
     Create {
-        /// For servers. Who has such a token gets all keys of the cluster
+        /// Create a token for servers. It gives access to all keys of the cluster
         #[arg(long)]
         server: bool,
-        /// How long it is valid, such as 30m or 48h; 0 for ever [default: 24h, for servers 1h]
+        /// Time to live, such as 30m or 48h; 0 never expires [default: 24h, for servers 1h]
         #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
         ttl: Option<SignedDuration>,
-        /// What it is for, to be shown by `list`
+        /// Description that `list` shows
         #[arg(long, default_value = "")]
         description: String,
-        /// Print the whole command that joins with it
+        /// Print the whole join command
         #[arg(long)]
         print_join_command: bool,
     },
-    /// Show the tokens, without their secrets
+    /// List the tokens, without their secrets
     List,
     /// Revoke a token. Machines that have joined with it stay
     Delete {

@@ -18,7 +18,7 @@ const EXAMPLE: &str = "examples/hello.yaml";
 /// that was killed. `kontiki down` ends the cluster.
 #[derive(Args)]
 pub struct Up {
-    /// Directory of the cluster; everything it keeps is in here
+    /// Data directory, which holds all files of the cluster
     #[arg(long, value_name = "DIR", default_value = ".kontiki", env = "KONTIKI_DATA_DIR")]
     data_dir: PathBuf,
     /// Also write the kubeconfig to this file
@@ -36,19 +36,19 @@ pub struct Up {
     /// Give even a single node a network namespace of its own (several always have one)
     #[arg(long)]
     isolated: bool,
-    /// Addresses of pods: a range of IPv4, of IPv6, or both with a comma between them [default: 10.244.0.0/16 if it is free, larger for over 256 nodes]
+    /// Pod CIDRs: IPv4, IPv6, or both separated by a comma [default: 10.244.0.0/16 if it is free, larger for over 256 nodes]
     #[arg(long, value_name = "CIDRS")]
     cluster_cidr: Option<Cidrs>,
-    /// Addresses of Services, in the same families [default: 10.96.0.0/16, if it is free, and fd00:10:96::/112]
+    /// Service CIDRs, of the same address families [default: 10.96.0.0/16, if it is free, and fd00:10:96::/112]
     #[arg(long, value_name = "CIDRS")]
     service_cidr: Option<Cidrs>,
     /// Image archive to import on every node; may be repeated
     #[arg(long = "image", value_name = "FILE")]
     images: Vec<PathBuf>,
-    /// Mirrors, credentials and certificates of registries, as in k3s' registries.yaml; changes hold at once
+    /// Registry mirrors, credentials and certificates, as in k3s' registries.yaml; changes apply at once
     #[arg(long, value_name = "FILE")]
     private_registry: Option<PathBuf>,
-    /// Say nothing but errors
+    /// Print only errors
     #[arg(long, short)]
     quiet: bool,
 }

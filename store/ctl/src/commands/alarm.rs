@@ -13,15 +13,15 @@ use crate::Error;
 use crate::connection::AuthenticatedChannel;
 use crate::output::{self, Answer};
 
-/// List and end alarms of members.
+/// List and disarm alarms.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
-    /// Print all alarms
+    /// List all alarms
     List {
         #[command(flatten)]
         global: GlobalFlags,
     },
-    /// End all alarms; those whose cause is still there come back
+    /// Disarm all alarms; those whose cause remains are raised again
     Disarm {
         #[command(flatten)]
         global: GlobalFlags,

@@ -15,20 +15,20 @@ use crate::Error;
 use crate::connection::AuthenticatedChannel;
 use crate::output::{Answer, header};
 
-/// Demand that clients say who they are.
+/// Enable or disable authentication.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
-    /// Demand it; there must be a user root, who gets the role root
+    /// Enable authentication; the user root must exist, and gets the role root
     Enable {
         #[command(flatten)]
         global: GlobalFlags,
     },
-    /// Let everybody do everything
+    /// Disable authentication
     Disable {
         #[command(flatten)]
         global: GlobalFlags,
     },
-    /// Print whether it is demanded
+    /// Print whether authentication is enabled
     Status {
         #[command(flatten)]
         global: GlobalFlags,

@@ -11,15 +11,15 @@ use crate::Error;
 pub const NOTHING_TO_DO: &str =
     "There is nothing to defragment: space is given back when revisions are compacted.";
 
-/// Say that there is nothing to defragment
+/// Accepted for compatibility: this store needs no defragmentation
 #[derive(Clone, Debug, clap::Args)]
 pub struct Defrag {
     #[command(flatten)]
     global: GlobalFlags,
-    /// Of all members; there is nothing to do on any.
+    /// All members of the cluster; has no effect.
     #[arg(long)]
     cluster: bool,
-    /// Of a member that does not run; there is nothing to do either.
+    /// Data directory of a stopped member; has no effect.
     #[arg(long)]
     data_dir: Option<PathBuf>,
 }

@@ -13,24 +13,24 @@ use super::GlobalFlags;
 use crate::Error;
 use crate::output::{Answer, header};
 
-/// Go back to an older version of etcd; members of Kontiki refuse.
+/// Downgrade an etcd cluster; members of Kontiki refuse.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
-    /// Ask whether the members can go back to a version
+    /// Check whether the cluster can be downgraded to a version
     Validate {
         #[command(flatten)]
         global: GlobalFlags,
         /// The version, as in 3.5.
         version: String,
     },
-    /// Let the members go back to a version
+    /// Start a downgrade
     Enable {
         #[command(flatten)]
         global: GlobalFlags,
         /// The version, as in 3.5.
         version: String,
     },
-    /// Let the members stay
+    /// Cancel a downgrade
     Cancel {
         #[command(flatten)]
         global: GlobalFlags,

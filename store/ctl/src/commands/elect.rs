@@ -16,17 +16,17 @@ use crate::output::kv_answers::{self, Style};
 /// Seconds after which a leader that no longer answers has lost the election, as with etcdctl.
 const TTL_S: i64 = 60;
 
-/// Stand for election and stay in office until interrupted, or see who is elected
+/// Campaign in a leader election until interrupted, or observe it
 #[derive(Clone, Debug, clap::Args)]
 pub struct Elect {
     #[command(flatten)]
     global: GlobalFlags,
-    /// The election.
+    /// Name of the election.
     name: String,
-    /// What the elected one has to say.
+    /// Value that is published while this candidate leads.
     #[arg(required_unless_present = "listen", conflicts_with = "listen")]
     proposal: Option<String>,
-    /// Only see who is elected.
+    /// Only observe the election.
     #[arg(short = 'l', long)]
     listen: bool,
 }

@@ -17,10 +17,10 @@ use crate::connection::ConnectionFlags;
 use crate::output::fields::Fields;
 use crate::output::{Answer, header, size};
 
-/// Ask members how they are, move the leadership.
+/// Show the status, health and hash of members, or transfer leadership.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Endpoint {
-    /// Ask all members of the cluster, where they say that clients reach them.
+    /// Use all members of the cluster, at their advertised client URLs.
     #[arg(long, global = true)]
     cluster: bool,
     #[command(subcommand)]
@@ -30,12 +30,12 @@ pub struct Endpoint {
 /// What to ask.
 #[derive(Clone, Debug, clap::Subcommand)]
 enum Command {
-    /// Print where each member stands
+    /// Print the status of each endpoint
     Status {
         #[command(flatten)]
         global: GlobalFlags,
     },
-    /// Let each member answer a linearizable read
+    /// Check the health of each endpoint with a linearizable read
     Health {
         #[command(flatten)]
         global: GlobalFlags,
@@ -48,11 +48,11 @@ enum Command {
         #[arg(long, default_value_t = 0)]
         rev: i64,
     },
-    /// Hand the leadership to another member
+    /// Transfer leadership to another member
     MoveLeader {
         #[command(flatten)]
         global: GlobalFlags,
-        /// The member, in hexadecimal.
+        /// Member ID, in hexadecimal.
         #[arg(value_parser = member_id)]
         id: u64,
     },

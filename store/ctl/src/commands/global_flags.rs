@@ -14,7 +14,7 @@ use crate::output::{Answer, Format};
 pub struct GlobalFlags {
     #[command(flatten)]
     pub(super) connection: ConnectionFlags,
-    /// How to print: simple, json, fields, protobuf or table.
+    /// Output format: simple, json, fields, protobuf or table.
     #[arg(short = 'w', long, value_enum, default_value_t = Format::Simple, env = "ETCDCTL_WRITE_OUT")]
     pub(super) write_out: Format,
     /// Print keys and values as hexadecimal escapes, and ids as hexadecimal numbers.

@@ -8,9 +8,9 @@ use crate::Error;
 /// Which keys a command is about.
 #[derive(Clone, Debug, clap::Args)]
 pub struct KeyFlags {
-    /// The key, or with --prefix what keys begin with. To read, all keys with --prefix alone.
+    /// The key, or the prefix with --prefix. A read with --prefix and no key returns all keys.
     pub key: Option<String>,
-    /// The first key after a range that begins with KEY.
+    /// End of the range that begins at KEY, exclusive.
     #[arg(conflicts_with_all = ["prefix", "from_key"])]
     pub range_end: Option<String>,
     /// All keys that begin with KEY.

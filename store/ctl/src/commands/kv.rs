@@ -23,7 +23,7 @@ pub enum Command {
         global: GlobalFlags,
         #[command(flatten)]
         get: Get,
-        /// As it was at a revision, a time (2026-11-21T03:00:00Z) or some time ago (-10m).
+        /// Read at a revision, a time (2026-11-21T03:00:00Z) or a time ago (-10m).
         #[arg(long, allow_hyphen_values = true, conflicts_with = "rev")]
         at: Option<String>,
     },
@@ -50,14 +50,14 @@ pub enum Command {
         #[command(flatten)]
         watch: Watch,
     },
-    /// Forget history before a revision
+    /// Compact the history before a revision
     #[command(alias = "compaction")]
     Compact {
         #[command(flatten)]
         global: GlobalFlags,
         /// The oldest revision to keep.
         revision: i64,
-        /// Return only when the member has removed what was before.
+        /// Wait until the member has physically removed the old revisions.
         #[arg(long)]
         physical: bool,
     },

@@ -24,7 +24,7 @@ use crate::output::{Answer, key_value};
 /// Compare moments and take back deletions.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
-    /// Print what differs between two moments: + added, - removed, ~ changed
+    /// Compare keys at two revisions or times: + added, - removed, ~ changed
     Diff {
         #[command(flatten)]
         global: GlobalFlags,
@@ -33,20 +33,20 @@ pub enum Command {
         /// A revision, a time (2026-11-21T03:00:00Z) or some time ago (-10m).
         #[arg(long, allow_hyphen_values = true)]
         from: String,
-        /// The same; now unless told otherwise.
+        /// Like --from. [default: now]
         #[arg(long, allow_hyphen_values = true, default_value = "0")]
         to: String,
     },
-    /// Bring back deleted keys, or keys as they were at a moment
+    /// Restore deleted keys, or keys as they were at a revision or time
     Undelete {
         #[command(flatten)]
         global: GlobalFlags,
         #[command(flatten)]
         keys: KeyFlags,
-        /// The moment whose keys come back. [default: each key as it was before its deletion]
+        /// The revision or time to restore. [default: each key as it was before its deletion]
         #[arg(long, allow_hyphen_values = true)]
         at: Option<String>,
-        /// Replace what has been written since.
+        /// Overwrite keys that were written since.
         #[arg(long)]
         force: bool,
     },

@@ -13,33 +13,33 @@ use crate::output::kv_answers::Style;
 /// Which way to sort.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Order {
-    /// The least first.
+    /// Ascending.
     Ascend,
-    /// The greatest first.
+    /// Descending.
     Descend,
 }
 
 /// What to sort by.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum SortBy {
-    /// The revision that created the key.
+    /// The create revision.
     Create,
     /// The key.
     Key,
-    /// The revision that changed it last.
+    /// The mod revision.
     Modify,
     /// The value.
     Value,
-    /// How often it was changed since it was created.
+    /// The version: the number of changes since the key was created.
     Version,
 }
 
 /// How new what is read must be.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum Consistency {
-    /// As new as the newest acknowledged change: linearizable.
+    /// Linearizable: sees every acknowledged write.
     L,
-    /// As this member has it: serializable.
+    /// Serializable: reads this member's copy, which may be stale.
     S,
 }
 
@@ -49,16 +49,16 @@ pub enum Consistency {
 pub struct Get {
     #[command(flatten)]
     keys: KeyFlags,
-    /// As it was at a revision.
+    /// Read at this revision.
     #[arg(long, default_value_t = 0)]
     pub rev: i64,
-    /// At most so many keys; 0 for all.
+    /// Maximum number of keys; 0 for no limit.
     #[arg(long, default_value_t = 0)]
     limit: i64,
-    /// Sort upwards or downwards.
+    /// Sort order.
     #[arg(long, value_enum, ignore_case = true)]
     order: Option<Order>,
-    /// Sort by this.
+    /// Sort target.
     #[arg(long, value_enum, ignore_case = true)]
     sort_by: Option<SortBy>,
     /// l for linearizable, s for serializable.
@@ -70,16 +70,16 @@ pub struct Get {
     /// Only keys created at this revision or before; 0 for all.
     #[arg(long, default_value_t = 0)]
     max_create_rev: i64,
-    /// Only keys changed last at this revision or later; 0 for all.
+    /// Only keys last modified at this revision or later; 0 for all.
     #[arg(long, default_value_t = 0)]
     min_mod_rev: i64,
-    /// Only keys changed last at this revision or before; 0 for all.
+    /// Only keys last modified at this revision or before; 0 for all.
     #[arg(long, default_value_t = 0)]
     max_mod_rev: i64,
     /// Do not print values.
     #[arg(long)]
     keys_only: bool,
-    /// Print only how many there are.
+    /// Print only the number of keys.
     #[arg(long, conflicts_with = "keys_only")]
     count_only: bool,
     /// Print only values.
@@ -140,12 +140,12 @@ impl Get {
 pub struct Put {
     /// The key.
     key: String,
-    /// The value. [default: what standard input says]
+    /// The value. [default: read from standard input]
     value: Option<String>,
-    /// The lease to hang it on, in hexadecimal.
+    /// ID of the lease to attach, in hexadecimal.
     #[arg(long, value_parser = lease_id, default_value = "0")]
     lease: i64,
-    /// Print the value before, too.
+    /// Also print the previous value.
     #[arg(long)]
     prev_kv: bool,
     /// Keep the value, change the lease.
@@ -187,10 +187,10 @@ impl Put {
 pub struct Del {
     #[command(flatten)]
     keys: KeyFlags,
-    /// Print what was deleted, too.
+    /// Also print the deleted keys and values.
     #[arg(long)]
     prev_kv: bool,
-    /// Delete from KEY to RANGE_END, which is done without being asked for, too.
+    /// Delete from KEY to RANGE_END; accepted for compatibility, since that is the default.
     #[arg(long, hide = true, requires = "range_end")]
     range: bool,
 }

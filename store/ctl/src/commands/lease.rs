@@ -16,32 +16,32 @@ use crate::output::Format;
 use crate::output::fields::Fields;
 use crate::output::{Answer, base64, header};
 
-/// Grant, renew, revoke and list leases. Their numbers are hexadecimal.
+/// Grant, renew, revoke and list leases. Lease IDs are hexadecimal.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
-    /// Grant a lease for some seconds
+    /// Grant a lease
     Grant {
         #[command(flatten)]
         global: GlobalFlags,
-        /// Seconds to live.
+        /// TTL in seconds.
         ttl: i64,
     },
     /// Revoke a lease and delete its keys
     Revoke {
         #[command(flatten)]
         global: GlobalFlags,
-        /// The lease.
+        /// Lease ID, in hexadecimal.
         #[arg(value_parser = lease_id)]
         lease: i64,
     },
-    /// Print what is left of a lease
+    /// Print the remaining TTL of a lease
     Timetolive {
         #[command(flatten)]
         global: GlobalFlags,
-        /// The lease.
+        /// Lease ID, in hexadecimal.
         #[arg(value_parser = lease_id)]
         lease: i64,
-        /// Print its keys, too.
+        /// Also print the attached keys.
         #[arg(long)]
         keys: bool,
     },
@@ -50,14 +50,14 @@ pub enum Command {
         #[command(flatten)]
         global: GlobalFlags,
     },
-    /// Renew a lease again and again
+    /// Keep a lease alive until interrupted
     KeepAlive {
         #[command(flatten)]
         global: GlobalFlags,
-        /// The lease.
+        /// Lease ID, in hexadecimal.
         #[arg(value_parser = lease_id)]
         lease: i64,
-        /// Only once.
+        /// Renew it once and exit.
         #[arg(long)]
         once: bool,
     },

@@ -15,17 +15,17 @@ use super::session::{interrupted, with_lease};
 use crate::Error;
 use crate::output::kv_answers::{self, Style};
 
-/// Take a lock, and give it back when the command ends, or when interrupted
+/// Acquire a lock, and hold it until a command ends or until interrupted
 #[derive(Clone, Debug, clap::Args)]
 pub struct Lock {
     #[command(flatten)]
     global: GlobalFlags,
-    /// Seconds after which the lock is free when its holder is silent.
+    /// TTL of the session in seconds: the lock is released when its holder is silent for so long.
     #[arg(long, default_value_t = 10)]
     ttl: i64,
-    /// The lock.
+    /// Name of the lock.
     name: String,
-    /// What to run under the lock; it finds its key in ETCD_LOCK_KEY and its revision in ETCD_LOCK_REV.
+    /// Command to run under the lock; it gets the variables ETCD_LOCK_KEY and ETCD_LOCK_REV.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<OsString>,
 }

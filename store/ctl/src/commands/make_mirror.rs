@@ -38,32 +38,32 @@ const TXN_BYTES: usize = 1 << 20;
 /// Time between two lines with the number of copied keys, as with etcdctl.
 const COUNT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Keep a copy of keys in another cluster, until interrupted; leases are not copied
+/// Mirror keys to another cluster until interrupted; leases are not copied
 #[derive(Clone, Debug, clap::Args)]
 pub struct MakeMirror {
     #[command(flatten)]
     connection: ConnectionFlags,
-    /// Where the other cluster is: its members' addresses, separated by commas.
+    /// Endpoints of the destination cluster, separated by commas.
     destination: String,
-    /// Only keys that begin with this.
+    /// Mirror only keys with this prefix.
     #[arg(long, default_value = "")]
     prefix: String,
-    /// What they begin with in the other cluster. [default: the same]
+    /// Prefix of the keys in the destination. [default: --prefix]
     #[arg(long, conflicts_with = "no_dest_prefix")]
     dest_prefix: Option<String>,
-    /// They begin there with what follows the prefix.
+    /// Remove the prefix in the destination.
     #[arg(long)]
     no_dest_prefix: bool,
-    /// Only changes from this revision on, without what was there before.
+    /// Mirror only changes from this revision on, without the initial copy.
     #[arg(long, default_value_t = 0)]
     rev: i64,
-    /// Operations in one transaction.
+    /// Maximum number of operations in one transaction.
     #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u32).range(1..))]
     max_txn_ops: u32,
-    /// Authority of the other members' certificates (PEM file).
+    /// CA certificate of the destination (PEM file).
     #[arg(long)]
     dest_cacert: Option<PathBuf>,
-    /// This client's certificate there (PEM file).
+    /// Client certificate for the destination (PEM file).
     #[arg(long, requires = "dest_key")]
     dest_cert: Option<PathBuf>,
     /// Key of --dest-cert (PEM file).
@@ -73,7 +73,7 @@ pub struct MakeMirror {
     /// --dest-cacert]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     dest_insecure_transport: Option<bool>,
-    /// Who writes there, as NAME or NAME:PASSWORD.
+    /// User in the destination, as NAME or NAME:PASSWORD.
     #[arg(long)]
     dest_user: Option<String>,
     /// Password of --dest-user.

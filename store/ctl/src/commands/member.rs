@@ -24,43 +24,43 @@ pub enum Command {
         #[arg(long, value_enum, ignore_case = true, default_value = "l")]
         consistency: Consistency,
     },
-    /// Announce a new member; start it afterwards with what this prints
+    /// Add a member; then start it with the variables that this prints
     Add {
         #[command(flatten)]
         global: GlobalFlags,
-        /// Its name.
+        /// Name of the new member.
         name: String,
-        /// Where the others reach it.
+        /// Its peer URLs.
         #[arg(long)]
         peer_urls: String,
-        /// It is not to vote until it is promoted.
+        /// Add it as a learner, which does not vote until it is promoted.
         #[arg(long)]
         learner: bool,
     },
-    /// Let a learner vote
+    /// Promote a learner to a voting member
     Promote {
         #[command(flatten)]
         global: GlobalFlags,
-        /// The member.
+        /// Member ID, in hexadecimal.
         #[arg(value_parser = member_id)]
         id: u64,
     },
-    /// Tell where the others reach a member from now on
+    /// Change the peer URLs of a member
     Update {
         #[command(flatten)]
         global: GlobalFlags,
-        /// The member.
+        /// Member ID, in hexadecimal.
         #[arg(value_parser = member_id)]
         id: u64,
-        /// Where the others reach it.
+        /// Its new peer URLs.
         #[arg(long)]
         peer_urls: String,
     },
-    /// Remove a member for good
+    /// Remove a member
     Remove {
         #[command(flatten)]
         global: GlobalFlags,
-        /// The member.
+        /// Member ID, in hexadecimal.
         #[arg(value_parser = member_id)]
         id: u64,
     },

@@ -40,14 +40,14 @@ pub use global_flags::GlobalFlags;
 /// A command of a store.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
-    /// Read, write and watch keys, as they are or were; compare two moments, take back deletions
+    /// Read, write and watch keys; compare and restore earlier revisions
     #[command(subcommand)]
     Kv(kv::Command),
-    /// Compare and change keys in one step; standard input says which
+    /// Run a transaction that is read from standard input
     Txn(txn::Txn),
-    /// Take a lock, and give it back when a command ends, or when interrupted
+    /// Acquire a lock, and hold it until a command ends or until interrupted
     Lock(lock::Lock),
-    /// Stand for election until interrupted, or see who is elected
+    /// Campaign in a leader election until interrupted, or observe it
     Elect(elect::Elect),
     /// Grant, renew, revoke and list leases
     #[command(subcommand)]
@@ -55,31 +55,31 @@ pub enum Command {
     /// List, add, promote, update and remove members of a store
     #[command(subcommand)]
     Member(member::Command),
-    /// Ask members how they are, move the leadership
+    /// Show the status, health and hash of members, or transfer leadership
     Endpoint(endpoint::Endpoint),
-    /// List and end alarms of members
+    /// List and disarm alarms
     #[command(subcommand)]
     Alarm(alarm::Command),
-    /// Demand that clients say who they are, or not
+    /// Enable or disable authentication
     #[command(subcommand)]
     Auth(auth::Command),
-    /// Add, delete and list users; give them passwords and roles
+    /// Manage users, their passwords and their roles
     #[command(subcommand)]
     User(user::Command),
-    /// Add, delete and list roles; allow them ranges of keys
+    /// Manage roles and their permissions
     #[command(subcommand)]
     Role(role::Command),
-    /// Save, check and restore the state of a store
+    /// Save, verify and restore snapshots and backups
     #[command(subcommand)]
     Snapshot(snapshot::Command),
-    /// Keep a copy of keys in another cluster, until interrupted; leases are not copied
+    /// Mirror keys to another cluster until interrupted; leases are not copied
     MakeMirror(Box<make_mirror::MakeMirror>),
-    /// Measure whether a store bears a load
+    /// Check the performance and memory use of a store
     #[command(subcommand)]
     Check(check::Command),
-    /// Say that there is nothing to defragment
+    /// Accepted for compatibility: this store needs no defragmentation
     Defrag(defrag::Defrag),
-    /// Go back to an older version of etcd; members of Kontiki refuse
+    /// Downgrade an etcd cluster; members of Kontiki refuse
     #[command(subcommand)]
     Downgrade(downgrade::Command),
 }

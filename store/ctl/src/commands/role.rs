@@ -25,14 +25,14 @@ pub enum Command {
         /// The role.
         name: String,
     },
-    /// Delete a role, from its users too
+    /// Delete a role, and revoke it from its users
     Delete {
         #[command(flatten)]
         global: GlobalFlags,
         /// The role.
         name: String,
     },
-    /// Print what a role allows
+    /// Print the permissions of a role
     Get {
         #[command(flatten)]
         global: GlobalFlags,
@@ -44,7 +44,7 @@ pub enum Command {
         #[command(flatten)]
         global: GlobalFlags,
     },
-    /// Allow a role to read or write keys
+    /// Grant a role a permission on a key or a range
     GrantPermission {
         #[command(flatten)]
         global: GlobalFlags,
@@ -56,7 +56,7 @@ pub enum Command {
         #[command(flatten)]
         keys: Keys,
     },
-    /// Take back what a role was allowed on keys, named as they were
+    /// Revoke a permission; name its key or range as it was granted
     RevokePermission {
         #[command(flatten)]
         global: GlobalFlags,
@@ -81,9 +81,9 @@ pub enum Kind {
 /// On which keys.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Keys {
-    /// The key, or the first one of a range; empty for the least there is.
+    /// The key, or the start of a range; empty for the smallest key.
     pub key: String,
-    /// The first key after the range.
+    /// End of the range, exclusive.
     #[arg(conflicts_with_all = ["prefix", "from_key"])]
     pub end: Option<String>,
     /// All keys that begin with KEY.

@@ -28,47 +28,47 @@ use crate::connection::ConnectionFlags;
 use crate::output::fields::Fields;
 use crate::output::{Answer, Format, size};
 
-/// Save, check and restore the state of a store.
+/// Save, verify and restore snapshots and backups.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
-    /// Save an image of a member into a file; a snapshot, if it is one of etcd
+    /// Save a snapshot of a member, of Kontiki or of etcd, to a file
     Save {
         #[command(flatten)]
         connection: ConnectionFlags,
-        /// The file; replaced when it is there.
+        /// The file; it is replaced if it exists.
         file: PathBuf,
-        /// Save it as etcd does, for its tools; without times, and with passwords that etcd does not recognize.
+        /// Use etcd's format, for its tools. It has no timestamps, and etcd does not recognize its passwords.
         #[arg(long)]
         etcd: bool,
-        /// Save that of a member that has stopped, from its data directory, with all that is in its log.
+        /// Read the data directory of a stopped member instead, including its log.
         #[arg(long, conflicts_with = "etcd")]
         data_dir: Option<PathBuf>,
     },
-    /// Check an image, or a snapshot of etcd, from end to end and print what it holds
+    /// Verify a snapshot of Kontiki or etcd, and print its hash, revision and size
     Status {
         /// The file.
         file: PathBuf,
         #[command(flatten)]
         format: FormatFlag,
     },
-    /// Hash the content of an image, as `endpoint hashkv` does that of a member
+    /// Hash the keys of a snapshot, as `endpoint hashkv` does for a member
     Hashkv {
-        /// The image.
+        /// The snapshot file.
         file: PathBuf,
         #[command(flatten)]
         format: FormatFlag,
-        /// As it was at this revision. [default: the newest]
+        /// Hash at this revision. [default: the newest]
         #[arg(long, default_value_t = 0)]
         rev: i64,
     },
-    /// Make the data directory of a member of a new cluster
+    /// Restore a snapshot or backup into the data directory of a member of a new cluster
     Restore(Restore),
     /// List the backups in a directory of --backup-dir
     List {
         /// The directory.
         directory: PathBuf,
     },
-    /// Read all files of all backups in a directory of --backup-dir and compare them with their hashes
+    /// Verify the hashes of all backups in a directory of --backup-dir
     Verify {
         /// The directory.
         directory: PathBuf,
@@ -78,7 +78,7 @@ pub enum Command {
 /// How to print what a file holds.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct FormatFlag {
-    /// How to print: simple, json, fields or table.
+    /// Output format: simple, json, fields or table.
     #[arg(short = 'w', long, value_enum, default_value_t = Format::Simple, env = "ETCDCTL_WRITE_OUT")]
     write_out: Format,
 }
@@ -86,12 +86,12 @@ pub struct FormatFlag {
 /// What to restore, and as what.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Restore {
-    /// An image, a snapshot of etcd, or a directory of --backup-dir.
+    /// A snapshot of Kontiki or etcd, or a directory of --backup-dir.
     pub source: PathBuf,
     /// Which backup of a directory. [default: the newest]
     #[arg(long)]
     pub backup: Option<String>,
-    /// The directory to make. [default: NAME.kontiki]
+    /// The data directory to create. [default: NAME.kontiki]
     #[arg(long)]
     pub data_dir: Option<PathBuf>,
     /// The member's name.
@@ -100,10 +100,10 @@ pub struct Restore {
     /// The members of the new cluster as NAME=URL, separated by commas. [default: this member alone]
     #[arg(long, value_delimiter = ',')]
     pub initial_cluster: Vec<String>,
-    /// Tells clusters with the same URLs apart.
+    /// Cluster token, which distinguishes clusters with the same URLs.
     #[arg(long, default_value = "etcd-cluster")]
     pub initial_cluster_token: String,
-    /// Where the other members will reach this one.
+    /// Peer URLs of this member.
     #[arg(long, default_value = "http://localhost:2380")]
     pub initial_advertise_peer_urls: String,
     /// Restore the content as it was at this revision.
@@ -112,10 +112,10 @@ pub struct Restore {
     /// Restore the content as it was at this time (2026-11-21T03:00:00Z).
     #[arg(long)]
     pub time: Option<String>,
-    /// By how much the revision grows beyond the newest in the image: more than the old cluster has made since.
+    /// Amount to add to the snapshot's revision; it must exceed the writes of the old cluster since the snapshot.
     #[arg(long, default_value_t = BUMP_DEFAULT)]
     pub bump_revision: i64,
-    /// Count all history as compacted, so that watches of the old cluster are told; always with a bump.
+    /// Mark all history as compacted, so that watchers of the old cluster list again; implied by a revision bump.
     #[arg(long)]
     pub mark_compacted: bool,
     #[command(flatten)]
@@ -125,7 +125,7 @@ pub struct Restore {
 /// Flags of `etcdutl snapshot restore` that mean little here.
 #[derive(Clone, Debug, clap::Args)]
 struct EtcdutlFlags {
-    /// Take a file of etcd without its SHA-256: member/snap/db of a member that was stopped.
+    /// Accept an etcd file without its SHA-256, such as member/snap/db of a stopped member.
     #[arg(long)]
     skip_hash_check: bool,
     /// Refused: the log is in the data directory.

@@ -29,12 +29,12 @@ use crate::Error;
 use crate::go_strings;
 use crate::output::kv_answers::{self, Style};
 
-/// Compare and change keys in one step.
+/// Run a transaction that is read from standard input.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Txn {
     #[command(flatten)]
     global: GlobalFlags,
-    /// Say what is to be typed.
+    /// Prompt for each part of the transaction.
     #[arg(short = 'i', long)]
     interactive: bool,
 }

@@ -17,19 +17,19 @@ use crate::output::{Answer, listed};
 /// Manage users.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
-    /// Add a user; without a password it is asked for
+    /// Add a user; prompts for the password if none is given
     Add {
         #[command(flatten)]
         global: GlobalFlags,
         /// NAME or NAME:PASSWORD.
         user: String,
-        /// The user has no password: only certificates stand for it.
+        /// Add a user without a password, who authenticates by client certificate.
         #[arg(long, conflicts_with = "new_user_password")]
         no_password: bool,
         /// The password; then a colon in the name is part of it.
         #[arg(long)]
         new_user_password: Option<String>,
-        /// Ask for the password; `false` reads it from standard input without a question.
+        /// Prompt for the password; `false` reads it from standard input.
         #[arg(long, default_value_t = true, action = clap::ArgAction::Set, require_equals = true)]
         interactive: bool,
     },
@@ -46,7 +46,7 @@ pub enum Command {
         global: GlobalFlags,
         /// The user.
         name: String,
-        /// Print what the roles allow, too.
+        /// Also print the permissions of the roles.
         #[arg(long)]
         detail: bool,
     },
@@ -55,17 +55,17 @@ pub enum Command {
         #[command(flatten)]
         global: GlobalFlags,
     },
-    /// Give a user another password
+    /// Change the password of a user
     Passwd {
         #[command(flatten)]
         global: GlobalFlags,
         /// The user.
         name: String,
-        /// Ask for the password; `false` reads it from standard input without a question.
+        /// Prompt for the password; `false` reads it from standard input.
         #[arg(long, default_value_t = true, action = clap::ArgAction::Set, require_equals = true)]
         interactive: bool,
     },
-    /// Give a user a role
+    /// Grant a role to a user
     GrantRole {
         #[command(flatten)]
         global: GlobalFlags,
@@ -74,7 +74,7 @@ pub enum Command {
         /// The role.
         role: String,
     },
-    /// Take a role from a user
+    /// Revoke a role from a user
     RevokeRole {
         #[command(flatten)]
         global: GlobalFlags,

@@ -38,7 +38,7 @@ const REQUESTS_QUEUED_MAX: usize = 1;
 pub struct Watch {
     #[command(flatten)]
     flags: WatchFlags,
-    /// Read watches from standard input: `watch KEY ...` begins one, `progress` asks how far they are.
+    /// Read commands from standard input: `watch KEY ...` starts a watch, `progress` requests a progress notification.
     #[arg(short = 'i', long, conflicts_with_all = ["key", "command"])]
     interactive: bool,
 }
@@ -49,16 +49,16 @@ pub struct Watch {
 struct WatchFlags {
     #[command(flatten)]
     keys: KeyFlags,
-    /// The first revision. [default: the next]
+    /// Start revision. [default: the next]
     #[arg(long, default_value_t = 0)]
     rev: i64,
-    /// Print the value before, too.
+    /// Also print the previous value.
     #[arg(long)]
     prev_kv: bool,
-    /// Let the member say now and then how far the watch is.
+    /// Request periodic progress notifications.
     #[arg(long)]
     progress_notify: bool,
-    /// What to run for each change; it finds it in ETCD_WATCH_REVISION, _EVENT_TYPE, _KEY and _VALUE.
+    /// Command to run for each change; it gets the variables ETCD_WATCH_REVISION, _EVENT_TYPE, _KEY and _VALUE.
     #[arg(last = true)]
     command: Vec<OsString>,
 }

@@ -26,13 +26,13 @@ use crate::go_duration;
 /// The flags that say how to reach the members of a store, and who asks.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ConnectionFlags {
-    /// Members' addresses for clients, separated by commas, or each with the flag again.
+    /// Client URLs of the members, separated by commas; may be repeated.
     #[arg(long, env = "ETCDCTL_ENDPOINTS", default_value = "http://127.0.0.1:2379")]
     pub endpoints: Vec<String>,
     /// Domain whose SRV records name the members, in the place of --endpoints.
     #[arg(long, value_name = "DOMAIN", env = "ETCDCTL_DISCOVERY_SRV", hide_short_help = true)]
     pub discovery_srv: Option<String>,
-    /// Which of several clusters of --discovery-srv: what follows `etcd-client-` in the name of its service.
+    /// Service name for --discovery-srv: the suffix after `etcd-client-` in the SRV records.
     #[arg(
         long,
         value_name = "NAME",
@@ -53,13 +53,13 @@ pub struct ConnectionFlags {
         hide_short_help = true
     )]
     pub insecure_discovery: bool,
-    /// The name in the certificates of the members, where that is not the host of their address.
+    /// TLS server name to verify, if it is not the host of the endpoint.
     #[arg(skip)]
     pub tls_server_name: Option<String>,
-    /// Authority of the members' certificates (PEM file). [default: those that this machine trusts]
+    /// CA certificate that verifies the members (PEM file). [default: the system's trust store]
     #[arg(long, env = "ETCDCTL_CACERT")]
     pub cacert: Option<PathBuf>,
-    /// This client's certificate (PEM file).
+    /// Client certificate (PEM file).
     #[arg(long, env = "ETCDCTL_CERT", requires = "key_file")]
     pub cert: Option<PathBuf>,
     /// Key of --cert (PEM file).
@@ -77,10 +77,10 @@ pub struct ConnectionFlags {
         hide_short_help = true
     )]
     pub insecure_transport: Option<bool>,
-    /// Believe whoever answers, whatever its certificate says: only to find out what is wrong with it.
+    /// Do not verify the server certificate. This is insecure: use it only for debugging.
     #[arg(long, env = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY", hide_short_help = true)]
     pub insecure_skip_tls_verify: bool,
-    /// Who asks, as NAME or NAME:PASSWORD; without the password it is asked for.
+    /// User, as NAME or NAME:PASSWORD; prompts for the password if none is given.
     #[arg(long = "user", id = "login", env = "ETCDCTL_USER", hide_env_values = true)]
     pub login: Option<String>,
     /// Password of --user; then a colon in --user is part of the name.
@@ -92,7 +92,7 @@ pub struct ConnectionFlags {
         hide_env_values = true
     )]
     pub login_password: Option<String>,
-    /// How long a connection may take.
+    /// Timeout for connecting.
     #[arg(
         long,
         env = "ETCDCTL_DIAL_TIMEOUT",
@@ -101,7 +101,7 @@ pub struct ConnectionFlags {
         hide_short_help = true
     )]
     pub dial_timeout: Duration,
-    /// How long an answer may take that does not have to be waited for.
+    /// Timeout for short-running commands.
     #[arg(
         long,
         env = "ETCDCTL_COMMAND_TIMEOUT",
@@ -110,7 +110,7 @@ pub struct ConnectionFlags {
         hide_short_help = true
     )]
     pub command_timeout: Duration,
-    /// Silence after which the member is asked for a sign of life.
+    /// Idle time after which a keepalive ping is sent.
     #[arg(
         long,
         env = "ETCDCTL_KEEPALIVE_TIME",
@@ -119,7 +119,7 @@ pub struct ConnectionFlags {
         hide_short_help = true
     )]
     pub keepalive_time: Duration,
-    /// How long it may take to give it.
+    /// Timeout for the answer to a keepalive ping.
     #[arg(
         long,
         env = "ETCDCTL_KEEPALIVE_TIMEOUT",
@@ -128,10 +128,10 @@ pub struct ConnectionFlags {
         hide_short_help = true
     )]
     pub keepalive_timeout: Duration,
-    /// Largest request that is sent, in bytes; 0 leaves that to the members.
+    /// Maximum request size in bytes; 0 leaves the limit to the members.
     #[arg(long, env = "ETCDCTL_MAX_REQUEST_BYTES", default_value_t = 0, hide_short_help = true)]
     pub max_request_bytes: usize,
-    /// Largest answer that is taken, in bytes; 0 leaves that to the members.
+    /// Maximum response size in bytes; 0 leaves the limit to the members.
     #[arg(long, env = "ETCDCTL_MAX_RECV_BYTES", default_value_t = 0, hide_short_help = true)]
     pub max_recv_bytes: usize,
 }

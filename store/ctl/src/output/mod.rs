@@ -25,7 +25,7 @@ use fields::Fields;
 /// How to print.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
-    /// Lines for people.
+    /// Plain text.
     Simple,
     /// The message as JSON.
     Json,

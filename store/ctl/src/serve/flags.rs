@@ -20,22 +20,22 @@ use crate::go_flags::boolean;
 /// Runs one member of a replicated key-value store that speaks the etcd v3 API.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Flags {
-    /// A YAML file with these flags as keys. With it, the flags of the command line are not looked at.
+    /// YAML configuration file with these flags as keys. With it, command-line flags are ignored.
     #[arg(long, env = "ETCD_CONFIG_FILE")]
     pub config_file: Option<PathBuf>,
-    /// What to log: error, warn, info, debug, or a filter as in `store=debug`.
+    /// Log level: error, warn, info, debug, or a filter as in `store=debug`.
     #[arg(long, env = "ETCD_LOG_LEVEL", default_value = "info")]
     pub log_level: String,
-    /// Whether lines of the log are for people, or each an object of JSON.
+    /// Log format: text, or one JSON object per line.
     #[arg(long, env = "ETCD_LOG_FORMAT", default_value = "console", value_parser = ["console", "json", ""])]
     pub log_format: String,
     /// A name for this member; must be among the names of --initial-cluster.
     #[arg(long, env = "ETCD_NAME", default_value = "default")]
     pub name: String,
-    /// Where everything of this member is kept. [default: NAME.kontiki]
+    /// Data directory of this member. [default: NAME.kontiki]
     #[arg(long, env = "ETCD_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Where to listen for clients, separated by commas.
+    /// URLs to listen on for clients, separated by commas.
     #[arg(
         long,
         env = "ETCD_LISTEN_CLIENT_URLS",
@@ -44,10 +44,10 @@ pub struct Flags {
         default_value = "http://localhost:2379"
     )]
     pub listen_client_urls: Vec<String>,
-    /// Where clients reach this member. [default: the URLs it listens on, unless those are all addresses]
+    /// Client URLs to advertise. [default: --listen-client-urls, unless those are wildcard addresses]
     #[arg(long, env = "ETCD_ADVERTISE_CLIENT_URLS", value_delimiter = ',', action = ArgAction::Set)]
     pub advertise_client_urls: Vec<String>,
-    /// Where to listen for the other members, separated by commas.
+    /// URLs to listen on for peers, separated by commas.
     #[arg(
         long,
         env = "ETCD_LISTEN_PEER_URLS",
@@ -56,39 +56,39 @@ pub struct Flags {
         default_value = "http://localhost:2380"
     )]
     pub listen_peer_urls: Vec<String>,
-    /// Where to serve /metrics and /health alone, separated by commas, with the certificate for clients where https.
+    /// URLs that serve only /metrics and /health, separated by commas; https uses --cert-file.
     #[arg(long, env = "ETCD_LISTEN_METRICS_URLS", value_delimiter = ',', action = ArgAction::Set)]
     pub listen_metrics_urls: Vec<String>,
-    /// Where the other members reach this one. [default: the first URL it listens on for them; of all addresses, that
+    /// Peer URLs to advertise. [default: the first of --listen-peer-urls; for a wildcard address, the address
     /// of the default route]
     #[arg(long, env = "ETCD_INITIAL_ADVERTISE_PEER_URLS")]
     pub initial_advertise_peer_urls: Option<String>,
-    /// The founding members as NAME=URL, separated by commas. [default: this member alone]
+    /// The initial members as NAME=URL, separated by commas. [default: this member alone]
     #[arg(long, env = "ETCD_INITIAL_CLUSTER", value_delimiter = ',', action = ArgAction::Set)]
     pub initial_cluster: Vec<String>,
-    /// `new` to found a cluster, `existing` to join one that this member was added to.
+    /// `new` to bootstrap a cluster, `existing` to join one that this member was added to.
     #[arg(long, env = "ETCD_INITIAL_CLUSTER_STATE", default_value = "new", value_parser = ["new", "existing"])]
     pub initial_cluster_state: String,
-    /// Tells clusters with the same URLs apart.
+    /// Cluster token, which distinguishes clusters with the same URLs.
     #[arg(long, env = "ETCD_INITIAL_CLUSTER_TOKEN", default_value = "etcd-cluster")]
     pub initial_cluster_token: String,
-    /// Milliseconds between two signs of life of the leader.
+    /// Heartbeat interval in milliseconds.
     #[arg(long, env = "ETCD_HEARTBEAT_INTERVAL", default_value_t = 100)]
     pub heartbeat_interval: u64,
-    /// Milliseconds of silence of the leader that start an election.
+    /// Election timeout in milliseconds.
     #[arg(long, env = "ETCD_ELECTION_TIMEOUT", default_value_t = 1000)]
     pub election_timeout: u64,
-    /// Log entries after which the state is made durable, if they do not make 24 MiB before.
+    /// Number of log entries that trigger a snapshot; 24 MiB of entries trigger one too.
     #[arg(long, env = "ETCD_SNAPSHOT_COUNT", default_value_t = 100_000)]
     pub snapshot_count: u64,
-    /// What --auto-compaction-retention counts: periodic for time, or revision.
+    /// Unit of --auto-compaction-retention: periodic for time, or revision.
     #[arg(long, env = "ETCD_AUTO_COMPACTION_MODE", default_value = "periodic", value_parser = ["periodic", "revision"])]
     pub auto_compaction_mode: String,
     /// How long every revision can be read: hours, or a number with a unit as in 30m; or a number of revisions. 0
     /// keeps everything.
     #[arg(long, env = "ETCD_AUTO_COMPACTION_RETENTION", default_value = "4h")]
     pub auto_compaction_retention: String,
-    /// Begin anew as another member when this one is found damaged, if the others agree. What was damaged is set
+    /// Rejoin as a new member when this one is found corrupt, if the others agree. The corrupt data is set
     /// aside, as long as there is room.
     #[arg(
         long,
@@ -101,31 +101,31 @@ pub struct Flags {
         action = ArgAction::Set
     )]
     pub replace_damaged: bool,
-    /// Keep backups of this member in this directory.
+    /// Directory for scheduled backups of this member.
     #[arg(long, env = "ETCD_BACKUP_DIR")]
     pub backup_dir: Option<PathBuf>,
     /// Time between two backups, as in 1h or 15m.
     #[arg(long, env = "ETCD_BACKUP_INTERVAL", default_value = "1h", value_parser = backup_interval)]
     pub backup_interval: Duration,
-    /// Backups that are kept: a number, or an age as in 72h.
+    /// Backups to keep: a number, or an age as in 72h.
     #[arg(long, env = "ETCD_BACKUP_RETENTION", default_value = "24", value_parser = backup_retention)]
     pub backup_retention: Retention,
-    /// Operations in one transaction.
+    /// Maximum number of operations in one transaction.
     #[arg(long, env = "ETCD_MAX_TXN_OPS", default_value_t = 128)]
     pub max_txn_ops: usize,
-    /// Bytes of one request.
+    /// Maximum request size in bytes.
     #[arg(long, env = "ETCD_MAX_REQUEST_BYTES", default_value_t = 3 << 19)]
     pub max_request_bytes: usize,
-    /// Requests under way on one connection of a client.
+    /// Maximum number of concurrent streams on one client connection.
     #[arg(long, env = "ETCD_MAX_CONCURRENT_STREAMS", default_value_t = 100_000)]
     pub max_concurrent_streams: u32,
-    /// Connections of clients; 0 for as many as the limit of open files allows.
+    /// Maximum number of client connections; 0 for as many as the limit of open files allows.
     #[arg(long, env = "ETCD_MAX_CONCURRENT_CONNECTIONS", default_value_t = 0)]
     pub max_concurrent_connections: usize,
-    /// Silence after which a client is asked for a sign of life; 0 never asks.
+    /// Idle time after which a client gets a keepalive ping; 0 disables pings.
     #[arg(long, env = "ETCD_GRPC_KEEPALIVE_INTERVAL", default_value = "10s", value_parser = go_duration::parse)]
     pub grpc_keepalive_interval: Duration,
-    /// How long a client may take to give it.
+    /// Timeout for the answer to a keepalive ping.
     #[arg(long, env = "ETCD_GRPC_KEEPALIVE_TIMEOUT", default_value = "20s", value_parser = go_duration::parse)]
     pub grpc_keepalive_timeout: Duration,
     /// A batch of commands that takes longer to apply is logged.
@@ -137,7 +137,7 @@ pub struct Flags {
         value_parser = go_duration::parse
     )]
     pub warning_apply_duration: Duration,
-    /// A call with one answer that takes longer is logged.
+    /// A unary request that takes longer is logged.
     #[arg(
         long,
         alias = "experimental-warning-unary-request-duration",
@@ -146,7 +146,7 @@ pub struct Flags {
         value_parser = go_duration::parse
     )]
     pub warning_unary_request_duration: Duration,
-    /// Time between two signs of life of a quiet watch that asked for them.
+    /// Interval of progress notifications on idle watches that request them.
     #[arg(
         long,
         alias = "experimental-watch-progress-notify-interval",
@@ -155,7 +155,7 @@ pub struct Flags {
         value_parser = go_duration::parse
     )]
     pub watch_progress_notify_interval: Duration,
-    /// Time between two comparisons of the members' states; 0 never compares.
+    /// Interval of corruption checks, which compare the members' hashes; 0 disables them.
     #[arg(
         long,
         alias = "experimental-corrupt-check-time",
@@ -164,11 +164,11 @@ pub struct Flags {
         value_parser = go_duration::parse
     )]
     pub corrupt_check_time: Duration,
-    /// How long all members must have run a later version before the cluster uses what only that knows, as in 24h.
-    /// Until then each can go back.
+    /// How long all members must run a newer version before the cluster version is upgraded, as in 24h.
+    /// Until then each member can be rolled back.
     #[arg(long, env = "ETCD_UPGRADE_DELAY", default_value = "24h", value_parser = go_duration::parse)]
     pub upgrade_delay: Duration,
-    /// Whether clients may use JSON over HTTP as well as gRPC.
+    /// Serve the gRPC gateway, which is the API as JSON over HTTP.
     #[arg(
         long,
         env = "ETCD_ENABLE_GRPC_GATEWAY",
@@ -180,16 +180,16 @@ pub struct Flags {
         action = ArgAction::Set
     )]
     pub enable_grpc_gateway: bool,
-    /// Certificate for clients (PEM file).
+    /// Server certificate for client connections (PEM file).
     #[arg(long, env = "ETCD_CERT_FILE", requires = "key_file")]
     pub cert_file: Option<PathBuf>,
     /// Key of --cert-file.
     #[arg(long, env = "ETCD_KEY_FILE")]
     pub key_file: Option<PathBuf>,
-    /// Authority that signs the certificates of clients; with it, clients must present one.
+    /// CA certificate that verifies client certificates; with it, clients must present one.
     #[arg(long, env = "ETCD_TRUSTED_CA_FILE")]
     pub trusted_ca_file: Option<PathBuf>,
-    /// Clients must present a certificate of --trusted-ca-file, whose common name stands for a user.
+    /// Require a client certificate signed by --trusted-ca-file; its common name is the user.
     #[arg(
         long,
         env = "ETCD_CLIENT_CERT_AUTH",
@@ -201,29 +201,29 @@ pub struct Flags {
         action = ArgAction::Set
     )]
     pub client_cert_auth: bool,
-    /// What stands for a user who has shown a password: simple, or
+    /// Type of authentication tokens: simple, or
     /// jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=10m.
     #[arg(long, env = "ETCD_AUTH_TOKEN", default_value = "simple")]
     pub auth_token: String,
-    /// Seconds a simple token is good after its last use.
+    /// Seconds for which a simple token is valid after its last use.
     #[arg(long, env = "ETCD_AUTH_TOKEN_TTL", default_value_t = 300)]
     pub auth_token_ttl: u64,
-    /// Work of a guess at a password, 4 to 24; one more doubles it. (Passwords are hashed with PBKDF2, not bcrypt.)
+    /// Cost of password hashing, 4 to 24; each step doubles it. (Passwords are hashed with PBKDF2, not bcrypt.)
     #[arg(long, env = "ETCD_BCRYPT_COST", default_value_t = password::COST_DEFAULT)]
     pub bcrypt_cost: u8,
-    /// Certificates of clients that were revoked (PEM file).
+    /// Certificate revocation list for clients (PEM file).
     #[arg(long, env = "ETCD_CLIENT_CRL_FILE", requires = "trusted_ca_file")]
     pub client_crl_file: Option<PathBuf>,
-    /// Hosts or addresses; only clients whose certificate is good for one of them are let in.
+    /// Host names or addresses; a client certificate must be valid for one of them.
     #[arg(long, env = "ETCD_CLIENT_CERT_ALLOWED_HOSTNAME", value_delimiter = ',', requires = "trusted_ca_file", action = ArgAction::Set)]
     pub client_cert_allowed_hostname: Vec<String>,
-    /// Certificate for the other members (PEM file).
+    /// Peer certificate (PEM file).
     #[arg(long, env = "ETCD_PEER_CERT_FILE", requires_all = ["peer_key_file", "peer_trusted_ca_file"])]
     pub peer_cert_file: Option<PathBuf>,
     /// Key of --peer-cert-file.
     #[arg(long, env = "ETCD_PEER_KEY_FILE")]
     pub peer_key_file: Option<PathBuf>,
-    /// Authority that signs the certificates of members. Members always verify each other.
+    /// CA certificate that verifies peer certificates. Members always verify each other.
     #[arg(long, env = "ETCD_PEER_TRUSTED_CA_FILE")]
     pub peer_trusted_ca_file: Option<PathBuf>,
     /// Accepted for compatibility: with --peer-cert-file, members always verify each other.
@@ -238,19 +238,19 @@ pub struct Flags {
         action = ArgAction::Set
     )]
     pub peer_client_cert_auth: bool,
-    /// Certificates of members that were revoked (PEM file).
+    /// Certificate revocation list for peers (PEM file).
     #[arg(long, env = "ETCD_PEER_CRL_FILE")]
     pub peer_crl_file: Option<PathBuf>,
-    /// Common names; only members whose certificate has one of them are let in.
+    /// Common names; a peer certificate must have one of them.
     #[arg(long, env = "ETCD_PEER_CERT_ALLOWED_CN", value_delimiter = ',', requires = "peer_cert_file", conflicts_with = "peer_cert_allowed_hostname", action = ArgAction::Set)]
     pub peer_cert_allowed_cn: Vec<String>,
-    /// Hosts or addresses; only members whose certificate is good for one of them are let in.
+    /// Host names or addresses; a peer certificate must be valid for one of them.
     #[arg(long, env = "ETCD_PEER_CERT_ALLOWED_HOSTNAME", value_delimiter = ',', requires = "peer_cert_file", action = ArgAction::Set)]
     pub peer_cert_allowed_hostname: Vec<String>,
-    /// The oldest version of TLS that is spoken: TLS1.2 or TLS1.3.
+    /// Minimum TLS version: TLS1.2 or TLS1.3.
     #[arg(long, env = "ETCD_TLS_MIN_VERSION", default_value = "TLS1.2")]
     pub tls_min_version: String,
-    /// The newest.
+    /// Maximum TLS version.
     #[arg(long, env = "ETCD_TLS_MAX_VERSION", default_value = "TLS1.3")]
     pub tls_max_version: String,
     /// Cipher suites of TLS 1.2 by their names in Go, separated by commas. [default: all without known weaknesses]

@@ -23,28 +23,28 @@ use load::Load;
 /// Least number of random digits in a key: enough that no key is written twice.
 const RANDOM_DIGITS: usize = 16;
 
-/// Measure what a store bears.
+/// Check the performance and memory use of a store.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
     /// Write at a steady rate and judge throughput and latency; exits with 1 when it is too slow
     Perf {
         #[command(flatten)]
         check: Check,
-        /// What they begin with.
+        /// Prefix of the keys that are written.
         #[arg(long, default_value = "/etcdctl-check-perf/")]
         prefix: String,
-        /// For how long.
+        /// Duration of the check.
         #[arg(long, default_value = "60s", value_parser = go_duration::parse)]
         duration: Duration,
     },
-    /// Write many keys and tell how much memory the first endpoint's member takes for them
+    /// Write many keys, and report the memory that the member at the first endpoint uses for them
     Datascale {
         #[command(flatten)]
         check: Check,
-        /// What they begin with.
+        /// Prefix of the keys that are written.
         #[arg(long, default_value = "/etcdctl-check-datascale/")]
         prefix: String,
-        /// How many. [default: the load's]
+        /// Number of keys. [default: depends on --load]
         #[arg(long)]
         keys: Option<usize>,
     },
@@ -55,13 +55,13 @@ pub enum Command {
 pub struct Check {
     #[command(flatten)]
     connection: ConnectionFlags,
-    /// How much: s (small), m (medium), l (large), xl (xLarge).
+    /// Workload: s (small), m (medium), l (large), xl (xLarge).
     #[arg(long, value_enum, ignore_case = true, default_value = "s")]
     load: Load,
-    /// Forget the history of the keys in the end; all history before, too.
+    /// Compact afterwards. This also discards all earlier history.
     #[arg(long)]
     auto_compact: bool,
-    /// Say that there is nothing to defragment.
+    /// Accepted for compatibility: this store needs no defragmentation.
     #[arg(long)]
     auto_defrag: bool,
 }
