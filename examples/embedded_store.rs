@@ -1,13 +1,13 @@
 //! Embeds a replicated store of three members in one process, and watches a prefix through the library's handle.
 //!
 //! In production each member is a process of its own, on a machine of its own; the calls are the same. Run it with
-//! `cargo run --release -p kontiki --example embedded_store`.
+//! `cargo run --release -p kontiki --example embedded_store`. A service that needs only the store depends on `kontiki-store`, and
+//! imports the same names from there.
 
 use std::{collections::BTreeMap, net::TcpListener};
 
 use futures::StreamExt;
-use store::{Listeners, Options, Server};
-use store_client::{KeyRange, Kv, Op, Revision, Txn, Watch, WatchMessage};
+use kontiki::store::{KeyRange, Kv, Listeners, Op, Options, Revision, Server, Txn, Watch, WatchMessage};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {

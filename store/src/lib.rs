@@ -5,6 +5,21 @@
 //! them reads, writes and watches through a [`Handle`], which implements [`store_client::Kv`]. The same server
 //! speaks the etcd v3 gRPC API to everybody else.
 //!
+//! ```
+//! use kontiki_store::{Kv, Op, Options, Server, Txn};
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let server = Server::start(Options::in_memory()).await?;
+//!     let put = Txn { success: vec![Op::put("greeting", "hello")], ..Txn::default() };
+//!     let written = server.handle().txn(put).await?;
+//!     println!("written at revision {}", written.revision.0);
+//!     Ok(server.stop().await?)
+//! }
+//! ```
+//!
+//! A data directory needs the default feature `rocksdb`. Without it no C++ is compiled.
+//!
 //! ```text
 //!   clients ──► server (listeners) ──► service (etcd v3 gRPC) ──┐
 //!                                                               ▼
@@ -24,9 +39,7 @@
 //! ```no_run
 //! # async fn member(name: &str) -> Result<(), Box<dyn std::error::Error>> {
 //! use std::collections::BTreeMap;
-//! use kontiki_store::{Options, Server};
-//! use store_client::{Kv, Op, Txn};
-//! use tokio_util::sync::CancellationToken;
+//! use kontiki_store::{CancellationToken, Kv, Op, Options, Server, Txn};
 //!
 //! let url = |name| (format!("{name}"), format!("http://{name}.example:2380"));
 //! let members = BTreeMap::from(["a", "b", "c"].map(url));
@@ -68,6 +81,8 @@
 //! Memory does not grow with the data. There is no defragmentation, because compaction gives space back by itself.
 //! Whoever embeds the store is trusted: users and roles are for clients of the API.
 
+// The hidden modules are public for the simulations, the fuzzers and the commands of this project. They may change in any release.
+#[doc(hidden)]
 pub mod auth;
 pub mod backup;
 pub mod clock;
@@ -78,24 +93,37 @@ mod error;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod history;
+#[doc(hidden)]
 pub mod lease;
 pub mod level;
 pub mod limits;
+#[doc(hidden)]
 pub mod machine;
 pub mod member;
 pub mod metrics;
+#[doc(hidden)]
 pub mod mvcc;
-pub mod options;
+mod options;
 mod private_files;
-pub mod process;
-pub mod server;
+mod process;
+mod server;
+#[doc(hidden)]
 pub mod service;
+#[doc(hidden)]
 pub mod watch;
 mod x509;
 
+pub use auth::jwt::Settings as JwtSettings;
 pub use error::Error;
 pub use member::{Handle, Seams, Sizes};
 pub use options::{AllowedClients, ClusterState, Options, Tls, TlsFiles, TlsVersion, TlsVersions, TokenKind};
 pub use process::{run_to_end, runtime, stderr, until_asked_to_stop};
 pub use raft::LOG_FILTER as RAFT_LOG_FILTER;
 pub use server::{Listeners, Server};
+
+// What the signatures above name, so that this crate is the only dependency.
+pub use bytes::Bytes;
+pub use raft;
+pub use store_client::{self as client, KeyRange, Kv, Op, Revision, Txn, Watch, WatchMessage};
+pub use tokio_util::sync::CancellationToken;
+pub use tonic::service::Routes;

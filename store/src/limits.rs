@@ -469,3 +469,15 @@ pub const STDERR_PATIENCE: Duration = Duration::from_secs(1);
 
 /// How long threads may take to end when all that matters has ended.
 pub const THREADS_END_MAX: Duration = Duration::from_secs(5);
+
+/// The log of a member in memory: all of it counts as memory, so it is kept short.
+pub(crate) const IN_MEMORY_SIZES: crate::Sizes = crate::Sizes {
+    log_segment_bytes: 1 << 20,
+    log_keep_bytes: 16 << 20,
+    log_keep_absent_ms: 60_000,
+    snapshot_bytes: 4 << 20,
+};
+
+/// Bytes of memory that a machine is taken to have where the system is not asked.
+#[cfg(not(target_os = "linux"))]
+pub(crate) const MACHINE_MEMORY_BYTES: usize = 2 << 30;

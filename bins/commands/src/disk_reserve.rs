@@ -119,6 +119,6 @@ mod tests {
 
     #[test]
     fn the_reserve_covers_what_the_store_wants_free() {
-        assert_eq!(store::Options::single("/data").free_bytes_min, FREE_BYTES_MIN);
+        assert_eq!(kontiki::store::Options::single("/data").free_bytes_min, FREE_BYTES_MIN);
     }
 }

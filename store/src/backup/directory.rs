@@ -25,7 +25,7 @@ use sha2::{Digest, Sha256};
 use super::export::Origin;
 use super::file::{self, Draft, sync_directory};
 use super::{Error, Header};
-use crate::engine::{Engine as _, rocks::RocksEngine};
+use crate::engine;
 use crate::limits::{BACKUP_COPY_BYTES, BACKUP_FILES_MAX};
 use crate::machine::Machine;
 use crate::mvcc::meta;
@@ -387,7 +387,7 @@ impl Directory {
         let database = scratch.join("db-0");
         private_files::create_dir(&database).map_err(Error::file("create", &database))?;
         let made = self.assemble(&manifest, &database).and_then(|()| {
-            let engine = RocksEngine::open(scratch)?;
+            let engine = engine::open(scratch, false)?;
             let Manifest { cluster_id, member_id, made_unix_ms, .. } = manifest;
             file::save(engine.reader().as_ref(), Origin { cluster_id, member_id, made_unix_ms }, image)
         });
@@ -444,16 +444,14 @@ fn hex(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
 
     #[test]
     fn a_backup_made_while_the_clock_was_ahead_is_not_the_newest_for_ever() {
         const HOUR_MS: u64 = 3_600_000;
         let scratch = tempfile::tempdir().unwrap();
-        let engine = RocksEngine::open(&scratch.path().join("state")).unwrap();
-        let machine = Machine::open(Arc::new(engine)).unwrap();
+        let engine = engine::open(&scratch.path().join("state"), false).unwrap();
+        let machine = Machine::open(engine).unwrap();
         let directory = Directory::open(&scratch.path().join("backups")).unwrap();
         let now = 1_000_000 * HOUR_MS;
         let add = |made_unix_ms| {

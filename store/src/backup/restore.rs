@@ -30,7 +30,7 @@ use super::file::{self, parent, sync_directory};
 use super::{Error, Header};
 use crate::auth;
 use crate::data_dir::{self, identity, identity::RestoredCluster};
-use crate::engine::{Batch, Engine, Reader, rocks::RocksEngine};
+use crate::engine::{self, Batch, Engine, Reader};
 use crate::limits::RESTORE_BATCH_BYTES;
 use crate::mvcc::hash::{self, Content};
 use crate::mvcc::layout::{self, LeaseRecord, Version};
@@ -224,9 +224,9 @@ fn write(plan: &Plan, seen: &Seen, at: i64, draft: &Path) -> Result<Restored, Er
     let revision = revision.ok_or_else(|| Error::Refused(format!("a bump of {} is too large", plan.bump)))?;
     let revisions = Revisions { current: revision, compacted: if ends { revision } else { image.compacted } };
     let state = draft.join(data_dir::STATE);
-    let engine = RocksEngine::open(&state)?;
+    let engine = engine::open(&state, false)?;
     let mut writer = Writer {
-        engine: &engine,
+        engine: &*engine,
         batch: Batch::default(),
         bytes: 0,
         content: Content::new(revisions.compacted, revisions.current),
@@ -287,7 +287,7 @@ fn read_back(reader: &dyn Reader, revisions: Revisions, expected: u32) -> Result
 }
 
 struct Writer<'a> {
-    engine: &'a RocksEngine,
+    engine: &'a dyn Engine,
     batch: Batch,
     bytes: usize,
     content: Content,

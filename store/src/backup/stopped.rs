@@ -12,7 +12,7 @@ use super::export::Origin;
 use super::{Error, Header, directory, file};
 use crate::clock::now_unix_ms;
 use crate::data_dir::{self, Identity, damage, identity};
-use crate::engine::{Engine, rocks::RocksEngine};
+use crate::engine;
 use crate::machine::Machine;
 use crate::private_files;
 
@@ -37,8 +37,8 @@ async fn replayed(
 ) -> Result<Header, Error> {
     let Identity { id, cluster_id } = identity;
     private_files::create_dir(scratch).map_err(Error::file("create", scratch))?;
-    RocksEngine::open(&data_dir.join(data_dir::STATE))?.checkpoint(&scratch.join("db-0"), b"")?;
-    let engine = Arc::new(RocksEngine::open(scratch)?);
+    engine::open(&data_dir.join(data_dir::STATE), false)?.checkpoint(&scratch.join("db-0"), b"")?;
+    let engine = engine::open(scratch, false)?;
     let copy = Arc::new(Machine::open(engine.clone())?);
     let options =
         raft::Options { id, cluster_id, data_dir: data_dir.join(data_dir::RAFT), ..Default::default() };

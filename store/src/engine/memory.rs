@@ -1,4 +1,4 @@
-//! An engine in memory, for tests and simulation.
+//! An engine in memory, for members without a data directory, tests and simulation.
 //!
 //! It can lose on purpose what was not flushed ([`MemoryEngine::crash`], [`MemoryEngine::crash_after`]), as an engine
 //! without a write-ahead log does in a power failure. Images are files, so that members can send them to each other.
@@ -40,11 +40,15 @@ struct Shared {
     durable: Content,
     /// The content after each write since the last flush, the newest last.
     unflushed: VecDeque<Content>,
+    /// Whether only `written` is kept.
+    is_volatile: bool,
 }
 
 impl Shared {
     fn flush(&mut self) {
-        self.durable = self.written.clone();
+        if !self.is_volatile {
+            self.durable = self.written.clone();
+        }
         self.unflushed.clear();
     }
 }
@@ -53,6 +57,11 @@ impl MemoryEngine {
     /// An empty engine.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// An empty engine that keeps no earlier states, which take most of the memory. A crash loses everything.
+    pub(crate) fn volatile() -> Self {
+        Self { shared: Arc::new(Mutex::new(Shared { is_volatile: true, ..Shared::default() })) }
     }
 
     /// Loses everything that was not flushed, as in a crash.
@@ -86,6 +95,9 @@ impl Engine for MemoryEngine {
                 Write::Put(value) => shared.written.insert(key.clone(), value.clone()),
                 Write::Delete(_) => shared.written.remove(key),
             };
+        }
+        if shared.is_volatile {
+            return Ok(());
         }
         let after = shared.written.clone();
         shared.unflushed.push_back(after);

@@ -2,8 +2,8 @@
 //!
 //! | implementation | for |
 //! |---|---|
-//! | [`rocks`] | members: memory is bounded whatever the size of the data |
-//! | [`memory`] | tests and simulation: deterministic, and it can lose what was not flushed, as in a crash |
+//! | `rocks` | members: memory is bounded whatever the size of the data |
+//! | [`memory`] | members in memory, tests and simulation: deterministic, and it can lose what was not flushed, as in a crash |
 //! | [`sometimes_blocks`] | the same: wraps another engine, and often reports that a call would have to wait |
 //!
 //! An engine has no write-ahead log, because the Raft log is one. After a crash it has the effects of some first part
@@ -18,9 +18,11 @@
 //! This module knows bytes. It must not know keys, revisions or leases.
 
 pub mod memory;
+#[cfg(feature = "rocksdb")]
 pub mod rocks;
 pub mod sometimes_blocks;
 #[cfg(test)]
+#[cfg(feature = "rocksdb")]
 mod suite;
 
 use std::borrow::Cow;
@@ -90,8 +92,27 @@ impl Error {
 
     /// Whether the disk returned other data than was written, as opposed to failing.
     pub fn is_corruption(&self) -> bool {
-        rocks::is_corruption(self.source.as_ref())
+        #[cfg(feature = "rocksdb")]
+        if rocks::is_corruption(self.source.as_ref()) {
+            return true;
+        }
+        false
     }
+}
+
+/// What is said where a database on disk is asked for without the feature.
+pub(crate) const NO_ROCKSDB: &str = "a data directory needs the cargo feature `rocksdb`";
+
+/// Opens the database in a directory. With `for_replay` it postpones compactions until [`Engine::resume_compactions`].
+#[cfg(feature = "rocksdb")]
+pub(crate) fn open(directory: &Path, for_replay: bool) -> Result<Arc<dyn Engine>, Error> {
+    let open = if for_replay { rocks::RocksEngine::open_for_replay } else { rocks::RocksEngine::open };
+    Ok(Arc::new(open(directory)?))
+}
+
+#[cfg(not(feature = "rocksdb"))]
+pub(crate) fn open(_directory: &Path, _for_replay: bool) -> Result<Arc<dyn Engine>, Error> {
+    Err(Error::new("open its directory", NO_ROCKSDB))
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -17,7 +17,7 @@
 //! ends leases, compacts history, watches its disk, and so on.
 //!
 //! This module must not know gRPC services and listeners: see [`service`](crate::service) and
-//! [`server`](crate::server).
+//! [`Server`](crate::Server).
 
 pub(crate) mod alarms;
 mod auth;

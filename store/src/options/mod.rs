@@ -63,6 +63,9 @@ pub struct Options {
     /// The data directory, which holds everything of this member. It is created if it is missing. Each member needs its
     /// own.
     pub data_dir: PathBuf,
+    /// Whether the log and the state are kept in memory, and lost when the member ends; false. `data_dir` is ignored.
+    /// Such a member cannot come back: it has to be removed from its cluster, and another one added.
+    pub in_memory: bool,
     /// The founding members, this one included: name and peer URL. After the first start the members are part of the
     /// data, and this option has no effect.
     pub members: BTreeMap<String, String>,
@@ -163,6 +166,7 @@ impl Default for Options {
         Self {
             name: "default".to_owned(),
             data_dir: PathBuf::new(),
+            in_memory: false,
             members: BTreeMap::new(),
             cluster_state: ClusterState::New,
             cluster_token: "kontiki".to_owned(),
@@ -219,6 +223,11 @@ impl Options {
         }
     }
 
+    /// A cluster of one that keeps everything in memory, without listeners.
+    pub fn in_memory() -> Self {
+        Self { in_memory: true, ..Self::single("") }
+    }
+
     /// A founding member of a new cluster.
     pub fn member(name: &str, data_dir: impl Into<PathBuf>, members: BTreeMap<String, String>) -> Self {
         let peer_url = members.get(name).cloned().unwrap_or_default();
@@ -254,7 +263,7 @@ impl Options {
     /// Refuses options that contradict each other.
     pub fn validate(&self) -> Result<(), Error> {
         let refuse = |option, detail: String| Err(Error::Options { option, detail });
-        if self.data_dir.as_os_str().is_empty() {
+        if self.data_dir.as_os_str().is_empty() && !self.in_memory {
             return refuse("data_dir", "must be set".to_owned());
         }
         if self.name.is_empty() {

@@ -9,10 +9,20 @@ const GROUPS: &str = "/sys/fs/cgroup";
 /// Bytes of memory that this process may use: those of the machine, or fewer if its control group has a limit, as that
 /// of a container.
 pub fn bytes_max() -> usize {
-    let machine = rustix::system::sysinfo();
-    let machine = (machine.totalram as usize).saturating_mul(machine.mem_unit as usize);
+    let machine = machine_bytes();
     let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     limit(Path::new(GROUPS), &own).map_or(machine, |limit| limit.min(machine))
+}
+
+#[cfg(target_os = "linux")]
+fn machine_bytes() -> usize {
+    let machine = rustix::system::sysinfo();
+    (machine.totalram as usize).saturating_mul(machine.mem_unit as usize)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn machine_bytes() -> usize {
+    crate::limits::MACHINE_MEMORY_BYTES
 }
 
 /// The lowest limit of the groups that `/proc/PID/cgroup` names, and of all groups above them; see cgroups(7). In a

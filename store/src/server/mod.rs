@@ -9,6 +9,7 @@
 //! What the member does is in [`member`](crate::member), and the gRPC API in [`service`](crate::service). This module
 //! puts them together, and stops them in the right order.
 
+mod in_memory;
 mod listeners;
 
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use tonic::service::Routes;
 use crate::Error;
 use crate::clock::now_unix_ms;
 use crate::data_dir::{self, Identity, damage};
-use crate::engine::{Engine, rocks::RocksEngine};
+use crate::engine;
 use crate::level::Level;
 use crate::limits::KEYS_WATCH_INTERVAL;
 use crate::machine::Machine;
@@ -30,6 +31,7 @@ use crate::member::bootstrap::{self, replace_damaged};
 use crate::member::{Handle, Parts, Seams, run_blocking};
 use crate::options::{Options, Tls};
 use crate::service::Services;
+use in_memory::Scratch;
 pub use listeners::Listeners;
 use listeners::certificates::Certificates;
 
@@ -41,7 +43,8 @@ pub struct Server {
     tasks: Tasks,
     stop: CancellationToken,
     /// Keeps other processes out of the data directory for as long as the member runs.
-    _lock: std::fs::File,
+    _lock: Option<std::fs::File>,
+    _scratch: Option<Scratch>,
 }
 
 impl Server {
@@ -55,7 +58,7 @@ impl Server {
         }
         let listeners = Listeners::bind(&options)?;
         match Self::start_on(options.clone(), listeners).await {
-            Err(error) if options.replace_damaged && damage::of_error(&error).is_some() => {
+            Err(error) if options.replace_damaged && !options.in_memory && damage::of_error(&error).is_some() => {
                 replace_damaged::replace(&options, Seams::default().raft.dial, error).await?;
                 let listeners = Listeners::bind(&options)?;
                 Self::start_on(options, listeners).await
@@ -73,15 +76,20 @@ impl Server {
 
     /// Like [`start_on`](Self::start_on), for simulations: on another database, disk, network or clock.
     #[boxed]
-    pub async fn start_with(options: Options, listeners: Listeners, seams: Seams) -> Result<Self, Error> {
+    pub async fn start_with(mut options: Options, listeners: Listeners, mut seams: Seams) -> Result<Self, Error> {
         options.validate()?;
+        let scratch = options.in_memory.then(|| in_memory::prepare(&mut options, &mut seams)).transpose()?;
+        if seams.engine.is_none() && !cfg!(feature = "rocksdb") {
+            return Err(Error::Options { option: "data_dir", detail: engine::NO_ROCKSDB.to_owned() });
+        }
         let signer = options.auth_token.signer()?;
         let load = |tls: &Option<Tls>| {
             tls.as_ref().map(|tls| Certificates::new(tls, &options.tls_versions)).transpose()
         };
         let (client_certificates, peer_certificates) = (load(&options.client_tls)?, load(&options.peer_tls)?);
         let clock = seams.clock.clone().unwrap_or_else(|| Arc::new(now_unix_ms));
-        let (dial, lock) = (seams.raft.dial, data_dir::open(&options.data_dir)?);
+        let dial = seams.raft.dial;
+        let lock = (!options.in_memory).then(|| data_dir::open(&options.data_dir)).transpose()?;
         damage::check(&options.data_dir)?;
         background::remove_unfinished_backup(&options.data_dir);
         let machine = open_state(&options, &seams).await?;
@@ -92,6 +100,8 @@ impl Server {
         let has_founded = may_found && bootstrap::is_founder(&options, &identity);
         let peer_tls = peer_certificates.as_ref().map(|certificates| certificates.for_peers());
         let node = bootstrap::start_raft(&options, &identity, machine.clone(), peer_tls, seams).await?;
+        // A member that nobody can reach sends no snapshots.
+        let scratch = scratch.filter(|_| !options.peer_url.ends_with(":0"));
         let (raft, peer_service) = (node.handle(), node.service());
 
         let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
@@ -129,7 +139,7 @@ impl Server {
         .listen(&mut tasks, listeners)?;
         bootstrap::found_cluster(&handle).await?;
         background::start_upgrades(&mut tasks, &handle, has_founded, &stop);
-        Ok(Self { handle, peer_routes, client_routes, tasks, stop, _lock: lock })
+        Ok(Self { handle, peer_routes, client_routes, tasks, stop, _lock: lock, _scratch: scratch })
     }
 
     /// The way to read, write and watch the store through this member.
@@ -177,6 +187,8 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
+        // First, or Raft would begin to stop in order and hand over the leadership.
+        self.tasks.abort_all();
         self.stop.cancel();
         self.handle.machine().end();
     }
@@ -191,8 +203,7 @@ async fn open_state(options: &Options, seams: &Seams) -> Result<Arc<Machine>, Er
     let (work, state_dir) = (seams.raft.work, options.data_dir.join(data_dir::STATE));
     let engine = match seams.engine.clone() {
         Some(engine) => engine,
-        None => Arc::new(run_blocking(work, move || RocksEngine::open_for_replay(&state_dir)).await?)
-            as Arc<dyn Engine>,
+        None => run_blocking(work, move || engine::open(&state_dir, true)).await?,
     };
     Ok(Arc::new(Machine::open_on(engine, work, seams.level.unwrap_or(Level::KNOWN))?))
 }

@@ -33,7 +33,7 @@ use self::records::{Change, compacted_of, is_bump, refused};
 use super::bolt::{Bolt, Bucket, Item};
 use super::export::Origin;
 use super::{Error, Header, directory, file};
-use crate::engine::{Engine, rocks::RocksEngine};
+use crate::engine;
 use crate::limits::BACKUP_COPY_BYTES;
 
 const DIGEST_BYTES: u64 = 32;
@@ -116,8 +116,8 @@ pub fn image(path: &Path, sum: Sum, image: &Path, scratch: &Path) -> Result<Head
     let (snapshot, digest) = open(path, sum)?;
     let mut database = Database::open(snapshot)?;
     directory::remove(scratch)?;
-    let made = RocksEngine::open(scratch).map_err(Error::from).and_then(|engine| {
-        read::read(&mut database, &engine)?;
+    let made = engine::open(scratch, false).map_err(Error::from).and_then(|engine| {
+        read::read(&mut database, &*engine)?;
         // Tells members apart that begin with different snapshots, as far as they can be: see `restore`.
         let (cluster_id, member_id) = ((&digest[..8]).get_u64(), (&digest[8..16]).get_u64());
         file::save(engine.reader().as_ref(), Origin { cluster_id, member_id, made_unix_ms: 0 }, image)

@@ -46,10 +46,14 @@ pub fn start(tasks: &mut Tasks, member: &Handle, stop: &CancellationToken) {
     let mut start = |task: Task| spawn(tasks, stop, task);
     start(Box::pin(leases::expire(all())));
     start(Box::pin(tokens::run(all())));
-    start(Box::pin(disk_space::watch(all())));
+    if !options.in_memory {
+        start(Box::pin(disk_space::watch(all())));
+    }
     start(Box::pin(membership::promote(all())));
     start(Box::pin(membership::announce(all())));
-    start(Box::pin(membership::remember_peers(all())));
+    if !options.in_memory {
+        start(Box::pin(membership::remember_peers(all())));
+    }
     start(Box::pin(compaction::compact_by_age(all())));
     start(Box::pin(compaction::remove_compacted(all())));
     if options.history_revisions > 0 {

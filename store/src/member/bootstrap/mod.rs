@@ -29,6 +29,13 @@ use crate::options::{ClusterState, Options};
 #[boxed]
 pub async fn identify(options: &Options, dial: Dial, is_new: bool) -> Result<Identity, Error> {
     let peers = Peers { options, dial };
+    if options.in_memory {
+        options.validate_founding()?;
+        return match options.cluster_state {
+            ClusterState::New => Ok(founder(options)),
+            ClusterState::Existing => join(peers).await,
+        };
+    }
     let directory = &options.data_dir;
     let refuse = |detail: String| Error::Directory { path: directory.join("member.json"), detail };
     let Some(record) = identity::read(directory).map_err(|error| refuse(error.to_string()))? else {

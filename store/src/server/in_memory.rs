@@ -1,0 +1,163 @@
+//! What a member runs on that keeps everything in memory.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use raft::disk::{Disk, File};
+
+use crate::Error;
+use crate::engine::memory::MemoryEngine;
+use crate::limits::IN_MEMORY_SIZES;
+use crate::member::Seams;
+use crate::options::Options;
+
+/// Puts the state and the log into memory.
+pub fn prepare(options: &mut Options, seams: &mut Seams) -> Result<Scratch, Error> {
+    if options.backup_dir.is_some() {
+        let detail = "a member in memory makes no backups by itself".to_owned();
+        return Err(Error::Options { option: "backup_dir", detail });
+    }
+    let scratch = Scratch::create()?;
+    options.data_dir.clone_from(&scratch.0);
+    seams.engine = Some(Arc::new(MemoryEngine::volatile()));
+    seams.raft.disk = Arc::new(MemoryDisk::default());
+    // Nothing waits for a disk, so no threads are needed. The check of hashes, which pauses its thread, looks for damaged disks.
+    seams.raft.work = raft::Work::Inline;
+    options.hash_check_interval_s = 0;
+    seams.sizes.get_or_insert(IN_MEMORY_SIZES);
+    Ok(scratch)
+}
+
+/// A private temporary directory, which is removed when this is dropped. Raft sends snapshots as files, so it is empty
+/// except while a member that has fallen far behind gets one.
+pub struct Scratch(PathBuf);
+
+impl Scratch {
+    fn create() -> Result<Self, Error> {
+        let path = std::env::temp_dir().join(format!("kontiki-{:032x}", rand::random::<u128>()));
+        match DirBuilder::new().mode(0o700).create(&path) {
+            Ok(()) => Ok(Self(path)),
+            Err(error) => Err(Error::Directory { path, detail: error.to_string() }),
+        }
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        if let Err(error) = fs::remove_dir_all(&self.0) {
+            tracing::debug!(%error, "the directory for snapshots could not be removed");
+        }
+    }
+}
+
+/// The files of the log. Unlike a simulated disk, it has one copy of each, and frees those that are removed.
+#[derive(Default)]
+struct MemoryDisk(Mutex<BTreeMap<PathBuf, Arc<MemoryFile>>>);
+
+#[derive(Default)]
+struct MemoryFile(Mutex<Vec<u8>>);
+
+impl Disk for MemoryDisk {
+    fn create_dir(&self, _path: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
+        let files = self.0.lock();
+        let inside = files.keys().filter(|path| path.parent() == Some(directory));
+        Ok(inside.filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned())).collect())
+    }
+
+    fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        let file = Arc::new(MemoryFile::default());
+        self.0.lock().insert(path.to_owned(), Arc::clone(&file));
+        Ok(file)
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        let file: Arc<MemoryFile> = self.0.lock().get(path).cloned().ok_or(io::ErrorKind::NotFound)?;
+        Ok(file)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut files = self.0.lock();
+        let file = files.remove(from).ok_or(io::ErrorKind::NotFound)?;
+        files.insert(to.to_owned(), file);
+        Ok(())
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.0.lock().remove(path).ok_or(io::ErrorKind::NotFound)?;
+        Ok(())
+    }
+
+    fn sync_dir(&self, _directory: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn lock(&self, _path: &Path) -> io::Result<Box<dyn Send + Sync>> {
+        Ok(Box::new(()))
+    }
+
+    fn free_bytes(&self, _directory: &Path) -> io::Result<u64> {
+        Ok(u64::MAX)
+    }
+}
+
+impl File for MemoryFile {
+    fn size(&self) -> io::Result<u64> {
+        Ok(self.0.lock().len() as u64)
+    }
+
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        let content = self.0.lock();
+        let rest = content.get(offset as usize..).unwrap_or_default();
+        let length = rest.len().min(buffer.len());
+        buffer[..length].copy_from_slice(&rest[..length]);
+        Ok(length)
+    }
+
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.preallocate(offset + bytes.len() as u64)?;
+        self.0.lock()[offset as usize..][..bytes.len()].copy_from_slice(bytes);
+        Ok(())
+    }
+
+    fn preallocate(&self, size: u64) -> io::Result<()> {
+        let mut content = self.0.lock();
+        let size = content.len().max(size as usize);
+        content.resize(size, 0);
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use store_client::{Kv, Op, Txn};
+
+    use super::*;
+    use crate::Server;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_member_in_memory_fills_many_segments_and_has_no_directory() {
+        let server = Server::start(Options::in_memory()).await.unwrap();
+        let member = server.handle();
+        let mut revisions = Vec::new();
+        for _ in 0..24 {
+            let put = Op::put("key", vec![7_u8; 300_000]);
+            revisions.push(member.txn(Txn { success: vec![put], ..Txn::default() }).await.unwrap().revision.0);
+        }
+        assert_eq!(revisions[23] - revisions[0], 23);
+        assert!(!member.options().data_dir.exists());
+        server.stop().await.unwrap();
+    }
+}
