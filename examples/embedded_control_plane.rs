@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use k8s_openapi::api::{
+use kontiki::k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet},
     core::v1::Pod,
 };
@@ -18,10 +18,8 @@ use kube::{
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let dir = tempfile::tempdir()?;
     let begin = Instant::now();
-    let server = kontiki::ControlPlane::start(kontiki::Options::in_dir(dir.path())).await?;
-    server.ready().await?;
+    let server = kontiki::ControlPlane::builder().in_memory().start().await?;
     println!("ready after {:?} at {}", begin.elapsed(), server.url());
 
     let kubeconfig = Kubeconfig::from_yaml(&server.kubeconfig()?)?;

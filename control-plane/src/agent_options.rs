@@ -122,7 +122,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        let defaults = crate::control_plane::Options::default();
+        let defaults = crate::Options::default();
         Self {
             name: String::new(),
             address: IpAddr::V4(Ipv4Addr::LOCALHOST),

@@ -6,11 +6,16 @@ use std::{
 };
 
 use apiserver::pki::Issued;
+use store_client::remote::RemoteKv;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
 
 use crate::{
-    control_plane::{Error, Options},
+    Error, Options,
+    limits::RENEWAL_CHECK,
     files::write_private,
     pki::{self, Pki},
+    storage,
 };
 
 /// To whom a certificate is shown.
@@ -57,9 +62,9 @@ impl Shown {
         Files { certificate: dir.join(format!("{name}.crt")), key: dir.join(format!("{name}.key")) }
     }
 
-    /// Makes a new one.
-    pub(crate) fn issue(self, options: &Options, pki: &Pki) -> Result<Files, Error> {
-        let Issued { certificate, key } = match self {
+    /// Makes a new one, in memory.
+    pub(crate) fn create(self, options: &Options, pki: &Pki) -> Result<Issued, Error> {
+        Ok(match self {
             Self::Clients => {
                 let mut issued = pki.server(&options.name, &api_addresses(options), &options.domain)?;
                 // A machine that joins knows only the hash of the authority, and finds it here.
@@ -72,7 +77,12 @@ impl Shown {
                 pki.store_member(&options.name, &addresses(options, &listeners, &[]))?
             }
             Self::Store => pki.store_client("kontiki-apiserver")?,
-        };
+        })
+    }
+
+    /// Makes a new one, and writes its files.
+    pub(crate) fn issue(self, options: &Options, pki: &Pki) -> Result<Files, Error> {
+        let Issued { certificate, key } = self.create(options, pki)?;
         let files = self.files(options);
         // The certificate last: by its age it is known whether this has to be done again.
         write_private(&files.key, key.as_bytes())?;
@@ -88,6 +98,47 @@ impl Shown {
             self.issue(options, &Pki::load(&options.authorities())?)?;
         }
         Ok(is_due)
+    }
+}
+
+/// Renews what the server shows, as long as it runs. The member of the store reads its files by itself.
+pub(crate) async fn renew(options: Options, api: apiserver::Handle, store: Option<RemoteKv>, stop: CancellationToken) {
+    let mut all = Shown::by(&options).map(|shown| (shown, false));
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(RENEWAL_CHECK) => {}
+        }
+        for (shown, is_new) in &mut all {
+            let shown = *shown;
+            let mut renewed = || -> Result<bool, Error> {
+                // One that could not be taken into use is still new.
+                *is_new |= shown.renew(&options, jiff::Timestamp::now())?;
+                if !*is_new {
+                    return Ok(false);
+                }
+                match (shown, &store) {
+                    (Shown::Clients | Shown::Nodes, _) => api.reload_certificates()?,
+                    (Shown::Store, Some(store)) => {
+                        let pki = Pki::load(&options.authorities())?;
+                        let tls = storage::client_tls(&pki, shown.files(&options).read()?);
+                        store.renew_tls(&tls).map_err(storage::of_remote)?;
+                    }
+                    (Shown::Members | Shown::Store, _) => {}
+                }
+                *is_new = false;
+                Ok(true)
+            };
+            match renewed() {
+                Ok(true) => {
+                    info!(server = options.name, to = ?shown, "a certificate of the server was renewed")
+                }
+                Ok(false) => {}
+                Err(why) => {
+                    warn!(error = %why, to = ?shown, "a certificate of the server could not be renewed");
+                }
+            }
+        }
     }
 }
 
@@ -121,7 +172,7 @@ mod tests {
     fn each_is_renewed_when_a_third_of_its_year_is_left() {
         crate::install_crypto();
         let dir = tempfile::tempdir().unwrap();
-        let options = Options::in_dir(dir.path());
+        let options = Options { data_dir: dir.path().to_owned(), ..Options::default() };
         let remote = Options { etcd_servers: vec!["https://a:1".to_owned()], ..options.clone() };
         let pki = Pki::open(&options.authorities()).unwrap();
         let after = |days: i64| jiff::Timestamp::now() + jiff::SignedDuration::from_hours(24 * days);

@@ -13,9 +13,9 @@ pub enum CloudProvider {
 }
 
 impl FromStr for CloudProvider {
-    type Err = &'static str;
+    type Err = crate::Error;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if text == "external" { Ok(Self::External) } else { Err("the only provider is \"external\"") }
+        if text == "external" { Ok(Self::External) } else { Err(crate::Error::options("the only provider is \"external\"")) }
     }
 }

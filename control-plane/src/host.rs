@@ -7,10 +7,11 @@ use futures::future::BoxFuture;
 use tokio::net::TcpStream;
 
 /// Opens a connection.
-pub(crate) type Connect = fn(SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Transport>>>;
+pub type Connect = fn(SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Transport>>>;
 
 /// The surroundings of a server that opens no socket and starts no thread; see
-/// [`ControlPlane::start_on`](crate::ControlPlane::start_on).
+/// [`Builder::host`](crate::Builder::host).
+#[derive(Clone)]
 pub struct Host {
     /// Database, disk and outgoing connections of the store. Its members use no TLS: securing the network is up to the host.
     pub store: store::Seams,

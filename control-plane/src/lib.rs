@@ -1,34 +1,59 @@
-//! The front door of Kontiki: a Kubernetes-compatible control plane, or a whole cluster, as a library call.
+//! A Kubernetes-compatible control plane as a library.
 //!
-//! ```no_run
-//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
-//! let server = kontiki::ControlPlane::start(kontiki::Options::in_dir("/tmp/cluster")).await?;
-//! server.ready().await?;
-//! println!("{}", server.kubeconfig()?);
-//! # Ok(()) }
+//! ```
+//! use kontiki::{ControlPlane, k8s_openapi::api::core::v1::Namespace};
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let server = ControlPlane::builder().in_memory().start().await?;
+//!     for namespace in server.client().list::<Namespace>("", "").await? {
+//!         println!("{}", namespace.metadata.name.unwrap_or_default());
+//!     }
+//!     println!("kubectl can connect to {} with:\n{}", server.url(), server.kubeconfig()?);
+//!     Ok(server.stop().await?)
+//! }
 //! ```
 //!
-//! ```text
-//!   ControlPlane  = store member + registry + API server + scheduler + controllers    (`kontiki server`)
-//!   agent::Agent  = CRI runtime + node agent + service proxy + cluster DNS + routes   (`kontiki agent`)
-//!   local         = several of both as processes of one machine                       (`kontiki up`, `down`, `status`)
-//!   simulated     = the node agent on machines in memory, thousands in a process      (`kontiki simulate`)
-//!   join          = both on machines that know only an address and a token           (`--join`, `kontiki token`, `leave`)
-//! ```
+//! A [`ControlPlane`] is a member of the replicated [`store`], an API server, a scheduler and controllers in one process. Its
+//! [`Builder`] adds your own parts, and leaves out or replaces the built-in ones:
 //!
-//! The parts meet here and nowhere else. Scheduler and controllers reach the API server over an in-memory channel with
-//! identities of their own; they are authenticated, authorized and audited as if they came by network (C1), and
-//! every write they make carries the fence of their election (C4).
+//! | to | call | with |
+//! |---|---|---|
+//! | keep state, and replicate it | [`data_dir`](Builder::data_dir), [`join`](Builder::join) | |
+//! | add a kind | [`crd`](Builder::crd) | anything that serializes to a CustomResourceDefinition |
+//! | run a controller | [`plugin`](Builder::plugin) | a [`Plugin`] |
+//! | check or change writes | [`admission`](Builder::admission) | an [`AdmissionPlugin`] |
+//! | place pods | [`scheduler_plugin`](Builder::scheduler_plugin) | a [`SchedulerPlugin`] |
+//! | serve nothing of pods and nodes | [`generic`](Builder::generic) | |
+//!
+//! The scheduler and the controllers are plugins too. Each plugin reaches the API server over an in-memory channel under its own
+//! identity. It is authenticated, authorized and audited as if it came by network (C1), and every write that it makes as a leader
+//! carries the fence of its election (C4).
+//!
+//! # Cargo features
+//!
+//! | feature | adds | compiles |
+//! |---|---|---|
+//! | `rocksdb` (default) | servers with a data directory | RocksDB, which is C++ |
+//! | `kube` | `ControlPlane::kube_client` | kube |
+//! | `testing` | `kontiki::testing`: a cluster for tests, with simulated nodes | kube, the node agent |
+//! | `node` | `Agent`: a node that runs containers; Linux only | container runtime, pod network, DNS, ingress |
+//! | `virtual-ip` | [`Options::virtual_ip`]; Linux only | netlink |
+//! | `full` | all of these | |
 
 #[cfg(feature = "node")]
 pub mod agent;
 #[cfg(feature = "node")]
 mod agent_options;
+mod builder;
+mod built_in;
 mod certificates;
 mod cloud;
-pub mod control_plane;
+mod control_plane;
+mod crds;
 #[cfg(feature = "node")]
 mod dns_process;
+mod error;
 #[doc(hidden)]
 pub mod files;
 mod host;
@@ -39,6 +64,8 @@ mod image_import;
 #[cfg(feature = "node")]
 mod ingress_proxy;
 pub mod join;
+mod limits;
+mod options;
 #[cfg(feature = "node")]
 mod peers;
 pub mod pki;
@@ -50,19 +77,44 @@ pub mod ranges;
 mod resolver;
 pub mod roles;
 mod scheduling;
+mod start;
+mod storage;
 #[cfg(feature = "node")]
 mod subprocess;
+mod tasks;
+#[cfg(test)]
+mod tests;
 #[cfg(feature = "virtual-ip")]
 mod virtual_ip;
 
 #[cfg(feature = "node")]
 pub use agent::Agent;
-pub use api::Cidrs;
+pub use builder::Builder;
 pub use cloud::CloudProvider;
-pub use control_plane::{ControlPlane, Error, Options, Peer};
+pub use control_plane::ControlPlane;
+pub use error::Error;
 pub use files::FileError;
-pub use host::Host;
+pub use host::{Connect, Host};
+pub use options::{Options, Peer};
+
+// What the signatures above name, so that this crate is the only dependency.
+pub use api::{self, Cidrs, Status};
+pub use apiserver;
+pub use async_trait::async_trait;
+pub use client::{self, Client, Context, Identity, Leadership, Plugin, PluginError, Rights, Supervisor};
+pub use controllers;
+pub use k8s_openapi;
+#[cfg(feature = "kube")]
+pub use kube;
+pub use registry::{
+    Apis, Caller, Resource,
+    admission::{self, AdmissionPlugin},
+    pod_security,
+};
+pub use scheduler::{self, SchedulerPlugin};
+pub use serde_json;
 pub use store;
+pub use tokio_util::sync::CancellationToken;
 
 /// Chooses the process's cryptography. TLS stacks that find no choice, or two, panic at first use; so this is the first
 /// thing every entry point does. Doing it twice is harmless.

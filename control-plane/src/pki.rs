@@ -14,6 +14,7 @@
 use std::{
     net::IpAddr,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use apiserver::{
@@ -25,6 +26,7 @@ use crate::files::{FileError, write_private};
 
 /// Why keys cannot be made or read.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// Something about a certificate.
     #[error(transparent)]
@@ -35,9 +37,10 @@ pub enum Error {
 }
 
 /// The keys of one cluster.
+#[derive(Clone)]
 pub struct Pki {
-    authority: Authority,
-    store: Authority,
+    authority: Arc<Authority>,
+    store: Arc<Authority>,
     signing_key: String,
 }
 
@@ -49,8 +52,8 @@ impl Pki {
     /// New keys, not on disk.
     pub fn create() -> Result<Self, Error> {
         Ok(Self {
-            authority: Authority::create("kontiki")?,
-            store: Authority::create("kontiki-store")?,
+            authority: Arc::new(Authority::create("kontiki")?),
+            store: Arc::new(Authority::create("kontiki-store")?),
             signing_key: pki::signing_key()?,
         })
     }
@@ -76,8 +79,8 @@ impl Pki {
         let text = std::fs::read_to_string(&signing);
         let signing_key = text.map_err(|source| FileError { action: "read", path: signing, source })?;
         Ok(Self {
-            authority: Authority::load(&dir.join("ca.crt"), &dir.join("ca.key"))?,
-            store: Authority::load(&Self::store_ca_path(dir), &dir.join("store-ca.key"))?,
+            authority: Arc::new(Authority::load(&dir.join("ca.crt"), &dir.join("ca.key"))?),
+            store: Arc::new(Authority::load(&Self::store_ca_path(dir), &dir.join("store-ca.key"))?),
             signing_key,
         })
     }

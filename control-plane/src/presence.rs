@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::{certificates, control_plane::Options, host::Connect, join::cluster_info::Settings};
+use crate::{Options, certificates, host::Connect, join::cluster_info::Settings};
 
 /// Where the Leases are.
 const NAMESPACE: &str = "kube-system";

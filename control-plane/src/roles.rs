@@ -11,7 +11,7 @@ use client::{
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use crate::control_plane;
+use crate::{Error, built_in};
 
 /// How a plugin in a process of its own reaches the API, and who it is.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -52,7 +52,7 @@ pub struct Shared {
 
 impl Default for Shared {
     fn default() -> Self {
-        let defaults = control_plane::Options::default();
+        let defaults = crate::Options::default();
         Self {
             cluster_cidr: defaults.cluster_cidr,
             leadership_s: 3,
@@ -63,26 +63,26 @@ impl Default for Shared {
 }
 
 impl Options {
-    fn read(path: &PathBuf) -> Result<Vec<u8>, control_plane::Error> {
+    fn read(path: &PathBuf) -> Result<Vec<u8>, Error> {
         std::fs::read(path)
             .map_err(|source| crate::FileError { action: "read", path: path.clone(), source }.into())
     }
 
-    fn connect(&self) -> Result<Remote, control_plane::Error> {
+    fn connect(&self) -> Result<Remote, Error> {
         crate::install_crypto();
         let tls = ClientTls {
             ca: Self::read(&self.ca)?,
             cert: Self::read(&self.certificate)?,
             key: Self::read(&self.key)?,
         };
-        let bad = |why: &dyn std::fmt::Display| control_plane::Error::Options(why.to_string());
+        let bad = |why: &dyn std::fmt::Display| Error::Options(why.to_string());
         if self.name.is_empty() || self.servers.is_empty() {
             return Err(bad(&"name and servers must be set"));
         }
         Remote::connect(&self.servers, &tls).map_err(|why| bad(&why))
     }
 
-    fn supervisor(&self, remote: Remote) -> Result<Supervisor, control_plane::Error> {
+    fn supervisor(&self, remote: Remote) -> Result<Supervisor, Error> {
         let supervisor =
             Supervisor::new(&self.name, Arc::new(remote)).election_objects(Arc::new(self.connect()?));
         Ok(supervisor.lease_duration(Duration::from_secs(self.cluster.leadership_s)))
@@ -91,17 +91,17 @@ impl Options {
 
 /// Schedules pods while elected, until `stop`.
 #[boxed]
-pub async fn scheduler(options: Options, stop: CancellationToken) -> Result<(), control_plane::Error> {
+pub async fn scheduler(options: Options, stop: CancellationToken) -> Result<(), Error> {
     let supervisor = options.supervisor(options.connect()?)?;
     let scheduling =
         crate::scheduling::options(options.scheduler_config.as_deref(), scheduler::Registry::default())?;
     let supervisor = supervisor.plugin(scheduler::Scheduling::new(scheduling));
-    supervisor.run(stop).await.map_err(|why| control_plane::Error::Options(why.to_string()))
+    supervisor.run(stop).await.map_err(|why| Error::Options(why.to_string()))
 }
 
 /// Runs the controllers while elected, until `stop`. The process impersonates the service account of each.
 #[boxed]
-pub async fn controllers(options: Options, stop: CancellationToken) -> Result<(), control_plane::Error> {
+pub async fn controllers(options: Options, stop: CancellationToken) -> Result<(), Error> {
     let remote = options.connect()?;
     let granter = Identity::service_account("kube-system", "kontiki-plugin-supervisor");
     let supervisor = options.supervisor(remote.impersonating(granter.name(), &granter.groups()))?;
@@ -117,8 +117,8 @@ pub async fn controllers(options: Options, stop: CancellationToken) -> Result<()
     let settings = controllers::Options {
         external_cloud_provider: options.cloud_provider.is_some(),
         node_eviction: shared.node_eviction,
-        ..control_plane::controller_options(shared.cluster_cidr, shared.node_grace_s, ca)
+        ..built_in::controller_options(shared.cluster_cidr, shared.node_grace_s, ca)
     };
-    let all = controllers::all(settings).map_err(|why| control_plane::Error::Options(why.to_string()))?;
-    supervisor.plugins(all).run(stop).await.map_err(|why| control_plane::Error::Options(why.to_string()))
+    let all = controllers::all(settings).map_err(|why| Error::Options(why.to_string()))?;
+    supervisor.plugins(all).run(stop).await.map_err(|why| Error::Options(why.to_string()))
 }

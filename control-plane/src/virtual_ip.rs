@@ -10,7 +10,7 @@ use network::announce;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
-use crate::control_plane::Options;
+use crate::Options;
 
 /// How often the holder checks that it still serves, and renews and announces the address.
 const RENEW: Duration = Duration::from_millis(500);

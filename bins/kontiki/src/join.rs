@@ -1,7 +1,7 @@
 //! The flags with which servers and agents join a cluster.
 
 use clap::Args;
-use kontiki::join::Invitation;
+use kontiki::{Builder, join::Invitation};
 
 /// Where a server that joins keeps its state, unless it is told otherwise; that of the unit for systemd.
 pub const SERVER_DIR: &str = "/var/lib/kontiki";
@@ -23,6 +23,12 @@ impl Join {
     pub fn invitation(&self) -> anyhow::Result<Option<Invitation>> {
         let (Some(address), Some(token)) = (&self.join, &self.token) else { return Ok(None) };
         Ok(Some(Invitation { address: address.clone(), token: token.parse()? }))
+    }
+
+    /// Has a server join, if that is asked for.
+    pub fn apply(&self, server: Builder) -> Builder {
+        let (Some(address), Some(token)) = (&self.join, &self.token) else { return server };
+        server.join(address, token)
     }
 
     pub fn is_asked(&self) -> bool {

@@ -1,14 +1,14 @@
 //! `kontiki server`
 
 use std::{
-    net::{IpAddr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     path::PathBuf,
 };
 
 use anyhow::Context;
 use clap::Args;
 use commands::{disk_reserve, program};
-use kontiki::{Cidrs, CloudProvider, ControlPlane, Options, Peer, join};
+use kontiki::{Cidrs, CloudProvider, ControlPlane, Options, Peer};
 
 use crate::join::{Join, SERVER_DIR};
 
@@ -62,6 +62,9 @@ pub struct Server {
     /// Scheduler profiles and extenders, as a KubeSchedulerConfiguration
     #[arg(long, value_name = "FILE")]
     scheduler_config: Option<PathBuf>,
+    /// Controllers to run: `foo` enables one, `-foo` disables it, and `*` enables all others. Give all servers the same [default: *]
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', allow_hyphen_values = true)]
+    controllers: Option<Vec<String>>,
     /// Encryption at rest, as an EncryptionConfiguration [default: PKI_DIR/encryption.yaml]
     #[arg(long, value_name = "FILE")]
     encryption_provider_config: Option<PathBuf>,
@@ -151,34 +154,30 @@ impl Server {
     pub fn run(self) -> anyhow::Result<()> {
         program::start_log();
         program::raise_file_limit();
-        let invitation = self.join.invitation()?;
-        let listens_everywhere = self.config.is_none() && self.listen.is_none();
+        let mut builder = self.join.apply(ControlPlane::builder());
+        if let Some(name) = &self.name {
+            builder = builder.name(name);
+        }
         let options = self.options()?;
         let data_dir = options.data_dir.clone();
         disk_reserve::release_if_full(&data_dir);
         program::block_on(async move {
-            let mut options =
-                join::server::prepare(options, invitation).await.context("the server cannot join")?;
-            if listens_everywhere && options.advertise.is_ipv6() {
-                // A socket of IPv6 takes IPv4 too.
-                options.listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
-            }
             let stop = program::until_asked_to_stop()?;
-            let server = ControlPlane::start(options).await.context("the server cannot start")?;
+            let Some(server) = stop.run_until_cancelled(builder.options(options).spawn()).await else {
+                return anyhow::Ok(());
+            };
+            let server = server.context("the server cannot start")?;
             Ok(disk_reserve::hold_during(&data_dir, server.run(stop)).await?)
         })?
     }
 
     fn options(self) -> anyhow::Result<Options> {
-        let mut options: Options = match &self.config {
-            Some(path) => program::read_config(path)?,
-            None => Options { listen: SocketAddr::from(([0, 0, 0, 0], 6443)), ..Options::default() },
-        };
-        if options.name == Options::default().name {
-            // Which name is the default depends on whether the server joins.
-            options.name.clear();
+        let mut options = Options::default();
+        match &self.config {
+            Some(path) => options = program::read_config(path)?,
+            None => options.listen = SocketAddr::from(([0, 0, 0, 0], 6443)),
         }
-        options.name = self.name.unwrap_or(options.name);
+        options.enabled_controllers = self.controllers.unwrap_or(options.enabled_controllers);
         options.data_dir = self.data_dir.unwrap_or(options.data_dir);
         if self.join.is_asked() && options.data_dir.as_os_str().is_empty() {
             options.data_dir = SERVER_DIR.into();

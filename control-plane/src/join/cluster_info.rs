@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Error;
-use crate::control_plane;
+use crate::{Options, options::is_kubernetes};
 
 /// Where it is read.
 pub(super) const PATH: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
@@ -29,11 +29,13 @@ pub(crate) struct Settings {
     cluster_cidr: Cidrs,
     service_cidr: Cidrs,
     domain: String,
+    #[serde(default, skip_serializing_if = "is_kubernetes")]
+    apis: registry::Apis,
 }
 
 impl Settings {
     /// Those of a server that is reached at `address`.
-    pub(crate) fn new(options: &control_plane::Options, ca: &str, address: SocketAddr) -> Self {
+    pub(crate) fn new(options: &Options, ca: &str, address: SocketAddr) -> Self {
         Self {
             ca: ca.to_owned(),
             servers: vec![address],
@@ -42,11 +44,13 @@ impl Settings {
             cluster_cidr: options.cluster_cidr,
             service_cidr: options.service_cidr,
             domain: options.domain.clone(),
+            apis: options.apis,
         }
     }
 
     /// Gives them to a server that has joined.
-    pub(super) fn configure_server(&self, options: &mut control_plane::Options) {
+    pub(super) fn configure_server(&self, options: &mut Options) {
+        options.apis = self.apis;
         options.virtual_ip = options.virtual_ip.or(self.virtual_ip);
         options.cluster_cidr = self.cluster_cidr;
         options.service_cidr = self.service_cidr;

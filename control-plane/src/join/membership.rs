@@ -16,7 +16,7 @@ use super::{
     server::{Listed, Servers},
 };
 use crate::{
-    control_plane::{Options, Peer},
+    Options, Peer,
     pki::Pki,
     presence,
 };

@@ -17,7 +17,7 @@ use super::{
     write_json,
 };
 use crate::{
-    control_plane::{Options, Peer},
+    Options, Peer,
     files::write_private,
     pki::Pki,
 };
@@ -72,7 +72,7 @@ pub async fn list(data_dir: &Path, port: Option<u16>) -> Result<Servers, Error> 
 /// A name that is empty stands for the machine's in a server that joins, and for the default in others. A loopback
 /// address stands for the one from which it reaches the cluster.
 #[boxed]
-pub async fn prepare(mut options: Options, invitation: Option<Invitation>) -> Result<Options, Error> {
+pub(crate) async fn prepare(mut options: Options, invitation: Option<Invitation>) -> Result<Options, Error> {
     let joined = match (read_json::<Joined>(&options.data_dir.join(JOINED))?, invitation) {
         (Some(joined), _) => joined,
         (None, Some(invitation)) => join(options.clone(), &invitation).await?,
@@ -93,6 +93,12 @@ pub async fn prepare(mut options: Options, invitation: Option<Invitation>) -> Re
         return Err(Error::Refused(format!("{dir} belongs to the server {name} at {advertise}")));
     }
     joined.cluster.configure_server(&mut options);
+    if options.listen == Options::default().listen {
+        // No other machine could reach that.
+        options.listen = SocketAddr::from(([0, 0, 0, 0], joined.cluster.port));
+    } else if options.listen.port() == 0 {
+        options.listen.set_port(joined.cluster.port);
+    }
     Ok(Options {
         name: joined.name,
         advertise: joined.advertise,
@@ -121,7 +127,7 @@ async fn join(mut options: Options, invitation: &Invitation) -> Result<Joined, E
     }
     options.listen_peer.get_or_insert(SocketAddr::new(options.advertise, PEER_PORT));
     // The service `kubernetes` has one port for all its addresses.
-    if options.listen.port() != cluster.port {
+    if ![0, cluster.port].contains(&options.listen.port()) {
         return refuse(format!(
             "the servers of this cluster listen on port {}: say so with --listen",
             cluster.port

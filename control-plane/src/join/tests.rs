@@ -27,8 +27,7 @@ impl Cluster {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("server");
-        let server = ControlPlane::start(Options::in_dir(&data)).await.unwrap();
-        server.ready().await.unwrap();
+        let server = ControlPlane::builder().data_dir(&data).start().await.unwrap();
         Self { tokens: Tokens::of(&data, Some(server.address().port())).unwrap(), server, dir }
     }
 
@@ -74,7 +73,8 @@ async fn a_token_lets_nodes_in_and_nothing_else() {
     let as_server = Options {
         listen: cluster.server.address(),
         advertise: [192, 0, 2, 3].into(),
-        ..Options::in_dir(cluster.dir.path().join("3"))
+        data_dir: cluster.dir.path().join("3"),
+        ..Options::default()
     };
     assert_says(server::prepare(as_server, cluster.invitation(&token)).await, "this token is for nodes");
     let (session, _) = cluster.invitation(&token).unwrap().accept().await.unwrap();

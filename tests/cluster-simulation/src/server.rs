@@ -65,14 +65,13 @@ impl Server {
             url: format!("http://{}:{PEER_PORT}", address(index)),
         };
         let name = peer(index).name;
-        let mut options = Options {
-            name: name.clone(),
-            pki_dir: Some(directory.join("pki")),
-            listen: SocketAddr::new(address(index), API_PORT),
-            advertise: address(index),
-            peers: if count == 1 { Vec::new() } else { (0..count).map(peer).collect() },
-            ..Options::in_dir(directory.join(&name))
-        };
+        let mut options = Options::default();
+        options.name = name.clone();
+        options.pki_dir = Some(directory.join("pki"));
+        options.listen = SocketAddr::new(address(index), API_PORT);
+        options.advertise = address(index);
+        options.peers = if count == 1 { Vec::new() } else { (0..count).map(peer).collect() };
+        options.data_dir = directory.join(&name);
         // The audit log has a thread of its own.
         options.audit.log_path = Some("".into());
         let (disk, engine, life) = (SimDisk::default(), MemoryEngine::new(), Arc::default());
@@ -122,7 +121,7 @@ impl Server {
 }
 
 async fn serve(options: Options, host: Host, life: &Arc<Mutex<Life>>) -> anyhow::Result<()> {
-    let control_plane = ControlPlane::start_on(options, host).await?;
+    let control_plane = ControlPlane::builder().options(options).host(host).spawn().await?;
     life.lock().store = control_plane.store();
     let (api, routes) = (control_plane.api(), control_plane.peer_routes().unwrap_or_default());
     let life = life.clone();

@@ -22,6 +22,7 @@ const ENTRANCES: &[&str] = &[
     "control-plane/client/src/events/mod.rs",
     "control-plane/client/src/informer/factory.rs",
     "control-plane/src/agent.rs",
+    "control-plane/src/builder.rs",
     "control-plane/src/control_plane.rs",
     "control-plane/src/join/node.rs",
     "control-plane/src/join/server.rs",

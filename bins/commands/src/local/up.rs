@@ -300,22 +300,20 @@ fn start_server(
     let advertise = cluster.addresses(advertise)[0];
     let everywhere = if advertise.is_ipv6() { IpAddr::from([0_u8; 16]) } else { IpAddr::from([0_u8; 4]) };
     let peer = |s: &Server| Peer { name: s.name.clone(), url: s.peer_url() };
-    let options = kontiki::Options {
-        name: server.name.clone(),
-        data_dir: dir.join("data"),
-        pki_dir: Some(layout.pki()),
-        listen: (everywhere, server.api_port).into(),
-        listen_shared: cluster.shared_port.map(|port| (everywhere, port).into()),
-        advertise,
-        cluster_token: cluster.id.clone(),
-        peers: cluster.servers.iter().map(peer).collect(),
-        listen_peer: Some(([127, 0, 0, 1], server.peer_port).into()),
-        listen_etcd: Some(([127, 0, 0, 1], server.etcd_port).into()),
-        cluster_cidr: cluster.cluster_cidr,
-        service_cidr: cluster.service_cidr,
-        domain: cluster.domain.clone(),
-        ..kontiki::Options::default()
-    };
+    let mut options = kontiki::Options::default();
+    options.name = server.name.clone();
+    options.data_dir = dir.join("data");
+    options.pki_dir = Some(layout.pki());
+    options.listen = (everywhere, server.api_port).into();
+    options.listen_shared = cluster.shared_port.map(|port| (everywhere, port).into());
+    options.advertise = advertise;
+    options.cluster_token = cluster.id.clone();
+    options.peers = cluster.servers.iter().map(peer).collect();
+    options.listen_peer = Some(([127, 0, 0, 1], server.peer_port).into());
+    options.listen_etcd = Some(([127, 0, 0, 1], server.etcd_port).into());
+    options.cluster_cidr = cluster.cluster_cidr;
+    options.service_cidr = cluster.service_cidr;
+    options.domain = cluster.domain.clone();
     let config = write_config(&dir, &options)?;
     let pid = process::start(program, &["server".into(), "--config".into(), config], &dir)?;
     progress(&format!("{} started (pid {pid}, port {})", server.name, server.api_port));

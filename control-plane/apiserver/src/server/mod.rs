@@ -94,6 +94,8 @@ pub struct Server {
     shared: Option<SharedPort>,
     address: SocketAddr,
     handle: Handle,
+    /// Cuts off all connections if the server is dropped, or the future of [`Server::run`].
+    _cut_off: tokio_util::sync::DropGuard,
 }
 
 /// The bytes of a connection, in both directions.
@@ -131,8 +133,9 @@ impl Server {
         let nodes = tls::node_client(&options)?;
         let chain = Arc::new(HandlerChain::new(registry, nodes, &options)?);
         let address = options.bind;
+        let cut_off = chain.lifecycle.closed.clone().drop_guard();
         let handle = Handle { chain, tls, options: Arc::new(options) };
-        Ok(Self { listener: None, shared: None, address, handle })
+        Ok(Self { listener: None, shared: None, address, handle, _cut_off: cut_off })
     }
 
     /// Lets servers join and leave through this one. The first call counts.
@@ -158,7 +161,7 @@ impl Server {
     /// Serves until `shutdown`, then lets open requests finish for a limited time.
     #[boxed]
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
-        let Self { listener, shared, address, handle } = self;
+        let Self { listener, shared, address, handle, _cut_off } = self;
         tracing::info!(%address, "the API server listens");
         let chain = handle.chain.clone();
         let (readiness, lifecycle) = (&chain.readiness, &chain.lifecycle);

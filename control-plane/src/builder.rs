@@ -1,0 +1,304 @@
+//! Describes a server and starts it.
+
+use std::{
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener},
+    path::PathBuf,
+    sync::Arc,
+};
+
+use async_recursion::async_recursion as boxed;
+use client::Plugin;
+use registry::{Apis, admission::AdmissionPlugin};
+use scheduler::SchedulerPlugin;
+use serde::Serialize;
+use serde_json::Value;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    ControlPlane, Error, Host, Options, Peer, built_in,
+    join::{self, Invitation},
+    limits::CLUSTER_SERVERS_MAX,
+    pki::Pki,
+    start::{self, Plan},
+};
+
+/// Describes a server. Choose [`in_memory`](Self::in_memory) or a [`data_dir`](Self::data_dir); all else is optional. Mistakes are
+/// reported when it starts.
+///
+/// ```no_run
+/// # async fn example() -> Result<(), kontiki::Error> {
+/// let server = kontiki::ControlPlane::builder()
+///     .data_dir("/var/lib/example")
+///     .configure(|options| options.listen.set_port(6443))
+///     .without_controller("cronjob")
+///     .start()
+///     .await?;
+/// server.run(kontiki::CancellationToken::new()).await
+/// # }
+/// ```
+#[derive(Clone, Default)]
+#[must_use = "a server runs only after `start`"]
+pub struct Builder {
+    options: Options,
+    // Kept apart from the options until the start, so that the order of the calls does not matter.
+    name: Option<String>,
+    storage: Option<Storage>,
+    is_generic: bool,
+    without_scheduler: bool,
+    without_controllers: bool,
+    disabled_controllers: Vec<String>,
+    /// The address and the token.
+    invitation: Option<(String, String)>,
+    keys: Option<Pki>,
+    host: Option<Host>,
+    crds: Vec<Result<Value, String>>,
+    plugins: Vec<Arc<dyn Plugin>>,
+    admission: Vec<Arc<dyn AdmissionPlugin>>,
+    scheduler_plugins: Vec<Arc<dyn SchedulerPlugin>>,
+}
+
+#[derive(Clone)]
+enum Storage {
+    Memory,
+    Directory(PathBuf),
+}
+
+impl Builder {
+    /// Keeps objects, keys and certificates in memory, and writes no audit log unless the options name one. All is lost when the
+    /// server ends. Its certificates are valid for a year and are not renewed.
+    pub fn in_memory(self) -> Self {
+        Self { storage: Some(Storage::Memory), ..self }
+    }
+
+    /// Keeps the state in this directory, which is created if it is missing. Needs the cargo feature `rocksdb`.
+    pub fn data_dir(self, directory: impl Into<PathBuf>) -> Self {
+        Self { storage: Some(Storage::Directory(directory.into())), ..self }
+    }
+
+    /// Joins the cluster of the server at `address`, with a token for servers from `kontiki token create --server` or
+    /// [`Tokens`](crate::join::tokens::Tokens). Needs a data directory, and has no effect once the server has joined.
+    pub fn join(self, address: impl Into<String>, token: impl Into<String>) -> Self {
+        Self { invitation: Some((address.into(), token.into())), ..self }
+    }
+
+    /// Names this server. The default is `server-1`, or the machine's host name for a server that joins.
+    pub fn name(self, name: impl Into<String>) -> Self {
+        Self { name: Some(name.into()), ..self }
+    }
+
+    /// Takes these options, such as those of a configuration file, in place of the defaults and of earlier calls of
+    /// [`configure`](Self::configure). What the other methods say takes precedence.
+    pub fn options(self, options: Options) -> Self {
+        Self { options, ..self }
+    }
+
+    /// Changes options.
+    pub fn configure(mut self, change: impl FnOnce(&mut Options)) -> Self {
+        change(&mut self.options);
+        self
+    }
+
+    /// Serves namespaces, RBAC, custom resources, Leases, Events and the like, and nothing of pods or nodes. There is no scheduler, and
+    /// only the controllers of those kinds run.
+    pub fn generic(self) -> Self {
+        Self { is_generic: true, ..self }
+    }
+
+    /// Gives a server in memory these keys in place of new ones.
+    pub fn keys(self, keys: Pki) -> Self {
+        Self { keys: Some(keys), ..self }
+    }
+
+    /// Installs a CustomResourceDefinition, given as anything that serializes to one.
+    ///
+    /// It is applied at every start, so the server that started last decides what the definition is. Plugins start once it is
+    /// established.
+    pub fn crd(mut self, crd: impl Serialize) -> Self {
+        self.crds.push(serde_json::to_value(crd).map_err(|why| why.to_string()));
+        self
+    }
+
+    /// Runs a plugin. One that has the name of a built-in controller, or `kube-scheduler`, replaces that.
+    pub fn plugin(self, plugin: impl Plugin) -> Self {
+        self.plugins(vec![Arc::new(plugin) as Arc<dyn Plugin>])
+    }
+
+    /// Runs several plugins; see [`plugin`](Self::plugin).
+    pub fn plugins(mut self, plugins: Vec<Arc<dyn Plugin>>) -> Self {
+        self.plugins.extend(plugins);
+        self
+    }
+
+    /// Adds an admission plugin. Give all servers the same: each admits the requests that it serves.
+    pub fn admission(mut self, plugin: impl AdmissionPlugin) -> Self {
+        self.admission.push(Arc::new(plugin));
+        self
+    }
+
+    /// Adds a plugin to the built-in scheduler.
+    pub fn scheduler_plugin(mut self, plugin: impl SchedulerPlugin) -> Self {
+        self.scheduler_plugins.push(Arc::new(plugin));
+        self
+    }
+
+    /// Leaves out a built-in controller, by its name in upstream's `--controllers`, such as `cronjob`.
+    pub fn without_controller(mut self, name: impl Into<String>) -> Self {
+        self.disabled_controllers.push(name.into());
+        self
+    }
+
+    /// Leaves out all built-in controllers.
+    pub fn without_controllers(self) -> Self {
+        Self { without_controllers: true, ..self }
+    }
+
+    /// Leaves out the built-in scheduler.
+    pub fn without_scheduler(self) -> Self {
+        Self { without_scheduler: true, ..self }
+    }
+
+    /// Listens nowhere and runs all parts on the caller's runtime, for simulations. The caller brings clients to
+    /// [`ControlPlane::api`], and serves [`ControlPlane::peer_routes`] to the other servers.
+    pub fn host(self, host: Host) -> Self {
+        Self { host: Some(host), ..self }
+    }
+
+    /// Starts the server and waits until it is [ready](ControlPlane::ready).
+    #[boxed]
+    pub async fn start(self) -> Result<ControlPlane, Error> {
+        when_ready(self.spawn().await?).await
+    }
+
+    /// Starts the server and returns as soon as it listens. It answers once a majority of its cluster runs.
+    #[boxed]
+    pub async fn spawn(self) -> Result<ControlPlane, Error> {
+        self.spawn_with(None).await
+    }
+
+    /// Starts a cluster of so many servers [in memory](Self::in_memory), and waits until all are ready. They are named `server-1`,
+    /// `server-2` and so on, share their keys and plugins, and reach each other over loopback. Drop one to kill it.
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), kontiki::Error> {
+    /// let mut servers = kontiki::ControlPlane::builder().in_memory().start_cluster(3).await?;
+    /// drop(servers.pop());
+    /// servers[0].ready().await
+    /// # }
+    /// ```
+    #[boxed]
+    pub async fn start_cluster(self, servers: usize) -> Result<Vec<ControlPlane>, Error> {
+        if !matches!(self.storage, Some(Storage::Memory)) || !(1..=CLUSTER_SERVERS_MAX).contains(&servers) {
+            let why = format!("a cluster in one process has 1 to {CLUSTER_SERVERS_MAX} servers, all `in_memory()`");
+            return Err(Error::Options(why));
+        }
+        crate::install_crypto();
+        let keys = self.pki(&self.options, true)?;
+        let (mut listeners, mut peers) = (Vec::new(), Vec::new());
+        for number in 1..=servers {
+            let (address, listener) = listen_on_loopback()?;
+            peers.push(Peer { name: format!("server-{number}"), url: format!("https://{address}") });
+            listeners.push((address, listener));
+        }
+        let mut spawned = Vec::new();
+        for (peer, (address, listener)) in peers.iter().zip(listeners) {
+            let mut server = self.clone().name(&peer.name).keys(keys.clone());
+            server.options.peers.clone_from(&peers);
+            server.options.listen_peer = Some(address);
+            spawned.push(server.spawn_with(Some(listener)).await?);
+        }
+        // All at once: a server that fails may be the one that the others wait for.
+        futures::future::try_join_all(spawned.into_iter().map(when_ready)).await
+    }
+
+    #[boxed]
+    async fn spawn_with(mut self, peer_listener: Option<TcpListener>) -> Result<ControlPlane, Error> {
+        crate::install_crypto();
+        let in_memory = matches!(self.storage, Some(Storage::Memory));
+        let options = self.join_cluster(self.settled_options()?, in_memory).await?;
+        options.validate()?;
+        let crds: Result<Vec<Value>, String> = std::mem::take(&mut self.crds).into_iter().collect();
+        let crds = crds.map_err(|why| Error::Options(format!("a CRD cannot be serialized: {why}")))?;
+        let mut admission = registry::admission::Registry::default();
+        for plugin in std::mem::take(&mut self.admission) {
+            admission.register(plugin).map_err(Error::options)?;
+        }
+        let pki = self.pki(&options, in_memory)?;
+        let mut built_in = built_in::plugins(&options, &pki, std::mem::take(&mut self.scheduler_plugins))?;
+        built_in.retain(|ours| self.plugins.iter().all(|theirs| theirs.name() != ours.name()));
+        let Self { plugins, host, .. } = self.plugins(built_in);
+        start::start(Plan { options, in_memory, pki, host, peer_listener, crds, plugins, admission }).await
+    }
+
+    /// The options with what the other methods have said.
+    fn settled_options(&self) -> Result<Options, Error> {
+        let mut options = self.options.clone();
+        match &self.storage {
+            Some(Storage::Memory) => options.data_dir = PathBuf::new(),
+            Some(Storage::Directory(directory)) => options.data_dir.clone_from(directory),
+            None => {}
+        }
+        if !matches!(self.storage, Some(Storage::Memory)) && options.data_dir.as_os_str().is_empty() {
+            return Err(Error::options("dataDir must be set: call `data_dir` or `in_memory`"));
+        }
+        if let Some(name) = &self.name {
+            options.name.clone_from(name);
+        }
+        if self.is_generic {
+            options.apis = Apis::Generic;
+        }
+        options.scheduler &= !self.without_scheduler;
+        options.controllers &= !self.without_controllers;
+        if options.enabled_controllers.is_empty() {
+            options.enabled_controllers.push("*".to_owned());
+        }
+        // In front, because the first entry that names a controller decides.
+        let disabled = self.disabled_controllers.iter().map(|name| format!("-{name}"));
+        options.enabled_controllers = disabled.chain(options.enabled_controllers).collect();
+        Ok(options)
+    }
+
+    /// Joins if that is asked for, and adds what the server remembers of having joined.
+    async fn join_cluster(&self, mut options: Options, in_memory: bool) -> Result<Options, Error> {
+        if in_memory || self.host.is_some() {
+            return match self.invitation {
+                Some(_) => Err(Error::options("only a server with a data directory can join; see `start_cluster`")),
+                None => Ok(options),
+            };
+        }
+        let invitation = match &self.invitation {
+            Some((address, token)) => Some(Invitation { address: address.clone(), token: token.parse()? }),
+            None => None,
+        };
+        if self.name.is_none() && options.name == Options::default().name {
+            // Which name is the default depends on whether the server joins.
+            options.name.clear();
+        }
+        let mut options = join::server::prepare(options, invitation).await?;
+        if options.advertise.is_ipv6() && options.listen.ip().is_unspecified() {
+            // A socket of IPv6 takes IPv4 too.
+            options.listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
+        }
+        Ok(options)
+    }
+
+    fn pki(&self, options: &Options, in_memory: bool) -> Result<Pki, Error> {
+        match &self.keys {
+            Some(keys) if in_memory => Ok(keys.clone()),
+            Some(_) => Err(Error::options("a server with a data directory takes its keys from pkiDir")),
+            None if in_memory && options.pki_dir.is_none() => Ok(Pki::create()?),
+            None => Ok(Pki::open(&options.authorities())?),
+        }
+    }
+}
+
+/// The server once it is ready, or why it had to stop before.
+async fn when_ready(server: ControlPlane) -> Result<ControlPlane, Error> {
+    let Err(ended) = server.ready().await else { return Ok(server) };
+    Err(server.run(CancellationToken::new()).await.err().unwrap_or(ended))
+}
+
+fn listen_on_loopback() -> Result<(SocketAddr, TcpListener), store::Error> {
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let bound = TcpListener::bind(address).and_then(|listener| Ok((listener.local_addr()?, listener)));
+    bound.map_err(|source| store::Error::Listen { address, source })
+}

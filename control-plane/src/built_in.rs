@@ -1,0 +1,99 @@
+//! The built-in scheduler and controllers, as plugins like any other.
+
+use std::sync::Arc;
+
+use api::Cidrs;
+use client::Plugin;
+use registry::Apis;
+use scheduler::SchedulerPlugin;
+
+use crate::{Error, Options, pki::Pki};
+
+/// Those that the options ask for.
+pub(crate) fn plugins(
+    options: &Options,
+    pki: &Pki,
+    scheduler_plugins: Vec<Arc<dyn SchedulerPlugin>>,
+) -> Result<Vec<Arc<dyn Plugin>>, Error> {
+    let is_generic = options.apis == Apis::Generic;
+    let mut plugins: Vec<Arc<dyn Plugin>> = Vec::new();
+    if options.scheduler && !is_generic {
+        let mut registry = scheduler::Registry::default();
+        for plugin in scheduler_plugins {
+            registry.register(plugin).map_err(Error::options)?;
+        }
+        let scheduling = crate::scheduling::options(options.scheduler_config.as_deref(), registry)?;
+        plugins.push(Arc::new(scheduler::Scheduling::new(scheduling)));
+    } else if !scheduler_plugins.is_empty() {
+        return Err(Error::options("a scheduler plugin was given to a server that runs no scheduler"));
+    }
+    if options.controllers {
+        let settings = controllers::Options {
+            signing_key: controllers::Secret(pki.ca_key().to_owned()),
+            external_cloud_provider: options.cloud_provider.is_some(),
+            node_eviction: options.node_eviction,
+            ..controller_options(options.cluster_cidr, options.node_grace_s, pki.ca().to_owned())
+        };
+        let all = if is_generic { controllers::generic(settings) } else { controllers::all(settings) };
+        plugins.extend(select(all.map_err(Error::options)?, &options.enabled_controllers)?);
+    }
+    Ok(plugins)
+}
+
+pub(crate) fn controller_options(cluster: Cidrs, node_grace_s: u64, ca: String) -> controllers::Options {
+    controllers::Options {
+        cluster_cidrs: cluster.iter().collect(),
+        node_grace_seconds: node_grace_s,
+        root_ca: ca,
+        ..controllers::Options::default()
+    }
+}
+
+/// The controllers that a list in the form of upstream's `--controllers` enables.
+fn select(mut all: Vec<Arc<dyn Plugin>>, list: &[String]) -> Result<Vec<Arc<dyn Plugin>>, Error> {
+    let mut named = Vec::new();
+    for entry in list.iter().filter(|entry| *entry != "*") {
+        let (name, is_enabled) = entry.strip_prefix('-').map_or((entry.as_str(), true), |name| (name, false));
+        if !all.iter().any(|known| key(known.name()) == key(name)) {
+            let mut known: Vec<String> = all.iter().map(|known| known.name().to_owned()).collect();
+            known.sort();
+            return Err(Error::UnknownController { name: name.to_owned(), known });
+        }
+        named.push((key(name), is_enabled));
+    }
+    let others = list.iter().any(|entry| entry == "*");
+    all.retain(|controller| {
+        let own = key(controller.name());
+        named.iter().find(|(name, _)| *name == own).map_or(others, |(_, is_enabled)| *is_enabled)
+    });
+    Ok(all)
+}
+
+/// Upstream has two spellings of most names: `garbagecollector` and `garbage-collector-controller`.
+fn key(name: &str) -> String {
+    name.strip_suffix("-controller").unwrap_or(name).replace('-', "")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn controllers_are_selected_as_upstream_selects_them() {
+        crate::install_crypto();
+        let pki = Pki::create().unwrap();
+        let names = |list: &str| {
+            let enabled_controllers = list.split(',').map(str::to_owned).collect();
+            let options = Options { scheduler: false, enabled_controllers, ..Options::default() };
+            let selected = plugins(&options, &pki, Vec::new());
+            selected.map(|all| all.iter().map(|plugin| plugin.name().to_owned()).collect::<Vec<_>>())
+        };
+        let mut all = names("*").unwrap();
+        assert_eq!(names("deployment").unwrap(), ["deployment"]);
+        assert!(names("-cronjob").unwrap().is_empty());
+        all.retain(|name| name != "cronjob");
+        assert_eq!(names("*,-cronjob-controller,cronjob").unwrap(), all);
+        let said = names("*,-cronjobs").unwrap_err().to_string();
+        assert!(said.contains("no controller \"cronjobs\"") && said.contains("deployment"), "{said}");
+    }
+}

@@ -1,0 +1,204 @@
+//! Puts a server together: store, registry, API server, the default objects, and plugins.
+
+use std::{
+    net::{IpAddr, SocketAddr, TcpListener},
+    sync::Arc,
+};
+
+use api::Status;
+use apiserver::Pem;
+use async_recursion::async_recursion as boxed;
+use client::{Plugin, election::Liveness};
+use futures::{FutureExt as _, TryFutureExt as _};
+use registry::Registry;
+use serde_json::Value;
+use store_client::Kv;
+use tokio_util::sync::CancellationToken;
+use tracing::info;
+
+use crate::{
+    ControlPlane, Error, Host, Options,
+    certificates::{self, Shown},
+    control_plane::as_admin,
+    crds,
+    host::{self, Connect},
+    join::membership::Members,
+    limits::START_RETRY,
+    pki::Pki,
+    plugins::{self, Hosting},
+    presence::Presence,
+    ranges, storage,
+    tasks::Tasks,
+};
+
+/// All that a [`Builder`](crate::Builder) has decided.
+pub(crate) struct Plan {
+    pub(crate) options: Options,
+    pub(crate) in_memory: bool,
+    pub(crate) pki: Pki,
+    pub(crate) host: Option<Host>,
+    /// The socket of `listen_peer`, if it had to be bound before the other servers could be told its port.
+    pub(crate) peer_listener: Option<TcpListener>,
+    pub(crate) crds: Vec<Value>,
+    pub(crate) plugins: Vec<Arc<dyn Plugin>>,
+    pub(crate) admission: registry::admission::Registry,
+}
+
+#[boxed]
+pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
+    let mut tasks = Tasks::new();
+    let stop = tasks.stop.clone();
+    let (mut etcd_api, mut peer_routes) = (None, None);
+    let (kv, store, remote): (Arc<dyn Kv>, _, _) = if plan.options.etcd_servers.is_empty() {
+        let server = storage::start_member(&mut plan).await?;
+        let handle = server.handle();
+        peer_routes = Some(server.peer_routes());
+        etcd_api = Some((handle.clone(), server.client_routes()));
+        tasks.spawn("the store", server.run(stop.clone()).map_err(Error::from).boxed());
+        (Arc::new(handle.clone()), Some(handle), None)
+    } else {
+        let remote = storage::connect(&plan)?;
+        (Arc::new(remote.clone()), None, Some(remote))
+    };
+    let registry = Registry::start_encrypted(kv, registry_options(&plan), storage::encryption(&plan)?, stop.clone());
+    let registry = registry.await.map_err(Error::Registry)?;
+    let api_options = api_options(&plan)?;
+    let Plan { options, in_memory, pki, host, crds, plugins, .. } = plan;
+    let server = match host {
+        Some(_) => apiserver::Server::without_listener(api_options, registry.clone())?,
+        None => apiserver::Server::bind(api_options, registry.clone()).await?,
+    };
+    let (address, api) = (server.local_addr(), server.handle());
+    // A server that joins is sent the files of the keys, and one in memory has none.
+    if let Some((member, store)) = etcd_api.filter(|_| !in_memory) {
+        let members = Members { options: options.clone(), registry: registry.clone(), member, store };
+        server.serve_membership(Box::new(members));
+    }
+    tasks.spawn("the API server", server.run(stop.clone()).map_err(Error::from).boxed());
+    #[cfg(feature = "virtual-ip")]
+    if let (Some(address), Some(store)) = (options.virtual_ip, store.clone()) {
+        let holding = crate::virtual_ip::run(address, store, api.clone(), stop.clone());
+        tasks.spawn("the virtual address", holding.map(Ok).boxed());
+    }
+    if !in_memory {
+        let renewing = certificates::renew(options.clone(), api.clone(), remote, stop.clone());
+        tasks.spawn("certificate renewal", renewing.map(Ok).boxed());
+    }
+
+    let connect = host.as_ref().map_or(host::connect as Connect, |host| host.connect);
+    let own = if address.ip().is_unspecified() { options.advertise } else { address.ip() };
+    let liveness = Liveness {
+        address: SocketAddr::new(own, address.port()),
+        connect: Arc::new(move |to| connect(to).map_ok(drop).boxed()),
+    };
+    let (name, leadership_s) = (options.name.clone(), options.leadership_s);
+    let hosting = Hosting { name, leadership_s, liveness, has_own_threads: host.is_none() };
+    let plugins = plugins::host(plugins, &api, hosting, stop.clone())?;
+    let is_bootstrapped = CancellationToken::new();
+    let (crds_established, ending) = ((!crds.is_empty()).then(|| is_bootstrapped.clone()), stop.clone());
+    let plugins = async move {
+        if let Some(established) = crds_established {
+            ending.run_until_cancelled(established.cancelled()).await;
+        }
+        plugins.await;
+    };
+    tasks.spawn("the plugins", plugins.map(Ok).boxed());
+
+    let advertised = SocketAddr::new(options.advertise, options.listen_shared.unwrap_or(address).port());
+    let presence = Presence::new(registry.clone(), &options, pki.ca(), advertised, connect);
+    let (dns_address, own_api, done) = (ranges::dns_address(options.service_cidr), api.clone(), is_bootstrapped.clone());
+    let bootstrapping = async move {
+        let Some(created) = stop.run_until_cancelled(bootstrap(&registry, dns_address, &own_api, crds)).await else {
+            return Ok(());
+        };
+        created?;
+        done.cancel();
+        presence.run(stop).await;
+        Ok::<(), Error>(())
+    };
+    tasks.spawn("bootstrap", bootstrapping.boxed());
+    info!(server = options.name, %address, "server started");
+    Ok(ControlPlane { name: options.name, pki, address, store, peer_routes, api, is_bootstrapped, tasks })
+}
+
+/// Creates the default objects, and then installs the CRDs.
+async fn bootstrap(
+    registry: &Registry,
+    dns_address: IpAddr,
+    api: &apiserver::Handle,
+    crds: Vec<Value>,
+) -> Result<(), Error> {
+    let mut said = false;
+    // This can fail only while the store has no leader.
+    while let Err(why) = create_defaults(registry, dns_address).await {
+        if !said {
+            info!(%why, "waiting for the store to have a leader");
+            said = true;
+        }
+        tokio::time::sleep(START_RETRY).await;
+    }
+    if crds.is_empty() {
+        return Ok(());
+    }
+    let objects = as_admin(api);
+    for crd in crds {
+        crds::install(&objects, crd).await?;
+    }
+    Ok(())
+}
+
+async fn create_defaults(registry: &Registry, dns_address: IpAddr) -> Result<(), Status> {
+    registry::bootstrap::ensure(registry).await?;
+    registry::bootstrap::publish_dns(registry, dns_address).await
+}
+
+fn registry_options(plan: &Plan) -> registry::Options {
+    let options = &plan.options;
+    registry::Options {
+        apis: options.apis,
+        admission: plan.admission.clone(),
+        service_cidrs: options.service_cidr.iter().collect(),
+        cluster_domain: options.domain.clone(),
+        pod_security: options.pod_security.clone(),
+        deny_service_external_ips: options.deny_service_external_ips,
+        disabled_admission_plugins: options.disabled_admission_plugins.clone(),
+        ..registry::Options::default()
+    }
+}
+
+fn api_options(plan: &Plan) -> Result<apiserver::Options, Error> {
+    let Plan { options, pki, in_memory, .. } = plan;
+    let mut audit = options.audit.clone();
+    if !*in_memory {
+        audit.log_path.get_or_insert_with(|| options.data_dir.join("audit").join("audit.log"));
+    }
+    let issue = |shown: Shown| -> Result<(Pem, Pem), Error> {
+        if *in_memory {
+            let issued = shown.create(options, pki)?;
+            return Ok((Pem::Inline(issued.certificate), Pem::Inline(issued.key)));
+        }
+        let files = shown.issue(options, pki)?;
+        Ok((Pem::Path(files.certificate), Pem::Path(files.key)))
+    };
+    let (server, node_client) = (issue(Shown::Clients)?, issue(Shown::Nodes)?);
+    Ok(apiserver::Options {
+        bind: options.listen,
+        bind_shared: options.listen_shared,
+        certificate: server.0,
+        key: server.1,
+        client_ca: Pem::Inline(pki.ca().to_owned()),
+        service_account_keys: vec![pki.signing_key()],
+        service_account_issuer: format!("https://kubernetes.default.svc.{}", options.domain),
+        node_client: Some(apiserver::ClientCertificate {
+            certificate: node_client.0,
+            key: node_client.1,
+        }),
+        authentication_config: options.authentication_config.clone(),
+        token_auth_file: options.token_auth_file.clone(),
+        delegated_authentication: options.delegated_authentication.clone(),
+        authorization_config: options.authorization_config.clone(),
+        concurrency_limit: options.concurrency_limit,
+        audit,
+        ..apiserver::Options::default()
+    })
+}

@@ -1,0 +1,104 @@
+//! The store below a server: a member in this process, or an etcd elsewhere.
+
+use std::collections::BTreeMap;
+
+use apiserver::pki::Issued;
+use registry::encryption::Encryption;
+use store_client::remote::{self, RemoteKv};
+
+use crate::{
+    Error,
+    certificates::{Files, Shown},
+    pki::Pki,
+    start::Plan,
+};
+
+/// Starts this server's member.
+pub(crate) async fn start_member(plan: &mut Plan) -> Result<store::Server, Error> {
+    let options = member_options(plan)?;
+    let started = match (&plan.host, plan.peer_listener.take()) {
+        (Some(host), _) => {
+            let options = store::Options { peer_tls: None, client_tls: None, ..options };
+            store::Server::start_with(options, store::Listeners::default(), host.store.clone())
+        }
+        (None, Some(listener)) => {
+            store::Server::start_on(options, store::Listeners { peer: vec![listener], client: Vec::new() })
+        }
+        (None, None) => store::Server::start(options),
+    };
+    Ok(started.await?)
+}
+
+fn member_options(plan: &Plan) -> Result<store::Options, Error> {
+    let Plan { options, pki, in_memory, .. } = plan;
+    let data_dir = options.data_dir.join("store");
+    let mut store = match options.peers.as_slice() {
+        [] => store::Options { name: options.name.clone(), ..store::Options::single(data_dir) },
+        peers => {
+            let members: BTreeMap<_, _> =
+                peers.iter().map(|peer| (peer.name.clone(), peer.url.clone())).collect();
+            store::Options::member(&options.name, data_dir, members)
+        }
+    };
+    if options.peers.is_empty() {
+        store.peer_url = options.peer_url().unwrap_or(store.peer_url);
+        store.members = BTreeMap::from([(options.name.clone(), store.peer_url.clone())]);
+    }
+    if options.has_joined {
+        store.cluster_state = store::ClusterState::Existing;
+    }
+    let tls = if *in_memory {
+        let Issued { certificate: cert_pem, key: key_pem } = Shown::Members.create(options, pki)?;
+        store::Tls { cert_pem, key_pem, ca_pem: Some(pki.store_ca().to_owned()), ..store::Tls::default() }
+    } else {
+        let Files { certificate: cert, key } = Shown::Members.issue(options, pki)?;
+        let ca = Some(Pki::store_ca_path(&options.authorities()));
+        store::Tls::from_files(store::TlsFiles { cert, key, ca, crl: None })?
+    };
+    store.in_memory = *in_memory;
+    store.cluster_token = options.cluster_token.clone();
+    store.listen_peer = options.listen_peer.into_iter().collect();
+    store.listen_client = options.listen_etcd.into_iter().collect();
+    store.client_urls = options.listen_etcd.iter().map(|address| format!("https://{address}")).collect();
+    store.client_tls = Some(tls.clone());
+    store.peer_tls = Some(tls);
+    Ok(store)
+}
+
+/// A client of the store at `etcd_servers`.
+pub(crate) fn connect(plan: &Plan) -> Result<RemoteKv, Error> {
+    let Plan { options, pki, in_memory, .. } = plan;
+    let identity = if *in_memory {
+        let Issued { certificate, key } = Shown::Store.create(options, pki)?;
+        (certificate, key)
+    } else {
+        Shown::Store.issue(options, pki)?.read()?
+    };
+    let options = remote::Options {
+        endpoints: options.etcd_servers.clone(),
+        tls: Some(client_tls(pki, identity)),
+        ..remote::Options::default()
+    };
+    RemoteKv::new(options).map_err(of_remote)
+}
+
+/// How that store is reached, with this certificate and key.
+pub(crate) fn client_tls(pki: &Pki, identity: (String, String)) -> remote::Tls {
+    remote::Tls { ca_pem: pki.store_ca().to_owned(), identity_pem: Some(identity), server_name: None }
+}
+
+pub(crate) fn of_remote(why: store_client::Error) -> Error {
+    Error::Options(format!("etcdServers: {why}"))
+}
+
+/// How objects are encrypted at rest.
+pub(crate) fn encryption(plan: &Plan) -> Result<Encryption, Error> {
+    let (options, connect) = (&plan.options, Box::new(apiserver::key_service::connect));
+    Ok(match &options.encryption_provider_config {
+        Some(path) => Encryption::open(path, connect)?,
+        // Nothing is at rest.
+        None if plan.in_memory && options.pki_dir.is_none() => Encryption::default(),
+        // A cluster from before encryption has none, until somebody makes it.
+        None => Encryption::open_later(&Pki::encryption_path(&options.authorities()), connect)?,
+    })
+}

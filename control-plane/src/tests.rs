@@ -1,0 +1,139 @@
+//! Servers in memory, started as an embedder starts them.
+
+use std::time::Duration;
+
+use api::{GroupVersionResource, objects::{Objects as _, Target, WriteOptions}};
+use k8s_openapi::api::core::v1::Namespace;
+use serde_json::{Value, json};
+use tokio::{sync::mpsc, time::timeout};
+
+use crate::{Context, ControlPlane, Error, Plugin, PluginError, Rights, async_trait};
+
+const PATIENCE: Duration = Duration::from_secs(90);
+
+fn crd() -> Value {
+    let schema = json!({"openAPIV3Schema": {"type": "object"}});
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": "backups.example.com"},
+        "spec": {
+            "group": "example.com", "scope": "Cluster", "names": {"plural": "backups", "kind": "Backup"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+        },
+    })
+}
+
+fn backup(name: &str) -> Target {
+    Target::new(GroupVersionResource::new("example.com", "v1", "backups"), "", name)
+}
+
+async fn create_backup(server: &ControlPlane, name: &str) {
+    let body = json!({"apiVersion": "example.com/v1", "kind": "Backup", "metadata": {"name": name}});
+    server.objects().create(&backup(name), body.to_string().into(), &WriteOptions::default()).await.unwrap();
+}
+
+/// Says on which server it begins to lead.
+struct Leader(&'static str, mpsc::Sender<String>);
+
+#[async_trait]
+impl Plugin for Leader {
+    fn name(&self) -> &str {
+        self.0
+    }
+
+    fn rights(&self) -> Rights {
+        Rights::new()
+    }
+
+    async fn run(&self, context: Context) -> Result<(), PluginError> {
+        self.1.send(context.instance().to_owned()).await?;
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_in_memory_outlives_a_dropped_server() {
+    let (sender, mut terms) = mpsc::channel(16);
+    // It has the name of a built-in controller, which would be refused if that one stayed.
+    let builder = ControlPlane::builder().in_memory().generic().crd(crd()).plugin(Leader("namespace", sender));
+    let mut servers = timeout(PATIENCE, builder.start_cluster(3)).await.unwrap().unwrap();
+    for server in &servers {
+        create_backup(server, server.name()).await;
+    }
+    let first = timeout(PATIENCE, terms.recv()).await.unwrap().unwrap();
+    servers.retain(|server| server.name() != first);
+    assert_eq!(servers.len(), 2);
+    while timeout(PATIENCE, terms.recv()).await.unwrap().unwrap() == first {}
+    timeout(PATIENCE, servers[0].ready()).await.unwrap().unwrap();
+    servers[0].objects().get(&backup(&first)).await.unwrap();
+}
+
+#[cfg(feature = "rocksdb")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restart_keeps_the_objects_of_a_crd() {
+    let dir = tempfile::tempdir().unwrap();
+    let builder = ControlPlane::builder().data_dir(dir.path()).generic().without_controllers().crd(crd());
+    let server = builder.clone().start().await.unwrap();
+    create_backup(&server, "first").await;
+    server.stop().await.unwrap();
+    // The database is closed when the last task that holds it has ended, a moment later.
+    let restart = async {
+        loop {
+            match builder.clone().start().await {
+                Err(Error::Store(_)) => tokio::time::sleep(Duration::from_millis(20)).await,
+                started => return started.unwrap(),
+            }
+        }
+    };
+    let server = timeout(PATIENCE, restart).await.unwrap();
+    server.objects().get(&backup("first")).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_invalid_crd_fails_the_start() {
+    let mut invalid = crd();
+    invalid["spec"]["scope"] = "Galaxy".into();
+    let started = ControlPlane::builder().in_memory().generic().crd(invalid).start().await;
+    assert!(matches!(started, Err(Error::Crd { why, .. }) if why.contains("spec.scope")));
+}
+
+/// Counts for the whole process, so it starts the test binary again to be alone in one.
+#[cfg(target_os = "linux")]
+#[test]
+fn dropped_servers_leave_nothing_behind() {
+    const ALONE: &str = "KONTIKI_TEST_ALONE";
+    if std::env::var_os(ALONE).is_none() {
+        let mut again = std::process::Command::new(std::env::current_exe().unwrap());
+        again.args(["--exact", "tests::dropped_servers_leave_nothing_behind", "--nocapture"]);
+        // With more arenas, glibc keeps freed memory in each.
+        let output = again.env(ALONE, "1").env("MALLOC_ARENA_MAX", "1").output().unwrap();
+        let said = [output.stdout, output.stderr].concat();
+        let said = String::from_utf8_lossy(&said);
+        assert!(output.status.success() && said.contains("1 passed"), "{said}");
+        return;
+    }
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = runtime.worker_threads(2).thread_keep_alive(Duration::from_millis(10)).enable_all().build().unwrap();
+    let count = |dir: &str| std::fs::read_dir(dir).unwrap().count();
+    let held = || (runtime.metrics().num_alive_tasks(), count("/proc/self/task"), count("/proc/self/fd"));
+    let at_first = held();
+    let memory_kib_after = |servers: usize| {
+        for _ in 0..servers {
+            runtime.block_on(async {
+                let server = ControlPlane::builder().in_memory().start().await.unwrap();
+                server.client().get::<Namespace>("", "default").await.unwrap();
+            });
+        }
+        let deadline = std::time::Instant::now() + Duration::from_secs(30);
+        while held() != at_first && std::time::Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        assert_eq!(held(), at_first, "tasks, threads and descriptors");
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+        line.split_whitespace().next().unwrap().parse::<u64>().unwrap()
+    };
+    let (warm, last) = (memory_kib_after(20), memory_kib_after(180));
+    // A server takes megabytes, so 180 that stayed would take hundreds.
+    assert!(last < warm + 40 * 1024, "{warm} KiB after 20 servers, {last} KiB after 200");
+}
