@@ -188,7 +188,8 @@ impl Builder {
     #[boxed]
     pub async fn start_cluster(self, servers: usize) -> Result<Vec<ControlPlane>, Error> {
         if !matches!(self.storage, Some(Storage::Memory)) || !(1..=CLUSTER_SERVERS_MAX).contains(&servers) {
-            let why = format!("a cluster in one process has 1 to {CLUSTER_SERVERS_MAX} servers, all `in_memory()`");
+            let why =
+                format!("a cluster in one process has 1 to {CLUSTER_SERVERS_MAX} servers, all `in_memory()`");
             return Err(Error::Options(why));
         }
         crate::install_crypto();
@@ -261,7 +262,9 @@ impl Builder {
     async fn join_cluster(&self, mut options: Options, in_memory: bool) -> Result<Options, Error> {
         if in_memory || self.host.is_some() {
             return match self.invitation {
-                Some(_) => Err(Error::options("only a server with a data directory can join; see `start_cluster`")),
+                Some(_) => {
+                    Err(Error::options("only a server with a data directory can join; see `start_cluster`"))
+                }
                 None => Ok(options),
             };
         }

@@ -12,8 +12,8 @@ use tracing::{info, warn};
 
 use crate::{
     Error, Options,
-    limits::RENEWAL_CHECK,
     files::write_private,
+    limits::RENEWAL_CHECK,
     pki::{self, Pki},
     storage,
 };
@@ -102,7 +102,12 @@ impl Shown {
 }
 
 /// Renews what the server shows, as long as it runs. The member of the store reads its files by itself.
-pub(crate) async fn renew(options: Options, api: apiserver::Handle, store: Option<RemoteKv>, stop: CancellationToken) {
+pub(crate) async fn renew(
+    options: Options,
+    api: apiserver::Handle,
+    store: Option<RemoteKv>,
+    stop: CancellationToken,
+) {
     let mut all = Shown::by(&options).map(|shown| (shown, false));
     loop {
         tokio::select! {

@@ -16,6 +16,10 @@ impl FromStr for CloudProvider {
     type Err = crate::Error;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        if text == "external" { Ok(Self::External) } else { Err(crate::Error::options("the only provider is \"external\"")) }
+        if text == "external" {
+            Ok(Self::External)
+        } else {
+            Err(crate::Error::options("the only provider is \"external\""))
+        }
     }
 }

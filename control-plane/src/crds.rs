@@ -20,7 +20,10 @@ const FIELD_MANAGER: &str = "kontiki-builder";
 pub(crate) async fn install(objects: &dyn Objects, mut crd: Value) -> Result<(), Error> {
     let name = api::meta::name(&crd).to_owned();
     if crd["kind"] != "CustomResourceDefinition" || name.is_empty() {
-        return Err(Error::Crd { name, why: "it needs the kind CustomResourceDefinition and a name".to_owned() });
+        return Err(Error::Crd {
+            name,
+            why: "it needs the kind CustomResourceDefinition and a name".to_owned(),
+        });
     }
     if let Some(fields) = crd.as_object_mut() {
         // Generators write an empty one.

@@ -60,7 +60,8 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         let remote = storage::connect(&plan)?;
         (Arc::new(remote.clone()), None, Some(remote))
     };
-    let registry = Registry::start_encrypted(kv, registry_options(&plan), storage::encryption(&plan)?, stop.clone());
+    let registry =
+        Registry::start_encrypted(kv, registry_options(&plan), storage::encryption(&plan)?, stop.clone());
     let registry = registry.await.map_err(Error::Registry)?;
     let api_options = api_options(&plan)?;
     let Plan { options, in_memory, pki, host, crds, plugins, .. } = plan;
@@ -106,9 +107,11 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
 
     let advertised = SocketAddr::new(options.advertise, options.listen_shared.unwrap_or(address).port());
     let presence = Presence::new(registry.clone(), &options, pki.ca(), advertised, connect);
-    let (dns_address, own_api, done) = (ranges::dns_address(options.service_cidr), api.clone(), is_bootstrapped.clone());
+    let (dns_address, own_api, done) =
+        (ranges::dns_address(options.service_cidr), api.clone(), is_bootstrapped.clone());
     let bootstrapping = async move {
-        let Some(created) = stop.run_until_cancelled(bootstrap(&registry, dns_address, &own_api, crds)).await else {
+        let Some(created) = stop.run_until_cancelled(bootstrap(&registry, dns_address, &own_api, crds)).await
+        else {
             return Ok(());
         };
         created?;
@@ -189,10 +192,7 @@ fn api_options(plan: &Plan) -> Result<apiserver::Options, Error> {
         client_ca: Pem::Inline(pki.ca().to_owned()),
         service_account_keys: vec![pki.signing_key()],
         service_account_issuer: format!("https://kubernetes.default.svc.{}", options.domain),
-        node_client: Some(apiserver::ClientCertificate {
-            certificate: node_client.0,
-            key: node_client.1,
-        }),
+        node_client: Some(apiserver::ClientCertificate { certificate: node_client.0, key: node_client.1 }),
         authentication_config: options.authentication_config.clone(),
         token_auth_file: options.token_auth_file.clone(),
         delegated_authentication: options.delegated_authentication.clone(),

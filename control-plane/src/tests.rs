@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use api::{GroupVersionResource, objects::{Objects as _, Target, WriteOptions}};
+use api::{
+    GroupVersionResource,
+    objects::{Objects as _, Target, WriteOptions},
+};
 use k8s_openapi::api::core::v1::Namespace;
 use serde_json::{Value, json};
 use tokio::{sync::mpsc, time::timeout};
@@ -55,7 +58,8 @@ impl Plugin for Leader {
 async fn a_cluster_in_memory_outlives_a_dropped_server() {
     let (sender, mut terms) = mpsc::channel(16);
     // It has the name of a built-in controller, which would be refused if that one stayed.
-    let builder = ControlPlane::builder().in_memory().generic().crd(crd()).plugin(Leader("namespace", sender));
+    let builder =
+        ControlPlane::builder().in_memory().generic().crd(crd()).plugin(Leader("namespace", sender));
     let mut servers = timeout(PATIENCE, builder.start_cluster(3)).await.unwrap().unwrap();
     for server in &servers {
         create_backup(server, server.name()).await;
@@ -113,7 +117,8 @@ fn dropped_servers_leave_nothing_behind() {
         return;
     }
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    let runtime = runtime.worker_threads(2).thread_keep_alive(Duration::from_millis(10)).enable_all().build().unwrap();
+    let runtime =
+        runtime.worker_threads(2).thread_keep_alive(Duration::from_millis(10)).enable_all().build().unwrap();
     let count = |dir: &str| std::fs::read_dir(dir).unwrap().count();
     let held = || (runtime.metrics().num_alive_tasks(), count("/proc/self/task"), count("/proc/self/fd"));
     let at_first = held();

@@ -23,7 +23,12 @@ fn main() -> anyhow::Result<()> {
     program::block_on(async move {
         let stop = program::until_asked_to_stop()?;
         anyhow::ensure!(!options.etcd_servers.is_empty(), "etcdServers must name the store");
-        let server = ControlPlane::builder().options(options).without_scheduler().without_controllers().spawn().await?;
+        let server = ControlPlane::builder()
+            .options(options)
+            .without_scheduler()
+            .without_controllers()
+            .spawn()
+            .await?;
         Ok(server.run(stop).await?)
     })?
 }

@@ -15,11 +15,7 @@ use super::{
     read,
     server::{Listed, Servers},
 };
-use crate::{
-    Options, Peer,
-    pki::Pki,
-    presence,
-};
+use crate::{Options, Peer, pki::Pki, presence};
 
 /// What a server that was added is given.
 #[derive(Serialize, Deserialize)]

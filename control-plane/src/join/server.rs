@@ -16,11 +16,7 @@ use super::{
     Admin, Error, Invitation, JOINED, cluster_info::Settings, membership::Admitted, read, read_json,
     write_json,
 };
-use crate::{
-    Options, Peer,
-    files::write_private,
-    pki::Pki,
-};
+use crate::{Options, Peer, files::write_private, pki::Pki};
 
 /// Port at which the members of the store reach each other unless they are given another, as etcd's.
 const PEER_PORT: u16 = 2380;

@@ -154,7 +154,8 @@ mod tests {
         let mut revisions = Vec::new();
         for _ in 0..24 {
             let put = Op::put("key", vec![7_u8; 300_000]);
-            revisions.push(member.txn(Txn { success: vec![put], ..Txn::default() }).await.unwrap().revision.0);
+            revisions
+                .push(member.txn(Txn { success: vec![put], ..Txn::default() }).await.unwrap().revision.0);
         }
         assert_eq!(revisions[23] - revisions[0], 23);
         assert!(!member.options().data_dir.exists());

@@ -58,7 +58,9 @@ impl Server {
         }
         let listeners = Listeners::bind(&options)?;
         match Self::start_on(options.clone(), listeners).await {
-            Err(error) if options.replace_damaged && !options.in_memory && damage::of_error(&error).is_some() => {
+            Err(error)
+                if options.replace_damaged && !options.in_memory && damage::of_error(&error).is_some() =>
+            {
                 replace_damaged::replace(&options, Seams::default().raft.dial, error).await?;
                 let listeners = Listeners::bind(&options)?;
                 Self::start_on(options, listeners).await
@@ -76,7 +78,11 @@ impl Server {
 
     /// Like [`start_on`](Self::start_on), for simulations: on another database, disk, network or clock.
     #[boxed]
-    pub async fn start_with(mut options: Options, listeners: Listeners, mut seams: Seams) -> Result<Self, Error> {
+    pub async fn start_with(
+        mut options: Options,
+        listeners: Listeners,
+        mut seams: Seams,
+    ) -> Result<Self, Error> {
         options.validate()?;
         let scratch = options.in_memory.then(|| in_memory::prepare(&mut options, &mut seams)).transpose()?;
         if seams.engine.is_none() && !cfg!(feature = "rocksdb") {

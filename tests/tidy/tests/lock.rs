@@ -28,3 +28,38 @@ fn no_banned_crate_is_built() {
         BANNED.iter().filter(|(name, _)| built(name)).map(|(name, why)| format!("{name}: {why}")).collect();
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
+
+/// Package, its features, something that it must build, and what it must not.
+const LEAN: &[(&str, &str, &str, &[&str])] = &[
+    ("kontiki-store", "default", "librocksdb-sys", &["kontiki-api", "kontiki-apiserver", "k8s-openapi"]),
+    ("kontiki-store", "", "kontiki-raft", &["librocksdb-sys"]),
+    (
+        "kontiki",
+        "default",
+        "kontiki-apiserver",
+        &["kontiki-runtime", "kontiki-node-agent", "kontiki-network", "kontiki-dns", "kontiki-ingress"],
+    ),
+    ("kontiki", "testing", "kontiki-node-sim", &["librocksdb-sys", "kontiki-runtime", "kontiki-ingress"]),
+    ("kontiki-scheduler-bin", "", "kontiki-scheduler", &["librocksdb-sys", "kontiki-runtime"]),
+];
+
+#[test]
+fn what_is_not_used_is_not_built() {
+    for (package, features, needed, unneeded) in LEAN {
+        let output = Command::new(env!("CARGO"))
+            .args(["tree", "--package", package, "--no-default-features", "--features", features])
+            .args(["--edges", "normal,build", "--prefix", "none", "--format", "{p}"])
+            // As an embedder builds: without the flag that unifies the features of the workspace.
+            .env("CARGO_ENCODED_RUSTFLAGS", "")
+            .current_dir(root())
+            .output()
+            .expect("cargo runs");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let tree = String::from_utf8_lossy(&output.stdout);
+        let built = |name: &str| tree.lines().any(|line| line.split(' ').next() == Some(name));
+        assert!(built(needed), "{package} with {features:?} builds no {needed}");
+        for name in *unneeded {
+            assert!(!built(name), "{package} with {features:?} builds {name}");
+        }
+    }
+}
