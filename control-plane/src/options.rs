@@ -69,13 +69,13 @@ pub struct Options {
     /// Bearer tokens with their users, as kube-apiserver's `--token-auth-file`; it is read once.
     pub token_auth_file: Option<PathBuf>,
     /// A token webhook, and proxies that name the user in headers; none.
-    pub delegated_authentication: apiserver::authn::delegated::Options,
+    pub delegated_authentication: apiserver::DelegatedAuthenticationOptions,
     /// Who is asked what somebody may do, such as a webhook: an `AuthorizationConfiguration`. The rules for nodes and RBAC when not set.
     pub authorization_config: Option<PathBuf>,
     /// Seats that the priority levels of this server share; 600.
     pub concurrency_limit: usize,
     /// What is recorded of requests, and where; by default in `audit/audit.log` in `data_dir`.
-    pub audit: apiserver::audit::Options,
+    pub audit: apiserver::AuditOptions,
     /// Whether this server stands for election as scheduler.
     pub scheduler: bool,
     /// Profiles and extenders of the scheduler: a `KubeSchedulerConfiguration`, read once. Give all servers the same.
@@ -129,10 +129,10 @@ impl Default for Options {
             encryption_provider_config: None,
             authentication_config: None,
             token_auth_file: None,
-            delegated_authentication: apiserver::authn::delegated::Options::default(),
+            delegated_authentication: apiserver::DelegatedAuthenticationOptions::default(),
             authorization_config: None,
-            concurrency_limit: apiserver::limits::CONCURRENCY_LIMIT,
-            audit: apiserver::audit::Options::default(),
+            concurrency_limit: apiserver::Options::default().concurrency_limit,
+            audit: apiserver::AuditOptions::default(),
             scheduler: true,
             scheduler_config: None,
             controllers: true,

@@ -184,21 +184,21 @@ fn api_options(plan: &Plan) -> Result<apiserver::Options, Error> {
         Ok((Pem::Path(files.certificate), Pem::Path(files.key)))
     };
     let (server, node_client) = (issue(Shown::Clients)?, issue(Shown::Nodes)?);
-    Ok(apiserver::Options {
-        bind: options.listen,
-        bind_shared: options.listen_shared,
-        certificate: server.0,
-        key: server.1,
-        client_ca: Pem::Inline(pki.ca().to_owned()),
-        service_account_keys: vec![pki.signing_key()],
-        service_account_issuer: format!("https://kubernetes.default.svc.{}", options.domain),
-        node_client: Some(apiserver::ClientCertificate { certificate: node_client.0, key: node_client.1 }),
-        authentication_config: options.authentication_config.clone(),
-        token_auth_file: options.token_auth_file.clone(),
-        delegated_authentication: options.delegated_authentication.clone(),
-        authorization_config: options.authorization_config.clone(),
-        concurrency_limit: options.concurrency_limit,
-        audit,
-        ..apiserver::Options::default()
-    })
+    let mut api_options = apiserver::Options::default();
+    api_options.bind = options.listen;
+    api_options.bind_shared = options.listen_shared;
+    api_options.certificate = server.0;
+    api_options.key = server.1;
+    api_options.client_ca = Pem::Inline(pki.ca().to_owned());
+    api_options.service_account_keys = vec![pki.signing_key()];
+    api_options.service_account_issuer = format!("https://kubernetes.default.svc.{}", options.domain);
+    api_options.node_client =
+        Some(apiserver::ClientCertificate { certificate: node_client.0, key: node_client.1 });
+    api_options.authentication_config = options.authentication_config.clone();
+    api_options.token_auth_file = options.token_auth_file.clone();
+    api_options.delegated_authentication = options.delegated_authentication.clone();
+    api_options.authorization_config = options.authorization_config.clone();
+    api_options.concurrency_limit = options.concurrency_limit;
+    api_options.audit = audit;
+    Ok(api_options)
 }

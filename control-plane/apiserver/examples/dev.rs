@@ -26,18 +26,14 @@ async fn main() -> anyhow::Result<()> {
     let server = authority.issue_server("kube-apiserver", &[], &["localhost".into()], &[bind.ip()])?;
     let admin = authority.issue_client("admin", &["system:masters"])?;
     let nodes = authority.issue_client("kube-apiserver-kubelet-client", &["system:masters"])?;
-    let options = Options {
-        bind,
-        certificate: Pem::Inline(server.certificate),
-        key: Pem::Inline(server.key),
-        client_ca: Pem::Inline(authority.certificate().into()),
-        service_account_keys: vec![Pem::Inline(pki::signing_key()?)],
-        node_client: Some(ClientCertificate {
-            certificate: Pem::Inline(nodes.certificate),
-            key: Pem::Inline(nodes.key),
-        }),
-        ..Options::default()
-    };
+    let mut options = Options::default();
+    options.bind = bind;
+    options.certificate = Pem::Inline(server.certificate);
+    options.key = Pem::Inline(server.key);
+    options.client_ca = Pem::Inline(authority.certificate().into());
+    options.service_account_keys = vec![Pem::Inline(pki::signing_key()?)];
+    options.node_client =
+        Some(ClientCertificate { certificate: Pem::Inline(nodes.certificate), key: Pem::Inline(nodes.key) });
 
     let shutdown = CancellationToken::new();
     let registry =

@@ -44,8 +44,8 @@
 )]
 
 mod aggregation;
-pub mod audit;
-pub mod authn;
+mod audit;
+mod authn;
 mod authz;
 mod connect;
 mod context;
@@ -57,13 +57,13 @@ mod grpc;
 mod inflight;
 pub mod key_service;
 mod lifecycle;
-pub mod limits;
+mod limits;
 pub mod membership;
 mod metrics;
 mod options;
 pub mod pki;
 mod presentation;
-pub mod query;
+mod query;
 mod readiness;
 mod reconcile;
 mod reply;
@@ -79,6 +79,8 @@ mod watch_pacing;
 mod webhook;
 mod websocket;
 
+pub use audit::{Error as AuditError, Options as AuditOptions};
+pub use authn::delegated::Options as DelegatedAuthenticationOptions;
 pub use options::{ClientCertificate, Options, Pem, PemError, StaticToken};
 pub use report::Report;
 // The tests of representations encode their bodies with it.

@@ -9,11 +9,22 @@ use serde_json::{Value, json};
 
 use crate::{
     context::Context,
+    query::Query,
     reply::{self, Response},
 };
 
 /// The path. All parameters are in the query, where the audit log sees them.
 pub const PATH: &str = "/kontiki/servers";
+
+/// The path and query of a request about one server. Only a server that joins has a peer URL.
+pub fn path(name: &str, peer_url: Option<&str>) -> String {
+    let mut query = Query::default();
+    query.push("name", name);
+    if let Some(peer_url) = peer_url {
+        query.push("peerUrl", peer_url);
+    }
+    format!("{PATH}?{}", query.encode())
+}
 
 /// Changes which servers the cluster has.
 #[async_trait]

@@ -98,6 +98,7 @@ pub struct ClientCertificate {
 /// Options of the API server. Anonymous requests reach health and version only; that cannot be set.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
+#[non_exhaustive]
 pub struct Options {
     /// Where to listen; default all addresses, port 6443.
     pub bind: SocketAddr,

@@ -5,7 +5,7 @@ use std::{
     path::Path,
 };
 
-use apiserver::{membership::PATH, query::encode};
+use apiserver::membership::{self, PATH};
 use async_recursion::async_recursion as boxed;
 use http::Method;
 use serde::{Deserialize, Serialize};
@@ -134,7 +134,7 @@ async fn join(mut options: Options, invitation: &Invitation) -> Result<Joined, E
         return refuse(format!("{} holds the keys of another cluster", keys.display()));
     }
     let peer_url = options.peer_url().unwrap_or_default();
-    let path = format!("{PATH}?name={}&peerUrl={}", encode(&options.name), encode(&peer_url));
+    let path = membership::path(&options.name, Some(&peer_url));
     let admitted: Admitted = match session.ask(Method::POST, &path, None).await {
         Err(why) if why.is(403) => {
             return refuse(
@@ -165,7 +165,7 @@ async fn join(mut options: Options, invitation: &Invitation) -> Result<Joined, E
 #[boxed]
 pub async fn leave(data_dir: &Path, port: Option<u16>, name: Option<String>) -> Result<String, Error> {
     let admin = Admin::of(data_dir, port, "kontiki-leave")?;
-    let path = format!("{PATH}?name={}", encode(name.as_deref().unwrap_or_default()));
+    let path = membership::path(name.as_deref().unwrap_or_default(), None);
     let removed: Value = admin.ask(Method::DELETE, &path, None).await?;
     Ok(removed["name"].as_str().unwrap_or_default().to_owned())
 }

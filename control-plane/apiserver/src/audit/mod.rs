@@ -52,6 +52,7 @@ const UNANSWERED: u16 = 499;
 /// What is recorded, and where. Without a log and a webhook nothing is.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Options {
     /// An audit policy; writes, reads of Secrets, shells and refusals when not set.
     pub policy_file: Option<PathBuf>,

@@ -9,6 +9,7 @@ use crate::limits;
 /// A token webhook, and proxies that name the user in headers. By default there are none.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Options {
     /// A kubeconfig that names a service which is sent a TokenReview for each token that the server does not know.
     pub token_webhook_config_file: Option<PathBuf>,

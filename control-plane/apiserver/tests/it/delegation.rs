@@ -10,7 +10,7 @@ use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::rt::TokioIo;
-use kontiki_apiserver::{Options, authn::delegated, pki};
+use kontiki_apiserver::{Options, pki};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -66,11 +66,9 @@ async fn a_token_webhook_is_asked_once_about_each_token_that_the_server_does_not
         _ => json!({"authenticated": false}),
     })
     .await;
-    let delegated_authentication =
-        delegated::Options { token_webhook_config_file: Some(config), ..Default::default() };
-    let cluster =
-        Cluster::start_with(Options { delegated_authentication, ..Options::default() }, Default::default())
-            .await;
+    let mut options = Options::default();
+    options.delegated_authentication.token_webhook_config_file = Some(config);
+    let cluster = Cluster::start_with(options, Default::default()).await;
     for (token, user, calls) in
         [("good", "kim", 1), ("bad", "", 1), (crate::harness::ANN, "ann", 0), ("breaks", "", 6)]
     {
@@ -88,14 +86,10 @@ async fn only_a_proxy_with_the_right_certificate_names_users_in_headers() {
     let dir = tempfile::tempdir().unwrap();
     let proxies = pki::Authority::create("proxies").unwrap();
     std::fs::write(dir.path().join("ca"), proxies.certificate()).unwrap();
-    let delegated_authentication = delegated::Options {
-        requestheader_client_ca_file: Some(dir.path().join("ca")),
-        requestheader_allowed_names: vec!["proxy".into()],
-        ..Default::default()
-    };
-    let cluster =
-        Cluster::start_with(Options { delegated_authentication, ..Options::default() }, Default::default())
-            .await;
+    let mut options = Options::default();
+    options.delegated_authentication.requestheader_client_ca_file = Some(dir.path().join("ca"));
+    options.delegated_authentication.requestheader_allowed_names = vec!["proxy".into()];
+    let cluster = Cluster::start_with(options, Default::default()).await;
     let masters = ["system:masters"];
     for (issued, header, expected) in [
         (proxies.issue_client("proxy", &[]), "kim", "kim"),
@@ -129,7 +123,8 @@ async fn authorized_by_webhook(dir: &Path, failure_policy: &str) -> (Cluster, As
         {"type": "RBAC", "name": "rbac"}]);
     let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthorizationConfiguration", "authorizers": authorizers});
     std::fs::write(dir.join("authorization"), file.to_string()).unwrap();
-    let options = Options { authorization_config: Some(dir.join("authorization")), ..Options::default() };
+    let mut options = Options::default();
+    options.authorization_config = Some(dir.join("authorization"));
     (Cluster::start_with(options, Default::default()).await, asked)
 }
 

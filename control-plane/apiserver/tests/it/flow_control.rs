@@ -125,7 +125,8 @@ async fn a_full_level_queues_then_refuses_and_leaves_the_others_alone() {
 
 #[tokio::test]
 async fn open_watches_hold_no_seats() {
-    let options = kontiki_apiserver::Options { concurrency_limit: 1, ..Default::default() };
+    let mut options = kontiki_apiserver::Options::default();
+    options.concurrency_limit = 1;
     let cluster = Cluster::start_with(options, Default::default()).await;
     let mut open = Vec::new();
     // More than the level has with all that it can borrow.

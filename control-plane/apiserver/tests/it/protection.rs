@@ -110,7 +110,8 @@ async fn an_operator_sees_what_is_encrypted_and_encrypts_it_anew() {
 
 #[tokio::test]
 async fn silent_connections_keep_nobody_out() {
-    let options = Options { strangers_max: 8, ..Options::default() };
+    let mut options = Options::default();
+    options.strangers_max = 8;
     let cluster = Cluster::start_with(options, Encryption::default()).await;
     let mut node = cluster.as_user("system:node:n", &["system:nodes"]).await;
     let mut ann = cluster.without_certificate().await.with("authorization", &format!("Bearer {ANN}"));

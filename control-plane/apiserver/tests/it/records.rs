@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use http::Method;
 use http_body_util::BodyExt as _;
-use kontiki_apiserver::{Options, audit};
+use kontiki_apiserver::Options;
 use proto::objects::{self as wire, objects_client::ObjectsClient, watch_request::Action};
 use registry::{Caller, encryption::Encryption};
 use serde_json::{Value, json};
@@ -48,8 +48,9 @@ impl Log {
 async fn recorded() -> (Cluster, Log) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit.log");
-    let audit = audit::Options { log_path: Some(path.clone()), ..audit::Options::default() };
-    let cluster = Cluster::start_with(Options { audit, ..Options::default() }, Encryption::default()).await;
+    let mut options = Options::default();
+    options.audit.log_path = Some(path.clone());
+    let cluster = Cluster::start_with(options, Encryption::default()).await;
     (cluster, Log { path, _dir: dir })
 }
 

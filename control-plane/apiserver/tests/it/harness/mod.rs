@@ -52,7 +52,7 @@ impl Cluster {
 
     /// A server that does not run yet, and what stops its registry.
     pub async fn bind(
-        options: Options,
+        mut options: Options,
         encryption: Encryption,
     ) -> (pki::Authority, Server, Registry, CancellationToken) {
         let authority = pki::Authority::create("test").unwrap();
@@ -60,19 +60,17 @@ impl Cluster {
             .issue_server("kube-apiserver", &[], &["localhost".into()], &[[127, 0, 0, 1].into()])
             .unwrap();
         let nodes = authority.issue_client("kube-apiserver-kubelet-client", &["system:masters"]).unwrap();
-        let options = Options {
-            bind: ([127, 0, 0, 1], 0).into(),
-            certificate: Pem::Inline(server.certificate),
-            key: Pem::Inline(server.key),
-            client_ca: Pem::Inline(authority.certificate().into()),
-            service_account_keys: vec![Pem::Inline(pki::signing_key().unwrap())],
-            node_client: Some(ClientCertificate {
-                certificate: Pem::Inline(nodes.certificate),
-                key: Pem::Inline(nodes.key),
-            }),
-            tokens: vec![StaticToken { token: ANN.into(), user: "ann".into(), groups: vec!["dev".into()] }],
-            ..options
-        };
+        options.bind = ([127, 0, 0, 1], 0).into();
+        options.certificate = Pem::Inline(server.certificate);
+        options.key = Pem::Inline(server.key);
+        options.client_ca = Pem::Inline(authority.certificate().into());
+        options.service_account_keys = vec![Pem::Inline(pki::signing_key().unwrap())];
+        options.node_client = Some(ClientCertificate {
+            certificate: Pem::Inline(nodes.certificate),
+            key: Pem::Inline(nodes.key),
+        });
+        options.tokens =
+            vec![StaticToken { token: ANN.into(), user: "ann".into(), groups: vec!["dev".into()] }];
         let shutdown = CancellationToken::new();
         let kv = Arc::new(MemoryKv::new());
         let registry =
