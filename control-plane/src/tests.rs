@@ -93,6 +93,36 @@ async fn a_restart_keeps_the_objects_of_a_crd() {
     server.objects().get(&backup("first")).await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_generic_control_plane_has_no_pods_and_deletes_a_namespace_with_its_custom_resources() {
+    let mut namespaced = crd();
+    namespaced["spec"]["scope"] = "Namespaced".into();
+    let server = ControlPlane::builder().in_memory().generic().crd(namespaced).start().await.unwrap();
+    let (objects, client) = (server.objects(), server.client());
+    let discovery = objects.discover().await.unwrap();
+    let is_served = |kind: &str| discovery.resources.iter().any(|resource| resource.kind == kind);
+    for kind in ["Namespace", "Secret", "Lease", "Role", "Backup"] {
+        assert!(is_served(kind), "{kind}");
+    }
+    for kind in ["Pod", "Node", "Service", "Deployment", "PersistentVolume", "PodMetrics"] {
+        assert!(!is_served(kind), "{kind}");
+    }
+
+    let team: Namespace = serde_json::from_value(json!({"metadata": {"name": "team"}})).unwrap();
+    client.create(&team).await.unwrap();
+    let target = Target::new(GroupVersionResource::new("example.com", "v1", "backups"), "team", "b");
+    let body = json!({"apiVersion": "example.com/v1", "kind": "Backup", "metadata": {"name": "b"}});
+    objects.create(&target, body.to_string().into(), &WriteOptions::default()).await.unwrap();
+    client.delete::<Namespace>("", "team", &Default::default()).await.unwrap();
+    let gone = async {
+        while client.find::<Namespace>("", "team").await.unwrap().is_some() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, gone).await.unwrap();
+    assert_eq!(objects.get(&target).await.unwrap_err().code, 404);
+}
+
 #[tokio::test]
 async fn an_invalid_crd_fails_the_start() {
     let mut invalid = crd();
