@@ -64,6 +64,8 @@ mod image_import;
 #[cfg(feature = "node")]
 mod ingress_proxy;
 pub mod join;
+#[cfg(feature = "kube")]
+mod kube_client;
 mod limits;
 mod options;
 #[cfg(feature = "node")]
@@ -82,6 +84,8 @@ mod storage;
 #[cfg(feature = "node")]
 mod subprocess;
 mod tasks;
+#[cfg(feature = "testing")]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 #[cfg(feature = "virtual-ip")]
@@ -95,6 +99,8 @@ pub use control_plane::ControlPlane;
 pub use error::Error;
 pub use files::FileError;
 pub use host::{Connect, Host};
+#[cfg(feature = "kube")]
+pub use kube_client::{KubeContext, NotInProcess};
 pub use options::{Options, Peer};
 
 // What the signatures above name, so that this crate is the only dependency.

@@ -28,6 +28,8 @@ const ENTRANCES: &[&str] = &[
     "control-plane/src/join/server.rs",
     "control-plane/src/join/tokens.rs",
     "control-plane/src/roles.rs",
+    "control-plane/src/testing/builder.rs",
+    "control-plane/src/testing/mod.rs",
     "bins/commands/src/local/mod.rs",
     "bins/commands/src/local/down.rs",
     "bins/commands/src/local/images.rs",

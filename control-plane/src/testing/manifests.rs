@@ -1,0 +1,49 @@
+//! Reads objects from YAML and JSON files.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use serde_json::Value;
+
+use super::{Error, limits};
+
+/// The objects whose kind ends with `kind`, in a file or in the files of a directory. To find none is an error: the path is wrong.
+pub(super) fn read(path: &Path, kind: &'static str) -> Result<Vec<Value>, Error> {
+    let mut objects = Vec::new();
+    for file in files(path).map_err(|source| Error::File { path: path.to_owned(), source: source.into() })? {
+        objects.extend(documents(&file).map_err(|source| Error::File { path: file.clone(), source })?);
+    }
+    objects.retain(|object| object["kind"].as_str().is_some_and(|found| found.ends_with(kind)));
+    if objects.is_empty() {
+        return Err(Error::NoManifest { path: path.to_owned(), kind });
+    }
+    Ok(objects)
+}
+
+fn files(path: &Path) -> io::Result<Vec<PathBuf>> {
+    if !fs::metadata(path)?.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let mut files = Vec::new();
+    for entry in fs::read_dir(path)? {
+        let file = entry?.path();
+        let extension = file.extension().and_then(|extension| extension.to_str());
+        if matches!(extension, Some("yaml" | "yml" | "json")) && file.is_file() {
+            files.push(file);
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+fn documents(file: &Path) -> Result<Vec<Value>, Box<dyn std::error::Error + Send + Sync>> {
+    if fs::metadata(file)?.len() > limits::MANIFEST_BYTES_MAX {
+        return Err(io::Error::from(io::ErrorKind::FileTooLarge).into());
+    }
+    let text = fs::read_to_string(file)?;
+    // YAML 1.1, as kubectl reads it.
+    let options = serde_saphyr::options! { strict_booleans: false, legacy_octal_numbers: true };
+    serde_saphyr::from_multiple_with_options(&text, options).map_err(|why| why.to_string().into())
+}

@@ -1,0 +1,71 @@
+//! The simulated nodes of a test cluster.
+
+use std::{net::Ipv4Addr, sync::Arc};
+
+use api::objects::Objects;
+use client::{
+    Informers,
+    grpc::{ClientTls, Remote},
+};
+use k8s_openapi::api::core::v1::Node;
+use node_sim::{Machine, Watches};
+use tokio::task::JoinSet;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::{Error, wait_for};
+use crate::ControlPlane;
+
+/// The range that RFC 2544 reserves for benchmarks, so no real machine has these addresses.
+const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
+
+/// The agents of the nodes. They end when this is dropped.
+pub(super) struct Nodes {
+    _agents: JoinSet<()>,
+    _stop: DropGuard,
+}
+
+impl Nodes {
+    /// Starts `count` nodes, and waits until pods can be scheduled on all of them.
+    pub(super) async fn start(servers: &[ControlPlane], count: u32) -> Result<Self, Error> {
+        let stop = CancellationToken::new();
+        let guard = stop.clone().drop_guard();
+        let (mut agents, mut shared) = (JoinSet::new(), None);
+        for number in 1..=count {
+            let address = Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number);
+            let machine = Machine::new(node_sim::Options::new(format!("node-{number}"), address.into()));
+            let objects = connect(servers, machine.name())?;
+            let informers = shared.get_or_insert_with(|| Informers::new(Arc::clone(&objects), stop.clone()));
+            let (watches, stop) = (Watches::Shared(informers.clone()), stop.clone());
+            agents.spawn(async move {
+                if let Err(error) = machine.run_agent(objects, watches, stop).await {
+                    tracing::error!(node = machine.name(), %error, "a simulated node failed");
+                }
+            });
+        }
+        if count > 0 {
+            let client = &servers[0].client();
+            let are_ready = move || async move {
+                let nodes = client.list::<Node>("", "").await.ok()?;
+                (nodes.iter().filter(|node| takes_pods(node)).count() >= count as usize).then_some(())
+            };
+            wait_for("the nodes to be ready", are_ready).await?;
+        }
+        Ok(Self { _agents: agents, _stop: guard })
+    }
+}
+
+/// A connection with the identity of the node, which fails over between the servers.
+fn connect(servers: &[ControlPlane], node: &str) -> Result<Arc<dyn Objects>, Error> {
+    let pki = servers[0].pki();
+    let issued = pki.client(&api::identity::node_user(node), &["system:nodes"])?;
+    let tls = ClientTls { ca: pki.ca().into(), cert: issued.certificate.into(), key: issued.key.into() };
+    let urls: Vec<String> = servers.iter().map(ControlPlane::url).collect();
+    Ok(Arc::new(Remote::connect(&urls, &tls).map_err(|why| Error::Client(why.into()))?))
+}
+
+/// A new node has the taint `not-ready` until the node lifecycle controller has seen that it is ready.
+fn takes_pods(node: &Node) -> bool {
+    let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref()).unwrap_or_default();
+    let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
+    taints.is_empty() && conditions.iter().any(|is| is.type_ == "Ready" && is.status == "True")
+}
