@@ -3,6 +3,7 @@
 //! ```text
 //!   program       configuration files, the log, the runtime and signals    (every binary)
 //!   local         a whole cluster as processes of one machine              (`kontiki up`, `down`, `status`)
+//!   ephemeral     a cluster for tests, in the memory of one process        (`kontiki up --ephemeral`)
 //!   simulated     thousands of simulated nodes in one process              (`kontiki simulate`)
 //!   disk_reserve  space that a server gives back when its disk is full     (`kontiki server`)
 //! ```
@@ -11,6 +12,8 @@
 
 #[cfg(feature = "cluster")]
 pub mod disk_reserve;
+#[cfg(feature = "cluster")]
+pub mod ephemeral;
 #[cfg(feature = "cluster")]
 pub mod local;
 pub mod program;

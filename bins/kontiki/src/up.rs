@@ -6,8 +6,8 @@ use std::{
 };
 
 use clap::Args;
-use commands::{local, program};
-use kontiki::Cidrs;
+use commands::{ephemeral, local, program};
+use kontiki::{Cidrs, ControlPlane, testing::Cluster};
 
 /// In the sources; who installed the program does not have it.
 const EXAMPLE: &str = "examples/hello.yaml";
@@ -16,6 +16,9 @@ const EXAMPLE: &str = "examples/hello.yaml";
 ///
 /// Running it again on the same directory starts only what does not run, so it also brings back a server or an agent
 /// that was killed. `kontiki down` ends the cluster.
+///
+/// With --ephemeral it is a cluster for tests: it stays in the foreground, prints its kubeconfig as one line when it is ready,
+/// and is gone at SIGINT, SIGTERM or SIGHUP.
 #[derive(Args)]
 pub struct Up {
     /// Data directory, which holds all files of the cluster
@@ -48,6 +51,12 @@ pub struct Up {
     /// Registry mirrors, credentials and certificates, as in k3s' registries.yaml; changes apply at once
     #[arg(long, value_name = "FILE")]
     private_registry: Option<PathBuf>,
+    /// Keep the cluster in memory and in the foreground, and print its kubeconfig; needs no root and no --data-dir
+    #[arg(long, conflicts_with_all = ["agents", "isolated", "images", "private_registry"])]
+    ephemeral: bool,
+    /// With --ephemeral: install the CustomResourceDefinitions of this directory or file; may be repeated
+    #[arg(long, value_name = "PATH", requires = "ephemeral")]
+    crds: Vec<PathBuf>,
     /// Print only errors
     #[arg(long, short)]
     quiet: bool,
@@ -55,6 +64,9 @@ pub struct Up {
 
 impl Up {
     pub fn run(self) -> anyhow::Result<()> {
+        if self.ephemeral {
+            return self.run_ephemeral();
+        }
         let (begin, quiet) = (Instant::now(), self.quiet);
         let say = move |step: &str| {
             if !quiet {
@@ -89,5 +101,23 @@ impl Up {
             }
         }
         Ok(())
+    }
+
+    fn run_ephemeral(self) -> anyhow::Result<()> {
+        program::start_log_at(if self.quiet { "error" } else { "warn" }, false);
+        program::raise_file_limit();
+        let (cluster_cidr, service_cidr) = (self.cluster_cidr, self.service_cidr);
+        let control_plane = ControlPlane::builder().configure(|options| {
+            options.cluster_cidr = cluster_cidr.unwrap_or(options.cluster_cidr);
+            options.service_cidr = service_cidr.unwrap_or(options.service_cidr);
+        });
+        let mut cluster = Cluster::builder()
+            .control_plane(control_plane)
+            .servers(self.servers.map_or(1, usize::from))
+            .nodes(self.simulated_nodes.unwrap_or(0));
+        for path in self.crds {
+            cluster = cluster.crd_directory(path);
+        }
+        Ok(program::block_on(ephemeral::run(cluster, self.kubeconfig))??)
     }
 }
