@@ -5,7 +5,7 @@
 //! ends by itself: every wait has a bound in [`limits`], and the whole has a deadline.
 //!
 //! ```text
-//!                    start  pod  failover  api  store        one module each; also scheduler, net and scale
+//!                    start  pod  failover  api  store        one module each; also fixture, scheduler, net and scale
 //!                      |     |      |       |     |
 //!   cluster  (kontiki up / down / status)   |   store::members (kontiki store, etcd)
 //!                    |     |      |   servers (kontiki server; upstream's components on etcd)
@@ -26,6 +26,7 @@ pub mod api;
 pub mod cluster;
 pub mod failover;
 pub mod figures;
+pub mod fixture;
 pub mod grpc;
 pub mod limits;
 pub mod load;

@@ -24,6 +24,7 @@ struct Arguments {
 #[derive(Subcommand)]
 enum Program {
     Start(start::Options),
+    Fixture(bench::fixture::Options),
     Pod(pod::Options),
     Failover(failover::Options),
     Api(api::Options),
@@ -75,6 +76,7 @@ async fn bounded(program: Program) -> anyhow::Result<()> {
 async fn run(program: Program) -> anyhow::Result<()> {
     match program {
         Program::Start(options) => start::run(options).await,
+        Program::Fixture(options) => bench::fixture::run(options).await,
         Program::Pod(options) => pod::run(options).await,
         Program::Failover(options) => failover::run(options).await,
         Program::Api(options) => api::run(options).await,

@@ -1,0 +1,144 @@
+//! What a test pays for its cluster: `kontiki up --ephemeral` beside kube-apiserver with etcd, which is what envtest starts.
+//!
+//! Ours also runs the scheduler and the controllers, and makes its keys within the measured time. The peer does neither.
+
+use std::{
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::{Duration, Instant},
+};
+
+use anyhow::Context;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use clap::Args;
+use http::Method;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+
+use crate::{
+    figures::{Figures, Goal, Row},
+    limits::{CLUSTER_MAX, SETTLE},
+    machine, process,
+    servers::{Program, Server},
+    store::members,
+    wire::{Connection, Target, Tls},
+};
+
+/// Start and memory of a cluster for tests: ours, those of kube-apiserver with etcd, and ratios
+#[derive(Args)]
+pub struct Options {
+    /// Starts of each, in turns [default: 5; 1 with --quick]
+    #[arg(long)]
+    rounds: Option<usize>,
+    /// The peer's binary [default: kube-apiserver on PATH]
+    #[arg(long, env = "KUBE_APISERVER")]
+    peer: Option<PathBuf>,
+    /// The peer's store [default: etcd on PATH]
+    #[arg(long, env = "ETCD")]
+    peer_store: Option<PathBuf>,
+    /// Measure ours alone
+    #[arg(long)]
+    no_peer: bool,
+    /// Take seconds, not minutes; the figures mean little
+    #[arg(long)]
+    quick: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Figure {
+    Start,
+    Resident,
+    Settled,
+    Anonymous,
+}
+
+const fn row(figure: Figure, what: &'static str, unit: &'static str, ratio_max: f64) -> Row<Figure> {
+    Row { figure, target: "", what, unit, goal: Goal::AtMost(ratio_max), floor: None }
+}
+
+const ROWS: [Row<Figure>; 4] = [
+    row(Figure::Start, "start until an object is created and read", "ms", 0.1),
+    row(Figure::Resident, "resident memory then", "MB", 0.2),
+    row(Figure::Settled, "resident memory 2 s later", "MB", 0.2),
+    row(Figure::Anonymous, "of that, not pages of files", "MB", 0.2),
+];
+
+/// Runs the program.
+pub async fn run(options: Options) -> anyhow::Result<()> {
+    let kontiki = process::kontiki()?;
+    machine::introduce("fixture", &kontiki, false)?;
+    let path = options.peer.or_else(|| process::find("kube-apiserver"));
+    let peer = match path.zip(options.peer_store.or_else(|| process::find("etcd"))) {
+        Some((path, etcd)) if !options.no_peer => {
+            println!("peer: {} ({})", machine::first_line(&path, "--version")?, path.display());
+            Some(Program::Upstream { path, etcd: members::Program::etcd(etcd)?, with_plugins: false })
+        }
+        _ => {
+            println!("peer: absent (it takes kube-apiserver and etcd on PATH), so there are no ratios\n");
+            None
+        }
+    };
+    let mut figures = Figures::default();
+    for _ in 0..options.rounds.unwrap_or(if options.quick { 1 } else { 5 }).max(1) {
+        ours(&kontiki, &mut figures).await.context("measuring kontiki")?;
+        if let Some(peer) = &peer {
+            theirs(peer, &mut figures).await.context("measuring the peer")?;
+        }
+    }
+    println!("{}", figures.table_of(peer.is_some().then_some("peer"), &ROWS));
+    Ok(())
+}
+
+async fn ours(kontiki: &Path, figures: &mut Figures<Figure>) -> anyhow::Result<()> {
+    let begin = Instant::now();
+    let mut command = tokio::process::Command::new(kontiki);
+    command.args(["up", "--ephemeral"]).stdin(Stdio::null()).stdout(Stdio::piped());
+    let mut child = command.kill_on_drop(true).spawn()?;
+    let mut lines = BufReader::new(child.stdout.take().context("its output is piped")?).lines();
+    let kubeconfig = tokio::time::timeout(CLUSTER_MAX, lines.next_line()).await??;
+    let connection = Connection::open(&target_of(&kubeconfig.context("it ended without a kubeconfig")?)?).await?;
+    create_and_read(&connection).await?;
+    note(figures, 0, begin.elapsed(), &[child.id().context("it has ended")?]).await?;
+    Ok(child.kill().await?)
+}
+
+async fn theirs(peer: &Program, figures: &mut Figures<Figure>) -> anyhow::Result<()> {
+    let server = Server::start(peer, false).await?;
+    let begin = Instant::now();
+    create_and_read(&Connection::open(&server.target).await?).await?;
+    note(figures, 1, server.start + begin.elapsed(), &server.pids()).await?;
+    server.stop().await
+}
+
+fn target_of(kubeconfig: &str) -> anyhow::Result<Target> {
+    let kubeconfig: Value = serde_json::from_str(kubeconfig)?;
+    let (cluster, user) = (&kubeconfig["clusters"][0]["cluster"], &kubeconfig["users"][0]["user"]);
+    let pem = |value: &Value| STANDARD.decode(value.as_str().unwrap_or_default());
+    let tls = Tls::new(
+        &pem(&cluster["certificate-authority-data"])?,
+        &pem(&user["client-certificate-data"])?,
+        &pem(&user["client-key-data"])?,
+    )?;
+    let address = cluster["server"].as_str().unwrap_or_default().trim_start_matches("https://").parse()?;
+    Ok(Target { address, tls: Some(tls) })
+}
+
+async fn create_and_read(connection: &Connection) -> anyhow::Result<()> {
+    let maps = "/api/v1/namespaces/default/configmaps";
+    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "first"}});
+    connection.json(Method::POST, maps, map.to_string().into()).await?;
+    connection.json(Method::GET, &format!("{maps}/first"), Bytes::new()).await.map(drop)
+}
+
+async fn note(figures: &mut Figures<Figure>, at: usize, start: Duration, pids: &[u32]) -> anyhow::Result<()> {
+    let megabytes = |which: fn(process::Memory) -> u64| -> anyhow::Result<f64> {
+        pids.iter().map(|pid| anyhow::Ok(which(process::memory(*pid)?) as f64 / 1e6)).sum()
+    };
+    figures.note(Figure::Start, at, start.as_secs_f64() * 1e3);
+    figures.note(Figure::Resident, at, megabytes(|memory| memory.resident)?);
+    tokio::time::sleep(SETTLE).await;
+    figures.note(Figure::Settled, at, megabytes(|memory| memory.resident)?);
+    figures.note(Figure::Anonymous, at, megabytes(|memory| memory.anonymous)?);
+    Ok(())
+}
