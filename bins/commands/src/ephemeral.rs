@@ -59,7 +59,10 @@ async fn serve(cluster: testing::Builder, path: Option<&Path>) -> Result<(), Err
     // JSON has no line breaks inside of strings. On one line, a reader knows when it has all of it.
     let kubeconfig = cluster.kubeconfig().lines().map(str::trim).collect::<String>() + "\n";
     let _file = path.map(|path| TemporaryFile::write(path, &kubeconfig)).transpose()?;
-    io::stdout().write_all(kubeconfig.as_bytes()).and_then(|()| io::stdout().flush()).map_err(Error::Output)?;
+    io::stdout()
+        .write_all(kubeconfig.as_bytes())
+        .and_then(|()| io::stdout().flush())
+        .map_err(Error::Output)?;
     Ok(cluster.run().await?)
 }
 

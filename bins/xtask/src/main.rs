@@ -2,6 +2,7 @@
 
 mod bench;
 mod cargo;
+mod embedder;
 mod fuzz;
 mod machine;
 mod program;
@@ -22,6 +23,8 @@ struct Arguments {
 enum Task {
     /// Measure, and print a table: start, pod, failover, api, store.
     Bench(bench::Options),
+    /// Build and run tests/embedder, a crate outside the workspace that uses only the public API.
+    Embedder,
     /// Make the same random calls to our store and to etcd, and compare the answers: --calls N --seed S.
     Etcd(program::Options),
     /// Strike real processes of a store with random faults, and judge what their clients saw: --runs N --seed S.
@@ -44,6 +47,7 @@ enum Task {
 fn main() -> anyhow::Result<()> {
     match Arguments::parse().task {
         Task::Bench(options) => bench::run(&options),
+        Task::Embedder => embedder::run(),
         Task::Etcd(options) => options.run(&program::ETCD),
         Task::Chaos(options) => options.run(&program::CHAOS),
         Task::Faults(options) => options.run(&program::FAULTS),

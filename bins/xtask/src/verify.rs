@@ -69,6 +69,7 @@ const STEPS: &[Step] = &[
             plain: "test --release --package simulation-tests --quiet --tests",
         },
     },
+    step("a crate outside the workspace", "xtask embedder"),
     step("documentation tests", "test --release --workspace --exclude simulation-tests --quiet --doc"),
     Step { name: "cargo doc", check: Check::Function(documentation) },
 ];

@@ -140,7 +140,8 @@ impl Cluster {
     /// The server that leads the store. Waits if an election is under way.
     #[boxed]
     pub async fn leader(&self) -> Result<&ControlPlane, Error> {
-        let leads = |server: &ControlPlane| server.store().is_some_and(|store| store.leadership_now().is_self);
+        let leads =
+            |server: &ControlPlane| server.store().is_some_and(|store| store.leadership_now().is_self);
         let servers = self.servers.as_slice();
         let at = wait_for("a leader", || std::future::ready(servers.iter().position(leads))).await?;
         Ok(&servers[at])

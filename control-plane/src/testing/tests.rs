@@ -16,8 +16,8 @@ use k8s_openapi::api::{
 use kube::{
     Api, ResourceExt as _,
     api::{
-        ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams, PostParams,
-        WatchEvent, WatchParams,
+        ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams,
+        PostParams, WatchEvent, WatchParams,
     },
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
@@ -145,7 +145,8 @@ async fn deny(request: http::Request<Incoming>) -> Result<http::Response<Full<By
     let body = request.into_body().collect().await.unwrap().to_bytes();
     let review: Value = serde_json::from_slice(&body).unwrap();
     let response = json!({"uid": review["request"]["uid"], "allowed": false, "status": {"message": message}});
-    let review = json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response});
+    let review =
+        json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response});
     let answer = http::Response::builder().header("content-type", "application/json");
     Ok(answer.body(Full::from(review.to_string())).unwrap())
 }
@@ -153,10 +154,12 @@ async fn deny(request: http::Request<Incoming>) -> Result<http::Response<Full<By
 #[tokio::test(flavor = "multi_thread")]
 async fn a_webhook_on_localhost_is_called_in_the_place_of_its_service() {
     let (directory, listener) = (manifests(), TcpListener::bind("127.0.0.1:0").await.unwrap());
-    let webhooks = Webhooks::on_port(listener.local_addr().unwrap().port()).unwrap().directory(directory.path());
+    let webhooks =
+        Webhooks::on_port(listener.local_addr().unwrap().port()).unwrap().directory(directory.path());
     let chain = vec![CertificateDer::from_pem_slice(webhooks.certificate().as_bytes()).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(webhooks.key().as_bytes()).unwrap();
-    let cluster = &Cluster::builder().crd_directory(directory.path()).webhooks(webhooks).start().await.unwrap();
+    let cluster =
+        &Cluster::builder().crd_directory(directory.path()).webhooks(webhooks).start().await.unwrap();
     let tls = rustls::ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).unwrap();
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(tls));
     tokio::spawn(async move {
@@ -165,7 +168,8 @@ async fn a_webhook_on_localhost_is_called_in_the_place_of_its_service() {
             tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service_fn(deny)));
         }
     });
-    let denied = wait_for("the webhook", move || async move { create_boat(cluster).await.err() }).await.unwrap();
+    let denied =
+        wait_for("the webhook", move || async move { create_boat(cluster).await.err() }).await.unwrap();
     assert!(denied.to_string().contains("denied at /validate"), "{denied}");
 }
 
@@ -192,7 +196,8 @@ async fn a_further_user_has_the_rights_that_are_bound_to_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_controllers_and_nodes_outlive_the_leader() {
     let control_plane = ControlPlane::builder().configure(|options| options.leadership_s = 3);
-    let mut cluster = Cluster::builder().control_plane(control_plane).servers(3).nodes(1).start().await.unwrap();
+    let mut cluster =
+        Cluster::builder().control_plane(control_plane).servers(3).nodes(1).start().await.unwrap();
     let client = cluster.client().unwrap();
     let maps = Api::<ConfigMap>::default_namespaced(client.clone());
     create_map(&maps, "before").await.unwrap();

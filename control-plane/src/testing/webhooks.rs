@@ -93,7 +93,8 @@ impl Webhooks {
                         self.redirect(client_config);
                     }
                 }
-                let plural = format!("{}s", configuration["kind"].as_str().unwrap_or_default().to_lowercase());
+                let plural =
+                    format!("{}s", configuration["kind"].as_str().unwrap_or_default().to_lowercase());
                 let name = api::meta::name(&configuration).to_owned();
                 let resource = GroupVersionResource::new("admissionregistration.k8s.io", "v1", &plural);
                 let target = Target::new(resource, "", &name);

@@ -97,7 +97,8 @@ async fn ours(kontiki: &Path, figures: &mut Figures<Figure>) -> anyhow::Result<(
     let mut child = command.kill_on_drop(true).spawn()?;
     let mut lines = BufReader::new(child.stdout.take().context("its output is piped")?).lines();
     let kubeconfig = tokio::time::timeout(CLUSTER_MAX, lines.next_line()).await??;
-    let connection = Connection::open(&target_of(&kubeconfig.context("it ended without a kubeconfig")?)?).await?;
+    let connection =
+        Connection::open(&target_of(&kubeconfig.context("it ended without a kubeconfig")?)?).await?;
     create_and_read(&connection).await?;
     note(figures, 0, begin.elapsed(), &[child.id().context("it has ended")?]).await?;
     Ok(child.kill().await?)
