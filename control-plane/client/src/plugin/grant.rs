@@ -2,11 +2,14 @@
 //!
 //! Processes of two versions may declare different rights for one plugin. So only a leader removes anything, under its fence; everybody
 //! else only adds. A leader writes its own rights at the start of its term.
+//!
+//! Rights in one namespace are a ClusterRole too, bound by a RoleBinding. A Role would belong to the administrators of that namespace, who
+//! could empty it, bind it to themselves, and wait until it is filled again. Nothing that they can create is listed here.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use api::{
-    GroupVersionResource, Status,
+    GroupVersionResource, Reason, Status,
     objects::{ListOptions, Objects, Scope, Target, Write, WriteOptions},
 };
 use bytes::Bytes;
@@ -22,6 +25,8 @@ use crate::{Client, backoff::Backoff, limits, typed::list_all};
 const RBAC: &str = "rbac.authorization.k8s.io";
 /// Label of the roles and bindings. Its value names the plugin, or its group.
 const OWNER: &str = "kontiki.dev/plugin";
+/// Label of a ClusterRole that is bound in one namespace only. Its value is that namespace.
+const BOUND_IN: &str = "kontiki.dev/bound-in";
 
 /// Rights for one identity.
 pub(super) struct Grant {
@@ -77,20 +82,48 @@ impl Granter {
 
     /// One batch, or no write if nothing has changed.
     pub(super) async fn attempt(&self) -> Result<(), Status> {
-        let lists = tokio::try_join!(
-            self.list("ClusterRole"),
-            self.list("ClusterRoleBinding"),
-            self.list("Role"),
-            self.list("RoleBinding")
-        )?;
-        let writes = self.plan([lists.0, lists.1, lists.2, lists.3].into_iter().flatten().collect());
+        let (roles, bindings, in_namespaces) =
+            tokio::try_join!(self.list("ClusterRole"), self.list("ClusterRoleBinding"), self.role_bindings())?;
+        let mut stored: BTreeMap<Key, Value> = [roles, bindings, in_namespaces].into_iter().flatten().collect();
+        for (key, wanted) in &self.wanted {
+            // The role of a binding cannot be changed.
+            if stored.get(key).is_some_and(|old| old["roleRef"] != wanted["roleRef"]) {
+                self.write(&[Write::Delete(target(key), Bytes::new())]).await?;
+                stored.remove(key);
+            }
+        }
+        self.write(&self.plan(stored)).await
+    }
+
+    async fn write(&self, writes: &[Write]) -> Result<(), Status> {
         for batch in writes.chunks(limits::GRANT_BATCH_MAX) {
             let outcomes = self.client.objects().batch(batch.to_vec(), self.client.write_options()).await?;
-            if let Some(refusal) = outcomes.into_iter().find_map(Result::err) {
-                return Err(refusal);
+            for (write, outcome) in batch.iter().zip(outcomes) {
+                match outcome {
+                    Err(gone) if gone.is(Reason::NotFound) && matches!(write, Write::Delete(..)) => {}
+                    outcome => drop(outcome?),
+                }
             }
         }
         Ok(())
+    }
+
+    /// The wanted RoleBindings that exist.
+    async fn role_bindings(&self) -> Result<Vec<(Key, Value)>, Status> {
+        let mut reads = Vec::new();
+        for key in self.wanted.keys().filter(|key| key.0 == "RoleBinding") {
+            reads.push(self.find(key.clone()));
+        }
+        Ok(futures::future::try_join_all(reads).await?.into_iter().flatten().collect())
+    }
+
+    async fn find(&self, key: Key) -> Result<Option<(Key, Value)>, Status> {
+        let target = target(&key);
+        match self.client.objects().get(&target).await {
+            Ok(body) => Ok(Some((key, serde_json::from_slice(&body).map_err(Status::internal)?))),
+            Err(absent) if absent.is(Reason::NotFound) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Includes those of other owners, because a plugin may have changed its group.
@@ -108,7 +141,6 @@ impl Granter {
 
     fn plan(&self, mut stored: BTreeMap<Key, Value>) -> Vec<Write> {
         let is_leader = self.client.write_options().fence.is_some();
-        let target = |key: &Key| Target::new(resource(key.0), &key.1, &key.2);
         let mut writes = Vec::new();
         for (key, wanted) in &self.wanted {
             let Some(old) = stored.remove(key) else {
@@ -141,9 +173,18 @@ impl Granter {
             }
         }
         stored.retain(|_, object| is_leader && api::meta::label(object, OWNER) == Some(self.owner.as_str()));
-        writes.extend(stored.keys().map(|key| Write::Delete(target(key), Bytes::new())));
+        for (key, object) in &stored {
+            writes.push(Write::Delete(target(key), Bytes::new()));
+            if let Some(namespace) = api::meta::label(object, BOUND_IN) {
+                writes.push(Write::Delete(Target::new(resource("RoleBinding"), namespace, &key.2), Bytes::new()));
+            }
+        }
         writes
     }
+}
+
+fn target(key: &Key) -> Target {
+    Target::new(resource(key.0), &key.1, &key.2)
 }
 
 fn resource(kind: &str) -> GroupVersionResource {
@@ -156,23 +197,24 @@ fn objects(owner: &str, grant: &Grant) -> Vec<(Key, Value)> {
         Some((namespace, name)) => json!({"kind": "ServiceAccount", "namespace": namespace, "name": name}),
         None => json!({"apiGroup": RBAC, "kind": "User", "name": grant.identity.name()}),
     };
-    let (version, name, mut all) = (format!("{RBAC}/v1"), &grant.name, Vec::new());
+    let (version, mut all) = (format!("{RBAC}/v1"), Vec::new());
     for (namespace, rules) in &grant.rights.rules {
-        let mut metadata = json!({"name": name, "labels": {OWNER: owner}});
-        let (role, binding) = if namespace.is_empty() {
-            ("ClusterRole", "ClusterRoleBinding")
-        } else {
-            metadata["namespace"] = Value::from(namespace.as_str());
-            ("Role", "RoleBinding")
-        };
+        let name = if namespace.is_empty() { grant.name.clone() } else { format!("{}:{namespace}", grant.name) };
+        let mut of_role = json!({"name": name, "labels": {OWNER: owner}});
+        let (mut of_binding, mut binding) = (of_role.clone(), "ClusterRoleBinding");
+        if !namespace.is_empty() {
+            of_role["labels"][BOUND_IN] = Value::from(namespace.as_str());
+            of_binding["namespace"] = Value::from(namespace.as_str());
+            binding = "RoleBinding";
+        }
         all.push((
-            (role, namespace.clone(), name.clone()),
-            json!({"apiVersion": version, "kind": role, "metadata": metadata, "rules": rules}),
+            ("ClusterRole", String::new(), name.clone()),
+            json!({"apiVersion": version, "kind": "ClusterRole", "metadata": of_role, "rules": rules}),
         ));
         all.push((
             (binding, namespace.clone(), name.clone()),
-            json!({"apiVersion": version, "kind": binding, "metadata": metadata, "subjects": [subject],
-                "roleRef": {"apiGroup": RBAC, "kind": role, "name": name}}),
+            json!({"apiVersion": version, "kind": binding, "metadata": of_binding, "subjects": [subject],
+                "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": name}}),
         ));
     }
     all

@@ -133,8 +133,8 @@ impl Supervisor {
 
     /// Gives each plugin its own identity. `connect` is called for each plugin, and for the informers and the Lease of each election.
     ///
-    /// The supervisor then stores the rights as roles and bindings named `kontiki:plugin:NAME`, so its own user must be allowed to
-    /// write, escalate and bind them.
+    /// The supervisor then stores the rights as ClusterRoles and bindings named `kontiki:plugin:NAME` and
+    /// `kontiki:plugin:NAME:NAMESPACE`, so its own user must be allowed to read, write, escalate and bind them.
     pub fn identities(
         mut self,
         connect: impl Fn(&Identity) -> Result<Connection, PluginError> + Send + Sync + 'static,

@@ -5,7 +5,7 @@ use async_trait::async_trait;
 use k8s_openapi::api::{
     coordination::v1::Lease,
     core::v1::{ConfigMap, Pod, Secret},
-    rbac::v1::{ClusterRole, Role},
+    rbac::v1::{ClusterRole, Role, RoleBinding},
 };
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
@@ -187,5 +187,24 @@ async fn only_a_leader_takes_rights_away_and_unchanged_ones_are_not_written() {
     assert_eq!(client.get::<ClusterRole>("", "r").await.unwrap().rules.unwrap().len(), 2);
     granter(&new, Some(1)).attempt().await.unwrap();
     assert_eq!(client.get::<ClusterRole>("", "r").await.unwrap().rules.unwrap().len(), 1);
-    assert!(client.find::<Role>("ns", "r").await.unwrap().is_none());
+    assert!(client.find::<ClusterRole>("", "r:ns").await.unwrap().is_none());
+    assert!(client.find::<RoleBinding>("ns", "r:ns").await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn the_administrator_of_a_namespace_gains_nothing_by_taking_the_name_of_a_grant() {
+    let client = Client::new(Arc::new(fake::Objects::new()));
+    let metadata = json!({"name": "r:ns", "namespace": "ns", "labels": {"kontiki.dev/plugin": "p"}});
+    let binding = json!({"metadata": metadata, "subjects": [{"kind": "User", "name": "eve"}],
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "r:ns"}});
+    client.create(&serde_json::from_value::<Role>(json!({"metadata": metadata})).unwrap()).await.unwrap();
+    client.create(&serde_json::from_value::<RoleBinding>(binding).unwrap()).await.unwrap();
+    let rights = Rights::new().in_namespace("ns", Rights::new().read::<Secret>());
+    let grant = Grant { name: "r".into(), identity: Identity::plugin("p"), rights };
+    Granter::new(client.clone(), "p", &[&grant]).attempt().await.unwrap();
+    assert_eq!(client.get::<Role>("ns", "r:ns").await.unwrap().rules, None);
+    let binding = client.get::<RoleBinding>("ns", "r:ns").await.unwrap();
+    assert_eq!(binding.role_ref.kind, "ClusterRole");
+    let subjects: Vec<String> = binding.subjects.unwrap().into_iter().map(|subject| subject.name).collect();
+    assert_eq!(subjects, ["kontiki:plugin:p"]);
 }
