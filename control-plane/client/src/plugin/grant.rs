@@ -54,7 +54,7 @@ impl Granter {
     }
 
     /// Tries until the grants are stored. Cancels `tried` after the first attempt, whatever its outcome.
-    pub(super) async fn store(&self, tried: &CancellationToken) {
+    async fn store(&self, tried: &CancellationToken) {
         let backoff = Backoff { first: limits::GRANT_RETRY_FIRST, max: limits::GRANT_RETRY_MAX };
         let (mut failures, mut has_warned) = (0u32, false);
         loop {

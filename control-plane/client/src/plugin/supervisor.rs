@@ -336,7 +336,8 @@ impl Unit {
             let (granter, tried) =
                 (Granter::new(administrator, &self.name, &[&*self.grant]), CancellationToken::new());
             let is_tried = tried.clone().cancelled_owned();
-            granting.spawn(async move { granter.store(&tried).await });
+            // Not only once: without the right to its Lease nobody leads, so no leader could restore that right.
+            granting.spawn(async move { granter.maintain(&tried).await });
             let in_force = async {
                 is_tried.await;
                 grant::wait_in_force(&objects, &self.grant).await;

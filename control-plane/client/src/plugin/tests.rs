@@ -1,6 +1,6 @@
 use std::{sync::Arc, time::Duration};
 
-use api::objects::Fence;
+use api::objects::{Fence, Objects as _, Target, WriteOptions};
 use async_trait::async_trait;
 use k8s_openapi::api::{
     coordination::v1::Lease,
@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Context, Identity, Leadership, Monitor, Plugin, PluginError, Rights, Supervisor, SupervisorError,
+    Connection, Context, Identity, Leadership, Monitor, Plugin, PluginError, Rights, Supervisor, SupervisorError,
     grant::{Grant, Granter},
 };
 use crate::{Client, fake};
@@ -130,6 +130,25 @@ async fn a_standby_is_not_run_until_it_leads_and_the_former_leader_cannot_write(
     let new = second.runs.lock()[0].client.clone();
     assert!(old.create(&map).await.unwrap_err().is_conflict());
     new.create(&map).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_standby_restores_the_right_to_the_lease() {
+    const NAME: &str = "kontiki:plugin:one:kube-system";
+    let objects = Arc::new(fake::Objects::new());
+    let (client, connection) = (Client::new(objects.clone()), Connection::new(objects.clone()));
+    let lease = json!({"metadata": {"name": "one", "namespace": "kube-system"},
+        "spec": {"holderIdentity": "other", "leaseDurationSeconds": 3600}});
+    client.create(&serde_json::from_value::<Lease>(lease).unwrap()).await.unwrap();
+    let probe = Probe::new("one", Leadership::Elected);
+    let supervisor = Supervisor::new("test", objects.clone()).identities(move |_| Ok(connection.clone()));
+    tokio::spawn(supervisor.plugin(probe.clone()).prepare(CancellationToken::new()).unwrap());
+    sleep(MINUTE / 2).await;
+    let binding = Target::new(crate::typed::resource_of::<RoleBinding>(), "kube-system", NAME);
+    objects.delete(&binding, bytes::Bytes::new(), &WriteOptions::default()).await.unwrap();
+    sleep(2 * MINUTE).await;
+    assert_eq!(probe.runs(), 0);
+    client.get::<RoleBinding>("kube-system", NAME).await.unwrap();
 }
 
 #[test]
