@@ -39,6 +39,10 @@ pub async fn get(call: &Call, request: wire::GetRequest) -> Result<Bytes, Status
 
 /// Reads what is not stored: metrics, and whatever extension servers serve.
 pub async fn path(call: &Call, sent: &str) -> Result<Bytes, Status> {
+    // Invariant C2. A fragment would be authorized but not sent on: `boats/#a` is one boat here, and all of them there.
+    if sent.contains('#') || !sent.starts_with('/') {
+        return Err(Status::bad_request("a path begins with a slash and has no fragment"));
+    }
     let (path, query) = sent.split_once('?').unwrap_or((sent, ""));
     let what =
         request::parse(&Method::GET, path, &Query::parse(query)).map_err(|_| Status::no_such_resource())?;

@@ -248,6 +248,8 @@ async fn grpc_reaches_aggregated_resources_as_its_authorized_user() {
         told["line"].as_str().unwrap().replace("/apis/behind.io/v1/namespaces/n/", "")
     };
     assert!(line(&remote.get(&target).await.unwrap()).starts_with("GET boats/a"));
+    let cut = remote.read("/apis/behind.io/v1/namespaces/n/boats/#a").await;
+    assert!(cut.unwrap_err().is(Reason::BadRequest));
     let applied = remote.patch(&target, PatchType::Apply { force: true }, "{}".into(), &options).await;
     assert_eq!(line(&applied.unwrap()), "PATCH boats/a?fieldManager=admin&force=true");
     assert!(
