@@ -82,9 +82,13 @@ impl Granter {
 
     /// One batch, or no write if nothing has changed.
     pub(super) async fn attempt(&self) -> Result<(), Status> {
-        let (roles, bindings, in_namespaces) =
-            tokio::try_join!(self.list("ClusterRole"), self.list("ClusterRoleBinding"), self.role_bindings())?;
-        let mut stored: BTreeMap<Key, Value> = [roles, bindings, in_namespaces].into_iter().flatten().collect();
+        let (roles, bindings, in_namespaces) = tokio::try_join!(
+            self.list("ClusterRole"),
+            self.list("ClusterRoleBinding"),
+            self.role_bindings()
+        )?;
+        let mut stored: BTreeMap<Key, Value> =
+            [roles, bindings, in_namespaces].into_iter().flatten().collect();
         for (key, wanted) in &self.wanted {
             // The role of a binding cannot be changed.
             if stored.get(key).is_some_and(|old| old["roleRef"] != wanted["roleRef"]) {
@@ -176,7 +180,10 @@ impl Granter {
         for (key, object) in &stored {
             writes.push(Write::Delete(target(key), Bytes::new()));
             if let Some(namespace) = api::meta::label(object, BOUND_IN) {
-                writes.push(Write::Delete(Target::new(resource("RoleBinding"), namespace, &key.2), Bytes::new()));
+                writes.push(Write::Delete(
+                    Target::new(resource("RoleBinding"), namespace, &key.2),
+                    Bytes::new(),
+                ));
             }
         }
         writes
@@ -199,7 +206,8 @@ fn objects(owner: &str, grant: &Grant) -> Vec<(Key, Value)> {
     };
     let (version, mut all) = (format!("{RBAC}/v1"), Vec::new());
     for (namespace, rules) in &grant.rights.rules {
-        let name = if namespace.is_empty() { grant.name.clone() } else { format!("{}:{namespace}", grant.name) };
+        let name =
+            if namespace.is_empty() { grant.name.clone() } else { format!("{}:{namespace}", grant.name) };
         let mut of_role = json!({"name": name, "labels": {OWNER: owner}});
         let (mut of_binding, mut binding) = (of_role.clone(), "ClusterRoleBinding");
         if !namespace.is_empty() {

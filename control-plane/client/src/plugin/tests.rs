@@ -14,7 +14,8 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Connection, Context, Identity, Leadership, Monitor, Plugin, PluginError, Rights, Supervisor, SupervisorError,
+    Connection, Context, Identity, Leadership, Monitor, Plugin, PluginError, Rights, Supervisor,
+    SupervisorError,
     grant::{Grant, Granter},
 };
 use crate::{Client, fake};
