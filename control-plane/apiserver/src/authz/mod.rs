@@ -45,6 +45,7 @@ pub enum Decision {
 
 impl Decision {
     /// Why not, when not.
+    #[cfg(test)]
     pub fn refusal(self) -> Option<String> {
         match self {
             Self::Allow(_) => None,
