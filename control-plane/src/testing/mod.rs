@@ -28,7 +28,7 @@ mod webhooks;
 use std::{net::SocketAddr, path::PathBuf};
 
 use async_recursion::async_recursion as boxed;
-use futures::future::{join_all, select_all};
+use futures::future::{BoxFuture, join_all, select_all};
 pub use node_sim::annotations;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
@@ -138,13 +138,14 @@ impl Cluster {
     }
 
     /// The server that leads the store. Waits if an election is under way.
-    #[boxed]
-    pub async fn leader(&self) -> Result<&ControlPlane, Error> {
+    pub fn leader(&self) -> BoxFuture<'_, Result<&ControlPlane, Error>> {
         let leads =
             |server: &ControlPlane| server.store().is_some_and(|store| store.leadership_now().is_self);
         let servers = self.servers.as_slice();
-        let at = wait_for("a leader", || std::future::ready(servers.iter().position(leads))).await?;
-        Ok(&servers[at])
+        Box::pin(async move {
+            let at = wait_for("a leader", || std::future::ready(servers.iter().position(leads))).await?;
+            Ok(&servers[at])
+        })
     }
 
     /// Kills the server that leads the store, as [`Cluster::kill`] does, and returns its name.
