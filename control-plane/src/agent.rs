@@ -23,6 +23,7 @@ use crate::{
 
 /// Why a node could not start or had to stop.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// Options that cannot be meant.
     #[error("{0}")]

@@ -16,6 +16,7 @@ use crate::{Error, built_in};
 /// How a plugin in a process of its own reaches the API, and who it is.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Options {
     /// Unique name of this process among those that stand for the same election. No default.
     pub name: String,
@@ -38,6 +39,7 @@ pub struct Options {
 /// What every process of a cluster must be told alike.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Shared {
     /// Addresses of pods.
     pub cluster_cidr: Cidrs,

@@ -7,6 +7,7 @@ use crate::{engine, mvcc};
 
 /// Failure of a whole member. What goes wrong with one request is a [`store_client::Error`].
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// The options contradict each other.
     #[error("option {option}: {detail}")]

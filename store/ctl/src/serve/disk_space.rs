@@ -44,13 +44,5 @@ fn free_bytes(directory: &Path) -> io::Result<u64> {
 
 /// Whether a full disk may be the cause of the error.
 fn may_need_space(error: &Error) -> bool {
-    match error {
-        Error::Directory { .. } | Error::Raft(_) | Error::State(_) | Error::Task { .. } => true,
-        Error::Options { .. }
-        | Error::Damaged { .. }
-        | Error::Listen { .. }
-        | Error::Tls { .. }
-        | Error::Join { .. }
-        | Error::Removed => false,
-    }
+    matches!(error, Error::Directory { .. } | Error::Raft(_) | Error::State(_) | Error::Task { .. })
 }
