@@ -59,7 +59,7 @@ fn refuse_data_of_etcd(directory: &Path) -> Result<(), Error> {
     if has(identity::FILE) || FOLDERS.into_iter().any(has) || !FOLDERS_OF_ETCD.into_iter().any(has) {
         return Ok(());
     }
-    let detail = "this is the data of etcd, which is not read here: 'Moving from etcd' in docs/operations.md says how to take it over";
+    let detail = "this is the data of etcd, which is not read here: 'Moving from etcd' in docs/store.md says how to take it over";
     Err(Error::Directory { path: directory.to_owned(), detail: detail.to_owned() })
 }
 
