@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Error, ranges};
 
-/// A member of the store that founds the cluster.
+/// An initial member of the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Peer {
@@ -28,81 +28,81 @@ pub struct Peer {
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Options {
-    /// Name of this server; `server-1`.
+    /// Name of this server.
     pub name: String,
-    /// Where this server keeps its state. No default.
+    /// Data directory of this server. No default.
     pub data_dir: PathBuf,
-    /// Where the keys are that all servers share; `pki` in `data_dir` when not set.
+    /// Directory of the CAs and keys that all servers share; `pki` in the data directory when not set.
     pub pki_dir: Option<PathBuf>,
-    /// Where the Kubernetes API is served; loopback with a port the kernel picks.
+    /// Listen address of the Kubernetes API. By default loopback, with a port that the kernel picks.
     pub listen: SocketAddr,
-    /// Where it is served too, together with the other servers of this machine and only while this one is ready. Pods are
-    /// sent to this port. Nowhere when not set.
+    /// A second listen address, which the servers of one machine share. A server listens there only while it is ready, and pods are
+    /// sent to this port. None by default.
     pub listen_shared: Option<SocketAddr>,
-    /// A free address of the servers' network, which the server that leads the store takes and announces; none.
+    /// Virtual IP of the API: a free address in the servers' network, which the leader of the store holds. None by default.
     pub virtual_ip: Option<IpAddr>,
-    /// Address by which pods, nodes and other servers reach this one; the certificate is valid for it.
+    /// Address at which pods, nodes and other servers reach this one; the serving certificate is valid for it. Loopback by default.
     pub advertise: IpAddr,
-    /// The founding members of the store, this one included; none for a cluster of one.
+    /// The initial members of the store, including this one, each with `name` and `url`. Empty for a cluster of one.
     pub peers: Vec<Peer>,
-    /// Whether the others of `peers` were a cluster before, to which this server was added; false.
+    /// Whether this server was added to an existing cluster of `peers`, like etcd's `--initial-cluster-state existing`.
     pub has_joined: bool,
-    /// Where the other members are listened to; needed with several.
+    /// Listen address for Raft peers; needed with several servers.
     pub listen_peer: Option<SocketAddr>,
-    /// Where the etcd API is served to clients with a certificate of the store's authority; nowhere when not set.
+    /// Listen address of the etcd API; clients need a certificate of the store CA. None by default.
     pub listen_etcd: Option<SocketAddr>,
-    /// Use the store at these etcd endpoints instead of a member of our own.
+    /// Endpoints of an external store or of etcd, to use instead of an embedded member.
     pub etcd_servers: Vec<String>,
-    /// Tells clusters with the same addresses apart.
+    /// Cluster token, which distinguishes clusters with the same addresses.
     pub cluster_token: String,
-    /// Addresses of pods: one range, or one of each family.
+    /// Pod CIDRs: one, or one of each address family. 10.244.0.0/16 by default.
     pub cluster_cidr: Cidrs,
-    /// Addresses of Services, in the same families.
+    /// Service CIDRs, of the same address families. 10.96.0.0/16 by default.
     pub service_cidr: Cidrs,
     /// DNS suffix of the cluster.
     pub domain: String,
-    /// An `EncryptionConfiguration`, as upstream has it; `encryption.yaml` among the shared keys when not set. It is read again while the
-    /// server runs.
+    /// File with an `EncryptionConfiguration`, for encryption at rest; `encryption.yaml` among the shared keys when not set. It is
+    /// reloaded while the server runs.
     pub encryption_provider_config: Option<PathBuf>,
-    /// Whose tokens are taken besides our own, such as those of an OpenID provider: an `AuthenticationConfiguration`.
+    /// File with an `AuthenticationConfiguration`: JWT and OpenID Connect authenticators.
     pub authentication_config: Option<PathBuf>,
-    /// Bearer tokens with their users, as kube-apiserver's `--token-auth-file`; it is read once.
+    /// Static token file, as kube-apiserver's `--token-auth-file`; it is read once.
     pub token_auth_file: Option<PathBuf>,
-    /// A token webhook, and proxies that name the user in headers; none.
+    /// Webhook and proxy authentication. Off by default.
     pub delegated_authentication: apiserver::DelegatedAuthenticationOptions,
-    /// Who is asked what somebody may do, such as a webhook: an `AuthorizationConfiguration`. The rules for nodes and RBAC when not set.
+    /// File with an `AuthorizationConfiguration`: the chain of authorizers. Node and RBAC when not set.
     pub authorization_config: Option<PathBuf>,
-    /// Seats that the priority levels of this server share; 600.
+    /// Concurrency limit of API Priority and Fairness on this server, in seats. 600 by default.
     pub concurrency_limit: usize,
-    /// What is recorded of requests, and where; by default in `audit/audit.log` in `data_dir`.
+    /// Audit policy and backends. By default the log is `audit/audit.log` in the data directory.
     pub audit: apiserver::AuditOptions,
-    /// Whether this server stands for election as scheduler.
+    /// Whether this server takes part in the scheduler's leader election.
     pub scheduler: bool,
-    /// Profiles and extenders of the scheduler: a `KubeSchedulerConfiguration`, read once. Give all servers the same.
+    /// File with a `KubeSchedulerConfiguration`: profiles and extenders. It is read once. Give all servers the same.
     pub scheduler_config: Option<PathBuf>,
-    /// Whether this server stands for election as controller manager.
+    /// Whether this server takes part in the controllers' leader election.
     pub controllers: bool,
     /// Which built-in controllers run, as upstream's `--controllers`: `foo` enables one, `-foo` disables it, and `*` enables all that
     /// are not named. All when empty. Give all servers the same: one of them runs the controllers for all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub enabled_controllers: Vec<String>,
-    /// Whether Kubernetes' own kinds are served; they are. A server that joins takes the cluster's choice.
+    /// `Kubernetes` by default; `Generic` serves nothing of pods and nodes. A server that joins takes the cluster's choice.
     #[serde(skip_serializing_if = "is_kubernetes")]
     pub apis: Apis,
-    /// Seconds that others wait for a silent scheduler or controller manager; 10, and at least 3. One whose process has ended is
+    /// Lease duration of the plugins' leader elections, in seconds; at least 3. A leader whose process has ended is
     /// replaced at once. Writes are fenced, so a short time risks a needless takeover, never two writers.
     pub leadership_s: u64,
-    /// Seconds after which a silent node is not ready.
+    /// Node monitor grace period: seconds without a renewal of its Lease after which a node is not ready.
     pub node_grace_s: u64,
-    /// How fast nodes that are not ready are emptied; as upstream.
+    /// Eviction rates for nodes that are not ready. The defaults are upstream's.
     pub node_eviction: controllers::NodeEviction,
-    /// What pods may do in namespaces whose labels don't say it, as upstream's `PodSecurityConfiguration`; everything.
+    /// Defaults and exemptions of Pod Security admission, as a `PodSecurityConfiguration`. By default all is allowed.
     pub pod_security: registry::pod_security::PodSecurityConfiguration,
-    /// With one, Services of type `LoadBalancer` without a class are left to the cloud; none.
+    /// With `external`, Services of type `LoadBalancer` without a class are left to a cloud-controller-manager.
     pub cloud_provider: Option<crate::CloudProvider>,
-    /// Whether Services may have no new `externalIPs`; false.
+    /// Whether new `externalIPs` in Services are refused.
     pub deny_service_external_ips: bool,
-    /// What is left out of admission, by upstream's names; nothing. For an API server without nodes.
+    /// Admission plugins to disable, by upstream's names. None by default.
     pub disabled_admission_plugins: Vec<String>,
 }
 

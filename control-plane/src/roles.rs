@@ -18,21 +18,21 @@ use crate::{Error, built_in};
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Options {
-    /// Unique name of this process among those that stand for the same election. No default.
+    /// Name of this process, unique among the candidates of its leader election. No default.
     pub name: String,
-    /// Addresses of the API servers, `https://host:port`. No default.
+    /// URLs of the API servers, `https://host:port`. No default.
     pub servers: Vec<String>,
-    /// Certificate of the cluster's authority. No default.
+    /// Certificate of the cluster CA. No default.
     pub ca: PathBuf,
-    /// Certificate of `system:kube-scheduler` or `system:kube-controller-manager`. No default.
+    /// Client certificate of `system:kube-scheduler` or `system:kube-controller-manager`. No default.
     pub certificate: PathBuf,
     /// Its key. No default.
     pub key: PathBuf,
     /// For the scheduler: its profiles and extenders, a `KubeSchedulerConfiguration`.
     pub scheduler_config: Option<PathBuf>,
-    /// For the controllers: with one, Services of type `LoadBalancer` without a class are left to the cloud.
+    /// For the controllers: with `external`, Services of type `LoadBalancer` without a class are left to the cloud.
     pub cloud_provider: Option<crate::CloudProvider>,
-    /// What the whole cluster shares: ranges, domain, patience.
+    /// Settings that must be the same in the whole cluster.
     pub cluster: Shared,
 }
 
@@ -41,14 +41,14 @@ pub struct Options {
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Shared {
-    /// Addresses of pods.
+    /// Pod CIDRs of the cluster.
     pub cluster_cidr: Cidrs,
-    /// Seconds that others wait for a silent leader; 3, which is the least. These processes listen nowhere, so only their silence
+    /// Lease duration in seconds; at least 3. These processes listen nowhere, so only their silence
     /// tells that they have ended.
     pub leadership_s: u64,
-    /// Seconds after which a silent node is not ready.
+    /// Node monitor grace period: seconds without a renewal of its Lease after which a node is not ready.
     pub node_grace_s: u64,
-    /// How fast nodes that are not ready are emptied.
+    /// Eviction rates for nodes that are not ready.
     pub node_eviction: controllers::NodeEviction,
 }
 

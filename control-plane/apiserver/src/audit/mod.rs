@@ -54,17 +54,17 @@ const UNANSWERED: u16 = 499;
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Options {
-    /// An audit policy; writes, reads of Secrets, shells and refusals when not set.
+    /// File with an audit policy. When not set, writes, reads of Secrets, exec and refused requests are logged.
     pub policy_file: Option<PathBuf>,
-    /// The file that records go to; none when not set, or empty.
+    /// The audit log file; none when empty. When not set, only a server with a data directory writes one, `audit/audit.log`.
     pub log_path: Option<PathBuf>,
-    /// Megabytes of a file before it is put aside.
+    /// Size in megabytes at which the log is rotated.
     pub log_size_mb_max: u64,
-    /// Old files that are kept; 0 for all.
+    /// Number of rotated logs to keep; 0 keeps all.
     pub log_backups_max: usize,
-    /// Days for which old files are kept; 0 for ever.
+    /// Days to keep rotated logs; 0 keeps them forever.
     pub log_age_days_max: u64,
-    /// A kubeconfig that names a service to which records are sent.
+    /// Kubeconfig of an audit webhook.
     pub webhook_config_file: Option<PathBuf>,
 }
 

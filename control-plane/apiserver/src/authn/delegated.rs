@@ -11,15 +11,15 @@ use crate::limits;
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Options {
-    /// A kubeconfig that names a service which is sent a TokenReview for each token that the server does not know.
+    /// Kubeconfig of a webhook that gets a TokenReview for each token that the server does not know.
     pub token_webhook_config_file: Option<PathBuf>,
     /// The version of these reviews: `v1beta1`, as upstream by default, or `v1`.
     pub token_webhook_version: String,
-    /// Seconds for which an answer holds; 120.
+    /// Seconds for which the webhook's answers are cached; 120.
     pub token_webhook_cache_ttl_s: u64,
-    /// The authorities of the client certificates of proxies, in PEM.
+    /// CA certificates of authenticating proxies, in PEM.
     pub requestheader_client_ca_file: Option<PathBuf>,
-    /// The common names that these certificates may have; any when there are none.
+    /// Allowed common names in the proxies' client certificates; any when empty.
     pub requestheader_allowed_names: Vec<String>,
     /// Headers with the user's name, of which the first that is there counts; `X-Remote-User`.
     pub requestheader_username_headers: Vec<String>,
@@ -27,7 +27,7 @@ pub struct Options {
     pub requestheader_uid_headers: Vec<String>,
     /// Headers with groups; `X-Remote-Group`.
     pub requestheader_group_headers: Vec<String>,
-    /// How the names of headers with further facts begin; `X-Remote-Extra-`.
+    /// Prefixes of the headers with the user's extra attributes; `X-Remote-Extra-`.
     pub requestheader_extra_headers_prefix: Vec<String>,
 }
 
