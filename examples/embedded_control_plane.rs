@@ -11,23 +11,20 @@ use kontiki::k8s_openapi::api::{
     core::v1::Pod,
 };
 use kube::{
-    Api, Client, Config,
+    Api,
     api::{ListParams, PostParams},
-    config::{KubeConfigOptions, Kubeconfig},
 };
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let begin = Instant::now();
+    // ANCHOR: start
     let server = kontiki::ControlPlane::builder().in_memory().start().await?;
-    println!("ready after {:?} at {}", begin.elapsed(), server.url());
-
-    let kubeconfig = Kubeconfig::from_yaml(&server.kubeconfig()?)?;
-    let config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
-    let client = Client::try_from(config)?;
-
+    let client = server.kube_client();
     let deployments: Api<Deployment> = Api::default_namespaced(client.clone());
     deployments.create(&PostParams::default(), &deployment()?).await?;
+    // ANCHOR_END: start
+    println!("created a Deployment after {:?} at {}", begin.elapsed(), server.url());
 
     let replicasets: Api<ReplicaSet> = Api::default_namespaced(client.clone());
     let pods: Api<Pod> = Api::default_namespaced(client);

@@ -15,6 +15,7 @@ async fn main() -> anyhow::Result<()> {
     let servers = start_members(dir.path()).await?;
     let (first, second, third) = (servers[0].handle(), servers[1].handle(), servers[2].handle());
 
+    // ANCHOR: use
     // Watch on the second member ...
     let watch =
         Watch { keys: KeyRange::prefix("fruit/"), start: Revision(0), prev_kv: false, progress: false };
@@ -27,6 +28,7 @@ async fn main() -> anyhow::Result<()> {
         let written = member.txn(Txn { success: vec![Op::put(key, value)], ..Txn::default() }).await?;
         println!("wrote {key} at revision {}", written.revision.0);
     }
+    // ANCHOR_END: use
 
     // Both changes of the prefix arrive in order; the stone does not.
     let mut seen = Vec::new();
@@ -53,6 +55,7 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
+// ANCHOR: start
 /// Three members on loopback, with ports that are free now.
 async fn start_members(dir: &std::path::Path) -> anyhow::Result<Vec<Server>> {
     let mut members = BTreeMap::new();
@@ -70,3 +73,4 @@ async fn start_members(dir: &std::path::Path) -> anyhow::Result<Vec<Server>> {
     }
     Ok(servers)
 }
+// ANCHOR_END: start

@@ -6,17 +6,21 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use harness::kontiki;
+use harness::{kontiki, program, skip};
 use rustix::process::{Pid, Signal, kill_process};
 
 fn run(name: &str) -> anyhow::Result<String> {
-    let program = kontiki()?.with_file_name("examples").join(name);
+    let binary = kontiki()?.with_file_name("examples").join(name);
     ensure!(
-        program.exists(),
+        binary.exists(),
         "{} is missing: build it first with `cargo build --release --examples`",
-        program.display()
+        binary.display()
     );
-    let output = Command::new(&program).output().with_context(|| format!("running {}", program.display()))?;
+    output_of(name, &mut Command::new(binary))
+}
+
+fn output_of(name: &str, command: &mut Command) -> anyhow::Result<String> {
+    let output = command.output().with_context(|| format!("running {name}"))?;
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     ensure!(output.status.success(), "{name}: {said}{}", String::from_utf8_lossy(&output.stderr));
     Ok(said)
@@ -33,6 +37,50 @@ fn a_store_of_three_members_is_embedded_and_watched() -> anyhow::Result<()> {
 fn a_control_plane_is_embedded_and_makes_pods() -> anyhow::Result<()> {
     let said = run("embedded_control_plane")?;
     ensure!(said.contains("one ReplicaSet and three Pods"), "{said}");
+    Ok(())
+}
+
+#[test]
+fn an_operator_reconciles_its_own_kind() -> anyhow::Result<()> {
+    let said = run("operator")?;
+    ensure!(said.contains("went with its Greeting"), "{said}");
+    Ok(())
+}
+
+#[test]
+fn an_admission_plugin_changes_and_refuses() -> anyhow::Result<()> {
+    let said = run("admission_plugin")?;
+    ensure!(said.contains("remove the label protected first"), "{said}");
+    Ok(())
+}
+
+#[test]
+fn a_scheduler_plugin_places_pods() -> anyhow::Result<()> {
+    let said = run("scheduler_plugin")?;
+    ensure!(said.contains("on the cheapest node"), "{said}");
+    Ok(())
+}
+
+#[test]
+fn a_replicated_service_survives_its_leader() -> anyhow::Result<()> {
+    let said = run("replicated_service")?;
+    ensure!(said.contains("went on with"), "{said}");
+    Ok(())
+}
+
+#[test]
+fn a_plugin_in_python_works_over_grpc() -> anyhow::Result<()> {
+    // Debian's packages are for this Python; another may come first in PATH.
+    let python = || Command::new("/usr/bin/python3");
+    let imports = output_of("python3", python().args(["-c", "import grpc, google.protobuf"]));
+    if imports.is_err() || program("protoc").is_none() {
+        skip("python3-grpcio, python3-protobuf or protoc");
+        return Ok(());
+    }
+    let package = std::env::var("CARGO_MANIFEST_DIR").unwrap_or_else(|_| ".".to_owned());
+    let script = format!("{package}/../../examples/python_plugin.py");
+    let said = output_of(&script, python().arg(&script).arg(kontiki()?))?;
+    ensure!(said.contains("counted 2 keys"), "{said}");
     Ok(())
 }
 

@@ -1,0 +1,128 @@
+//! An operator with its own kind: each Greeting gets a ConfigMap, which is created again when somebody deletes it.
+//!
+//! Run it with `cargo run --release -p kontiki --example operator`.
+
+use std::time::Duration;
+
+use kontiki::{
+    Client, Context, ControlPlane, Plugin, PluginError, Rights, async_trait,
+    client::{
+        Error, Informer, ObjectKey, Queue,
+        driver::{self, After, Reconcile},
+        refs,
+        typed::Deletion,
+    },
+    k8s_openapi::api::core::v1::ConfigMap,
+};
+use kube::{CustomResource, CustomResourceExt as _, api::ObjectMeta};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+// ANCHOR: kind
+#[derive(CustomResource, Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[kube(group = "example.com", version = "v1", kind = "Greeting", namespaced)]
+struct GreetingSpec {
+    /// Who is greeted.
+    name: String,
+}
+// ANCHOR_END: kind
+
+// ANCHOR: plugin
+struct Greeter;
+
+#[async_trait]
+impl Plugin for Greeter {
+    fn name(&self) -> &str {
+        "greeter"
+    }
+
+    fn rights(&self) -> Rights {
+        Rights::new().read::<Greeting>().read::<ConfigMap>().write::<ConfigMap>()
+    }
+
+    async fn run(&self, context: Context) -> Result<(), PluginError> {
+        let greetings = context.informers.get::<Greeting>();
+        let maps = context.informers.get::<ConfigMap>();
+        // A Greeting is reconciled when it changes, and when a ConfigMap that it owns changes.
+        let queue = Queue::default();
+        driver::enqueue_changes(&greetings, &queue);
+        driver::enqueue(&maps, &queue, |change| driver::owners(change, "Greeting"));
+        context.drive("greeter", Reconciler { client: context.client.clone(), greetings, maps }, queue);
+        Ok(())
+    }
+}
+// ANCHOR_END: plugin
+
+// ANCHOR: reconcile
+struct Reconciler {
+    client: Client,
+    greetings: Informer<Greeting>,
+    maps: Informer<ConfigMap>,
+}
+
+#[async_trait]
+impl Reconcile for Reconciler {
+    type Key = ObjectKey;
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        // The garbage collector deletes the ConfigMap of a Greeting that is gone.
+        let Some(greeting) = self.greetings.get(key) else { return Ok(After::Change) };
+        let data = Some([("text".to_owned(), format!("Hello, {}!", greeting.spec.name))].into());
+        match self.maps.owned_by(refs::uid(&*greeting)).first() {
+            None => {
+                let metadata = ObjectMeta {
+                    name: greeting.metadata.name.clone(),
+                    namespace: greeting.metadata.namespace.clone(),
+                    owner_references: Some(vec![refs::controller_reference(&*greeting)]),
+                    ..ObjectMeta::default()
+                };
+                self.client.create(&ConfigMap { metadata, data, ..ConfigMap::default() }).await?;
+            }
+            Some(map) if map.data != data => {
+                self.client.update(&ConfigMap { data, ..ConfigMap::clone(map) }).await?;
+            }
+            Some(_) => {}
+        }
+        Ok(After::Change)
+    }
+}
+// ANCHOR_END: reconcile
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    // ANCHOR: start
+    let builder = ControlPlane::builder().in_memory().generic();
+    let server = builder.crd(Greeting::crd()).plugin(Greeter).start().await?;
+    // ANCHOR_END: start
+
+    let client = server.client();
+    let mut greeting = Greeting::new("hello", GreetingSpec { name: "Ann".into() });
+    greeting.metadata.namespace = Some("default".into());
+    let mut greeting = client.create(&greeting).await?;
+    wait_for(&client, Some("Hello, Ann!")).await?;
+
+    greeting.spec.name = "Bob".into();
+    client.update(&greeting).await?;
+    wait_for(&client, Some("Hello, Bob!")).await?;
+
+    client.delete::<ConfigMap>("default", "hello", &Deletion::default()).await?;
+    wait_for(&client, Some("Hello, Bob!")).await?;
+
+    client.delete::<Greeting>("default", "hello", &Deletion::default()).await?;
+    wait_for(&client, None).await?;
+    println!("the ConfigMap went with its Greeting");
+    Ok(server.stop().await?)
+}
+
+/// Waits until the ConfigMap has this text, or is gone.
+async fn wait_for(client: &Client, text: Option<&str>) -> anyhow::Result<()> {
+    for _ in 0..3000 {
+        let map = client.find::<ConfigMap>("default", "hello").await?;
+        if map.and_then(|map| map.data?.remove("text")).as_deref() == text {
+            println!("the ConfigMap says {text:?}");
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    anyhow::bail!("timed out waiting for {text:?}")
+}
