@@ -10,13 +10,13 @@ SUDO     := $(if $(filter 0,$(shell id -u)),,$(shell command -v sudo))
 PACKAGES := g++ make libclang-dev nftables iproute2 busybox-static util-linux
 # Other people's clients, for the tests that let them loose on us; without them they say what they leave out. bins/xtask/peers.sh
 # brings those that are no packages.
-PEERS    := etcd-client python3-etcd3 protobuf-compiler libprotobuf-dev curl e2fsprogs
+PEERS    := etcd-client python3-etcd3 python3-grpcio python3-protobuf protobuf-compiler libprotobuf-dev curl e2fsprogs
 # A ready-made storage engine where there is one. `make dist` compiles it in, because its binaries run on other machines.
 ROCKSDB  := . bins/xtask/rocksdb.sh &&
 UNPACKED := $(TARGET)/peers
 export KONTIKI_PEERS := $(UNPACKED)/usr/bin
 
-.PHONY: help up down status test soak build dist images deps peers
+.PHONY: help up down status test soak docs build dist images deps peers
 
 help: ## Show this help
 	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z]+):.*## (.*)/  make \1\t\2/' | expand -t 16
@@ -37,6 +37,9 @@ test: deps peers ## Install what is missing and run every test
 
 soak: deps peers ## Go on testing with other seeds and faults for an hour, or MINUTES=N
 	@$(ROCKSDB) cargo xtask soak $(if $(MINUTES),--minutes $(MINUTES))
+
+docs: build peers ## Build the book, in target/book
+	@cargo xtask docs
 
 build: deps ## Build the programs
 	@[ -x "$(KONTIKI)" ] || echo "building (the first time takes about twenty minutes on two fast cores)"

@@ -53,7 +53,9 @@ async fn main() -> anyhow::Result<()> {
     // The cheap node is labeled first, so the scheduler never knows only the expensive one. node-1 gets no price.
     let client = cluster.servers()[0].client();
     for (node, cents) in [("node-2", "10"), ("node-3", "60")] {
-        client.merge::<Node>("", node, &json!({"metadata": {"labels": {"example.com/price": cents}}})).await?;
+        client
+            .merge::<Node>("", node, &json!({"metadata": {"labels": {"example.com/price": cents}}}))
+            .await?;
     }
     for name in ["a", "b", "c"] {
         let spec = json!({"containers": [{"name": "web", "image": "nginx"}]});

@@ -22,7 +22,8 @@ async fn a_deployment_becomes_ready() -> anyhow::Result<()> {
     let deployment = serde_json::from_value(json!({"metadata": {"name": "web"}, "spec": spec}))?;
     deployments.create(&PostParams::default(), &deployment).await?;
 
-    let is_ready = |web: Option<&Deployment>| web.and_then(|web| web.status.as_ref()?.ready_replicas) == Some(3);
+    let is_ready =
+        |web: Option<&Deployment>| web.and_then(|web| web.status.as_ref()?.ready_replicas) == Some(3);
     tokio::time::timeout(Duration::from_secs(60), await_condition(deployments, "web", is_ready)).await??;
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 mod bench;
 mod cargo;
+mod docs;
 mod embedder;
 mod fuzz;
 mod machine;
@@ -23,6 +24,8 @@ struct Arguments {
 enum Task {
     /// Measure, and print a table: start, pod, failover, api, store.
     Bench(bench::Options),
+    /// Build the book, with references that are generated from the code. Needs the binary `kontiki`.
+    Docs,
     /// Build and run tests/embedder, a crate outside the workspace that uses only the public API.
     Embedder,
     /// Make the same random calls to our store and to etcd, and compare the answers: --calls N --seed S.
@@ -47,6 +50,7 @@ enum Task {
 fn main() -> anyhow::Result<()> {
     match Arguments::parse().task {
         Task::Bench(options) => bench::run(&options),
+        Task::Docs => docs::run(),
         Task::Embedder => embedder::run(),
         Task::Etcd(options) => options.run(&program::ETCD),
         Task::Chaos(options) => options.run(&program::CHAOS),

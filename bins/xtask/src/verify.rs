@@ -72,6 +72,7 @@ const STEPS: &[Step] = &[
     step("a crate outside the workspace", "xtask embedder"),
     step("documentation tests", "test --release --workspace --exclude simulation-tests --quiet --doc"),
     Step { name: "cargo doc", check: Check::Function(documentation) },
+    Step { name: "book", check: Check::Function(book) },
 ];
 
 /// What switches on the tests with the etcd-client crate, which is compiled with `protoc`.
@@ -189,6 +190,14 @@ fn deny() -> anyhow::Result<bool> {
 fn documentation() -> anyhow::Result<bool> {
     let command = "doc --release --workspace --exclude simulation-tests --lib --no-deps --quiet";
     passes_with(&[("RUSTDOCFLAGS", "-D warnings")], &arguments(command)?)
+}
+
+/// Whether the book builds.
+fn book() -> anyhow::Result<bool> {
+    if !has(&["mdbook"]) {
+        return skip("mdbook", "the book").map(|()| true);
+    }
+    passes(&["xtask", "docs"])
 }
 
 /// Whether there is a `protoc` that finds what all else imports: Debian has those files in another package.

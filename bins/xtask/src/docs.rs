@@ -1,0 +1,110 @@
+//! `cargo xtask docs`: generates the references of flags and settings from the code, and builds the book.
+
+use std::{collections::BTreeMap, fs, path::Path, process::Command};
+
+use anyhow::{Context, ensure};
+
+use crate::machine::find;
+
+/// The heading, the file and the name of each struct that is read from a configuration file.
+const SETTINGS: &[(&str, &str, &str)] = &[
+    ("## Server", "control-plane/src/options.rs", "Options"),
+    ("### `audit`", "control-plane/apiserver/src/audit/mod.rs", "Options"),
+    ("### `delegatedAuthentication`", "control-plane/apiserver/src/authn/delegated.rs", "Options"),
+    ("### `nodeEviction`", "control-plane/controllers/src/options.rs", "NodeEviction"),
+    ("## Node", "control-plane/src/agent_options.rs", "Options"),
+    ("## Scheduler and controllers", "control-plane/src/roles.rs", "Options"),
+    ("### `cluster`", "control-plane/src/roles.rs", "Shared"),
+];
+
+/// Builds the book into the target directory. The binary `kontiki` must have been built.
+pub fn run() -> anyhow::Result<()> {
+    let root = std::env::var_os("CARGO_MANIFEST_DIR").context("cargo runs xtask")?;
+    let root = Path::new(&root).join("../..");
+    let xtask = std::env::current_exe()?;
+    let target = xtask.ancestors().nth(2).context("xtask is in TARGET/PROFILE")?;
+
+    let mut settings = String::new();
+    for (heading, file, name) in SETTINGS {
+        let source = fs::read_to_string(root.join(file)).with_context(|| format!("reading {file}"))?;
+        let table = settings_table(&source, name).with_context(|| format!("{name} in {file}"))?;
+        settings += &format!("{heading}\n\n{table}\n");
+    }
+    let generated = root.join("docs/generated");
+    fs::create_dir_all(&generated)?;
+    fs::write(generated.join("settings.md"), settings)?;
+    fs::write(generated.join("flags.md"), flags(&target.join("release/kontiki"), &[])?)?;
+
+    let mdbook = find("mdbook").context("mdbook is missing: `make docs` installs it")?;
+    let book = target.join("book");
+    let status =
+        Command::new(mdbook).arg("build").arg(root.join("docs")).arg("--dest-dir").arg(&book).status();
+    ensure!(status.context("running mdbook")?.success(), "mdbook failed");
+    println!("the book is in {}", book.join("index.html").display());
+    Ok(())
+}
+
+/// The help text of a command, and those of its subcommands.
+fn flags(kontiki: &Path, command: &[&str]) -> anyhow::Result<String> {
+    // Without an environment, because help texts show the values of variables.
+    let output = Command::new(kontiki).env_clear().arg("help").args(command).output();
+    let output = output.with_context(|| format!("running {}", kontiki.display()))?;
+    ensure!(output.status.success(), "kontiki help {} failed", command.join(" "));
+    let help = String::from_utf8(output.stdout)?;
+    let heading = match command {
+        [] => String::new(),
+        _ => format!("{} kontiki {}\n\n", "#".repeat(command.len() + 1), command.join(" ")),
+    };
+    let mut page = format!("{heading}```text\n{help}```\n\n");
+    for subcommand in subcommands(&help) {
+        page += &flags(kontiki, &[command, &[subcommand]].concat())?;
+    }
+    Ok(page)
+}
+
+/// The first word of each line that is indented by two spaces and names no flag or argument.
+fn subcommands(help: &str) -> Vec<&str> {
+    let words = help.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    words.filter(|word| word.starts_with(char::is_lowercase) && *word != "help").collect()
+}
+
+/// A row for each field of a struct whose keys are in camel case: key, default if it is a literal, and documentation.
+fn settings_table(source: &str, name: &str) -> anyhow::Result<String> {
+    let defaults: BTreeMap<&str, &str> = block(source, &format!("impl Default for {name} {{"))
+        .filter_map(|line| line.strip_suffix(',')?.split_once(": "))
+        .filter_map(|(field, value)| Some((field, literal(value)?)))
+        .collect();
+    let (mut rows, mut text, mut renamed) = (String::new(), String::new(), None);
+    for line in block(source, &format!("pub struct {name} {{")) {
+        if let Some(comment) = line.strip_prefix("///") {
+            text += &comment.replace('|', "\\|");
+        } else if let Some((_, rest)) = line.split_once("rename = \"") {
+            renamed = rest.split('"').next();
+        } else if let Some((field, _)) = line.strip_prefix("pub ").and_then(|field| field.split_once(':')) {
+            ensure!(!text.is_empty(), "{field} has no documentation");
+            let key = renamed.take().map_or_else(|| camel_case(field), str::to_owned);
+            let default = defaults.get(field).map(|value| format!("`{value}`")).unwrap_or_default();
+            rows += &format!("| `{key}` | {default} |{} |\n", std::mem::take(&mut text));
+        }
+    }
+    ensure!(!rows.is_empty(), "no fields were found");
+    Ok(format!("| key | default | meaning |\n|---|---|---|\n{rows}"))
+}
+
+/// The trimmed lines of the top-level item that begins with this line.
+fn block<'a>(source: &'a str, first: &str) -> impl Iterator<Item = &'a str> {
+    let lines = source.lines().skip_while(move |line| *line != first).skip(1);
+    lines.take_while(|line| *line != "}").map(str::trim)
+}
+
+/// The expression as JSON, if it is a literal.
+fn literal(expression: &str) -> Option<&str> {
+    let value = expression.trim_end_matches(".to_owned()").trim_end_matches(".into()");
+    serde_json::from_str::<serde_json::Value>(value).is_ok().then_some(value)
+}
+
+fn camel_case(field: &str) -> String {
+    let mut words = field.split('_');
+    let first = words.next().unwrap_or_default().to_owned();
+    words.fold(first, |key, word| key + &word[..1].to_uppercase() + &word[1..])
+}

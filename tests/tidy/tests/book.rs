@@ -1,0 +1,103 @@
+//! The book has no Rust that is not compiled, and no link that leads nowhere.
+
+use std::{fs, path::PathBuf};
+
+use tidy::root;
+
+/// Where the Rust files are that `make test` compiles and runs.
+const COMPILED: [&str; 2] = ["../examples/", "../tests/embedder/src/"];
+
+/// The files of a directory that have this extension, with their text.
+fn files(directory: &str, extension: &str) -> Vec<(PathBuf, String)> {
+    let entries = fs::read_dir(root().join(directory)).expect("the directory is readable");
+    let paths = entries.map(|entry| entry.expect("the directory is readable").path());
+    let read = |path: PathBuf| (path.clone(), fs::read_to_string(path).expect("the file is readable"));
+    paths.filter(|path| path.extension().is_some_and(|found| found == extension)).map(read).collect()
+}
+
+/// The parts of a page alternate: prose, a block of code with its language, prose, and so on.
+fn prose(page: &str) -> impl Iterator<Item = &str> {
+    page.split("```").step_by(2)
+}
+
+fn rust_blocks(page: &str) -> impl Iterator<Item = &str> {
+    let blocks = page.split("```").skip(1).step_by(2).filter_map(|block| block.split_once('\n'));
+    blocks.filter(|(language, _)| language.starts_with("rust") || *language == "rs").map(|(_, code)| code)
+}
+
+/// The file of an `{{#include FILE:ANCHOR}}`, and the anchor if there is one.
+fn include(line: &str) -> Option<(&str, &str)> {
+    let target = line.strip_prefix("{{#include ")?.strip_suffix("}}")?;
+    Some(target.split_once(':').unwrap_or((target, "")))
+}
+
+fn has_heading(page: &str, anchor: &str) -> bool {
+    let headings = prose(page).flat_map(str::lines).filter(|line| line.starts_with('#'));
+    let slug = |heading: &str| {
+        let heading = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        heading.replace(|c: char| !c.is_alphanumeric() && c != '-' && c != '_', "")
+    };
+    headings.map(slug).any(|slug| slug == anchor)
+}
+
+#[test]
+fn all_rust_in_the_book_is_included_from_compiled_files() {
+    for (path, page) in files("docs", "md") {
+        for line in rust_blocks(&page).flat_map(str::lines).filter(|line| !line.is_empty()) {
+            let is_compiled =
+                include(line).is_some_and(|(file, _)| COMPILED.iter().any(|at| file.starts_with(at)));
+            assert!(is_compiled, "{}: include this from examples/ with an anchor: {line}", path.display());
+        }
+        // mdbook leaves out what it cannot find, and succeeds.
+        for (file, anchor) in
+            page.lines().filter_map(include).filter(|(file, _)| !file.starts_with("generated/"))
+        {
+            let text = fs::read_to_string(root().join("docs").join(file)).unwrap_or_default();
+            let has = |mark: &str| text.contains(&format!("{mark}: {anchor}\n"));
+            let is_there =
+                if anchor.is_empty() { !text.is_empty() } else { has("ANCHOR") && has("ANCHOR_END") };
+            assert!(is_there, "{}: there is no {file}:{anchor}", path.display());
+        }
+    }
+}
+
+/// A forge shows the README without mdbook, so its Rust is a copy.
+#[test]
+fn the_rust_in_the_readme_is_copied_from_an_example() {
+    let unindented = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");
+    let examples: Vec<String> = files("examples", "rs").iter().map(|(_, code)| unindented(code)).collect();
+    let readme = fs::read_to_string(root().join("README.md")).expect("there is a README");
+    for block in rust_blocks(&readme).map(unindented) {
+        assert!(examples.iter().any(|example| example.contains(&block)), "no example has:\n{block}");
+    }
+}
+
+#[test]
+fn every_link_leads_somewhere() {
+    let mut broken = Vec::new();
+    for (path, page) in [files("docs", "md"), files(".", "md")].concat() {
+        let links =
+            prose(&page).flat_map(|text| text.split("](").skip(1)).filter_map(|rest| rest.split_once(')'));
+        for (link, _) in links.filter(|(link, _)| !link.contains("://")) {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = if file.is_empty() { path.clone() } else { path.with_file_name(file) };
+            let has_anchor = || fs::read_to_string(&target).is_ok_and(|page| has_heading(&page, anchor));
+            if !(target.exists() && (anchor.is_empty() || has_anchor())) {
+                broken.push(format!("{}: {link}", path.display()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "\n{}", broken.join("\n"));
+}
+
+#[test]
+fn every_page_is_a_chapter() {
+    let summary = fs::read_to_string(root().join("docs/SUMMARY.md")).expect("there is a table of contents");
+    for (path, _) in files("docs", "md") {
+        let name = path.file_name().expect("it is a file").to_string_lossy();
+        assert!(
+            name == "SUMMARY.md" || summary.contains(&format!("]({name})")),
+            "docs/SUMMARY.md lacks {name}"
+        );
+    }
+}
