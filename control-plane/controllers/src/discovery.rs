@@ -103,7 +103,9 @@ impl Served {
         }
         for (name, mut known) in before {
             let missing = known.missing_since.get_or_insert_with(Instant::now).elapsed();
-            if discovery.has_failed(&name.group) || missing < limits::DISCOVERY_GRACE {
+            // An owner of this kind would be looked for under the old name, and be found absent.
+            let is_renamed = discovery.find_kind(&name.group, &known.resource.kind).is_some();
+            if !is_renamed && (discovery.has_failed(&name.group) || missing < limits::DISCOVERY_GRACE) {
                 self.known.insert(name, known);
             } else {
                 self.stop(&known);

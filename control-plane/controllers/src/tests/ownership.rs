@@ -290,3 +290,47 @@ async fn a_namespace_stays_until_all_groups_are_discovered() {
         .await;
     assert!(cluster.boat().await.is_none());
 }
+
+fn definitions() -> GroupVersionResource {
+    GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions")
+}
+
+impl Cluster {
+    /// Defines the kind Boat under this plural, and waits until the collector follows it.
+    async fn define_boats(&self, plural: &str) {
+        let definition = json!({"metadata": {"name": format!("{plural}.example.com")}, "spec": {
+            "group": "example.com", "scope": "Namespaced", "names": {"plural": plural, "kind": "Boat"},
+            "versions": [{"name": "v1", "served": true, "storage": true}]}});
+        let (target, options) = (Target::new(definitions(), "", ""), WriteOptions::default());
+        self.objects.create(&target, definition.to_string().into(), &options).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+    }
+
+    /// The Boat `ns/boat` owns the ConfigMap `ns/cargo`.
+    async fn create_boat_with_cargo(&self, plural: &str) {
+        let target = Target::new(GroupVersionResource::new("example.com", "v1", plural), "ns", "");
+        let boat = json!({"metadata": {"name": "boat", "namespace": "ns"}}).to_string();
+        let boat = self.objects.create(&target, boat.into(), &WriteOptions::default()).await.unwrap();
+        let uid = serde_json::from_slice::<Value>(&boat).unwrap()["metadata"]["uid"].take();
+        let owner = json!({"apiVersion": "example.com/v1", "kind": "Boat", "name": "boat", "uid": uid});
+        let metadata = json!({"name": "cargo", "namespace": "ns", "ownerReferences": [owner]});
+        self.create::<ConfigMap>(json!({"metadata": metadata})).await;
+        sleep(Duration::from_secs(1)).await;
+    }
+
+    async fn has_cargo(&self) -> bool {
+        self.client.find::<ConfigMap>("ns", "cargo").await.unwrap().is_some()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_owner_is_found_after_its_kind_got_another_plural() {
+    let cluster = Cluster::start().await;
+    cluster.define_boats("boats").await;
+    let old = Target::new(definitions(), "", "boats.example.com");
+    cluster.objects.delete(&old, Deletion::default().body(), &WriteOptions::default()).await.unwrap();
+    cluster.define_boats("ships").await;
+    cluster.create_boat_with_cargo("ships").await;
+    sleep(limits::DISCOVERY_PERIOD).await;
+    assert!(cluster.has_cargo().await);
+}
