@@ -59,6 +59,8 @@ pub(crate) trait BareCache: Send + Sync {
     fn object(&self, namespace: &str, name: &str) -> Option<Arc<dyn Bare>>;
     /// The objects of a namespace.
     fn keys_in(&self, namespace: &str) -> Vec<ObjectKey>;
+    /// The UIDs of all objects.
+    fn uids(&self) -> Vec<String>;
     /// The objects that name this UID among their owners.
     fn dependents(&self, uid: &str) -> Vec<ObjectKey>;
     /// As [`Informer::revision`].
@@ -85,6 +87,10 @@ impl<K: Cached> BareCache for Informer<K> {
 
     fn keys_in(&self, namespace: &str) -> Vec<ObjectKey> {
         self.in_namespace(namespace).iter().map(|object| ObjectKey::of(object.meta())).collect()
+    }
+
+    fn uids(&self) -> Vec<String> {
+        self.list().iter().filter_map(|object| object.meta().uid.clone()).collect()
     }
 
     fn dependents(&self, uid: &str) -> Vec<ObjectKey> {

@@ -99,7 +99,13 @@ impl Graph {
             });
             followed.insert(kind.resource.clone(), cache);
         }
+        let ended = before
+            .iter()
+            .filter(|&(resource, cache)| !followed.get(resource).is_some_and(|now| Arc::ptr_eq(now, cache)));
+        let owners: Vec<String> = ended.flat_map(|(_, cache)| cache.uids()).collect();
         *self.followed.write() = followed;
+        // No cache reports an owner that was deleted between the end of one and the first list of the next.
+        owners.iter().flat_map(|uid| self.dependents(uid)).for_each(|dependent| queue.add(dependent));
         // Only now, or every object that is cached already would seem to lack its owner.
         for (resource, cache) in added {
             let (graph, queue) = (self.clone(), queue.clone());

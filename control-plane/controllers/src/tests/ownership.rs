@@ -334,3 +334,16 @@ async fn an_owner_is_found_after_its_kind_got_another_plural() {
     sleep(limits::DISCOVERY_PERIOD).await;
     assert!(cluster.has_cargo().await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_owner_that_went_while_its_informer_was_stopped_is_noticed() {
+    let cluster = Cluster::start().await;
+    cluster.define_boats("boats").await;
+    cluster.create_boat_with_cargo("boats").await;
+    // As the quota controller does when it is restarted.
+    cluster.controllers.informers.as_ref().unwrap().stop::<crate::bare::BareObject>(&boats());
+    sleep(Duration::from_secs(1)).await;
+    let boat = Target::new(boats(), "ns", "boat");
+    cluster.objects.delete(&boat, Deletion::default().body(), &WriteOptions::default()).await.unwrap();
+    cluster.wait("the cargo to go", async |c| (!c.has_cargo().await).then_some(())).await;
+}
