@@ -45,6 +45,7 @@ const KUBERNETES: &[Row] = &[
     ("nodelifecycle", Some("node-controller"), nodelifecycle::rights, nodelifecycle::start),
     ("nodeipam", Some("node-controller"), nodeipam::rights, nodeipam::start),
     ("node-departure", None, nodedeparture::rights, nodedeparture::start),
+    ("csrapproving", Some("certificate-controller"), certificates::approver_rights, certificates::start_approver),
     ("ttl", Some("ttl-controller"), nodettl::rights, nodettl::start),
     ("persistentvolume-binder", Some("persistent-volume-binder"), persistentvolume::rights, persistentvolume::start),
     ("persistentvolume-expander", Some("expand-controller"), volumeexpand::rights, volumeexpand::start),
@@ -65,7 +66,6 @@ const GENERIC: &[Row] = &[
     ("serviceaccount", Some("service-account-controller"), serviceaccount::rights, serviceaccount::start),
     ("root-ca-cert-publisher", Some("root-ca-cert-publisher"), serviceaccount::publisher_rights, serviceaccount::start_publisher),
     ("serviceaccount-token", None, serviceaccounttoken::rights, serviceaccounttoken::start),
-    ("csrapproving", Some("certificate-controller"), certificates::approver_rights, certificates::start_approver),
     ("csrsigning", Some("certificate-controller"), certificates::signer_rights, certificates::start_signer),
     ("csrcleaner", Some("certificate-controller"), certificates::cleaner_rights, certificates::start_cleaner),
     ("bootstrapsigner", Some("bootstrap-signer"), bootstraptoken::signer_rights, bootstraptoken::start_signer),
@@ -140,5 +140,17 @@ impl Plugin for Controller {
     async fn run(&self, context: Context) -> Result<(), PluginError> {
         (self.start)(&context, &self.options);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_generic_controller_writes_nodes() {
+        for plugin in generic(Options::default()).unwrap() {
+            assert!(!plugin.rights().allows("create", "", "nodes", "", ""), "{}", plugin.name());
+        }
     }
 }
