@@ -6,7 +6,7 @@ use api::{
     GroupVersionResource,
     objects::{Objects as _, Target, WriteOptions},
 };
-use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::core::v1::{Namespace, Secret, ServiceAccount};
 use serde_json::{Value, json};
 use tokio::{sync::mpsc, time::timeout};
 
@@ -121,6 +121,24 @@ async fn a_generic_control_plane_has_no_pods_and_deletes_a_namespace_with_its_cu
     };
     timeout(PATIENCE, gone).await.unwrap();
     assert_eq!(objects.get(&target).await.unwrap_err().code, 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_token_controller_has_the_rights_to_fill_a_secret() {
+    let server = ControlPlane::builder().in_memory().generic().start().await.unwrap();
+    let account = json!({"metadata": {"name": "robot", "namespace": "default"}});
+    let secret = json!({"type": "kubernetes.io/service-account-token", "metadata": {"name": "robot",
+        "namespace": "default", "annotations": {"kubernetes.io/service-account.name": "robot"}}});
+    let client = server.client();
+    client.create(&serde_json::from_value::<ServiceAccount>(account).unwrap()).await.unwrap();
+    client.create(&serde_json::from_value::<Secret>(secret).unwrap()).await.unwrap();
+    let has_token = |secret: Secret| secret.data.is_some_and(|data| data.contains_key("token"));
+    let filled = async {
+        while !has_token(client.get("default", "robot").await.unwrap()) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, filled).await.unwrap();
 }
 
 #[tokio::test]

@@ -32,7 +32,8 @@ struct Controller {
 pub(crate) fn rights() -> Rights {
     Rights::new()
         .allow(READ, "", &["secrets", "serviceaccounts"])
-        .allow(&["patch", "delete"], "", &["secrets"])
+        // The API server issues the token of a Secret only to those who may update that Secret.
+        .allow(&["update", "patch", "delete"], "", &["secrets"])
         .allow(&["create"], "", &["serviceaccounts/token"])
 }
 
