@@ -113,7 +113,7 @@ pub use k8s_openapi;
 #[cfg(feature = "kube")]
 pub use kube;
 pub use registry::{
-    Apis, Caller, Resource,
+    Apis, Caller, Encoded, Resource,
     admission::{self, AdmissionPlugin},
     pod_security,
 };

@@ -86,8 +86,8 @@ impl Fields {
 }
 
 impl Encoded {
-    /// The object as a tree.
-    pub(crate) fn tree(&self) -> Result<Value, Status> {
+    /// Parses the object.
+    pub fn tree(&self) -> Result<Value, Status> {
         let json = self.json.bytes();
         serde_json::from_str(std::str::from_utf8(&json).map_err(Status::internal)?).map_err(Status::internal)
     }

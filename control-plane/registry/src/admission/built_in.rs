@@ -95,7 +95,7 @@ impl AdmissionPlugin for BuiltIn {
         match self {
             Self::NamespaceLifecycle => creates || request.is_for("", "namespaces"),
             Self::LimitRanger => writes("pods") || writes("persistentvolumeclaims"),
-            Self::ServiceAccount | Self::RuntimeClass => stores && request.is("pods", Operation::Create),
+            Self::ServiceAccount | Self::RuntimeClass => stores && request.is("", "pods", Operation::Create),
             Self::NodeRestriction => {
                 let user = request.user();
                 identity::node_of(&user.user, &user.groups).is_some() || request.is_for("", "configmaps")
@@ -141,8 +141,8 @@ impl AdmissionPlugin for BuiltIn {
             Self::RuntimeClass => runtime_class::apply(request, object).await?,
             Self::PodTopologyLabels => topology_labels::apply(request, object).await?,
             // These futures are large, and every plugin's call would be allocated at their size.
-            Self::MutatingAdmissionPolicy => Box::pin(apply_policies(request, object)).await?,
-            Self::MutatingAdmissionWebhook => Box::pin(call_webhooks(request, object)).await?,
+            Self::MutatingAdmissionPolicy => Box::pin(policies::mutate(request, object)).await?,
+            Self::MutatingAdmissionWebhook => Box::pin(webhooks::mutate(request, object)).await?,
             _ => {}
         }
         Ok(())
@@ -172,37 +172,10 @@ impl AdmissionPlugin for BuiltIn {
 }
 
 async fn restrict_node(request: &Request<'_>, object: &Value) -> Result<(), Status> {
-    if request.is_posted {
+    if request.is_posted() {
         return node_restriction::check_posted(request).await;
     }
     node_restriction::check(request, request.stores_object().then_some(object))?;
     node_restriction::check_registration(request).await?;
     node_restriction::check_departure_record(request).await
-}
-
-async fn apply_policies(request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
-    let earlier = request.rounds.policies.lock().take();
-    let mut mutation = match earlier {
-        Some(mutation) => mutation,
-        None => policies::Mutation::begin(request).await?,
-    };
-    if mutation.round(request, object).await? {
-        request.rounds.want_second();
-    }
-    *request.rounds.policies.lock() = Some(mutation);
-    Ok(())
-}
-
-async fn call_webhooks(request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
-    let earlier = request.rounds.webhooks.lock().take();
-    let mut mutation = match earlier {
-        Some(mutation) => mutation,
-        None => webhooks::Mutation::begin(request).await?,
-    };
-    mutation.round(request, object).await?;
-    if mutation.again() {
-        request.rounds.want_second();
-    }
-    *request.rounds.webhooks.lock() = Some(mutation);
-    Ok(())
 }

@@ -3,7 +3,6 @@
 
 use api::{Status, certificates::SigningRequest, revocation};
 use base64::{Engine, engine::general_purpose::STANDARD};
-use expressions::{Authorizer, Check};
 use serde_json::Value;
 
 use super::{Operation, Request};
@@ -15,10 +14,10 @@ pub(super) const MASTERS: &str = "system:masters";
 
 /// Checks a write of a signing request.
 pub(super) fn check(request: &Request<'_>, new: &Value) -> Result<(), Status> {
-    if request.row.group != GROUP || request.row.plural != "certificatesigningrequests" {
+    if request.resource().group != GROUP || request.resource().plural != "certificatesigningrequests" {
         return Ok(());
     }
-    match (request.subresource, request.operation, request.old) {
+    match (request.subresource(), request.operation(), request.old_object()) {
         ("", Operation::Create, _) => restrict_subject(request, new),
         ("approval", _, Some(old)) => require(request, "approve", text(old, "/spec/signerName")),
         ("status", _, Some(old)) => {
@@ -34,8 +33,8 @@ pub(super) fn check(request: &Request<'_>, new: &Value) -> Result<(), Status> {
 
 /// The right to write ConfigMaps, which many have, is not enough to lock administrators out or to let revoked certificates in again.
 pub(super) fn check_revocation(request: &Request<'_>) -> Result<(), Status> {
-    if request.is_resource("configmaps")
-        && (request.namespace, request.name) == (revocation::NAMESPACE, revocation::NAME)
+    if request.is_for("", "configmaps")
+        && (request.namespace(), request.name()) == (revocation::NAMESPACE, revocation::NAME)
     {
         return require(request, "revoke", CLIENT_SIGNER);
     }
@@ -60,13 +59,8 @@ fn restrict_subject(request: &Request<'_>, new: &Value) -> Result<(), Status> {
 /// Rights are given for a signer, or for all signers of a domain.
 fn require(request: &Request<'_>, verb: &str, signer: &str) -> Result<(), Status> {
     let all = format!("{}/*", signer.split('/').next().unwrap_or_default());
-    let authorizer = request.authorizer();
-    let may = |name: &str| {
-        let mut check = Check::resource(&authorizer, GROUP, "signers");
-        check.name = name.to_owned();
-        authorizer.authorize(&check, verb).allowed
-    };
-    if request.caller.groups.iter().any(|group| group == MASTERS) || may(signer) || may(&all) {
+    let may = |name: &str| request.is_allowed(verb, GROUP, "signers", "", name);
+    if request.user().groups.iter().any(|group| group == MASTERS) || may(signer) || may(&all) {
         return Ok(());
     }
     Err(request.forbid(&format!("user not permitted to {verb} requests with signerName {signer:?}")))

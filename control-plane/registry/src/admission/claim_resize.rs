@@ -8,7 +8,7 @@ use crate::strategy::rules::{quantity, text};
 
 /// Refuses a claim that asks for more than it can get.
 pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Status> {
-    let Some(old) = request.old.filter(|_| request.is("persistentvolumeclaims", Operation::Update)) else {
+    let Some(old) = request.old_object().filter(|_| request.is("", "persistentvolumeclaims", Operation::Update)) else {
         return Ok(());
     };
     let size = |claim: &Value| claim.pointer("/spec/resources/requests/storage").and_then(quantity);
@@ -21,7 +21,7 @@ pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Stat
     let class = match class_of(new) {
         "" => None,
         name if name != class_of(old) => None,
-        name => request.cluster.find("storage.k8s.io", "storageclasses", "", name).await?,
+        name => request.find("storage.k8s.io", "storageclasses", "", name).await?,
     };
     let class = class.map(|class| class.tree()).transpose()?;
     if class.is_some_and(|class| class.get("allowVolumeExpansion") == Some(&Value::Bool(true))) {

@@ -44,17 +44,17 @@ const CLASSED: [Classed; 2] = [
 
 /// Names the class of a new object.
 pub(super) fn apply(request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
-    if request.operation != Operation::Create || !request.subresource.is_empty() {
+    if request.operation() != Operation::Create || !request.subresource().is_empty() {
         return Ok(());
     }
-    let (group, plural) = (&request.row.group, &request.row.plural);
+    let (group, plural) = (&request.resource().group, &request.resource().plural);
     let Some(classed) = CLASSED.iter().find(|c| c.group == group && c.plural == plural) else {
         return Ok(());
     };
     if classed.is_named(object) {
         return Ok(());
     }
-    let classes = request.cluster.list(classed.classes.0, classed.classes.1, "");
+    let classes = request.list_cached(classed.classes.0, classed.classes.1, "");
     let classes: Vec<Value> = classes.iter().map(|class| class.tree()).collect::<Result<_, _>>()?;
     if let Some(name) = classed.default_of(&classes) {
         set(object, &["spec", classed.field], name);

@@ -33,13 +33,13 @@ enum Limited {
 
 /// What the request asks resources for, if anything. A pod's resources change by way of `resize` only.
 fn limited(request: &Request<'_>) -> Option<Limited> {
-    if request.old.is_some_and(meta::is_terminating) {
+    if request.old_object().is_some_and(meta::is_terminating) {
         return None;
     }
-    let pods = request.is_resource("pods");
-    match (request.operation, request.subresource) {
+    let pods = request.is_for("", "pods");
+    match (request.operation(), request.subresource()) {
         (Operation::Create, "") | (Operation::Update, "resize") if pods => Some(Limited::Pod),
-        (Operation::Create | Operation::Update, "") if request.is_resource("persistentvolumeclaims") => {
+        (Operation::Create | Operation::Update, "") if request.is_for("", "persistentvolumeclaims") => {
             Some(Limited::Claim)
         }
         _ => None,
@@ -47,7 +47,7 @@ fn limited(request: &Request<'_>) -> Option<Limited> {
 }
 
 fn ranges(request: &Request<'_>) -> Result<Vec<Value>, Status> {
-    request.cluster.list("", "limitranges", request.namespace).iter().map(|range| range.tree()).collect()
+    request.list_cached("", "limitranges", request.namespace()).iter().map(|range| range.tree()).collect()
 }
 
 /// Sets the defaults.

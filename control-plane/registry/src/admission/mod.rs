@@ -37,6 +37,10 @@
 //! Registry::default().register(std::sync::Arc::new(RequireOwner)).unwrap();
 //! ```
 //!
+//! The built-in plugins see a request and the cluster only through the public methods of [`Request`]; tests/tidy checks that. The four
+//! that run admission policies and webhooks are the exception: they are part of the server, and use its compiled configurations, its
+//! conversions and its connections.
+//!
 //! Invariant C1: storage takes only an `Admitted` object. Only `validate` makes one, and it consumes the result of `mutate`, so a
 //! write that skips or repeats a phase does not compile. That validation came between the two is asserted.
 

@@ -10,12 +10,12 @@ use crate::strategy::namespace::is_immortal;
 
 /// Refuses a create in a namespace that does not exist or is terminating.
 pub(super) async fn exists(request: &Request<'_>) -> Result<(), Status> {
-    if request.operation != Operation::Create || request.namespace.is_empty() || !request.row.namespaced {
+    if request.operation() != Operation::Create || request.namespace().is_empty() || !request.resource().namespaced {
         return Ok(());
     }
-    let Some(found) = request.cluster.find("", "namespaces", "", request.namespace).await? else {
+    let Some(found) = request.find("", "namespaces", "", request.namespace()).await? else {
         let namespaces = api::GroupResource { group: String::new(), resource: "namespaces".into() };
-        return Err(Status::not_found(&namespaces, request.namespace));
+        return Err(Status::not_found(&namespaces, request.namespace()));
     };
     if found.fields.get("status.phase") == Some("Terminating") {
         return Err(terminating(request));
@@ -24,7 +24,7 @@ pub(super) async fn exists(request: &Request<'_>) -> Result<(), Status> {
 }
 
 fn terminating(request: &Request<'_>) -> Status {
-    let namespace = request.namespace;
+    let namespace = request.namespace();
     let why = format!("unable to create new content in namespace {namespace} because it is being terminated");
     let mut status = request.forbid(&why);
     debug_assert!(status.is(Reason::Forbidden));
@@ -41,7 +41,7 @@ fn terminating(request: &Request<'_>) -> Status {
 
 /// Refuses to delete the namespaces that a cluster cannot be without.
 pub(super) fn deletable(request: &Request<'_>) -> Result<(), Status> {
-    if request.is_resource("namespaces") && is_immortal(request.name) {
+    if request.is_for("", "namespaces") && is_immortal(request.name()) {
         return Err(request.forbid("this namespace may not be deleted"));
     }
     Ok(())

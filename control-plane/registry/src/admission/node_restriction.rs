@@ -12,7 +12,6 @@ use api::{
     pointer::Pointer as _,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use expressions::{Authorizer, Check};
 use serde_json::Value;
 
 use super::{Operation, Request, certificates::MASTERS};
@@ -47,9 +46,9 @@ const RESTRICTED: &str = "node-restriction.kubernetes.io";
 pub(super) fn check(request: &Request<'_>, new: Option<&Value>) -> Result<(), Status> {
     let Some(node) = node_of(request) else { return Ok(()) };
     if node.is_empty() {
-        return Err(request.forbid(&format!("could not determine node from user {:?}", request.caller.user)));
+        return Err(request.forbid(&format!("could not determine node from user {:?}", request.user().user)));
     }
-    let refused = match (request.row.group.as_str(), request.row.plural.as_str()) {
+    let refused = match (request.resource().group.as_str(), request.resource().plural.as_str()) {
         ("", "pods") => pod(request, node, new),
         ("", "nodes") => own_node(request, node, new),
         ("", "persistentvolumeclaims") => claim(request, node, new),
@@ -70,11 +69,11 @@ pub(super) fn check(request: &Request<'_>, new: Option<&Value>) -> Result<(), St
 /// Refuses a node to evict what others run. It has no rights to post anything else to a pod.
 pub(super) async fn check_posted(request: &Request<'_>) -> Result<(), Status> {
     let Some(node) = node_of(request) else { return Ok(()) };
-    if !request.is_resource("pods") || request.subresource != "eviction" {
+    if !request.is_for("", "pods") || request.subresource() != "eviction" {
         return Ok(());
     }
-    let Some(pod) = request.cluster.find("", "pods", request.namespace, request.name).await? else {
-        return Err(Status::not_found(&request.row.group_resource(), request.name));
+    let Some(pod) = request.find("", "pods", request.namespace(), request.name()).await? else {
+        return Err(Status::not_found(&request.resource().group_resource(), request.name()));
     };
     if pod.fields.get("spec.nodeName") == Some(node) {
         return Ok(());
@@ -85,8 +84,8 @@ pub(super) async fn check_posted(request: &Request<'_>) -> Result<(), Status> {
 /// Refuses a node that has left the cluster to register again: leaving would otherwise rid it of its taints.
 pub(super) async fn check_registration(request: &Request<'_>) -> Result<(), Status> {
     let Some(node) = node_of(request) else { return Ok(()) };
-    let registers = request.is_resource("nodes") && request.operation == Operation::Create;
-    if !registers || request.cluster.find("", "configmaps", LEASES, node).await?.is_none() {
+    let registers = request.is_for("", "nodes") && request.operation() == Operation::Create;
+    if !registers || request.find("", "configmaps", LEASES, node).await?.is_none() {
         return Ok(());
     }
     Err(request.forbid(&format!(
@@ -97,20 +96,17 @@ pub(super) async fn check_registration(request: &Request<'_>) -> Result<(), Stat
 /// A ConfigMap with the name of a node takes all rights from that node, and deleting it gives them back. So both take the right to delete the
 /// Node, whoever asks. Records have no data, which tells them from the ConfigMaps that add-ons keep in every namespace.
 pub(super) async fn check_departure_record(request: &Request<'_>) -> Result<(), Status> {
-    if !request.is_resource("configmaps") || request.namespace != identity::LEFT_NAMESPACE {
+    if !request.is_for("", "configmaps") || request.namespace() != identity::LEFT_NAMESPACE {
         return Ok(());
     }
-    let is_record = match request.old {
+    let is_record = match request.old_object() {
         Some(old) => entries(old.get("data")).chain(entries(old.get("binaryData"))).next().is_none(),
-        None => request.cluster.find("", "nodes", "", request.name).await?.is_some(),
+        None => request.find("", "nodes", "", request.name()).await?.is_some(),
     };
-    if !is_record || request.caller.groups.iter().any(|group| group == MASTERS) {
+    if !is_record || request.user().groups.iter().any(|group| group == MASTERS) {
         return Ok(());
     }
-    let authorizer = request.authorizer();
-    let mut check = Check::resource(&authorizer, "", "nodes");
-    check.name = request.name.to_owned();
-    if authorizer.authorize(&check, "delete").allowed {
+    if request.is_allowed("delete", "", "nodes", "", request.name()) {
         return Ok(());
     }
     Err(request.forbid("it records the removal of a node, which takes the right to delete that Node"))
@@ -118,24 +114,24 @@ pub(super) async fn check_departure_record(request: &Request<'_>) -> Result<(), 
 
 /// The name of the node that asks, if one does.
 fn node_of<'a>(request: &Request<'a>) -> Option<&'a str> {
-    identity::node_of(&request.caller.user, &request.caller.groups)
+    identity::node_of(&request.user().user, &request.user().groups)
 }
 
 /// Why not, or `None`; as all functions below.
 fn pod(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<String> {
     let assigned = |pod: Option<&Value>| pod.is_some_and(|pod| text(pod, "/spec/nodeName") == node);
-    match (request.operation, request.subresource) {
+    match (request.operation(), request.subresource()) {
         (Operation::Create, "") => mirror_pod(request, node, new?),
-        (Operation::Delete, _) if assigned(request.old) => None,
+        (Operation::Delete, _) if assigned(request.old_object()) => None,
         (Operation::Delete, _) => {
             Some(format!("node {node:?} can only delete pods with spec.nodeName set to itself"))
         }
-        (Operation::Update, "status") if assigned(request.old) => pod_status(node, request.old?, new?),
+        (Operation::Update, "status") if assigned(request.old_object()) => pod_status(node, request.old_object()?, new?),
         (Operation::Update, "status") => Some(format!(
             "node {node:?} can only update pod status for pods with spec.nodeName set to itself"
         )),
         // What a deletion leaves to be finished by others is an update of the pod.
-        (Operation::Update, "") if assigned(request.old) && meta::is_terminating(new?) => None,
+        (Operation::Update, "") if assigned(request.old_object()) && meta::is_terminating(new?) => None,
         // Nodes have no rights to connect to pods, so nothing is left to restrict.
         (Operation::Connect, _) => None,
         (Operation::Create | Operation::Update, other) => {
@@ -178,7 +174,7 @@ fn owned_by_node(request: &Request<'_>, node: &str, owners: &[&Value]) -> Option
     if is("blockOwnerDeletion") {
         return Some(format!("node {node:?} must not set blockOwnerDeletion on an owner reference"));
     }
-    let known = request.cluster.cached("", "nodes", "", node);
+    let known = request.find_cached("", "nodes", "", node);
     let known = known.as_ref().map_or("", |known| known.uid.as_str());
     let told = text(owner, "/uid");
     (known != told).then(|| format!("node {node} UID mismatch: expected {told} got {known}"))
@@ -198,18 +194,18 @@ fn pod_status(node: &str, old: &Value, new: &Value) -> Option<String> {
 }
 
 fn own_node(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<String> {
-    let name = new.map_or(request.name, meta::name);
+    let name = new.map_or(request.name(), meta::name);
     if name != node {
         return Some(format!("node {node:?} is not allowed to modify node {name:?}"));
     }
     let new = new?;
-    let changed = |pointer: &str| !same(request.old.and_then(|old| old.at(pointer)), new.at(pointer));
+    let changed = |pointer: &str| !same(request.old_object().and_then(|old| old.at(pointer)), new.at(pointer));
     if !new.at("/spec/configSource").is_none_or(Value::is_null) && changed("/spec/configSource") {
         return Some(format!(
             "node {node:?} is not allowed to update configSource to a new non-nil configSource"
         ));
     }
-    if let Some(old) = request.old.filter(|_| changed("/spec/taints"))
+    if let Some(old) = request.old_object().filter(|_| changed("/spec/taints"))
         && !adds_taints_at_registration(old, new)
     {
         return Some(format!("node {node:?} is not allowed to modify taints"));
@@ -220,17 +216,17 @@ fn own_node(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<St
     {
         return Some(format!("node {node:?} is not allowed to modify {}", field[1..].replace('/', ".")));
     }
-    if let Some(key) = forbidden_annotation(request.old, new) {
+    if let Some(key) = forbidden_annotation(request.old_object(), new) {
         return Some(format!("node {node:?} is not allowed to modify the annotation {key}"));
     }
-    if let Some(part) = overgrown(request.old, new) {
+    if let Some(part) = overgrown(request.old_object(), new) {
         return Some(format!("node {node:?} is not allowed to make its {part} this large"));
     }
     // A node that could name an owner could have itself collected, and come back with other taints and labels.
     if changed("/metadata/ownerReferences") {
         return Some(format!("node {node:?} is not allowed to modify ownerReferences"));
     }
-    let forbidden = forbidden_labels(request.old, new);
+    let forbidden = forbidden_labels(request.old_object(), new);
     (!forbidden.is_empty())
         .then(|| format!("node {node:?} is not allowed to modify labels: {}", forbidden.join(", ")))
 }
@@ -297,7 +293,7 @@ fn is_free(label: &str) -> bool {
 
 /// A node reports how a volume grew, and nothing else of a claim.
 fn claim(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<String> {
-    if request.subresource != "status" {
+    if request.subresource() != "status" {
         return Some("may only update PVC status".into());
     }
     const REPORTED: [&str; 4] = ["capacity", "conditions", "allocatedResources", "allocatedResourceStatuses"];
@@ -312,7 +308,7 @@ fn claim(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<Strin
         }
         claim
     };
-    (rest(request.old?) != rest(new?)).then(|| {
+    (rest(request.old_object()?) != rest(new?)).then(|| {
         format!(
             "node {node:?} is not allowed to update fields other than status.quantity and status.conditions"
         )
@@ -320,18 +316,18 @@ fn claim(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<Strin
 }
 
 fn lease(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<String> {
-    if request.namespace != LEASES {
+    if request.namespace() != LEASES {
         return Some(format!("can only access leases in the {LEASES:?} system namespace"));
     }
     of_same_name(request, node, new, "can only access node lease with the same name as the requesting node")
 }
 
 fn of_same_name(request: &Request<'_>, node: &str, new: Option<&Value>, why: &str) -> Option<String> {
-    (new.map_or(request.name, meta::name) != node).then(|| why.to_owned())
+    (new.map_or(request.name(), meta::name) != node).then(|| why.to_owned())
 }
 
 fn slice(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<String> {
-    let mut states = request.old.into_iter().chain(new);
+    let mut states = request.old_object().into_iter().chain(new);
     states
         .any(|slice| text(slice, "/spec/nodeName") != node)
         .then(|| "can only access ResourceSlice with the same NodeName as the requesting node".into())
@@ -342,7 +338,7 @@ fn signing_request(request: &Request<'_>, node: &str, new: Option<&Value>) -> Op
     const SIGNERS: [&str; 2] =
         ["kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/kubelet-serving"];
     let new = new.filter(|new| SIGNERS.contains(&text(new, "/spec/signerName")))?;
-    if request.operation != Operation::Create {
+    if request.operation() != Operation::Create {
         return None;
     }
     let pem = STANDARD.decode(text(new, "/spec/request")).unwrap_or_default();

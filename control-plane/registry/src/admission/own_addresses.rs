@@ -18,10 +18,10 @@ use crate::strategy::{
 
 /// Refuses a Service or a pod that takes what is not its own.
 pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), Status> {
-    let refused = if request.is_resource("services") && request.subresource.is_empty() {
+    let refused = if request.is_for("", "services") && request.subresource().is_empty() {
         service(request, object).await?
-    } else if request.is("pods", Operation::Create)
-        || request.is_resource("pods") && request.subresource == "binding"
+    } else if request.is("", "pods", Operation::Create)
+        || request.is_for("", "pods") && request.subresource() == "binding"
     {
         pod(request, object).await?
     } else {
@@ -31,18 +31,18 @@ pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), S
 }
 
 async fn service(request: &Request<'_>, service: &Value) -> Result<Option<String>, Status> {
-    let kept = |field: &str| request.old.is_some_and(|old| same(old.at(field), service.at(field)));
+    let kept = |field: &str| request.old_object().is_some_and(|old| same(old.at(field), service.at(field)));
     let (ips, ports) = taken_by_service(service);
     if ips.is_empty() || kept("/spec/externalIPs") && kept("/spec/ports") {
         return Ok(None);
     }
     if ips.len().saturating_mul(items(service.at("/spec/ports")).count()) > EXTERNAL_PORTS_MAX {
-        request.warnings.say(format!(
+        request.warn(&format!(
             "spec.externalIPs: none is served, since there are more than {EXTERNAL_PORTS_MAX} pairs of an address and a port"
         ));
     }
-    let mut ranges = request.options.service_cidrs.clone();
-    for cidr in request.cluster.list("networking.k8s.io", "servicecidrs", "") {
+    let mut ranges = request.server_options().service_cidrs.clone();
+    for cidr in request.list_cached("networking.k8s.io", "servicecidrs", "") {
         ranges.extend(service_cidr::ranges(&cidr.tree()?));
     }
     let inside = ranges.iter().find_map(|range| ips.range(range.network()..=range.broadcast()).next());
@@ -54,7 +54,7 @@ async fn service(request: &Request<'_>, service: &Value) -> Result<Option<String
         return Ok(Some(format!("externalIPs: the API server answers on port {port} of {ip}")));
     }
     let written: BTreeSet<String> = ips.iter().map(IpAddr::to_string).collect();
-    for node in request.cluster.list("", "nodes", "") {
+    for node in request.list_cached("", "nodes", "") {
         // Most nodes don't have the address anywhere: these need not be parsed.
         let json = node.json.bytes();
         let json = std::str::from_utf8(&json).unwrap_or("");
@@ -87,7 +87,7 @@ async fn pod(request: &Request<'_>, pod: &Value) -> Result<Option<String>, Statu
     if ports.is_empty() || node.is_empty() {
         return Ok(None);
     }
-    let Some(found) = request.cluster.find("", "nodes", "", node).await? else { return Ok(None) };
+    let Some(found) = request.find("", "nodes", "", node).await? else { return Ok(None) };
     let tree = found.tree()?;
     if let Some(port) = agent_port(&tree).filter(|port| ports.contains(port)) {
         return Ok(Some(format!("hostPort: node {node:?} answers on port {port}")));
@@ -111,12 +111,12 @@ fn taken_by_pod(pod: &Value) -> Vec<u64> {
 
 /// Where the API servers answer.
 async fn servers(request: &Request<'_>) -> Result<Vec<(IpAddr, u64)>, Status> {
-    let found = request.cluster.find("discovery.k8s.io", "endpointslices", "default", "kubernetes").await?;
+    let found = request.find("discovery.k8s.io", "endpointslices", "default", "kubernetes").await?;
     let Some(slice) = found.map(|slice| slice.tree()).transpose()? else { return Ok(Vec::new()) };
     let ips = items(slice.get("endpoints")).flat_map(|endpoint| items(endpoint.get("addresses")));
     let ips = ips.filter_map(|ip| ip.as_str()?.parse::<IpAddr>().ok());
     // The Leases of the servers name more of their addresses, such as the virtual one.
-    let leases = request.cluster.list("coordination.k8s.io", "leases", "kube-system");
+    let leases = request.list_cached("coordination.k8s.io", "leases", "kube-system");
     let leases = leases.iter().map(|lease| lease.tree()).collect::<Result<Vec<_>, _>>()?;
     let certified =
         leases.iter().filter_map(|lease| api::meta::annotation(lease, "kontiki.dev/certified-addresses"));

@@ -19,15 +19,15 @@ const COUNTED: [(&str, Count); 2] = [("cpu", Quantity::millis), ("memory", Quant
 
 /// Refuses what the pod's node cannot give.
 pub(super) async fn check(request: &Request<'_>, pod: &Value) -> Result<(), Status> {
-    let is_resize = request.operation == Operation::Update
-        && request.is_resource("pods")
-        && request.subresource == "resize"
-        && request.old.is_some_and(|old| meta::generation(old) != meta::generation(pod));
+    let is_resize = request.operation() == Operation::Update
+        && request.is_for("", "pods")
+        && request.subresource() == "resize"
+        && request.old_object().is_some_and(|old| meta::generation(old) != meta::generation(pod));
     let name = text(pod, "/spec/nodeName");
     if !is_resize || name.is_empty() {
         return Ok(());
     }
-    let Some(node) = request.cluster.find("", "nodes", "", name).await? else {
+    let Some(node) = request.find("", "nodes", "", name).await? else {
         return Err(request.forbid(&format!("node {name:?} not found")));
     };
     let Some((kind, why)) = fault(&node.tree()?, pod) else { return Ok(()) };

@@ -17,8 +17,8 @@ const DECIDED: [&str; 2] = ["priority", "preemptionPolicy"];
 
 /// Resolves `priorityClassName` of a new pod. An update that leaves out what was resolved keeps it.
 pub(super) async fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), Status> {
-    if request.is("pods", Operation::Update)
-        && let Some(old) = request.old
+    if request.is("", "pods", Operation::Update)
+        && let Some(old) = request.old_object()
     {
         for field in DECIDED {
             if pod.at(&format!("/spec/{field}")).is_none_or(Value::is_null) {
@@ -26,14 +26,14 @@ pub(super) async fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), 
             }
         }
     }
-    if !request.is("pods", Operation::Create) {
+    if !request.is("", "pods", Operation::Create) {
         return Ok(());
     }
     let name = text(pod, "/spec/priorityClassName").to_owned();
     let class = if name.is_empty() {
         default_class(request)?
     } else {
-        let found = request.cluster.find(GROUP, CLASSES, "", &name).await?;
+        let found = request.find(GROUP, CLASSES, "", &name).await?;
         let missing = || request.forbid(&format!("no PriorityClass with name {name} was found"));
         Some(found.ok_or_else(missing)?.tree()?)
     };
@@ -43,7 +43,7 @@ pub(super) async fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), 
 /// The class for pods that name none: the lowest, should there be several.
 fn default_class(request: &Request<'_>) -> Result<Option<Value>, Status> {
     let mut defaults = Vec::new();
-    for class in request.cluster.list(GROUP, CLASSES, "") {
+    for class in request.list_cached(GROUP, CLASSES, "") {
         // Every pod asks, and most classes need not be parsed.
         if !std::str::from_utf8(&class.json.bytes()).is_ok_and(|json| json.contains("\"globalDefault\":true"))
         {
@@ -88,12 +88,12 @@ fn resolve(class: Option<&Value>, pod: &mut Value) -> Result<(), String> {
 /// Refuses a second default class.
 pub(super) fn check(request: &Request<'_>, class: &Value) -> Result<(), Status> {
     let concerns =
-        request.row.group == GROUP && request.row.plural == CLASSES && request.subresource.is_empty();
+        request.resource().group == GROUP && request.resource().plural == CLASSES && request.subresource().is_empty();
     if !concerns || class.get("globalDefault") != Some(&Value::Bool(true)) {
         return Ok(());
     }
     match default_class(request)? {
-        Some(other) if request.operation == Operation::Create || meta::name(&other) != meta::name(class) => {
+        Some(other) if request.operation() == Operation::Create || meta::name(&other) != meta::name(class) => {
             let name = meta::name(&other);
             Err(request.forbid(&format!(
                 "PriorityClass {name} is already marked as default. Only one default can exist"

@@ -1,6 +1,9 @@
 //! A request as admission plugins see it, and what they can ask of the cluster.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use api::{GroupVersionResource, Status, objects::Target};
 use async_recursion::async_recursion as boxed;
@@ -11,7 +14,7 @@ use serde_json::Value;
 use super::{Lookup, Warnings, policies, webhooks};
 use crate::{
     Options, Resource,
-    contract::{Caller, WriteOptions},
+    contract::{Caller, Encoded, WriteOptions},
     outbound::{Authorization, Webhooks},
 };
 
@@ -86,9 +89,9 @@ impl Rounds {
     }
 }
 
-impl Request<'_> {
+impl<'a> Request<'a> {
     /// The authenticated user.
-    pub fn user(&self) -> &Caller {
+    pub fn user(&self) -> &'a Caller {
         self.caller
     }
 
@@ -102,28 +105,33 @@ impl Request<'_> {
         self.row.group == group && self.row.plural == resource
     }
 
+    /// Whether it is this operation on the resource itself, not on a subresource.
+    pub fn is(&self, group: &str, resource: &str, operation: Operation) -> bool {
+        self.is_for(group, resource) && self.subresource.is_empty() && self.operation == operation
+    }
+
     /// The resource, in the version of the request.
-    pub fn resource(&self) -> &Resource {
+    pub fn resource(&self) -> &'a Resource {
         self.row
     }
 
     /// The subresource, such as `status`, or empty.
-    pub fn subresource(&self) -> &str {
+    pub fn subresource(&self) -> &'a str {
         self.subresource
     }
 
     /// The namespace; empty for cluster-scoped resources.
-    pub fn namespace(&self) -> &str {
+    pub fn namespace(&self) -> &'a str {
         self.namespace
     }
 
     /// The name of the object. While a name is yet to be generated, this is its prefix.
-    pub fn name(&self) -> &str {
+    pub fn name(&self) -> &'a str {
         self.name
     }
 
     /// The stored object that is being updated or deleted.
-    pub fn old_object(&self) -> Option<&Value> {
+    pub fn old_object(&self) -> Option<&'a Value> {
         self.old
     }
 
@@ -132,18 +140,23 @@ impl Request<'_> {
         !self.is_posted && matches!(self.operation, Operation::Create | Operation::Update)
     }
 
+    /// Whether its body is posted to an object and not stored: a binding, an eviction, the options of a connection.
+    pub fn is_posted(&self) -> bool {
+        self.is_posted
+    }
+
     /// Whether nothing will be stored. A plugin must then have no side effects.
     pub fn is_dry_run(&self) -> bool {
         self.write.dry_run
     }
 
     /// The `DeleteOptions` of a deletion.
-    pub fn delete_options(&self) -> Option<&Value> {
+    pub fn delete_options(&self) -> Option<&'a Value> {
         self.deletion
     }
 
     /// The options of the server.
-    pub fn server_options(&self) -> &Options {
+    pub fn server_options(&self) -> &'a Options {
         self.options
     }
 
@@ -164,6 +177,28 @@ impl Request<'_> {
     pub async fn list(&self, resource: &GroupVersionResource, namespace: &str) -> Result<Vec<Value>, Status> {
         let row = self.cluster.row_named(resource).ok_or_else(Status::no_such_resource)?;
         self.cluster.objects(&row, namespace).await
+    }
+
+    /// Like [`get`](Self::get), for a built-in resource of version `v1`, but it neither copies nor parses the object.
+    pub async fn find(
+        &self,
+        group: &str,
+        resource: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Arc<Encoded>>, Status> {
+        self.cluster.find(group, resource, namespace, name).await
+    }
+
+    /// Like [`find`](Self::find), but it reads only this server's cache, which may lack an object that exists.
+    pub fn find_cached(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Option<Arc<Encoded>> {
+        self.cluster.cached(group, resource, namespace, name)
+    }
+
+    /// Like [`list`](Self::list), for a built-in resource of version `v1`, but it neither parses the objects nor waits for this
+    /// server's cache to be filled.
+    pub fn list_cached(&self, group: &str, resource: &str, namespace: &str) -> Vec<Arc<Encoded>> {
+        self.cluster.list(group, resource, namespace)
     }
 
     /// Asks the authorizer whether the user may also do something else. `resource` may name a subresource, as in `pods/exec`.
@@ -189,15 +224,6 @@ impl Request<'_> {
     /// The error with which a plugin refuses the request: 403 Forbidden, with the reason.
     pub fn forbid(&self, why: &str) -> Status {
         Status::forbidden(&self.row.group_resource(), self.name, why)
-    }
-
-    /// Whether it is about this core resource itself.
-    pub(super) fn is(&self, plural: &str, operation: Operation) -> bool {
-        self.is_resource(plural) && self.subresource.is_empty() && self.operation == operation
-    }
-
-    pub(super) fn is_resource(&self, plural: &str) -> bool {
-        self.is_for("", plural)
     }
 
     /// For expressions that ask what the caller may do.

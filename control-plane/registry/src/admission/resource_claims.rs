@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use api::{Status, pointer::Pointer as _, status::Cause};
-use expressions::{Authorizer, Check};
 use serde_json::Value;
 
 use super::{Operation, Request};
@@ -18,20 +17,20 @@ const NODE_OF_TOKEN: &str = "authentication.kubernetes.io/node-name";
 
 /// Checks a write of a claim or a template.
 pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Status> {
-    if request.row.group != GROUP {
+    if request.resource().group != GROUP {
         return Ok(());
     }
-    let is_created = request.operation == Operation::Create;
-    let (mut causes, admin) = match (request.row.plural.as_str(), request.old) {
+    let is_created = request.operation() == Operation::Create;
+    let (mut causes, admin) = match (request.resource().plural.as_str(), request.old_object()) {
         ("resourceclaims", _) if is_created => (Vec::new(), admin_request(&new["spec"])),
         ("resourceclaimtemplates", _) if is_created => (Vec::new(), admin_request(&new["spec"]["spec"])),
-        ("resourceclaims", Some(old)) if request.subresource == "status" => {
+        ("resourceclaims", Some(old)) if request.subresource() == "status" => {
             (status_rights(request, old, new), admin_result(new).filter(|_| admin_result(old).is_none()))
         }
         _ => return Ok(()),
     };
     if let Some(path) = admin {
-        let namespace = request.cluster.find("", "namespaces", "", request.namespace).await?;
+        let namespace = request.find("", "namespaces", "", request.namespace()).await?;
         let namespace = namespace.map(|namespace| namespace.tree()).transpose()?;
         if !namespace.is_some_and(|namespace| namespace["metadata"]["labels"][ADMIN_ACCESS] == "true") {
             let why = format!(
@@ -43,7 +42,7 @@ pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Stat
     if causes.is_empty() {
         Ok(())
     } else {
-        Err(Status::invalid(GROUP, &request.row.kind, request.name, causes))
+        Err(Status::invalid(GROUP, &request.resource().kind, request.name(), causes))
     }
 }
 
@@ -62,16 +61,13 @@ fn admin_result(claim: &Value) -> Option<String> {
 
 /// Drivers may write the status, but must neither allocate devices nor speak for other drivers.
 fn status_rights(request: &Request<'_>, old: &Value, new: &Value) -> Vec<Cause> {
-    let authorizer = request.authorizer();
     // A patch has become an update by now, so the right to either will do.
     let may = |subresource: &str, prefix: &str, namespace: &str, name: &str| {
-        let mut check = Check::resource(&authorizer, GROUP, "resourceclaims");
-        (check.subresource, check.namespace, check.name) =
-            (subresource.into(), namespace.into(), name.into());
-        request.caller.groups.iter().any(|group| group == "system:masters")
+        let resource = format!("resourceclaims/{subresource}");
+        request.user().groups.iter().any(|group| group == "system:masters")
             || ["update", "patch"]
                 .iter()
-                .any(|verb| authorizer.authorize(&check, &format!("{prefix}{verb}")).allowed)
+                .any(|verb| request.is_allowed(&format!("{prefix}{verb}"), GROUP, &resource, namespace, name))
     };
     let mut causes = Vec::new();
     let is_kept = |field: &str| same(old.at(field), new.at(field));
@@ -83,17 +79,17 @@ fn status_rights(request: &Request<'_>, old: &Value, new: &Value) -> Vec<Cause> 
     if new["status"]["allocation"].is_null() {
         return causes;
     }
-    let node = request.caller.extra.get(NODE_OF_TOKEN).and_then(|nodes| nodes.first());
+    let node = request.user().extra.get(NODE_OF_TOKEN).and_then(|nodes| nodes.first());
     let is_there = node.is_some_and(|node| Some(node.as_str()) == allocated_node(new));
     for driver in changed_drivers(old, new) {
-        let may = |prefix| may("driver", prefix, request.namespace, driver);
+        let may = |prefix| may("driver", prefix, request.namespace(), driver);
         if !(is_there && may("associated-node:") || may("arbitrary-node:")) {
             let verb = if is_there { "associated-node:update" } else { "arbitrary-node:update" };
             let why = format!(
                 "changing status.devices requires resource=\"resourceclaims/driver\", verb=\"{verb}\" permission: \
                  resourceclaims.{GROUP} {driver:?} is forbidden: User {:?} cannot {verb} resource \"resourceclaims/driver\" \
                  in API group {GROUP:?} in the namespace {:?}",
-                request.caller.user, request.namespace
+                request.user().user, request.namespace()
             );
             causes.push(Cause::forbidden("status.devices", &why));
         }

@@ -15,7 +15,7 @@ const NOT_ITS_OWN: &str = "pod rejected: Pod's Overhead doesn't match RuntimeCla
 
 /// Gives a new pod the overhead, the node selector and the tolerations of its class.
 pub(super) async fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), Status> {
-    if !request.is("pods", Operation::Create) {
+    if !request.is("", "pods", Operation::Create) {
         return Ok(());
     }
     match class(request, pod).await? {
@@ -26,7 +26,7 @@ pub(super) async fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), 
 
 /// Refuses a new pod with another overhead than that of its class.
 pub(super) async fn check(request: &Request<'_>, pod: &Value) -> Result<(), Status> {
-    if !request.is("pods", Operation::Create) {
+    if !request.is("", "pods", Operation::Create) {
         return Ok(());
     }
     let class = class(request, pod).await?;
@@ -45,7 +45,7 @@ async fn class(request: &Request<'_>, pod: &Value) -> Result<Option<Value>, Stat
     if name.is_empty() {
         return Ok(None);
     }
-    match request.cluster.find(GROUP, CLASSES, "", name).await? {
+    match request.find(GROUP, CLASSES, "", name).await? {
         Some(class) => class.tree().map(Some),
         None => Err(request.forbid(&format!("pod rejected: RuntimeClass {name:?} not found"))),
     }

@@ -59,14 +59,14 @@ fn check_mirror(request: &Request<'_>, pod: &Value) -> Result<(), Status> {
 
 async fn account(request: &Request<'_>, name: &str) -> Result<Value, Status> {
     let missing = || {
-        let namespace = request.namespace;
+        let namespace = request.namespace();
         request.forbid(&format!(
             "error looking up service account {namespace}/{name}: serviceaccount {name:?} not found"
         ))
     };
     // The controller that makes the account of a new namespace may be a moment behind.
     for attempt in 0..limits::ACCOUNT_LOOKUPS_MAX {
-        if let Some(found) = request.cluster.find("", "serviceaccounts", request.namespace, name).await? {
+        if let Some(found) = request.find("", "serviceaccounts", request.namespace(), name).await? {
             return found.tree();
         }
         if attempt + 1 < limits::ACCOUNT_LOOKUPS_MAX {

@@ -14,13 +14,13 @@ const FINALIZERS: [(&str, &str, &str); 3] = [
 
 /// Adds the finalizer to a new object.
 pub(super) fn apply(request: &Request<'_>, object: &mut Value) {
-    if !request.options.protect_storage_in_use
-        || request.operation != Operation::Create
-        || !request.subresource.is_empty()
+    if !request.server_options().protect_storage_in_use
+        || request.operation() != Operation::Create
+        || !request.subresource().is_empty()
     {
         return;
     }
-    let (group, plural) = (&request.row.group, &request.row.plural);
+    let (group, plural) = (&request.resource().group, &request.resource().plural);
     let found = FINALIZERS.iter().find(|(of, name, _)| of == group && name == plural);
     if let Some((_, _, finalizer)) = found {
         add(object, finalizer);

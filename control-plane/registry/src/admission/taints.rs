@@ -12,7 +12,7 @@ const NOT_READY: &str = "node.kubernetes.io/not-ready";
 
 /// Taints a new node.
 pub(super) fn apply(request: &Request<'_>, node: &mut Value) {
-    if !request.is("nodes", Operation::Create) {
+    if !request.is("", "nodes", Operation::Create) {
         return;
     }
     if items(node.pointer("/spec/taints")).any(|taint| text(taint, "/key") == NOT_READY) {

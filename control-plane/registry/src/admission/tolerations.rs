@@ -13,7 +13,7 @@ const KEYS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unr
 
 /// Adds what is missing, also to an update: who replaces a pod by what was written once does not mean to remove it.
 pub(super) fn apply(request: &Request<'_>, pod: &mut Value) {
-    if !request.is("pods", Operation::Create) && !request.is("pods", Operation::Update) {
+    if !request.is("", "pods", Operation::Create) && !request.is("", "pods", Operation::Update) {
         return;
     }
     for key in KEYS {
@@ -26,7 +26,7 @@ pub(super) fn apply(request: &Request<'_>, pod: &mut Value) {
         }
         set_default(pod, &["spec", "tolerations"], json!([]));
         if let Some(list) = pod.pointer_mut("/spec/tolerations").and_then(Value::as_array_mut) {
-            let seconds = request.options.default_toleration_s;
+            let seconds = request.server_options().default_toleration_s;
             list.push(json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}));
         }
     }

@@ -10,16 +10,16 @@ const LABELS: [&str; 2] = ["topology.kubernetes.io/region", "topology.kubernetes
 
 /// Copies the labels to a pod that has its node, or to the binding that gives it one.
 pub(super) async fn apply(request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
-    let is_binding = request.is_resource("pods") && request.subresource == "binding";
+    let is_binding = request.is_for("", "pods") && request.subresource() == "binding";
     let node = match is_binding {
         true if text(object, "/target/kind") == "Node" => text(object, "/target/name"),
-        false if request.is("pods", Operation::Create) => text(object, "/spec/nodeName"),
+        false if request.is("", "pods", Operation::Create) => text(object, "/spec/nodeName"),
         _ => "",
     };
     if node.is_empty() {
         return Ok(());
     }
-    let Some(node) = request.cluster.find("", "nodes", "", node).await? else { return Ok(()) };
+    let Some(node) = request.find("", "nodes", "", node).await? else { return Ok(()) };
     for (key, value) in node.labels.iter().filter(|(key, _)| LABELS.contains(&key.as_str())) {
         set(object, &["metadata", "labels", key], value.as_str());
     }

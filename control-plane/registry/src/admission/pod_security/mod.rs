@@ -58,66 +58,66 @@ impl Decision {
 
 /// Refuses what violates the policy, or warns of it.
 pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), Status> {
-    if request.is_resource("namespaces") && request.subresource.is_empty() {
+    if request.is_for("", "namespaces") && request.subresource().is_empty() {
         return namespace::check(request, object).await;
     }
-    let is_pod = request.is_resource("pods");
-    let Some(pod) = Pod::of(&request.row.group, &request.row.plural, object) else { return Ok(()) };
+    let is_pod = request.is_for("", "pods");
+    let Some(pod) = Pod::of(&request.resource().group, &request.resource().plural, object) else { return Ok(()) };
     let is_concerned =
-        if is_pod { !IGNORED.contains(&request.subresource) } else { request.subresource.is_empty() };
+        if is_pod { !IGNORED.contains(&request.subresource()) } else { request.subresource().is_empty() };
     if !is_concerned || is_exempt(request) || has_exempt_class(request, pod.spec) {
         return Ok(());
     }
-    if is_pod && request.old.is_some_and(|old| !runs_another(old, object)) {
+    if is_pod && request.old_object().is_some_and(|old| !runs_another(old, object)) {
         return Ok(());
     }
     let policy = match policy(request).await? {
         Some(policy) => policy,
         // Nobody knows what holds there.
         None if is_pod => {
-            return Err(Status::internal(format!("failed to lookup namespace {:?}", request.namespace)));
+            return Err(Status::internal(format!("failed to lookup namespace {:?}", request.namespace())));
         }
         None => return Ok(()),
     };
     let decision = Decision::of(&policy, pod, is_pod);
     if let Some(violation) = &decision.violation {
-        request.write.audit.add("pod-security.kubernetes.io/audit-violations", || violation.clone());
+        request.annotate("pod-security.kubernetes.io/audit-violations", violation);
         tracing::info!(
             target: "audit",
-            user = ?request.caller.user,
-            resource = %request.row.group_resource(),
-            namespace = ?request.namespace,
-            name = ?request.name,
+            user = ?request.user().user,
+            resource = %request.resource().group_resource(),
+            namespace = ?request.namespace(),
+            name = ?request.name(),
             "pod-security.kubernetes.io/audit-violations" = ?violation,
         );
     }
     if let Some(warning) = decision.warning {
-        request.warnings.say(warning);
+        request.warn(&warning);
     }
     decision.refused.map_or(Ok(()), |why| Err(request.forbid(&why)))
 }
 
 /// What holds in the namespace of the request.
 async fn policy(request: &Request<'_>) -> Result<Option<Policy>, Status> {
-    let Some(namespace) = request.cluster.find("", "namespaces", "", request.namespace).await? else {
+    let Some(namespace) = request.find("", "namespaces", "", request.namespace()).await? else {
         return Ok(None);
     };
     let label = |key: &str| {
         let found = namespace.labels.iter().find(|(name, _)| name == key);
         found.map(|(_, value)| value.as_str())
     };
-    Ok(Some(Policy::read(label, request.options.pod_security.policy()).0))
+    Ok(Some(Policy::read(label, request.server_options().pod_security.policy()).0))
 }
 
 fn is_exempt(request: &Request<'_>) -> bool {
-    let exemptions = &request.options.pod_security.exemptions;
-    exemptions.namespaces.iter().any(|name| name == request.namespace)
-        || exemptions.usernames.contains(&request.caller.user)
+    let exemptions = &request.server_options().pod_security.exemptions;
+    exemptions.namespaces.iter().any(|name| name == request.namespace())
+        || exemptions.usernames.contains(&request.user().user)
 }
 
 fn has_exempt_class(request: &Request<'_>, spec: &Value) -> bool {
     let class = text(spec, "/runtimeClassName");
-    request.options.pod_security.exemptions.runtime_classes.iter().any(|exempt| exempt == class)
+    request.server_options().pod_security.exemptions.runtime_classes.iter().any(|exempt| exempt == class)
 }
 
 /// Whether an update makes a pod run something else. Nothing that the standards speak of can change without that.

@@ -15,10 +15,10 @@ use crate::{admission::Request, limits};
 
 /// Refuses a namespace, or warns of what its labels do.
 pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Status> {
-    let configuration = &request.options.pod_security;
+    let configuration = &request.server_options().pod_security;
     let defaults = configuration.policy();
     let (policy, causes) = Policy::read(|key| meta::label(new, key), defaults);
-    let before = request.old.map(|old| Policy::read(|key| meta::label(old, key), defaults));
+    let before = request.old_object().map(|old| Policy::read(|key| meta::label(old, key), defaults));
     // Labels that were wrong before any rule forbade them must not keep others from being changed.
     if !causes.is_empty() && before.as_ref().is_none_or(|(_, before)| *before != causes) {
         return Err(Status::invalid("", "Namespace", meta::name(new), causes));
@@ -33,7 +33,7 @@ pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Stat
         (false, Some(_)) => violations(request, name, policy.enforce).await,
         (false, None) => Vec::new(),
     };
-    warnings.into_iter().for_each(|warning| request.warnings.say(warning));
+    warnings.into_iter().for_each(|warning| request.warn(&warning));
     Ok(())
 }
 
@@ -59,7 +59,7 @@ fn ignored(name: &str, policy: &Policy, defaults: &Policy, namespace: &Value) ->
 
 /// Which pods of a namespace a new standard would refuse. Of very many only the first are looked at.
 async fn violations(request: &Request<'_>, namespace: &str, enforce: Standard) -> Vec<String> {
-    let pods = request.cluster.list("", "pods", namespace);
+    let pods = request.list_cached("", "pods", namespace);
     let mut found = Found::default();
     for (at, stored) in pods.iter().take(limits::NAMESPACE_PODS_CHECKED_MAX).enumerate() {
         // Thousands of pods take a while: others have their turn in between.

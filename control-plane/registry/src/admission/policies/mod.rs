@@ -90,3 +90,17 @@ fn refuse(request: &Request<'_>, message: String, reason: Option<Reason>) -> Sta
     }
     status
 }
+
+/// Runs one round of the mutating phase.
+pub(super) async fn mutate(request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
+    let earlier = request.rounds.policies.lock().take();
+    let mut mutation = match earlier {
+        Some(mutation) => mutation,
+        None => Mutation::begin(request).await?,
+    };
+    if mutation.round(request, object).await? {
+        request.rounds.want_second();
+    }
+    *request.rounds.policies.lock() = Some(mutation);
+    Ok(())
+}

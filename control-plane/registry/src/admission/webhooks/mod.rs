@@ -186,3 +186,18 @@ fn forgive(request: &Request<'_>, webhook: &Webhook, key: &str, failure: Failure
     request.warnings.refuse();
     Err(status)
 }
+
+/// Runs one round of the mutating phase.
+pub(super) async fn mutate(request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
+    let earlier = request.rounds.webhooks.lock().take();
+    let mut mutation = match earlier {
+        Some(mutation) => mutation,
+        None => Mutation::begin(request).await?,
+    };
+    mutation.round(request, object).await?;
+    if mutation.again() {
+        request.rounds.want_second();
+    }
+    *request.rounds.webhooks.lock() = Some(mutation);
+    Ok(())
+}

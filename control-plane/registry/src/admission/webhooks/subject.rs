@@ -81,7 +81,7 @@ impl<'a> Subject<'a> {
 
     /// The namespace of a Namespace is itself.
     fn namespace<'o>(&'o self, object: Option<&'o Value>) -> &'o str {
-        if self.request.is_resource("namespaces") { self.name(object) } else { self.request.namespace }
+        if self.request.is_for("", "namespaces") { self.name(object) } else { self.request.namespace }
     }
 
     /// Whether rules name the request, whatever the labels of its object.
@@ -115,7 +115,7 @@ impl<'a> Subject<'a> {
         let request = serde_json::to_value(about.request()).map_err(Status::internal)?;
         let namespace = match self.request.namespace {
             "" => None,
-            _ if self.request.is_resource("namespaces") => None,
+            _ if self.request.is_for("", "namespaces") => None,
             name => self.request.cluster.find("", "namespaces", "", name).await?,
         };
         let namespace = namespace.map(|namespace| namespace.tree()).transpose()?.unwrap_or_default();

@@ -1,0 +1,43 @@
+//! The built-in admission plugins use nothing that a plugin from outside could not.
+
+use tidy::{Source, sources};
+
+const FOLDER: &str = "control-plane/registry/src/admission/";
+/// The chain itself, and dynamic admission, which is part of the server.
+const SERVER: &[&str] = &["mod.rs", "plugin.rs", "request.rs", "matching.rs", "policies/", "webhooks/"];
+
+/// The fields and methods in request.rs that are visible to the plugins' modules but not public.
+fn private_names(request: &Source) -> Vec<&str> {
+    let declarations = request.code().filter_map(|(_, line)| line.strip_prefix("pub(")?.split_once(") "));
+    let names = declarations.map(|(_, rest)| rest.trim_start_matches("async ").trim_start_matches("fn "));
+    names.filter_map(|rest| rest.split([':', '(', '<']).next()).collect()
+}
+
+/// Which of those a plugin's file uses. A field may have the name of a public method.
+fn faults(source: &Source, request: &Source) -> Vec<String> {
+    // Chains of calls span lines.
+    let code: String = source.code().map(|(_, line)| line).collect();
+    let private = private_names(request);
+    let fault = |(at, found): (usize, &str)| {
+        let rest = &code[at + found.len()..];
+        let (name, after) = rest.split_at(rest.find(|c: char| !c.is_alphanumeric() && c != '_')?);
+        let is_public = after.starts_with('(') && request.text.contains(&format!("pub fn {name}("));
+        (private.contains(&name) && !is_public).then(|| format!("{}: request.{name} is not public", source.path))
+    };
+    code.match_indices("request.").filter_map(fault).collect()
+}
+
+#[test]
+fn built_in_admission_plugins_use_only_what_is_public_of_a_request() {
+    let sources = sources().expect("the sources are readable");
+    let request = sources.iter().find(|source| source.path == format!("{FOLDER}request.rs")).unwrap();
+    let is_plugin = |source: &&Source| {
+        source.path.strip_prefix(FOLDER).is_some_and(|file| !SERVER.iter().any(|own| file.starts_with(own)))
+    };
+    let found: Vec<String> = sources.iter().filter(is_plugin).flat_map(|one| faults(one, request)).collect();
+    assert!(found.is_empty(), "\n{}", found.join("\n"));
+
+    let count = |text: &str| faults(&Source { path: "a.rs".into(), text: text.into() }, request).len();
+    assert_eq!(count("request\n    .cluster.list(); request.name; request.authorizer();"), 3);
+    assert_eq!(count("request.name(); request.find();"), 0);
+}
