@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::Pod as KubePod;
 use serde_json::json;
 
 use crate::{
-    devices::Reservation, extender::Extender, limits::EXTENDER_BINDINGS_MAX, pod::Pod, storage::Decision,
+    devices::Reservation, extender::Extender, limits::EXTENDER_BINDINGS_MAX, pod::Pod, reservations::Reservations, storage::Decision,
 };
 
 /// A pod that was given a node.
@@ -24,12 +24,14 @@ pub(crate) struct Placed {
     pub(crate) claims: Vec<(ObjectKey, Decision)>,
     /// What has to be written to its ResourceClaims first.
     pub(crate) devices: Vec<Reservation>,
+    /// What plugins have reserved for it.
+    pub(crate) reserved: Reservations,
     /// The extender that binds it in our place.
     pub(crate) binder: Option<Arc<Extender>>,
 }
 
 impl Placed {
-    /// Whether anything must happen before it is bound.
+    /// Whether claims must be written before it is bound.
     pub(crate) fn has_claims(&self) -> bool {
         !self.claims.is_empty() || !self.devices.is_empty()
     }

@@ -11,13 +11,13 @@ use std::{
     sync::Arc,
 };
 
-use client::ObjectKey;
+use client::{ObjectKey, error::chain};
 
 use crate::{
     cluster::{Cluster, Node, Slot},
     devices::request::Obstacle,
     extender::Verdict,
-    framework::{Local, Normalize, Reason},
+    framework::{Local, Normalize, Reason, View},
     plugins::{
         dynamic_resources::{self, DynamicResources},
         node_affinity, volume_binding,
@@ -25,6 +25,7 @@ use crate::{
     pod::{Pod, Requirements},
     profile::Profile,
     registry::{Active, Enabled, Registry},
+    reservations::Reservations,
     trial::Trial,
 };
 
@@ -170,6 +171,24 @@ impl Scheduler {
         let mut all = Vec::new();
         self.plugins.iter().for_each(|one| one.prepare(pod, cluster, &self.profile, &mut all));
         all
+    }
+
+    /// Why a plugin holds the pod back, if one does.
+    pub(crate) fn pre_enqueue(&self, pod: &Pod, cluster: &Cluster) -> Result<(), Reason> {
+        self.plugins.iter().try_for_each(|one| one.plugin.pre_enqueue(pod, cluster))
+    }
+
+    /// Runs Reserve of each plugin in order. If one fails, those before it are unreserved.
+    pub(crate) fn reserve(&self, pod: &Pod, node: &Node, cluster: &Cluster) -> Result<Reservations, String> {
+        let mut all = Reservations::default();
+        for Enabled { plugin, args, .. } in &self.plugins {
+            match plugin.reserve(pod, &View { cluster, node, args }) {
+                Ok(Some(reserved)) => all.push(plugin.name(), reserved),
+                Ok(None) => {}
+                Err(why) => return Err(format!("running Reserve plugin {:?}: {}", plugin.name(), chain(&*why))),
+            }
+        }
+        Ok(all)
     }
 
     /// The class whose judgements the pod shares. It covers all that the local plugins can read of a pod.

@@ -37,11 +37,27 @@
 //! | [`prepare`](SchedulerPlugin::prepare) | PreFilter, AddPod, RemovePod, Filter, PreScore, Score | once per scheduling cycle |
 //! | [`score_nodes`](SchedulerPlugin::score_nodes) | PreScore, Score, NormalizeScore | once per scheduling cycle |
 //!
-//! Queue order, preemption, reservation and binding are part of the scheduler and cannot be replaced.
+//! Before and after the choice of a node there are:
+//!
+//! | hook | kube-scheduler's extension points | called |
+//! |---|---|---|
+//! | [`pre_enqueue`](SchedulerPlugin::pre_enqueue) | PreEnqueue | before each scheduling cycle |
+//! | [`reserve`](SchedulerPlugin::reserve) | Reserve | when a node was chosen |
+//! | the [`Reserved`] that it returns | PreBind, PostBind, Unreserve | until the pod is bound, or is not |
+//!
+//! These run in every profile that enables the plugin's filter or its score.
+//!
+//! # What is not a plugin
+//!
+//! There are no QueueSort, PostFilter, Permit and Bind points; an [extender](crate::extender) can bind. The following have names in
+//! the registry, so that configurations can mention them, but are part of the scheduler's core and change its private state:
+//! PrioritySort, SchedulingGates, DefaultPreemption, Coscheduling (gangs), DefaultBinder, DynamicResources, and all of VolumeBinding
+//! but its filter for single nodes.
 
 use std::{any::Any, borrow::Cow, sync::Arc};
 
-use client::{Informer, Informers, Object, PluginError, Rights, informer::Changes};
+use async_trait::async_trait;
+use client::{Client, Informer, Informers, Object, PluginError, Rights, informer::Changes};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::Value;
 
@@ -94,6 +110,11 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
         Watches::new()
     }
 
+    /// What else it does with the client of [`Reserved::pre_bind`]. The scheduler gets these rights.
+    fn rights(&self) -> Rights {
+        Rights::new()
+    }
+
     /// Takes its `args` from the `pluginConfig` of a profile. By default they are kept for [`View::args`]. An error refuses the
     /// configuration.
     fn configure(&self, args: Value, profile: &mut Profile) -> Result<(), PluginError> {
@@ -132,6 +153,57 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
     ) -> Option<Vec<i64>> {
         None
     }
+
+    /// Says why the pod must not be scheduled yet, if so. No node is looked at and nobody is preempted for it. It is asked again like
+    /// a pod that was rejected, so [watch](Self::watches) what it waits for.
+    fn pre_enqueue(&self, _pod: &PodInfo, _cluster: &Cluster) -> Result<(), Reason> {
+        Ok(())
+    }
+
+    /// The pod was given [`View::node`]. The plugin can note that in its own state before the next pod is filtered, and return what
+    /// is to hear of the rest. After an error the pod is tried again with a back-off.
+    fn reserve(&self, _pod: &PodInfo, _view: &View<'_>) -> Result<Option<Box<dyn Reserved>>, PluginError> {
+        Ok(None)
+    }
+}
+
+/// What a plugin has [reserved](SchedulerPlugin::reserve) for one pod on one node. It ends with exactly one call of
+/// [`post_bind`](Self::post_bind) or [`unreserve`](Self::unreserve), unless the process ends first. No method may block its thread.
+///
+/// ```
+/// # extern crate kontiki_scheduler as scheduler;
+/// use client::{Client, PluginError};
+/// use k8s_openapi::api::core::v1::Node;
+///
+/// /// Tells the node which data set to fetch.
+/// struct Prefetch {
+///     node: String,
+///     data: String,
+/// }
+///
+/// #[async_trait::async_trait]
+/// impl scheduler::Reserved for Prefetch {
+///     async fn pre_bind(&mut self, client: &Client) -> Result<(), PluginError> {
+///         let patch = serde_json::json!({"metadata": {"annotations": {"example.com/fetch": self.data}}});
+///         client.merge::<Node>("", &self.node, &patch).await?;
+///         Ok(())
+///     }
+/// }
+/// ```
+#[async_trait]
+pub trait Reserved: Send + Sync + 'static {
+    /// Does what must be done before the pod is bound, and before its volumes and devices are. Other pods are scheduled meanwhile.
+    /// After an error, a panic or [`PRE_BIND_TIMEOUT`](crate::limits::PRE_BIND_TIMEOUT) the pod is tried again with a back-off.
+    async fn pre_bind(&mut self, _client: &Client) -> Result<(), PluginError> {
+        Ok(())
+    }
+
+    /// The pod was bound.
+    fn post_bind(self: Box<Self>) {}
+
+    /// The scheduler has given the node up: a plugin or the binding failed, the pod's gang did not fit, or the scheduler stops. A
+    /// binding whose answer was lost may have succeeded all the same. Plugins are called in reverse order.
+    fn unreserve(self: Box<Self>) {}
 }
 
 /// Why a node does not fit.

@@ -21,7 +21,8 @@
 //! Pods choose a [`Profile`] by `spec.schedulerName`. Profiles and [`extender`]s come from a KubeSchedulerConfiguration
 //! ([`configuration`]). The members of a gang get their nodes together or not at all.
 //!
-//! Further plugins are added to the [`Registry`] of the [`Options`]; [`framework`] shows how to write one.
+//! Further plugins are added to the [`Registry`] of the [`Options`]; [`framework`] shows how to write one, and says which parts
+//! belong to the scheduler's core instead.
 //!
 //! Promises: a pod is bound at most once (the API refuses a second binding); what was assumed and then refused
 //! is given back; a restart loses nothing, because the API is the only memory.
@@ -52,6 +53,7 @@ mod projection;
 mod queue;
 mod registry;
 mod report;
+mod reservations;
 mod reserve;
 mod resources;
 mod selectors;
@@ -61,7 +63,7 @@ mod trial;
 mod work;
 mod workloads;
 
-pub use framework::{Reason, SchedulerPlugin, View, Watches};
+pub use framework::{Reason, Reserved, SchedulerPlugin, View, Watches};
 pub use profile::Profile;
 pub use registry::{DuplicatePlugin, Registry};
 pub use service::{Options, Scheduling};

@@ -39,3 +39,7 @@ pub const EXTENDER_TIMEOUT: Duration = Duration::from_secs(5);
 pub const EXTENDER_ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Pods that extenders are asked to bind at the same time, for each batch.
 pub const EXTENDER_BINDINGS_MAX: usize = 16;
+/// Longest that one plugin's PreBind may take for one pod, whose room on the node is taken meanwhile.
+pub const PRE_BIND_TIMEOUT: Duration = Duration::from_secs(60);
+/// Pods that wait for PreBind plugins at once; further ones are tried again later. Each is one future.
+pub const PRE_BINDING_MAX: usize = 4_096;

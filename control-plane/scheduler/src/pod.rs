@@ -168,6 +168,12 @@ pub struct Pod {
 }
 
 impl Pod {
+    /// The whole Pod. It is there while the pod waits for a node, for plugins that
+    /// [read objects](crate::SchedulerPlugin::reads_objects).
+    pub fn object(&self) -> Option<&KubePod> {
+        self.object.as_deref()
+    }
+
     /// Reads a pod; `None` when it has no name or spec, which the API never delivers. The informer decodes only the fields that
     /// `projection.rs` names.
     pub fn read(pod: &KubePod) -> Option<Self> {

@@ -62,9 +62,9 @@ impl Registry {
         self.plugins.iter().find(|plugin| plugin.name() == name)
     }
 
-    /// The rights to read what the plugins watch.
+    /// The rights that the plugins ask for, and those to read what they watch.
     pub(crate) fn rights(&self) -> Rights {
-        self.plugins.iter().fold(Rights::new(), |rights, plugin| rights.and(plugin.watches().rights))
+        self.plugins.iter().fold(Rights::new(), |rights, plugin| rights.and(plugin.watches().rights).and(plugin.rights()))
     }
 
     /// The plugins that filter or score in a profile.
@@ -85,7 +85,7 @@ pub(crate) struct Enabled {
     /// Whether it may refuse nodes.
     pub(crate) filters: bool,
     pub(crate) weight: i64,
-    args: Arc<Value>,
+    pub(crate) args: Arc<Value>,
 }
 
 impl Enabled {

@@ -195,8 +195,12 @@ impl Plugin for Scheduling {
     }
 }
 
-/// Volumes first: they may take minutes, and devices that are written to a claim are kept even if the scheduler is replaced.
-async fn prepare(claims: Claims, reserver: Reserver, placed: Placed) -> (Placed, Result<(), String>) {
+/// Plugins first, so that their refusal leaves nothing written. Then volumes: they may take minutes, and devices that are
+/// written to a claim are kept even if the scheduler is replaced.
+async fn prepare(claims: Claims, reserver: Reserver, mut placed: Placed) -> (Placed, Result<(), String>) {
+    if let Err(why) = placed.reserved.pre_bind(&claims.client).await {
+        return (placed, Err(why));
+    }
     let (mut placed, mut outcome) =
         if placed.claims.is_empty() { (placed, Ok(())) } else { claims.bind(placed).await };
     if outcome.is_ok() {

@@ -6,6 +6,7 @@ mod extenders;
 mod gangs;
 mod images;
 mod plugins;
+mod reserved;
 mod preemption;
 mod profiles;
 mod service;

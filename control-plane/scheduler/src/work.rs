@@ -58,6 +58,8 @@ pub(crate) struct Work {
     client: Client,
     /// Pods whose claims are being bound.
     claiming: usize,
+    /// Pods that wait for PreBind plugins, or for their claims after those.
+    pre_binding: usize,
     /// Pods for which others are being evicted.
     evicting: usize,
 }
@@ -67,7 +69,7 @@ pub(crate) struct Work {
 pub(crate) struct Round {
     /// Pods to bind.
     pub(crate) placed: Vec<Placed>,
-    /// Pods whose claims come first.
+    /// Pods whose claims or PreBind plugins come first.
     pub(crate) claiming: Vec<Placed>,
     /// Pods to delete.
     pub(crate) evictions: Vec<Eviction>,
@@ -102,6 +104,7 @@ impl Work {
             waiting: HashMap::new(),
             uids: HashMap::new(),
             claiming: 0,
+            pre_binding: 0,
             evicting: 0,
         }
     }
@@ -165,9 +168,10 @@ impl Work {
         }
     }
 
-    /// The claims of a pod are bound, and it may be, too; or they are not, and it must be scheduled anew.
+    /// PreBind plugins and claims are done, and the pod may be bound; or they failed, and it must be scheduled anew.
     pub(crate) fn claimed(&mut self, placed: Placed, outcome: Result<(), String>) -> Option<Placed> {
-        self.claiming -= 1;
+        self.claiming -= usize::from(placed.has_claims());
+        self.pre_binding -= usize::from(!placed.reserved.is_empty());
         // What was decided is forgotten, so what came of it must be known before.
         if !placed.claims.is_empty() {
             self.claims_changed(&placed.claims.iter().map(|(key, _)| key.clone()).collect());
@@ -179,7 +183,7 @@ impl Work {
         }
         let Err(why) = outcome else { return Some(placed) };
         let pod = &placed.pod;
-        warn!(pod = %pod.key(), node = placed.node, why, "claims were not bound");
+        warn!(pod = %pod.key(), node = placed.node, why, "a pod could not be prepared for its binding");
         if !self.is_confirmed(pod) {
             self.release(&pod.uid);
         }
@@ -197,9 +201,10 @@ impl Work {
             self.help_those_who_count_others();
         }
         for (placed, outcome) in outcomes {
-            let Placed { pod, node, .. } = placed;
+            let Placed { pod, node, reserved, .. } = placed;
             match outcome {
                 Ok(()) => {
+                    reserved.post_bind();
                     self.waiting.remove(&pod.uid);
                     self.queue.remove(&pod.uid);
                     let message = format!("Successfully assigned {} to {node}", pod.key());

@@ -188,6 +188,7 @@ async fn bind_claim(api: &Api, name: &str, decision: Decision) -> Result<(), Str
         node: "n".to_owned(),
         claims: vec![(ObjectKey::new("ns", name), decision)],
         devices: Vec::new(),
+        reserved: Default::default(),
         binder: None,
     };
     claims.bind(placed).await.1

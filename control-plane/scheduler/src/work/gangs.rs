@@ -130,7 +130,7 @@ impl Work {
         }
     }
 
-    fn hold_back(&mut self, pod: &Pod, why: &str) {
+    pub(super) fn hold_back(&mut self, pod: &Pod, why: &str) {
         self.queue.park(&pod.uid, Instant::now());
         self.reporter.unscheduled(pod, "Unschedulable", why, "");
     }

@@ -13,13 +13,14 @@ use crate::{
     cycle::Unschedulable,
     evict::Eviction,
     extender::{Consultation, Verdict},
-    limits::ROUND_MAX,
+    limits::{PRE_BINDING_MAX, ROUND_MAX},
     plugins::{
         dynamic_resources::{self, DynamicResources},
         volume_binding::VolumeBinding,
     },
     pod::Pod,
     preemption::Candidate,
+    reservations::Reservations,
 };
 
 /// What extenders said, or why they did not.
@@ -93,6 +94,14 @@ impl Work {
 
     fn schedule(&mut self, pod: Pod, answer: Option<Answer>, round: &mut Round) {
         let scheduler = self.schedulers.get_mut(&pod.scheduler).expect("only pods of our profiles wait");
+        if let Err(reason) = scheduler.pre_enqueue(&pod, &self.cluster) {
+            self.cluster.withdraw(&pod.uid);
+            match &mut self.attempt {
+                Some(attempt) => attempt.refusal = reason.text.into_owned(),
+                None => self.hold_back(&pod, &reason.text),
+            }
+            return;
+        }
         let extenders = self.options.extenders.iter().filter(|one| one.judges() && one.cares_for(&pod));
         let extenders: Vec<_> = extenders.cloned().collect();
         let chosen = match answer {
@@ -133,13 +142,22 @@ impl Work {
         };
         let binder = self.options.extenders.iter().find(|one| one.bind_verb.is_some() && one.cares_for(&pod));
         let (node, binder) = (node.name.clone(), binder.map(Arc::clone));
+        let reserved = Reservations::default();
         let placed =
-            claims.zip(devices).map(|(claims, devices)| Placed { pod, node, claims, devices, binder });
+            claims.zip(devices).map(|(claims, devices)| Placed { pod, node, claims, devices, reserved, binder });
         // A gang may be larger than the bound, and would never be placed if it had to keep it.
         let has_room = self.claiming < self.options.claiming_max || self.attempt.is_some();
-        let Some(placed) = placed.filter(|placed| has_room || !placed.has_claims()) else {
+        let Some(mut placed) = placed.filter(|placed| has_room || !placed.has_claims()) else {
             return self.queue.retry(&uid, Instant::now());
         };
+        let scheduler = &self.schedulers[&placed.pod.scheduler];
+        placed.reserved = match scheduler.reserve(&placed.pod, &self.cluster.nodes[slot], &self.cluster) {
+            Ok(reserved) => reserved,
+            Err(why) => return self.refuse(&placed.pod, &Unschedulable::failed(why), round),
+        };
+        if !placed.reserved.is_empty() && self.pre_binding >= PRE_BINDING_MAX && self.attempt.is_none() {
+            return self.queue.retry(&uid, Instant::now());
+        }
         self.cluster.withdraw(&uid);
         self.cluster.place(&placed.pod, &placed.node);
         self.cluster.storage.decide(&placed.claims);
@@ -153,7 +171,9 @@ impl Work {
     /// Sends a pod on its way to its node.
     pub(super) fn dispatch(&mut self, placed: Placed, round: &mut Round) {
         self.claiming += usize::from(placed.has_claims());
-        let list = if placed.has_claims() { &mut round.claiming } else { &mut round.placed };
+        self.pre_binding += usize::from(!placed.reserved.is_empty());
+        let must_wait = placed.has_claims() || !placed.reserved.is_empty();
+        let list = if must_wait { &mut round.claiming } else { &mut round.placed };
         list.push(placed);
     }
 
