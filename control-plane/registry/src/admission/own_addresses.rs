@@ -20,10 +20,10 @@ use crate::strategy::{
 pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), Status> {
     let refused = if request.is_for("", "services") && request.subresource().is_empty() {
         service(request, object).await?
-    } else if request.is("", "pods", Operation::Create)
-        || request.is_for("", "pods") && request.subresource() == "binding"
-    {
-        pod(request, object).await?
+    } else if request.is("", "pods", Operation::Create) {
+        pod(request, object, text(object, "/spec/nodeName")).await?
+    } else if request.is_for("", "pods") && request.subresource() == "binding" {
+        binding(request, object).await?
     } else {
         None
     };
@@ -81,9 +81,28 @@ fn is_tcp(port: &Value) -> bool {
     matches!(text(port, "/protocol"), "" | "TCP")
 }
 
+/// A binding names only the node; the ports are those of the stored pod, and cannot change.
+async fn binding(request: &Request<'_>, binding: &Value) -> Result<Option<String>, Status> {
+    let resource = || request.resource().group_resource();
+    let Some(stored) = request.find("", "pods", request.namespace(), request.name()).await? else {
+        return Err(Status::not_found(&resource(), request.name()));
+    };
+    // The cache may still show an earlier pod of this name, whose ports say nothing about the one that would be bound.
+    let uid = api::meta::uid(binding);
+    if !uid.is_empty() && uid != stored.uid {
+        let why = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", stored.uid);
+        return Err(Status::conflict(&resource(), request.name(), &why));
+    }
+    // Most pods have no host port, and need not be parsed.
+    if std::str::from_utf8(&stored.json.bytes()).is_ok_and(|json| !json.contains("\"hostPort\"")) {
+        return Ok(None);
+    }
+    pod(request, &stored.tree()?, text(binding, "/target/name")).await
+}
+
 /// Only where the pod's node is known: a port that is taken on one is free on others.
-async fn pod(request: &Request<'_>, pod: &Value) -> Result<Option<String>, Status> {
-    let (ports, node) = (taken_by_pod(pod), text(pod, "/spec/nodeName"));
+async fn pod(request: &Request<'_>, pod: &Value, node: &str) -> Result<Option<String>, Status> {
+    let ports = taken_by_pod(pod);
     if ports.is_empty() || node.is_empty() {
         return Ok(None);
     }

@@ -115,6 +115,16 @@ async fn nobody_takes_the_place_of_the_api_server_or_of_an_agent() {
     object["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 10250}]);
     let refused = world.create("pods", object).await.unwrap_err();
     assert_eq!(refused.message, "pods \"p\" is forbidden: hostPort: node \"n\" answers on port 10250");
+    for (name, port, is_bound) in [("agent", 10250, false), ("web", 8080, true)] {
+        let mut object = pod(name);
+        object["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": port}]);
+        world.create("pods", object).await.unwrap();
+        let binding = json!({"metadata": {"name": name}, "target": {"kind": "Node", "name": "n"}});
+        match world.create_at(&at("pods", name).subresource("binding"), binding).await {
+            Ok(_) => assert!(is_bound),
+            Err(why) => assert!(!is_bound && why.message.contains("answers on port 10250"), "{why}"),
+        }
+    }
 }
 
 #[tokio::test]
