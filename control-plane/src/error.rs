@@ -11,6 +11,12 @@ pub enum Error {
     /// Options that cannot be meant.
     #[error("{0}")]
     Options(String),
+    /// A generic control plane was started on the data of a Kubernetes cluster. Its controllers would delete namespaces and dependents
+    /// without seeing pods and the other objects that it does not serve.
+    #[error(
+        "the store holds the data of a Kubernetes cluster, so this server cannot start as a generic control plane"
+    )]
+    NotGeneric,
     /// A controller was named that does not exist.
     #[error("there is no controller {name:?}; the controllers are {}", known.join(", "))]
     UnknownController {

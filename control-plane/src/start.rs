@@ -96,10 +96,12 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     let hosting = Hosting { name, leadership_s, liveness, has_own_threads: host.is_none() };
     let plugins = plugins::host(plugins, &api, hosting, stop.clone())?;
     let is_bootstrapped = CancellationToken::new();
-    let (crds_established, ending) = ((!crds.is_empty()).then(|| is_bootstrapped.clone()), stop.clone());
+    // Plugins may need the CRDs, and those of a generic control plane must not act before its data is known to be generic.
+    let must_wait = !crds.is_empty() || options.apis != registry::Apis::Kubernetes;
+    let (bootstrapped, ending) = (must_wait.then(|| is_bootstrapped.clone()), stop.clone());
     let plugins = async move {
-        if let Some(established) = crds_established {
-            ending.run_until_cancelled(established.cancelled()).await;
+        if let Some(bootstrapped) = bootstrapped {
+            ending.run_until_cancelled(bootstrapped.cancelled()).await;
         }
         plugins.await;
     };
@@ -133,7 +135,15 @@ async fn bootstrap(
 ) -> Result<(), Error> {
     let mut said = false;
     // This can fail only while the store has no leader.
-    while let Err(why) = create_defaults(registry, dns_address).await {
+    loop {
+        let why = match registry.has_unserved_objects().await {
+            Ok(true) => return Err(Error::NotGeneric),
+            Ok(false) => match create_defaults(registry, dns_address).await {
+                Ok(()) => break,
+                Err(why) => why,
+            },
+            Err(why) => why,
+        };
         if !said {
             info!(%why, "waiting for the store to have a leader");
             said = true;

@@ -93,6 +93,27 @@ async fn a_restart_keeps_the_objects_of_a_crd() {
     server.objects().get(&backup("first")).await.unwrap();
 }
 
+#[cfg(feature = "rocksdb")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_generic_control_plane_refuses_the_data_of_a_kubernetes_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let builder = ControlPlane::builder().data_dir(dir.path()).without_controllers().without_scheduler();
+    let server = builder.clone().start().await.unwrap();
+    let node = serde_json::from_value(json!({"metadata": {"name": "n"}})).unwrap();
+    server.client().create::<k8s_openapi::api::core::v1::Node>(&node).await.unwrap();
+    server.stop().await.unwrap();
+    let restart = async {
+        loop {
+            match builder.clone().generic().start().await {
+                Err(Error::Store(_)) => tokio::time::sleep(Duration::from_millis(20)).await,
+                started => return started.err(),
+            }
+        }
+    };
+    let refused = timeout(PATIENCE, restart).await.unwrap();
+    assert!(matches!(refused, Some(Error::NotGeneric)), "{refused:?}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_generic_control_plane_has_no_pods_and_deletes_a_namespace_with_its_custom_resources() {
     let mut namespaced = crd();

@@ -14,7 +14,7 @@ pub enum Apis {
     Kubernetes,
     /// What any control plane needs: namespaces, custom resources, RBAC, service accounts, Secrets, ConfigMaps, Leases, Events, quotas,
     /// certificate signing requests, APIServices, reviews, and the configuration of admission and flow control. There are no pods, nodes,
-    /// Services or volumes, so webhooks must be given by URL.
+    /// Services or volumes, so webhooks must be given by URL. A server refuses to start like this on the data of a Kubernetes cluster.
     Generic,
 }
 

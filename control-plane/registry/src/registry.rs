@@ -290,6 +290,21 @@ impl Registry {
         self.core.repair_claims().await
     }
 
+    /// Whether the store holds Services, nodes or pods although they are not served: it is that of a Kubernetes cluster, and this is a
+    /// [generic](crate::Apis::Generic) control plane.
+    #[boxed]
+    pub async fn has_unserved_objects(&self) -> Result<bool, Status> {
+        if self.core.options.apis == crate::Apis::Kubernetes {
+            return Ok(false);
+        }
+        for plural in ["services", "nodes", "pods"] {
+            if self.core.storage.has_keys(&crate::catalog::prefix("", plural)).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// What encrypts the stored values.
     pub fn encryption(&self) -> &Encryption {
         self.core.storage.encrypted.encryption()

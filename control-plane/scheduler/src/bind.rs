@@ -13,7 +13,8 @@ use k8s_openapi::api::core::v1::Pod as KubePod;
 use serde_json::json;
 
 use crate::{
-    devices::Reservation, extender::Extender, limits::EXTENDER_BINDINGS_MAX, pod::Pod, reservations::Reservations, storage::Decision,
+    devices::Reservation, extender::Extender, limits::EXTENDER_BINDINGS_MAX, pod::Pod,
+    reservations::Reservations, storage::Decision,
 };
 
 /// A pod that was given a node.

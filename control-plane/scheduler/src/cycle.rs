@@ -185,7 +185,9 @@ impl Scheduler {
             match plugin.reserve(pod, &View { cluster, node, args }) {
                 Ok(Some(reserved)) => all.push(plugin.name(), reserved),
                 Ok(None) => {}
-                Err(why) => return Err(format!("running Reserve plugin {:?}: {}", plugin.name(), chain(&*why))),
+                Err(why) => {
+                    return Err(format!("running Reserve plugin {:?}: {}", plugin.name(), chain(&*why)));
+                }
             }
         }
         Ok(all)

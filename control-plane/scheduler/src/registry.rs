@@ -64,7 +64,9 @@ impl Registry {
 
     /// The rights that the plugins ask for, and those to read what they watch.
     pub(crate) fn rights(&self) -> Rights {
-        self.plugins.iter().fold(Rights::new(), |rights, plugin| rights.and(plugin.watches().rights).and(plugin.rights()))
+        self.plugins
+            .iter()
+            .fold(Rights::new(), |rights, plugin| rights.and(plugin.watches().rights).and(plugin.rights()))
     }
 
     /// The plugins that filter or score in a profile.

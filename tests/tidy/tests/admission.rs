@@ -22,7 +22,8 @@ fn faults(source: &Source, request: &Source) -> Vec<String> {
         let rest = &code[at + found.len()..];
         let (name, after) = rest.split_at(rest.find(|c: char| !c.is_alphanumeric() && c != '_')?);
         let is_public = after.starts_with('(') && request.text.contains(&format!("pub fn {name}("));
-        (private.contains(&name) && !is_public).then(|| format!("{}: request.{name} is not public", source.path))
+        (private.contains(&name) && !is_public)
+            .then(|| format!("{}: request.{name} is not public", source.path))
     };
     code.match_indices("request.").filter_map(fault).collect()
 }

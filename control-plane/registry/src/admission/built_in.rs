@@ -117,7 +117,9 @@ impl AdmissionPlugin for BuiltIn {
             Self::PodResizeValidator => writes("pods") && request.subresource() == "resize",
             Self::CertificateRevocation => request.is_for("", "configmaps"),
             Self::ResourceClaimAuthorization => stores && request.resource().group == "resource.k8s.io",
-            Self::ReservedAddresses => writes("services") || writes("pods") || creates && request.is_for("", "pods"),
+            Self::ReservedAddresses => {
+                writes("services") || writes("pods") || creates && request.is_for("", "pods")
+            }
             Self::MutatingAdmissionPolicy
             | Self::MutatingAdmissionWebhook
             | Self::ValidatingAdmissionPolicy

@@ -8,7 +8,9 @@ use crate::strategy::rules::{quantity, text};
 
 /// Refuses a claim that asks for more than it can get.
 pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Status> {
-    let Some(old) = request.old_object().filter(|_| request.is("", "persistentvolumeclaims", Operation::Update)) else {
+    let Some(old) =
+        request.old_object().filter(|_| request.is("", "persistentvolumeclaims", Operation::Update))
+    else {
         return Ok(());
     };
     let size = |claim: &Value| claim.pointer("/spec/resources/requests/storage").and_then(quantity);

@@ -11,7 +11,10 @@ use crate::strategy::rules::items;
 /// Refuses addresses that the Service did not have before, if the cluster wants that.
 pub(super) fn check(request: &Request<'_>, service: &Value) -> Result<(), Status> {
     let concerns = request.is_for("", "services") && request.subresource().is_empty();
-    if !concerns || !request.server_options().deny_service_external_ips || !adds(request.old_object(), service) {
+    if !concerns
+        || !request.server_options().deny_service_external_ips
+        || !adds(request.old_object(), service)
+    {
         return Ok(());
     }
     Err(request.forbid("Use of external IPs is denied by admission control"))

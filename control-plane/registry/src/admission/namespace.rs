@@ -10,7 +10,10 @@ use crate::strategy::namespace::is_immortal;
 
 /// Refuses a create in a namespace that does not exist or is terminating.
 pub(super) async fn exists(request: &Request<'_>) -> Result<(), Status> {
-    if request.operation() != Operation::Create || request.namespace().is_empty() || !request.resource().namespaced {
+    if request.operation() != Operation::Create
+        || request.namespace().is_empty()
+        || !request.resource().namespaced
+    {
         return Ok(());
     }
     let Some(found) = request.find("", "namespaces", "", request.namespace()).await? else {

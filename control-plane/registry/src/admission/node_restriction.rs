@@ -126,7 +126,9 @@ fn pod(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<String>
         (Operation::Delete, _) => {
             Some(format!("node {node:?} can only delete pods with spec.nodeName set to itself"))
         }
-        (Operation::Update, "status") if assigned(request.old_object()) => pod_status(node, request.old_object()?, new?),
+        (Operation::Update, "status") if assigned(request.old_object()) => {
+            pod_status(node, request.old_object()?, new?)
+        }
         (Operation::Update, "status") => Some(format!(
             "node {node:?} can only update pod status for pods with spec.nodeName set to itself"
         )),
@@ -199,7 +201,8 @@ fn own_node(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<St
         return Some(format!("node {node:?} is not allowed to modify node {name:?}"));
     }
     let new = new?;
-    let changed = |pointer: &str| !same(request.old_object().and_then(|old| old.at(pointer)), new.at(pointer));
+    let changed =
+        |pointer: &str| !same(request.old_object().and_then(|old| old.at(pointer)), new.at(pointer));
     if !new.at("/spec/configSource").is_none_or(Value::is_null) && changed("/spec/configSource") {
         return Some(format!(
             "node {node:?} is not allowed to update configSource to a new non-nil configSource"

@@ -90,7 +90,8 @@ async fn binding(request: &Request<'_>, binding: &Value) -> Result<Option<String
     // The cache may still show an earlier pod of this name, whose ports say nothing about the one that would be bound.
     let uid = api::meta::uid(binding);
     if !uid.is_empty() && uid != stored.uid {
-        let why = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", stored.uid);
+        let why =
+            format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", stored.uid);
         return Err(Status::conflict(&resource(), request.name(), &why));
     }
     // Most pods have no host port, and need not be parsed.

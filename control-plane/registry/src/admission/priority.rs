@@ -87,13 +87,16 @@ fn resolve(class: Option<&Value>, pod: &mut Value) -> Result<(), String> {
 
 /// Refuses a second default class.
 pub(super) fn check(request: &Request<'_>, class: &Value) -> Result<(), Status> {
-    let concerns =
-        request.resource().group == GROUP && request.resource().plural == CLASSES && request.subresource().is_empty();
+    let concerns = request.resource().group == GROUP
+        && request.resource().plural == CLASSES
+        && request.subresource().is_empty();
     if !concerns || class.get("globalDefault") != Some(&Value::Bool(true)) {
         return Ok(());
     }
     match default_class(request)? {
-        Some(other) if request.operation() == Operation::Create || meta::name(&other) != meta::name(class) => {
+        Some(other)
+            if request.operation() == Operation::Create || meta::name(&other) != meta::name(class) =>
+        {
             let name = meta::name(&other);
             Err(request.forbid(&format!(
                 "PriorityClass {name} is already marked as default. Only one default can exist"

@@ -191,7 +191,13 @@ impl<'a> Request<'a> {
     }
 
     /// Like [`find`](Self::find), but it reads only this server's cache, which may lack an object that exists.
-    pub fn find_cached(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Option<Arc<Encoded>> {
+    pub fn find_cached(
+        &self,
+        group: &str,
+        resource: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Option<Arc<Encoded>> {
         self.cluster.cached(group, resource, namespace, name)
     }
 

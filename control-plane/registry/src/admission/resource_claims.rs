@@ -89,7 +89,8 @@ fn status_rights(request: &Request<'_>, old: &Value, new: &Value) -> Vec<Cause> 
                 "changing status.devices requires resource=\"resourceclaims/driver\", verb=\"{verb}\" permission: \
                  resourceclaims.{GROUP} {driver:?} is forbidden: User {:?} cannot {verb} resource \"resourceclaims/driver\" \
                  in API group {GROUP:?} in the namespace {:?}",
-                request.user().user, request.namespace()
+                request.user().user,
+                request.namespace()
             );
             causes.push(Cause::forbidden("status.devices", &why));
         }

@@ -202,6 +202,13 @@ impl Storage {
         Ok(found.kvs.first().and_then(|kv| cache.object(kv)))
     }
 
+    /// Whether any key in the store has this prefix.
+    pub(crate) async fn has_keys(&self, prefix: &str) -> Result<bool, Status> {
+        let keys = KeyRange::prefix(Bytes::copy_from_slice(prefix.as_bytes()));
+        let read = Range { limit: 1, keys_only: true, ..Range::new(keys) };
+        Ok(!self.request(self.kv.range(read)).await?.kvs.is_empty())
+    }
+
     /// The store's key of an object.
     pub(crate) fn key(&self, location: &StorageLocation, namespace: &str, name: &str) -> Bytes {
         let mut out = location.prefix.clone();

@@ -143,8 +143,14 @@ impl Work {
         let binder = self.options.extenders.iter().find(|one| one.bind_verb.is_some() && one.cares_for(&pod));
         let (node, binder) = (node.name.clone(), binder.map(Arc::clone));
         let reserved = Reservations::default();
-        let placed =
-            claims.zip(devices).map(|(claims, devices)| Placed { pod, node, claims, devices, reserved, binder });
+        let placed = claims.zip(devices).map(|(claims, devices)| Placed {
+            pod,
+            node,
+            claims,
+            devices,
+            reserved,
+            binder,
+        });
         // A gang may be larger than the bound, and would never be placed if it had to keep it.
         let has_room = self.claiming < self.options.claiming_max || self.attempt.is_some();
         let Some(mut placed) = placed.filter(|placed| has_room || !placed.has_claims()) else {

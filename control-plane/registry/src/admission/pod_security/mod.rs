@@ -62,7 +62,9 @@ pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), S
         return namespace::check(request, object).await;
     }
     let is_pod = request.is_for("", "pods");
-    let Some(pod) = Pod::of(&request.resource().group, &request.resource().plural, object) else { return Ok(()) };
+    let Some(pod) = Pod::of(&request.resource().group, &request.resource().plural, object) else {
+        return Ok(());
+    };
     let is_concerned =
         if is_pod { !IGNORED.contains(&request.subresource()) } else { request.subresource().is_empty() };
     if !is_concerned || is_exempt(request) || has_exempt_class(request, pod.spec) {
