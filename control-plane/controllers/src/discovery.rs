@@ -23,6 +23,31 @@ pub(crate) async fn discover(client: &Client) -> Result<Arc<Discovery>, Error> {
     client.objects().discover().await.map_err(failed)
 }
 
+/// The last discovery, for a controller that needs one in each pass. The server assembles every answer anew.
+#[derive(Default)]
+pub(crate) struct Recent(parking_lot::Mutex<Option<(Instant, Arc<Discovery>)>>);
+
+impl Recent {
+    /// Asks again unless the last answer is recent and has this kind.
+    pub(crate) async fn with_kind(
+        &self,
+        client: &Client,
+        group: &str,
+        kind: &str,
+    ) -> Result<Arc<Discovery>, Error> {
+        let last = self.0.lock().clone();
+        if let Some((at, last)) = last
+            && at.elapsed() < limits::DISCOVERY_REUSE
+            && last.find_kind(group, kind).is_some()
+        {
+            return Ok(last);
+        }
+        let fresh = discover(client).await?;
+        *self.0.lock() = Some((Instant::now(), fresh.clone()));
+        Ok(fresh)
+    }
+}
+
 /// The group of an `apiVersion`.
 pub(crate) fn group_of(api_version: &str) -> &str {
     api_version.split_once('/').map_or("", |(group, _)| group)
@@ -166,6 +191,23 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_recent_discovery_is_reused_for_the_kinds_that_it_has() {
+        let (objects, recent) = (client::fake::Objects::new(), Recent::default());
+        let client = Client::new(Arc::new(objects.clone()));
+        let has_boats = async |group: &str, kind: &str| {
+            recent.with_kind(&client, group, kind).await.unwrap().find_kind("example.com", "Boat").is_some()
+        };
+        assert!(!has_boats("", "Pod").await);
+        let boats = GroupVersionResource::new("example.com", "v1", "boats");
+        objects.serve(ApiResource::new(boats, "Boat", true, &["get"]));
+        assert!(!has_boats("", "Pod").await);
+        assert!(has_boats("example.com", "Boat").await);
+        objects.fail_discovery("example.com", "v1", true);
+        tokio::time::sleep(limits::DISCOVERY_REUSE).await;
+        assert!(!has_boats("", "Pod").await);
+    }
 
     #[tokio::test]
     async fn an_unknown_resource_proves_nothing_while_its_definition_is_established() {

@@ -105,6 +105,8 @@ pub const CLAIMS_BYTES_MAX: usize = 900 * 1024;
 pub const SERVICE_CLAIMS_MAX: usize = 4096;
 /// Time between discoveries, as upstream's garbage collector. Changes of definitions and APIServices cause one at once.
 pub const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
+/// How long the autoscaler uses one discovery for all its objects.
+pub const DISCOVERY_REUSE: Duration = Duration::from_secs(5);
 /// Time until a discovery that failed is tried again.
 pub const DISCOVERY_RETRY: Duration = Duration::from_secs(2);
 /// How long a resource is still followed after it has left discovery. Its last objects were deleted just before, and their dependents

@@ -49,6 +49,7 @@ use crate::{Options, catalog::READ, discovery, pods::Pod};
 struct Controller {
     client: Client,
     recorder: Recorder,
+    kinds: discovery::Recent,
     autoscalers: Informer<HorizontalPodAutoscaler>,
     pods: Informer<Pod>,
     settings: Settings,
@@ -73,6 +74,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
     let controller = Controller {
         client: context.client.clone(),
         recorder: context.recorder("horizontal-pod-autoscaler"),
+        kinds: discovery::Recent::default(),
         autoscalers: context.informers.get(),
         pods: context.informers.get(),
         settings: Settings::of(options),
@@ -124,7 +126,8 @@ impl Controller {
         report: &mut Report,
     ) {
         let reference = &autoscaler.spec.scale_target_ref;
-        let kinds = match discovery::discover(&self.client).await {
+        let group = discovery::group_of(reference.api_version.as_deref().unwrap_or_default());
+        let kinds = match self.kinds.with_kind(&self.client, group, &reference.kind).await {
             Ok(kinds) => kinds,
             Err(error) => return report.no_scale(&client::error::chain(&error)),
         };
