@@ -1,4 +1,4 @@
-//! What a server shows to others: certificates of the cluster's authorities, in files, and renewed while they are used.
+//! The certificates of a server: issued by the cluster's CAs, stored in files, and rotated while in use.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -18,9 +18,9 @@ use crate::{
     storage,
 };
 
-/// To whom a certificate is shown.
+/// Which peers a certificate is presented to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Shown {
+pub(crate) enum CertificateRole {
     /// Clients of the API.
     Clients,
     /// Agents of nodes, which are asked for logs and shells.
@@ -44,7 +44,7 @@ impl Files {
     }
 }
 
-impl Shown {
+impl CertificateRole {
     /// Those that a server needs.
     pub(crate) fn by(options: &Options) -> [Self; 3] {
         let store = if options.etcd_servers.is_empty() { Self::Members } else { Self::Store };
@@ -67,7 +67,7 @@ impl Shown {
         Ok(match self {
             Self::Clients => {
                 let mut issued = pki.server(&options.name, &api_addresses(options), &options.domain)?;
-                // A machine that joins knows only the hash of the authority, and finds it here.
+                // A machine that joins knows only the hash of the CA, and finds it here.
                 issued.certificate.push_str(pki.ca());
                 issued
             }
@@ -108,7 +108,7 @@ pub(crate) async fn renew(
     store: Option<RemoteKv>,
     stop: CancellationToken,
 ) {
-    let mut all = Shown::by(&options).map(|shown| (shown, false));
+    let mut all = CertificateRole::by(&options).map(|shown| (shown, false));
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
@@ -123,13 +123,13 @@ pub(crate) async fn renew(
                     return Ok(false);
                 }
                 match (shown, &store) {
-                    (Shown::Clients | Shown::Nodes, _) => api.reload_certificates()?,
-                    (Shown::Store, Some(store)) => {
+                    (CertificateRole::Clients | CertificateRole::Nodes, _) => api.reload_certificates()?,
+                    (CertificateRole::Store, Some(store)) => {
                         let pki = Pki::load(&options.authorities())?;
                         let tls = storage::client_tls(&pki, shown.files(&options).read()?);
                         store.renew_tls(&tls).map_err(storage::of_remote)?;
                     }
-                    (Shown::Members | Shown::Store, _) => {}
+                    (CertificateRole::Members | CertificateRole::Store, _) => {}
                 }
                 *is_new = false;
                 Ok(true)
@@ -181,17 +181,17 @@ mod tests {
         let remote = Options { etcd_servers: vec!["https://a:1".to_owned()], ..options.clone() };
         let pki = Pki::open(&options.authorities()).unwrap();
         let after = |days: i64| jiff::Timestamp::now() + jiff::SignedDuration::from_hours(24 * days);
-        for shown in Shown::by(&options).into_iter().chain([Shown::by(&remote)[2]]) {
+        for shown in CertificateRole::by(&options).into_iter().chain([CertificateRole::by(&remote)[2]]) {
             let before = shown.issue(&options, &pki).unwrap().read().unwrap();
             assert!(!shown.renew(&options, after(240)).unwrap());
             assert_eq!(shown.files(&options).read().unwrap(), before);
             assert!(shown.renew(&options, after(250)).unwrap());
             assert_ne!(shown.files(&options).read().unwrap(), before);
         }
-        // Those of new authorities would be refused by everybody.
+        // Those of new CAs would be refused by everybody.
         std::fs::rename(options.authorities(), dir.path().join("away")).unwrap();
-        let before = Shown::Clients.files(&options).read().unwrap();
-        Shown::Clients.renew(&options, after(250)).unwrap_err();
-        assert_eq!(Shown::Clients.files(&options).read().unwrap(), before);
+        let before = CertificateRole::Clients.files(&options).read().unwrap();
+        CertificateRole::Clients.renew(&options, after(250)).unwrap_err();
+        assert_eq!(CertificateRole::Clients.files(&options).read().unwrap(), before);
     }
 }

@@ -1,3 +1,5 @@
+//! External cloud providers.
+//!
 //! Whether the controller of a cloud looks after nodes and load balancers.
 
 use std::str::FromStr;

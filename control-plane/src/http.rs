@@ -31,7 +31,7 @@ pub enum Error {
         /// What went wrong.
         why: String,
     },
-    /// What answers there has no certificate of the authority that we believe.
+    /// What answers there has no certificate of the trusted CA.
     #[error("{address} is not a server of this cluster: {why}")]
     Untrusted {
         /// Its host and port.
@@ -71,7 +71,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client with this identity that believes this authority.
+    /// A client with this identity that trusts this CA.
     pub fn new(tls: &ClientTls) -> Result<Self, Error> {
         let mut roots = rustls::RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(&tls.ca) {

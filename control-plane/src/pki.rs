@@ -1,13 +1,15 @@
+//! The cluster's PKI.
+//!
 //! The cluster's keys on disk, shared by its servers.
 //!
 //! | file | what |
 //! |---|---|
-//! | `ca.crt`, `ca.key` | the authority of servers, nodes and people: whom the API believes |
-//! | `store-ca.crt`, `store-ca.key` | the authority of the store: who may read and write it past the API |
+//! | `ca.crt`, `ca.key` | the CA of servers, nodes and people: whom the API trusts |
+//! | `store-ca.crt`, `store-ca.key` | the CA of the store: who may read and write it past the API |
 //! | `sa.key` | signs service account tokens |
 //! | `encryption.yaml` | what is encrypted in the store, and the keys for it |
 //!
-//! The two authorities are apart because a certificate for the API, with whatever few rights, must never open the store.
+//! The two CAs are apart because a certificate for the API, with whatever few rights, must never open the store.
 //!
 //! Everything else is issued when it is needed and renewed while it is used.
 
@@ -45,7 +47,7 @@ pub struct Pki {
 }
 
 impl Pki {
-    /// The files that all servers share. The authority's certificate comes last: its presence says that the rest is complete.
+    /// The files that all servers share. The CA's certificate comes last: its presence says that the rest is complete.
     pub(crate) const FILES: [&str; 6] =
         ["sa.key", "encryption.yaml", "store-ca.key", "store-ca.crt", "ca.key", "ca.crt"];
 
@@ -85,12 +87,12 @@ impl Pki {
         })
     }
 
-    /// The authority's certificate, as PEM.
+    /// The CA's certificate, as PEM.
     pub fn ca(&self) -> &str {
         self.authority.certificate()
     }
 
-    /// The authority's private key, as PEM: for who signs requests for certificates.
+    /// The CA's private key, as PEM: for who signs requests for certificates.
     pub fn ca_key(&self) -> &str {
         self.authority.key()
     }
@@ -100,7 +102,7 @@ impl Pki {
         Pem::Inline(self.signing_key.clone())
     }
 
-    /// The certificate of the store's authority, as PEM.
+    /// The certificate of the store's CA, as PEM.
     pub fn store_ca(&self) -> &str {
         self.store.certificate()
     }

@@ -47,7 +47,7 @@ pub(crate) struct Presence {
 }
 
 impl Presence {
-    /// Of a server that is reached at `address`.
+    /// `address` is where the server is reached.
     pub(crate) fn new(
         registry: Registry,
         options: &Options,

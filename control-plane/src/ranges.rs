@@ -1,4 +1,4 @@
-//! The ranges of pods and Services, and whether they go together.
+//! Validates the cluster CIDR and the service CIDR.
 
 use std::net::IpAddr;
 
@@ -13,7 +13,7 @@ const SERVICE_BITS_MIN: u8 = 4;
 #[error("{0}")]
 pub struct Error(String);
 
-/// Refuses ranges that no cluster can have, in words for whoever gave them.
+/// Refuses CIDRs that no cluster can have, with a message for the operator.
 pub fn check(pods: Cidrs, services: Cidrs) -> Result<(), Error> {
     fit(pods, services).map_err(Error)
 }
@@ -48,7 +48,7 @@ pub fn node_prefix(pods: IpNet) -> u8 {
     }
 }
 
-/// Address of cluster DNS: the tenth of the service range, as kubeadm has it.
+/// Address of cluster DNS: the tenth of the service CIDR, as kubeadm has it.
 pub fn dns_address(service_cidr: Cidrs) -> IpAddr {
     service_cidr.host(10)
 }

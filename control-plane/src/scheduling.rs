@@ -88,7 +88,7 @@ impl Transport for Http {
 
 fn secure(tls: &Tls, host: &str) -> Result<(Arc<ClientConfig>, ServerName<'static>), String> {
     let trust = match pem(tls.ca_data.as_ref(), tls.ca_file.as_ref())? {
-        Some(_) if tls.insecure => return Err("an authority and `insecure` exclude each other".to_owned()),
+        Some(_) if tls.insecure => return Err("a CA and `insecure` exclude each other".to_owned()),
         Some(authorities) => Trust::bundle(&authorities).map_err(said)?,
         None if tls.insecure => Trust::insecure(),
         None => Trust::system(),

@@ -18,7 +18,7 @@ use tracing::info;
 
 use crate::{
     ControlPlane, Error, Host, Options,
-    certificates::{self, Shown},
+    certificates::{self, CertificateRole},
     control_plane::as_admin,
     crds,
     host::{self, Connect},
@@ -185,7 +185,7 @@ fn api_options(plan: &Plan) -> Result<apiserver::Options, Error> {
     if !*in_memory {
         audit.log_path.get_or_insert_with(|| options.data_dir.join("audit").join("audit.log"));
     }
-    let issue = |shown: Shown| -> Result<(Pem, Pem), Error> {
+    let issue = |shown: CertificateRole| -> Result<(Pem, Pem), Error> {
         if *in_memory {
             let issued = shown.create(options, pki)?;
             return Ok((Pem::Inline(issued.certificate), Pem::Inline(issued.key)));
@@ -193,7 +193,7 @@ fn api_options(plan: &Plan) -> Result<apiserver::Options, Error> {
         let files = shown.issue(options, pki)?;
         Ok((Pem::Path(files.certificate), Pem::Path(files.key)))
     };
-    let (server, node_client) = (issue(Shown::Clients)?, issue(Shown::Nodes)?);
+    let (server, node_client) = (issue(CertificateRole::Clients)?, issue(CertificateRole::Nodes)?);
     let mut api_options = apiserver::Options::default();
     api_options.bind = options.listen;
     api_options.bind_shared = options.listen_shared;

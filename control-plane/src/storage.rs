@@ -8,7 +8,7 @@ use store_client::remote::{self, RemoteKv};
 
 use crate::{
     Error,
-    certificates::{Files, Shown},
+    certificates::{Files, CertificateRole},
     pki::Pki,
     start::Plan,
 };
@@ -48,10 +48,10 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
         store.cluster_state = store::ClusterState::Existing;
     }
     let tls = if *in_memory {
-        let Issued { certificate: cert_pem, key: key_pem } = Shown::Members.create(options, pki)?;
+        let Issued { certificate: cert_pem, key: key_pem } = CertificateRole::Members.create(options, pki)?;
         store::Tls { cert_pem, key_pem, ca_pem: Some(pki.store_ca().to_owned()), ..store::Tls::default() }
     } else {
-        let Files { certificate: cert, key } = Shown::Members.issue(options, pki)?;
+        let Files { certificate: cert, key } = CertificateRole::Members.issue(options, pki)?;
         let ca = Some(Pki::store_ca_path(&options.authorities()));
         store::Tls::from_files(store::TlsFiles { cert, key, ca, crl: None })?
     };
@@ -69,10 +69,10 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
 pub(crate) fn connect(plan: &Plan) -> Result<RemoteKv, Error> {
     let Plan { options, pki, in_memory, .. } = plan;
     let identity = if *in_memory {
-        let Issued { certificate, key } = Shown::Store.create(options, pki)?;
+        let Issued { certificate, key } = CertificateRole::Store.create(options, pki)?;
         (certificate, key)
     } else {
-        Shown::Store.issue(options, pki)?.read()?
+        CertificateRole::Store.issue(options, pki)?.read()?
     };
     let options = remote::Options {
         endpoints: options.etcd_servers.clone(),

@@ -1,3 +1,5 @@
+//! The virtual IP.
+//!
 //! One address for the servers of several machines. The server whose member leads the store has it.
 //!
 //! That server has a majority behind it, so of two parts of a network only the one that works answers, and the address
@@ -34,7 +36,7 @@ pub(crate) fn check(options: &Options) -> Result<(), String> {
         let all = if address.is_ipv4() { "0.0.0.0" } else { "[::]" };
         return Err(format!("to serve at the virtual address {address}, listen on {all}, not on {listen}"));
     }
-    announce::check(address).map_err(|why| format!("the virtual address cannot be used: {}", chain(&why)))
+    announce::check(address).map_err(|why| format!("the virtual IP cannot be used: {}", chain(&why)))
 }
 
 /// Holds the address whenever this server leads and is ready, until `stop`.
@@ -58,12 +60,12 @@ pub(crate) async fn run(
         };
         match &done {
             Ok(()) if is_ours != held.unwrap_or(false) => {
-                info!(%address, is_ours, "the virtual address has moved")
+                info!(%address, is_ours, "the virtual IP has moved")
             }
             Err(why) if !has_failed => {
                 error!(
                     error = chain(why),
-                    "the virtual address cannot move; the server needs CAP_NET_ADMIN and CAP_NET_RAW"
+                    "the virtual IP cannot move; the server needs CAP_NET_ADMIN and CAP_NET_RAW"
                 );
             }
             Ok(()) | Err(_) => {}
@@ -77,7 +79,7 @@ pub(crate) async fn run(
         }
     }
     if let Err(why) = announce::remove(address).await {
-        error!(error = chain(&why), "the virtual address stays until its lifetime is over");
+        error!(error = chain(&why), "the virtual IP stays until its lifetime is over");
     }
 }
 

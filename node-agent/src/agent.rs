@@ -258,7 +258,7 @@ impl Agent {
             reporter: reporter.clone(),
         });
         let port = self.server.as_ref().map_or(0, Server::port);
-        info!(node = shared.options.node_name, port, "the node agent begins");
+        info!(node = shared.options.node_name, port, "the node agent is starting");
         let mut parts: JoinSet<&'static str> = JoinSet::new();
         spawn(&mut parts, "events", writer.lingering(limits::EVENT_LINGER).run(shutdown.clone()));
         spawn(&mut parts, "progress", progress_writer.run(shutdown.clone()));

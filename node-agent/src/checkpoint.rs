@@ -1,3 +1,5 @@
+//! Checkpoints.
+//!
 //! What pods have to themselves, such as devices, written down so that the next agent knows it before it gives anything to anybody.
 //!
 //! Each pod has a file in its own directory, so nothing of a pod outlives it.
@@ -62,7 +64,7 @@ impl<T: Clone + Default + Serialize + DeserializeOwned> Checkpoints<T> {
         let path = self.pods_dir.join(uid).join(self.file);
         if had && let Err(error) = fs::remove_file(&path) {
             // The next agent finds that the pod has ended, and tries again.
-            warn!(path = %path.display(), %error, "a checkpoint stays");
+            warn!(path = %path.display(), %error, "a checkpoint could not be removed");
         }
         had
     }

@@ -20,7 +20,7 @@ use crate::{
     cri::v1,
     csi,
     gc::{self, log_links::Link},
-    manifest::Folder,
+    manifest::ManifestDirectory,
     pod::{allocation::Record, hook, last_words, observed, start::Start, users},
     probe::{
         Purpose,
@@ -41,7 +41,7 @@ pub trait Host: Send + Sync + 'static {
     /// What the machine has now.
     async fn facts(&self, options: &Options) -> Facts;
     /// The manifests of static pods, if the machine can have any.
-    fn manifests(&self, options: &Options) -> Option<Folder>;
+    fn manifests(&self, options: &Options) -> Option<ManifestDirectory>;
     /// The UIDs of the pods that have files.
     async fn pods_with_files(&self, options: &Options) -> Vec<String>;
     /// What a pod was given of the node, if an agent wrote that down.
@@ -110,8 +110,8 @@ impl Host for Local {
         tokio::task::spawn_blocking(move || Facts::read(&root)).await.unwrap_or_default()
     }
 
-    fn manifests(&self, options: &Options) -> Option<Folder> {
-        Some(Folder::new(options.manifests_dir(), &options.node_name))
+    fn manifests(&self, options: &Options) -> Option<ManifestDirectory> {
+        Some(ManifestDirectory::new(options.manifests_dir(), &options.node_name))
     }
 
     async fn pods_with_files(&self, options: &Options) -> Vec<String> {
@@ -203,7 +203,7 @@ impl Host for Local {
         for path in older.into_iter().chain([log, file]) {
             match tokio::fs::remove_file(&path).await {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => {
-                    warn!(path = %path.display(), error = %e, "a file of a removed container stays");
+                    warn!(path = %path.display(), error = %e, "a file of a removed container could not be deleted");
                 }
                 _ => {}
             }
@@ -214,12 +214,12 @@ impl Host for Local {
         let remove = move || {
             for dir in dirs {
                 if let Err(error) = tree::remove(&dir) {
-                    warn!(path = %dir.display(), %error, "a directory of a gone pod stays");
+                    warn!(path = %dir.display(), %error, "a directory of an orphaned pod could not be removed");
                 }
             }
         };
         if tokio::task::spawn_blocking(remove).await.is_err() {
-            warn!("removing the directories of a gone pod was interrupted");
+            warn!("removing the directories of an orphaned pod was interrupted");
         }
     }
 

@@ -166,7 +166,7 @@ pub const FILE_NAME_BYTES_MAX: usize = 255;
 pub const MANIFESTS_MAX: usize = 256;
 /// Bytes of a manifest, as upstream.
 pub const MANIFEST_BYTES_MAX: u64 = 10 << 20;
-/// How often the folder of manifests is looked at.
+/// How often the directory of manifests is looked at.
 pub const MANIFESTS_CHECK: Duration = Duration::from_secs(1);
 /// Priority from which on a pod belongs to the system, as upstream's `SystemCriticalPriority`.
 pub const PRIORITY_SYSTEM: i32 = 2_000_000_000;

@@ -79,15 +79,15 @@ pub struct Options {
     pub single_process_oom_kill: bool,
     /// Whether containers may use swap.
     pub memory_swap: MemorySwap,
-    /// File of kind `CredentialProviderConfig`: programs that get credentials for registries.
+    /// File of kind `CredentialProviderConfig`: plugins that get credentials for registries.
     pub image_credential_provider_config: Option<PathBuf>,
-    /// Folder of those programs.
+    /// Directory of those binaries.
     pub image_credential_provider_bin_dir: Option<PathBuf>,
     /// Time for all pods to end when the machine shuts down; zero leaves them to the machine. As the kubelet's `shutdownGracePeriod`.
     pub shutdown_grace_period: Duration,
     /// The last part of it, for pods that the system needs.
     pub shutdown_grace_period_critical_pods: Duration,
-    /// Folder of manifests of static pods. Default: `manifests` in `root_dir`.
+    /// Directory of manifests of static pods. Default: `manifests` in `root_dir`.
     pub static_pod_path: Option<PathBuf>,
     /// Pods that say nothing about system calls get the profile `RuntimeDefault` instead of none. As the kubelet's `seccompDefault`.
     pub seccomp_default: bool,
@@ -133,7 +133,7 @@ pub struct ServerTls {
     pub certificate: PathBuf,
     /// Private key, PEM.
     pub key: PathBuf,
-    /// Authority whose client certificates are taken, PEM.
+    /// The CA whose client certificates are trusted, PEM.
     pub client_ca: PathBuf,
 }
 
@@ -249,7 +249,7 @@ impl Options {
         self.pods_dir().join(uid)
     }
 
-    /// Folder of manifests of static pods.
+    /// Directory of manifests of static pods.
     pub fn manifests_dir(&self) -> PathBuf {
         self.static_pod_path.clone().unwrap_or_else(|| self.root_dir.join("manifests"))
     }

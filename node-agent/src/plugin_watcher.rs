@@ -1,3 +1,5 @@
+//! The plugin watcher.
+//!
 //! Plugins that come and go: storage drivers, DRA drivers and some device plugins. Whoever wants to be known puts a socket into the registry and
 //! answers there; when the socket goes, so does the plugin.
 
@@ -71,7 +73,7 @@ impl Registry {
         let layout = self.shared.csi.layout().clone();
         for dir in [layout.registry(), layout.plugins()] {
             if let Err(error) = fs::create_dir_all(&dir) {
-                warn!(path = %dir.display(), %error, "plugins have no place on this node");
+                warn!(path = %dir.display(), %error, "the plugin registration directory is unavailable");
             }
         }
         csi::registration::introduce(&self.shared).await;

@@ -85,7 +85,7 @@ pub struct Shared {
     pub terminations: Terminations,
     /// Who has which CPUs.
     pub cpus: cpu::Cpus,
-    /// Programs that get credentials for registries.
+    /// Plugins that get credentials for registries.
     pub credential_providers: credential_provider::Providers,
     /// Pulls at once, by pod and by namespace and registry.
     pub pulls: KeyedMutex<String, { limits::PULLS_MAX }>,

@@ -210,7 +210,7 @@ async fn a_deleted_pod_leaves_nothing(stage: &mut Stage) {
     }
 }
 
-/// What storage drivers do, from the folders that their manifests name.
+/// What storage drivers do, from the directories that their manifests name.
 async fn mounts_of_a_driver_reach_other_pods(stage: &mut Stage) {
     let pod = |privileged: bool, propagation: &str| {
         json!({

@@ -1,4 +1,4 @@
-//! What the mains of all programs share: configuration from a file, a log, and an orderly end.
+//! What the mains of all binaries share: configuration from a file, a log, and an orderly end.
 
 use std::{
     future::Future,
@@ -17,7 +17,7 @@ use tracing_subscriber::fmt::format::FmtSpan;
 /// Largest configuration file that is read, in bytes.
 const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Why a program could not begin.
+/// Why a binary could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A file could not be read.

@@ -9,7 +9,7 @@ use clap::Args;
 use commands::{ephemeral, local, program};
 use kontiki::{Cidrs, ControlPlane, testing::Cluster};
 
-/// In the sources; who installed the program does not have it.
+/// In the sources; who installed the binary does not have it.
 const EXAMPLE: &str = "examples/hello.yaml";
 
 /// Start a cluster on this machine, wait until it is ready, and leave it running.

@@ -18,7 +18,7 @@ PATH=$PATH:/usr/sbin:/sbin
 
 usage="usage: ./install.sh [--without-node] [--uninstall]
 
-Installs below /usr/local, or below the folder that the variable PREFIX names.
+Installs below /usr/local, or below the directory that the variable PREFIX names.
 
   --without-node   do not insist on programs that only nodes need, where no containers are to run
   --uninstall      remove what was installed; clusters and their data stay"
@@ -65,7 +65,7 @@ If no containers are to run on this machine: ./install.sh --without-node"
 }
 
 unpack_and_install() {
-    [ -f "$archive.tar.gz" ] || fail "$archive.tar.gz must be in the same folder"
+    [ -f "$archive.tar.gz" ] || fail "$archive.tar.gz must be in the same directory"
     grep " $archive.tar.gz\$" SHA256SUMS | sha256sum -c - >/dev/null || fail "$archive.tar.gz is damaged: nothing was installed"
     scratch=$(mktemp -d)
     trap 'rm -rf "$scratch"' EXIT
@@ -75,7 +75,7 @@ unpack_and_install() {
 
 install_files() {
     sha256sum -c SHA256SUMS >/dev/null || fail "files of the archive are damaged: nothing was installed"
-    said=$(bin/kontiki version 2>&1) || fail "the program does not run on this machine:
+    said=$(bin/kontiki version 2>&1) || fail "the binary does not run on this machine:
 $said"
     echo "installing Kontiki $version below $prefix"
     files=$(find bin lib share -type f | sort)

@@ -7,7 +7,7 @@ root=$(cd "$(dirname "$0")/../../.." && pwd)
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 
-# Not from the sources' folder, whose configuration adds crates.
+# Not from the sources' directory, whose configuration adds crates.
 cd /
 cargo tree --quiet --locked --manifest-path "$root/Cargo.toml" --package kontiki-cli --package kontiki-store-bin \
     --edges normal --prefix none --format '{p} {l}' >"$scratch/tree"

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Makes what people install who have no compiler: an archive, a Debian package, and their check sums.
 #
-#   pack.sh PROGRAMS OUT     PROGRAMS is the folder with `kontiki`, `kontiki-store`, and `licences`: what licences.sh prints
+#   pack.sh PROGRAMS OUT     PROGRAMS is the directory with `kontiki`, `kontiki-store`, and `licences`: what licences.sh prints
 #
 # The same programs from the same commit give the same bytes.
 set -eu
@@ -24,7 +24,7 @@ name=kontiki-$version-linux-$architecture
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 
-# The folders are those below /usr/local, so that installing is copying.
+# The directories are those below /usr/local, so that installing is copying.
 tree=$scratch/$name
 put() { install -D -m "$1" "$2" "$tree/$3"; }
 for program in kontiki kontiki-store; do

@@ -116,7 +116,7 @@ fn fuzz(root: &Path, program: &Path, name: &str, options: &Options) -> anyhow::R
         .args(["-print_final_stats=1", "-verbosity=1"])
         .status()
         .with_context(|| format!("running {}", program.display()))?;
-    // An empty folder is not worth keeping.
+    // An empty directory is not worth keeping.
     let _not_empty = std::fs::remove_dir(&found);
     Ok(status.success())
 }

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-/// Whether each of these programs is in `PATH`, or among the other people's programs in `KONTIKI_PEERS`.
+/// Whether each of these binaries is in `PATH`, or among the third-party binaries in `KONTIKI_PEERS`.
 pub fn has(programs: &[&str]) -> bool {
     programs.iter().all(|program| find(program).is_some())
 }

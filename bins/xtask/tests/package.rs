@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-/// The folder with the scripts. As cargo says when it runs us: the tests may have been built in another clone.
+/// The directory with the scripts. As cargo says when it runs us: the tests may have been built in another clone.
 fn scripts() -> PathBuf {
     let manifest = std::env::var_os("CARGO_MANIFEST_DIR").unwrap();
     Path::new(&manifest).join("package")
@@ -33,7 +33,7 @@ fn install(from: &Path, prefix: &Path, arguments: &[&str]) -> Output {
     install.env("PREFIX", prefix).arg("--without-node").args(arguments).output().unwrap()
 }
 
-/// All files below a folder, relative to it.
+/// All files below a directory, relative to it.
 fn files(folder: &Path) -> Vec<PathBuf> {
     let found = Command::new("find").arg(folder).args(["-type", "f", "-printf", "%P\n"]).output().unwrap();
     let mut files: Vec<PathBuf> =

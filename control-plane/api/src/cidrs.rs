@@ -1,4 +1,4 @@
-//! Address families, and the ranges that a cluster has in one of them or in both.
+//! Address families, and the CIDRs that a cluster has in one of them or in both.
 
 use std::{
     fmt,
@@ -49,7 +49,7 @@ impl Family {
     }
 }
 
-/// One range of addresses, or one of each family. Written as in Kubernetes' flags: `10.96.0.0/16,fd00:10:96::/112`.
+/// One CIDR, or one of each family. Written as in Kubernetes' flags: `10.96.0.0/16,fd00:10:96::/112`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Cidrs {
@@ -60,11 +60,11 @@ pub struct Cidrs {
 /// Why a text names no [`Cidrs`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CidrsError {
-    /// One part is no range.
-    #[error("{0:?} is no range of addresses, such as 10.244.0.0/16 or fd00:10:244::/56")]
+    /// One part is not a CIDR.
+    #[error("{0:?} is not a CIDR, such as 10.244.0.0/16 or fd00:10:244::/56")]
     Syntax(String),
     /// The parts do not go together.
-    #[error("expected one range, or one of IPv4 and one of IPv6 with a comma between them")]
+    #[error("expected one CIDR, or one of IPv4 and one of IPv6 with a comma between them")]
     Families,
 }
 

@@ -164,7 +164,7 @@ fn escape<'p>(after: &'p str, in_class: bool, translated: &mut String) -> &'p st
     rest
 }
 
-/// Of `p{Greek}`, `P{L}` or `x{1F600}` after a backslash: what is in the braces, and what follows them.
+/// Splits `p{Greek}`, `P{L}` or `x{1F600}` after a backslash into what is in the braces and what follows them.
 fn braced(after: &str) -> Option<(&str, &str)> {
     after.strip_prefix(['p', 'P', 'x'])?.strip_prefix('{')?.split_once('}')
 }

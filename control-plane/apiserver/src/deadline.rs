@@ -1,3 +1,5 @@
+//! Request timeouts.
+//!
 //! Requests and bodies that have their time: who reads or sends too slowly does not hold a place for ever.
 
 use std::{

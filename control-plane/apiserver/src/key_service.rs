@@ -1,4 +1,4 @@
-//! The client of a key service: KMS v2 over a Unix socket. What is wrapped, and when, is the registry's affair.
+//! The client of a KMS plugin: KMS v2 over a Unix socket. What is wrapped, and when, is the registry's affair.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 

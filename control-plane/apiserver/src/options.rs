@@ -108,7 +108,7 @@ pub struct Options {
     pub certificate: Pem,
     /// Its private key.
     pub key: Pem,
-    /// Authorities whose client certificates are believed; also those of the node agents' certificates.
+    /// CAs whose client certificates are trusted; also those of the node agents' certificates.
     pub client_ca: Pem,
     /// Private keys of service account tokens; the first signs, all verify. Without any there are no tokens.
     pub service_account_keys: Vec<Pem>,
@@ -116,7 +116,7 @@ pub struct Options {
     pub service_account_issuer: String,
     /// Audiences that tokens for the API itself name; default the issuer.
     pub api_audiences: Vec<String>,
-    /// Shown to node agents. Without it logs, exec, attach and port-forward are unavailable.
+    /// The client certificate for node agents. Without it logs, exec, attach and port-forward are unavailable.
     pub node_client: Option<ClientCertificate>,
     /// Bearer tokens known from the start.
     pub tokens: Vec<StaticToken>,

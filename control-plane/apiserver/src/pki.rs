@@ -8,7 +8,7 @@ use rcgen::{
 };
 use x509_parser::{pem::parse_x509_pem, prelude::X509Certificate};
 
-/// Lifetime of an authority: ten years, as kubeadm's.
+/// Lifetime of a CA: ten years, as kubeadm's.
 pub const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// Lifetime of an issued certificate: a year, renewed by [`needs_renewal`] long before.
@@ -38,7 +38,7 @@ pub enum Error {
     /// A certificate that cannot be read.
     #[error("the certificate cannot be read: {0}")]
     Read(String),
-    /// A file of the authority.
+    /// A file of the CA.
     #[error("{action} {path}", path = path.display())]
     File {
         /// Reading or writing.
@@ -72,27 +72,27 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Makes a new authority with this common name.
+    /// Makes a new CA with this common name.
     pub fn create(name: &str) -> Result<Self, Error> {
-        let key = KeyPair::generate().map_err(make("the key of the authority"))?;
+        let key = KeyPair::generate().map_err(make("the CA key"))?;
         let mut params = params(name, &[], AUTHORITY_LIFETIME)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages =
             vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
-        let certificate = params.self_signed(&key).map_err(make("the authority"))?;
+        let certificate = params.self_signed(&key).map_err(make("the CA"))?;
         let (certificate, key_pem) = (certificate.pem(), key.serialize_pem());
         Ok(Self { issuer: Issuer::new(params, key), certificate, key: key_pem })
     }
 
-    /// Takes up an authority from its PEM texts.
+    /// Loads a CA from its PEM texts.
     pub fn from_pem(certificate: &str, key: &str) -> Result<Self, Error> {
-        let pair = KeyPair::from_pem(key).map_err(make("the authority from its key"))?;
+        let pair = KeyPair::from_pem(key).map_err(make("the CA from its key"))?;
         let issuer = Issuer::from_ca_cert_pem(certificate, pair)
-            .map_err(make("the authority from its certificate"))?;
+            .map_err(make("the CA from its certificate"))?;
         Ok(Self { issuer, certificate: certificate.to_owned(), key: key.to_owned() })
     }
 
-    /// Reads an authority from two files.
+    /// Reads a CA from two files.
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, Error> {
         let read = |path: &Path| {
             std::fs::read_to_string(path).map_err(|source| Error::File {
@@ -104,18 +104,18 @@ impl Authority {
         Self::from_pem(&read(certificate)?, &read(key)?)
     }
 
-    /// Writes the authority to two files; the key is readable by its owner only.
+    /// Writes the CA to two files; the key is readable by its owner only.
     pub fn save(&self, certificate: &Path, key: &Path) -> Result<(), Error> {
         write(certificate, &self.certificate, 0o644)?;
         write(key, &self.key, 0o600)
     }
 
-    /// The authority's own certificate as PEM.
+    /// The CA's own certificate as PEM.
     pub fn certificate(&self) -> &str {
         &self.certificate
     }
 
-    /// The authority's key as PEM.
+    /// The CA's key as PEM.
     pub fn key(&self) -> &str {
         &self.key
     }

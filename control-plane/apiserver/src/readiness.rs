@@ -1,3 +1,5 @@
+//! Readiness of the API server.
+//!
 //! Whether this server may answer at all (invariant C7). Every request passes here, over REST, over gRPC or in memory.
 //!
 //! A server that is starting lets requests wait until it knows all that it serves and who may do what. A stale one refuses them at

@@ -1,3 +1,5 @@
+//! The reconcile loop.
+//!
 //! The loop around a controller: takes keys from a queue, reconciles them, and decides what comes after.
 //!
 //! Knows workers, back-off and logging; must not know what is reconciled. A failure is logged here and

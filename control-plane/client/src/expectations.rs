@@ -1,3 +1,5 @@
+//! Controller expectations.
+//!
 //! Protection against a cache that lags behind our own writes.
 //!
 //! Upstream counts expected additions and deletions. Here the API's revisions do: after writes up to a

@@ -1,3 +1,5 @@
+//! Panic isolation.
+//!
 //! Keeps a panic over one object from ending the loop that serves all objects (invariant C5).
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -1,3 +1,5 @@
+//! Local persistent volumes.
+//!
 //! The agreement about volumes that are directories of a node, between the controller that provisions them and the
 //! agents that hold their data.
 //!

@@ -1,3 +1,5 @@
+//! Node selectors.
+//!
 //! Selectors of nodes, as affinities of pods and volumes have them.
 
 use api::selector::Operator;

@@ -111,7 +111,7 @@ pub struct Deletion {
 }
 
 impl Deletion {
-    /// Of exactly this object.
+    /// Requires the object to have this UID.
     pub fn of_uid(uid: &str) -> Self {
         Self { uid: Some(uid.to_owned()), ..Self::default() }
     }

@@ -1,3 +1,5 @@
+//! Adoption and release by controller reference.
+//!
 //! Which children belong to an owner: adoption of orphans that match, release of children that no longer do.
 //!
 //! Pure; the rules are upstream's controller reference rules. A child is known by its owner's UID, never by name.

@@ -108,10 +108,10 @@ pub(crate) async fn follow(
 /// The resources of the last discovery, those of groups that fail, and those that went a moment ago.
 struct Served {
     informers: Informers,
-    known: BTreeMap<GroupResource, Known>,
+    known: BTreeMap<GroupResource, DiscoveredResource>,
 }
 
-struct Known {
+struct DiscoveredResource {
     resource: Arc<ApiResource>,
     missing_since: Option<Instant>,
 }
@@ -124,7 +124,7 @@ impl Served {
             if let Some(old) = before.remove(&name).filter(|old| old.resource.resource != resource.resource) {
                 self.stop(&old);
             }
-            self.known.insert(name, Known { resource: Arc::new(resource.clone()), missing_since: None });
+            self.known.insert(name, DiscoveredResource { resource: Arc::new(resource.clone()), missing_since: None });
         }
         for (name, mut known) in before {
             let missing = known.missing_since.get_or_insert_with(Instant::now).elapsed();
@@ -139,7 +139,7 @@ impl Served {
         self.known.values().map(|known| known.resource.clone()).collect()
     }
 
-    fn stop(&self, known: &Known) {
+    fn stop(&self, known: &DiscoveredResource) {
         if !is_built_in(&known.resource) {
             self.informers.stop::<BareObject>(&known.resource.resource);
         }

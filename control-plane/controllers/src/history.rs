@@ -18,7 +18,7 @@ const COLLISIONS_MAX: i32 = 8;
 
 /// The revisions of one owner.
 pub(crate) struct History {
-    /// Of the present template.
+    /// The revision of the current template.
     pub(crate) newest: Arc<ControllerRevision>,
     /// The others, oldest first.
     pub(crate) older: Vec<Arc<ControllerRevision>>,

@@ -77,7 +77,7 @@ pub struct Options {
     /// Seconds that a deleted ServiceCIDR stays at least, so that every server has stopped taking addresses from it.
     /// Default 10, as upstream.
     pub service_cidr_grace_seconds: u64,
-    /// Certificates of the cluster's authority as PEM, published in every namespace; empty publishes none.
+    /// Certificates of the cluster CA as PEM, published in every namespace; empty publishes none.
     pub root_ca: String,
     /// Private key of one of those certificates as PEM, to sign requests for certificates; empty signs none.
     #[serde(skip_serializing)]
@@ -122,9 +122,9 @@ pub enum OptionsError {
         max: u8,
     },
     /// A node has one part of each family at most.
-    #[error("clusterCidrs must be one range, or one of each address family")]
+    #[error("clusterCidrs must be one CIDR, or one of each address family")]
     Families,
-    /// The authority must be able to sign.
+    /// The CA must be able to sign.
     #[error("signingKey does not go with rootCa")]
     Authority(#[from] AuthorityError),
     /// A rate or a share that is none.

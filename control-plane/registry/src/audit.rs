@@ -1,3 +1,5 @@
+//! Audit annotations.
+//!
 //! What admission has to say to the audit log about one request.
 
 use std::{collections::BTreeMap, sync::Arc};

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::{AuditAnnotations, Json, strategy::Selectable};
 
-/// Who asks, after authentication. Authorization has already happened.
+/// The authenticated user. Authorization has already happened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Caller {
     /// User name, such as `system:node:n1`.

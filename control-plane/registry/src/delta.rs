@@ -1,3 +1,5 @@
+//! Delta compression.
+//!
 //! A text as its difference from a similar one. The pods of a workload, and the Events about them, differ in a few hundred bytes.
 //!
 //! A delta lives only in memory. It is the length of the text, and then steps; all numbers have two bytes.

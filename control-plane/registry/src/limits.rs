@@ -138,9 +138,9 @@ pub const CONVERSION_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const CONVERTED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Validating webhooks that are asked about one request at once; more than any cluster has for one resource.
 pub const WEBHOOKS_PARALLEL: usize = 64;
-/// Bytes of the configuration of encryption that are read.
+/// Bytes of the encryption configuration that are read.
 pub const ENCRYPTION_FILE_BYTES_MAX: u64 = 1024 * 1024;
-/// How often the configuration of encryption is read again.
+/// How often the encryption configuration is read again.
 pub const ENCRYPTION_FILE_INTERVAL: Duration = Duration::from_secs(5);
 /// How often it is read again at once, because a value names a key that is not known.
 pub const ENCRYPTION_SEARCH_INTERVAL: Duration = Duration::from_secs(1);

@@ -113,10 +113,10 @@ impl Options {
     pub fn validate(&self) -> Result<(), InvalidOptions> {
         let invalid = |field: &'static str, why: &str| InvalidOptions { field, why: why.to_owned() };
         match self.service_cidrs.as_slice() {
-            [] => return Err(invalid("serviceCidrs", "at least one range is needed")),
+            [] => return Err(invalid("serviceCidrs", "at least one CIDR is needed")),
             [_] => {}
             [a, b] if a.addr().is_ipv4() != b.addr().is_ipv4() => {}
-            _ => return Err(invalid("serviceCidrs", "at most one range per address family")),
+            _ => return Err(invalid("serviceCidrs", "at most one CIDR per address family")),
         }
         if self.service_cidrs.iter().any(|cidr| cidr.max_prefix_len() - cidr.prefix_len() < 2) {
             return Err(invalid("serviceCidrs", "a range needs at least four addresses"));

@@ -42,6 +42,6 @@ pub trait Authorization: Send + Sync {
 #[async_trait]
 pub trait Webhooks: Send + Sync {
     /// Posts a JSON body to what `config` names, and answers the body of a 200. `config` is a `WebhookClientConfig`: a `url` or a `service`,
-    /// and the authority that its certificate must come from.
+    /// and the CA that its certificate must come from.
     async fn call(&self, config: &Value, body: Bytes, timeout: Duration) -> Result<Bytes, CallError>;
 }

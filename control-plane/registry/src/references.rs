@@ -2,7 +2,7 @@
 //!
 //! Two rules stand on this one list. The node authorizer lets a node read a Secret because one of its pods names it, and
 //! NodeRestriction refuses mirror pods that name anything, because a node that could write such a name could read whatever it
-//! likes. A place that only one of the two knew would be a hole; a test holds the list against the schema of the Pod.
+//! likes. A place that only one of the two knew would be a vulnerability; a test holds the list against the schema of the Pod.
 
 use api::meta;
 use serde_json::Value;

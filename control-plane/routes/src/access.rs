@@ -1,4 +1,4 @@
-//! Who may ask, and how often.
+//! Access control and rate limits.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 

@@ -55,7 +55,7 @@ pub struct Backend {
 }
 
 impl Backend {
-    /// Of these pods.
+    /// Takes the addresses of the pods.
     pub fn new(pods: Vec<SocketAddr>) -> Self {
         Self { pods, exists: true, ..Self::default() }
     }

@@ -17,7 +17,7 @@ use crate::{
 pub struct Behaviour {
     /// All requests get this status, because the rule asks for something that cannot be done and may be meant to protect.
     pub refusal: Option<u16>,
-    /// Who may ask, and how often.
+    /// Access control and rate limits.
     pub access: Access,
     /// Plain requests are redirected to HTTPS.
     pub redirects_to_tls: bool,

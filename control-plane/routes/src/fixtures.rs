@@ -13,7 +13,7 @@ use crate::{
     Plan,
     backends::Backends,
     material::{Material, Source},
-    table::{Asked, Rule},
+    table::{RequestHead, Rule},
 };
 
 pub fn read<T: serde::de::DeserializeOwned>(value: Value) -> Arc<T> {
@@ -85,7 +85,7 @@ pub fn lookup(source: &Source) -> Option<Arc<Material>> {
 /// The rule for a GET of `host/path`.
 pub fn rule<'a>(plan: &'a Plan, port: u16, url: &str) -> Option<&'a Rule> {
     let (host, path) = url.split_at(url.find('/').unwrap());
-    let asked = Asked { host, path, query: "", method: &Method::GET, headers: &HeaderMap::new() };
+    let asked = RequestHead { host, path, query: "", method: &Method::GET, headers: &HeaderMap::new() };
     plan.ports.get(&port)?.listeners.nearest(host)?.table.find(&asked)
 }
 

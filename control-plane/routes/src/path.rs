@@ -1,3 +1,5 @@
+//! Path normalization.
+//!
 //! One spelling for each path, so that the rule that checks a request and the pod that serves it mean the same.
 
 use std::borrow::Cow;
@@ -59,7 +61,7 @@ fn respelled(path: &str, plain: &[u8]) -> Option<String> {
     Some(text)
 }
 
-/// Whether some server may find `..` in a path. A rewritten path with it would leave the folder that the rule names.
+/// Whether some server may find `..` in a path. A rewritten path with it would leave the directory that the rule names.
 pub fn climbs(path: &str) -> bool {
     with_slashes(path).split('/').any(|segment| without_parameters(segment) == "..")
 }

@@ -1,3 +1,5 @@
+//! The routing table.
+//!
 //! Which requests go where. Rules for a more exact host come first, and among them the more exact rule.
 
 use std::sync::Arc;
@@ -105,7 +107,7 @@ pub struct Conditions {
 }
 
 impl Conditions {
-    fn hold(&self, request: &Asked<'_>, work: &Work) -> bool {
+    fn hold(&self, request: &RequestHead<'_>, work: &Work) -> bool {
         let header = |(name, text): &(HeaderName, Text)| {
             request
                 .headers
@@ -172,9 +174,9 @@ impl Rule {
     }
 }
 
-/// What is looked at of a request.
+/// The parts of a request that rules match.
 #[derive(Clone, Copy, Debug)]
-pub struct Asked<'a> {
+pub struct RequestHead<'a> {
     /// In lower case, without its port.
     pub host: &'a str,
     /// Without the query.
@@ -222,7 +224,7 @@ impl Table {
     }
 
     /// The rule for a request. None if it is too costly to find: a later rule may lack the guards of the one that was skipped.
-    pub fn find(&self, request: &Asked<'_>) -> Option<&Rule> {
+    pub fn find(&self, request: &RequestHead<'_>) -> Option<&Rule> {
         let work = Work::default();
         let mut rules = self.candidates(request.host).take_while(|_| !work.is_exhausted());
         rules.find(|rule| rule.path.matches(request.path, &work) && rule.conditions.hold(request, &work))
@@ -276,7 +278,7 @@ mod tests {
         let is_found = |length: usize| {
             let (path, headers) = (format!("/{}", "a".repeat(length)), HeaderMap::new());
             table
-                .find(&Asked { host: "", path: &path, query: "", method: &Method::GET, headers: &headers })
+                .find(&RequestHead { host: "", path: &path, query: "", method: &Method::GET, headers: &headers })
                 .is_some()
         };
         assert_eq!([100, 60_000].map(is_found), [true, false]);
@@ -315,7 +317,7 @@ mod tests {
                     .into_iter()
                     .collect();
             let (path, query) = uri.split_once('?').unwrap_or((uri, ""));
-            let rule = table.find(&Asked { host, path, query, method, headers: &headers })?;
+            let rule = table.find(&RequestHead { host, path, query, method, headers: &headers })?;
             Some(rule.backends.pick(0)?.backend.pods[0].port())
         };
         for (host, uri, expect) in [

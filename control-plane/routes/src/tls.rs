@@ -32,7 +32,7 @@ impl Identity {
     }
 }
 
-/// Clients are asked for a certificate that one of some authorities has signed.
+/// Clients are asked for a certificate that one of the given CAs has signed.
 #[derive(Clone, Debug)]
 pub struct ClientValidation {
     /// Changes with the content.
@@ -76,7 +76,7 @@ pub enum AlternativeName {
 /// Whose certificates are believed.
 #[derive(Clone, Debug)]
 pub enum Trust {
-    /// Those that these authorities have signed.
+    /// Those that these CAs have signed.
     Authorities(Arc<RootCertStore>),
     /// Those that the machine believes.
     System,

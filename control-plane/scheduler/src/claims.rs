@@ -1,3 +1,5 @@
+//! Volume binding.
+//!
 //! Brings the claims of a pod to their volumes before the pod is bound: a node must not get a pod whose data is not there.
 //!
 //! A free volume is made to name the claim; for all others the claim is made to name the node, for which the provisioner then makes a

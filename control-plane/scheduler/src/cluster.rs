@@ -1,3 +1,5 @@
+//! The scheduler cache.
+//!
 //! The scheduler's picture of the cluster: nodes in columns, and the pods on them.
 //!
 //! Every change of a node, or of the pods on it, raises the node's generation; judgements of a node are kept

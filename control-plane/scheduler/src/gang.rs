@@ -1,3 +1,5 @@
+//! Gang scheduling.
+//!
 //! Gangs: pods that are of use only together, so that a number of them get nodes at once or none does.
 //!
 //! Kubernetes 1.36 has gangs only as an alpha feature that is off. These are the labels and the PodGroup of the coscheduling plugin

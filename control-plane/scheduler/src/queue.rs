@@ -1,3 +1,5 @@
+//! The scheduling queue.
+//!
 //! Pods that wait for a node.
 //!
 //! ```text

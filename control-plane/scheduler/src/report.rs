@@ -123,7 +123,7 @@ async fn write_all(client: Client, pods: Informer<KnownPod>, backlog: Arc<Mutex<
             && let Err(error) = write(&client, pod, &report).await
             && !error.is_not_found()
         {
-            warn!(pod = %key, why = chain(&error), "cannot report why the pod waits");
+            warn!(pod = %key, why = chain(&error), "cannot report why the pod is pending");
         }
     }
 }

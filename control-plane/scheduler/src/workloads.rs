@@ -14,13 +14,13 @@ use crate::{
 /// The kinds whose pods are spread by default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// Of every pod that it selects.
+    /// Groups every pod that it selects.
     Service,
-    /// Of the pods that it owns.
+    /// Groups the pods that it owns.
     ReplicationController,
-    /// Of the pods that it owns.
+    /// Groups the pods that it owns.
     ReplicaSet,
-    /// Of the pods that it owns.
+    /// Groups the pods that it owns.
     StatefulSet,
 }
 

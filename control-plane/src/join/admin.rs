@@ -13,7 +13,7 @@ use crate::pki::Pki;
 pub struct Admin {
     http: crate::http::Client,
     address: String,
-    /// The certificate of the cluster's authority.
+    /// The certificate of the cluster CA.
     pub(crate) ca: String,
 }
 

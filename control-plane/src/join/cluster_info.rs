@@ -19,7 +19,7 @@ pub(super) const PATH: &str = "/api/v1/namespaces/kube-public/configmaps/cluster
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Settings {
-    /// The certificate of the cluster's authority.
+    /// The certificate of the cluster CA.
     pub(crate) ca: String,
     /// The servers that live.
     pub(crate) servers: Vec<SocketAddr>,

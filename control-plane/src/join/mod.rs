@@ -1,8 +1,8 @@
 //! Machines join a cluster with an address and a token, and leave it again.
 //!
 //! ```text
-//!   kontiki token create     a bootstrap token of Kubernetes, and the hash of the cluster's authority     tokens
-//!   every machine            believes only a server of that authority, shows it the token,                token, pinning
+//!   kontiki token create     a bootstrap token of Kubernetes, and the hash of the cluster CA              tokens
+//!   every machine            trusts only a server of that CA, shows it the token,                         token, pinning
 //!                            and reads the ConfigMap kube-public/cluster-info                             cluster_info
 //!   kontiki agent --join     makes its keys, and asks for certificates by CertificateSigningRequests      node, signing
 //!   kontiki server --join    is added to the store and gets the cluster's keys, at /kontiki/servers       server, membership

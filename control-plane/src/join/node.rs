@@ -3,7 +3,7 @@
 //! | in the data directory | what |
 //! |---|---|
 //! | `joined.json` | its name and address, and what it knows of the cluster |
-//! | `pki/` | the authority's certificate, and its own two certificates with their keys |
+//! | `pki/` | the CA's certificate, and its own two certificates with their keys |
 //! | `options.json` | what the agent was last started with, so that `kontiki leave` needs no flags |
 //! | `agent.lock` | locked while the agent runs |
 //! | `left` | the node has left, or is leaving: the agent ends, and does not start again |

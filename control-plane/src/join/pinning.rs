@@ -1,6 +1,8 @@
-//! Knows the servers of a cluster by the hash of its authority, before the authority itself is known.
+//! CA pinning.
 //!
-//! A server sends the certificate of the authority after its own. If that has the hash, it is believed, and the
+//! Knows the servers of a cluster by the hash of its CA, before the CA itself is known.
+//!
+//! A server sends the certificate of the CA after its own. If that has the hash, it is believed, and the
 //! server's certificate is verified as usual. So a token is never sent to anybody else.
 
 use http_client::tls::Presented;
@@ -8,11 +10,11 @@ use rustls::{Error, RootCertStore};
 
 use super::token::hash;
 
-/// Accepts the servers of the authority whose certificate has the hash `pinned`.
+/// Accepts the servers of the CA whose certificate has the hash `pinned`.
 pub(super) fn verify(pinned: &str, presented: &Presented<'_>) -> Result<(), Error> {
     let authority = presented.intermediates.iter().find(|certificate| hash(certificate) == pinned);
     let authority =
-        authority.ok_or_else(|| Error::General("the token names another authority".to_owned()))?;
+        authority.ok_or_else(|| Error::General("the token's CA hash does not match the cluster CA".to_owned()))?;
     let mut roots = RootCertStore::empty();
     roots.add(authority.clone())?;
     presented.verify(&roots)

@@ -44,7 +44,7 @@ pub enum Error {
 pub struct Revocations(Admin);
 
 impl Revocations {
-    /// Of the server, or the cluster that `up` started, with this directory.
+    /// Uses the data directory of a server, or of a cluster that `up` started.
     pub fn of(data_dir: &Path, port: Option<u16>) -> Result<Self, super::Error> {
         Ok(Self(Admin::of(data_dir, port, USER)?))
     }

@@ -84,7 +84,7 @@ async fn a_token_lets_nodes_in_and_nothing_else() {
     assert_says(node::prepare(as_api, None).await, "10.96.0.1 is an address of a server");
 
     let foreign = Token { authority: "0".repeat(64), ..token.clone() };
-    assert_says(cluster.join(4, "n4", &foreign).await, "the token names another authority");
+    assert_says(cluster.join(4, "n4", &foreign).await, "the token's CA hash does not match the cluster CA");
     let expired = cluster.tokens.create(Role::Node, Some(SignedDuration::from_secs(-1)), "").await.unwrap();
     assert_says(cluster.join(4, "n4", &expired).await, "has expired or was deleted");
     let other = cluster.token(Role::Server).await;

@@ -1,7 +1,9 @@
+//! Join tokens.
+//!
 //! The text that a machine joins with: `ID.SECRET.HASH`.
 //!
 //! `ID.SECRET` is a bootstrap token of Kubernetes, by which the cluster knows the machine. `HASH` is the SHA-256 of the
-//! certificate of the cluster's authority, by which the machine knows the cluster.
+//! certificate of the cluster CA, by which the machine knows the cluster.
 
 use std::{fmt, str::FromStr};
 
@@ -25,7 +27,7 @@ pub struct Token {
 }
 
 impl Token {
-    /// A new one for the cluster whose authority has this certificate, in PEM.
+    /// A new one for the cluster whose CA has this certificate, in PEM.
     pub(super) fn generate(ca: &str) -> Result<Self, Error> {
         let ca = CertificateDer::from_pem_slice(ca.as_bytes());
         let ca = ca.map_err(|why| apiserver::pki::Error::Read(why.to_string()))?;
@@ -46,7 +48,7 @@ impl Token {
     }
 }
 
-/// What a token says of an authority.
+/// What a token says of a CA.
 pub(super) fn hash(certificate: &CertificateDer<'_>) -> String {
     Sha256::digest(certificate).iter().map(|byte| format!("{byte:02x}")).collect()
 }

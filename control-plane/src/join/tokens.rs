@@ -38,7 +38,7 @@ pub struct Listed {
 pub struct Tokens(Admin);
 
 impl Tokens {
-    /// Of the server, or the cluster that `up` started, with this directory.
+    /// Uses the data directory of a server, or of a cluster that `up` started.
     pub fn of(data_dir: &Path, port: Option<u16>) -> Result<Self, Error> {
         Ok(Self(Admin::of(data_dir, port, "kontiki-token")?))
     }

@@ -1,3 +1,5 @@
+//! Forwarding to upstream name servers.
+//!
 //! Names outside the cluster are asked of other servers: those of a stub domain, or else the upstream ones. Their
 //! answers are cached, also those that say that a name does not exist.
 

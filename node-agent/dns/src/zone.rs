@@ -1,3 +1,5 @@
+//! The cluster zone.
+//!
 //! What a name of the cluster's domain means. Pure: services and endpoints come from a [`Source`].
 
 use std::{

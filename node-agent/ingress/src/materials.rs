@@ -29,7 +29,7 @@ struct Watched {
     object: Watch,
     /// Has this one informer.
     informers: Informers,
-    /// Of the version that was read last.
+    /// The content of the version that was read last.
     material: Option<Arc<Material>>,
     /// Whether it fits into what its namespace may have.
     is_in_budget: bool,

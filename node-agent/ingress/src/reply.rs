@@ -31,7 +31,7 @@ pub struct ReplyBody {
 }
 
 impl ReplyBody {
-    /// Of ours.
+    /// A text that the proxy itself answers with.
     pub fn text(text: &'static str) -> Self {
         Self { content: Either::Left(Full::from(text)), deadline: None, permit: None, place: None }
     }

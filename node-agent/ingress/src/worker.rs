@@ -96,7 +96,7 @@ impl Worker {
         drop(self);
         tasks.close();
         if tokio::time::timeout(limits::DRAIN_TIMEOUT, tasks.wait()).await.is_err() {
-            tracing::warn!("requests were still open when the time to drain was over");
+            tracing::warn!("requests were still open at the drain timeout");
         }
     }
 

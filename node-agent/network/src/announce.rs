@@ -1,3 +1,5 @@
+//! Virtual IPs.
+//!
 //! Addresses that move between machines, such as the virtual address of the API or that of a load balancer.
 //!
 //! Such an address is put on the link whose subnet contains it, so the kernel answers ARP requests and neighbour

@@ -1,3 +1,5 @@
+//! Conntrack cleanup.
+//!
 //! Removes flows from the kernel's connection tracking.
 //!
 //! The kernel translates the first packet of a flow and treats all later ones alike. UDP has no end, so a client that

@@ -1,3 +1,5 @@
+//! IP forwarding.
+//!
 //! Lets the machine forward packets between its interfaces.
 
 use std::{fs, io, path::Path};

@@ -67,7 +67,7 @@ pub const PORT_ENDPOINTS_MAX: usize = 4096;
 /// How long the first rules wait for the table of claims, which servers of an earlier version do not let nodes read.
 #[cfg(feature = "proxy")]
 pub const CLAIMS_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time between looks at the ports on which programs of the node listen, and at Services that nft refused.
+/// Time between looks at the ports on which host processes listen, and at Services that nft refused.
 #[cfg(feature = "proxy")]
 pub const SERVICES_RECHECK: Duration = Duration::from_secs(5);
 /// How long after a change that was planned alone all Services are planned, which removes the elements that such changes leave.

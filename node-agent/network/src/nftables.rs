@@ -1,4 +1,4 @@
-//! One of our nftables tables: changes it through the `nft` program, and notices when another program does.
+//! One of our nftables tables: changes it through the `nft` binary, and notices when another program does.
 //!
 //! The kernel announces each change with the socket that asked for it. While a transaction of ours runs, one such socket is
 //! expected. Any other belongs to somebody else, such as the `flush ruleset` of `systemctl restart nftables`.
@@ -31,10 +31,10 @@ const OUR_PREFIX: &[u8] = b"kontiki-";
 /// Why rules could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The program is missing or cannot be run.
+    /// The binary is missing or cannot be run.
     #[error("cannot run nft")]
     Run(#[source] std::io::Error),
-    /// The kernel or the program refused the transaction.
+    /// The kernel or `nft` refused the transaction.
     #[error("nft refused the rules: {0}")]
     Refused(String),
     /// It took too long.
@@ -87,7 +87,7 @@ impl Table {
                 break;
             }
         }
-        warn!(table = self.name, "another program changed our nftables table, writing it anew");
+        warn!(table = self.name, "another process changed our nftables table, rewriting it");
     }
 
     /// The table as nft lists it, without elements; `None` if it is not there or cannot be read.

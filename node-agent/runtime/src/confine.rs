@@ -1,3 +1,5 @@
+//! Cgroups of node daemons.
+//!
 //! Control groups for processes of the node that are no containers.
 
 use proto::cri::LinuxContainerResources as Resources;

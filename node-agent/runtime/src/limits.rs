@@ -131,10 +131,10 @@ pub const LAYER_BYTES_ALWAYS: u64 = 256 << 20;
 /// Entries of one layer. Large images have some hundreds of thousands of files; each takes an inode.
 pub const LAYER_ENTRIES_MAX: u64 = 4_000_000;
 
-/// Folders within folders of a layer.
+/// Directories within directories of a layer.
 pub const LAYER_DEPTH_MAX: usize = 256;
 
-/// Folders within folders of a volume that gets an SELinux label. Each takes a descriptor meanwhile.
+/// Directories within directories of a volume that gets an SELinux label. Each takes a descriptor meanwhile.
 pub const RELABEL_DEPTH_MAX: usize = 256;
 
 /// Bytes of a CDI spec file. That of a machine with eight partitioned GPUs has some hundred thousand.

@@ -28,7 +28,7 @@ pub struct Options {
     /// Cgroup, as an absolute path in the hierarchy, under which shims live, and pods whose
     /// `cgroup_parent` is empty. No two runtimes of a machine may share it.
     pub cgroup_parent: String,
-    /// Program and first arguments that become a shim, for example `["/usr/bin/kontiki", "shim"]`.
+    /// Binary and first arguments that become a shim, for example `["/usr/bin/kontiki", "shim"]`.
     pub shim_command: Vec<String>,
     /// Address of the server behind exec, attach and port-forward URLs. Loopback, with a port the kernel picks.
     #[serde(default = "default_streaming_address")]
@@ -77,7 +77,7 @@ impl Options {
     /// Says which field cannot be used, and why.
     pub fn validate(&self) -> Result<()> {
         if self.shim_command.is_empty() {
-            return Err(Error::Invalid("shim_command is empty: no program to start shims with".into()));
+            return Err(Error::Invalid("shim_command is empty: no binary to start shims with".into()));
         }
         let parent = &self.cgroup_parent;
         if !parent.starts_with('/') || parent.len() < 2 || parent.split('/').any(|part| part == "..") {

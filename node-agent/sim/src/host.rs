@@ -15,7 +15,7 @@ use node_agent::{
     cri::v1,
     gc::log_links::Link,
     host::{Claims, Host},
-    manifest::Folder,
+    manifest::ManifestDirectory,
     pod::{allocation::Record, hook, observed, start::Start},
     probe::{
         Purpose,
@@ -51,7 +51,7 @@ impl Host for Machine {
         }
     }
 
-    fn manifests(&self, _: &Options) -> Option<Folder> {
+    fn manifests(&self, _: &Options) -> Option<ManifestDirectory> {
         None
     }
 

@@ -90,7 +90,7 @@ pub(crate) struct Files {
     /// Only of a pod that was resized: the others have what their specification says.
     pub record: Option<Box<Record>>,
     pub ready_after: Option<Duration>,
-    /// Of the containers that are about to be created, by name.
+    /// How the containers that are about to be created will behave, by name.
     pub behaviors: Vec<(String, Behavior)>,
 }
 

@@ -1,3 +1,5 @@
+//! CPU topology.
+//!
 //! Which CPUs are threads of one core and which share their memory, and so which ones a container gets.
 
 use std::{collections::BTreeMap, fs, path::Path};

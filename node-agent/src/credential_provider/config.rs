@@ -1,4 +1,4 @@
-//! The kubelet's `CredentialProviderConfig`: which programs there are, and for which images.
+//! The kubelet's `CredentialProviderConfig`: which providers there are, and for which images.
 
 use std::{
     fs,
@@ -23,16 +23,16 @@ struct Config {
     providers: Vec<Provider>,
 }
 
-/// One program.
+/// One credential provider.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Provider {
-    /// Of its file.
+    /// The file name of its binary.
     pub name: String,
     /// The images that it is asked for.
     pub match_images: Vec<String>,
     default_cache_duration: String,
-    /// Of its requests and responses.
+    /// The API version of its requests and responses.
     pub api_version: String,
     /// Its arguments.
     #[serde(default)]
@@ -46,7 +46,7 @@ pub struct Provider {
     pub program: PathBuf,
 }
 
-/// A variable of a program.
+/// An environment variable of a provider.
 #[derive(Debug, Deserialize)]
 pub struct Variable {
     /// Its name.
@@ -55,7 +55,7 @@ pub struct Variable {
     pub value: String,
 }
 
-/// Reads a file in YAML or JSON, whose programs are in `bin_dir`.
+/// Reads a file in YAML or JSON, whose binaries are in `bin_dir`.
 pub fn read(file: &Path, bin_dir: &Path) -> Result<Vec<Provider>, String> {
     let bytes = fs::read(file).map_err(|e| e.to_string())?;
     // By way of a tree, so that the parser of YAML is compiled for one type only.
@@ -83,7 +83,7 @@ impl Provider {
     fn check(&self) -> Result<(), String> {
         let is_program = |file: fs::Metadata| file.is_file() && file.permissions().mode() & 0o111 != 0;
         if self.name.contains('/') || !fs::metadata(&self.program).is_ok_and(is_program) {
-            return Err(format!("{} is no program in the folder of providers", self.program.display()));
+            return Err(format!("{} is not a binary in the credential provider directory", self.program.display()));
         }
         if !API_VERSIONS.contains(&self.api_version.as_str()) {
             return Err(format!("apiVersion {:?} is not supported", self.api_version));

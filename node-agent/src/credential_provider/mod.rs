@@ -1,4 +1,4 @@
-//! Credential providers: programs of the node that get short-lived credentials for a registry, such as `ecr-credential-provider`.
+//! Credential providers: binaries on the node that get short-lived credentials for a registry, such as `ecr-credential-provider`.
 //!
 //! ```text
 //! image ──matches a provider?──▶ its answer is in the cache? ──no──▶ program: request on stdin, response on stdout ──▶ credentials for the pull
@@ -223,7 +223,7 @@ mod tests {
             assert!(load(&dir, response, more).unwrap().credentials("a.example.com/app").await.is_empty());
         }
         for (more, why) in [
-            (json!({"name": "no-such-provider"}), "is no program"),
+            (json!({"name": "no-such-provider"}), "is not a binary"),
             (json!({"apiVersion": "v2"}), "is not supported"),
             (json!({"defaultCacheDuration": "long"}), "is no duration"),
             (json!({"tokenAttributes": {"requireServiceAccount": true}}), "are not supported"),

@@ -1,3 +1,5 @@
+//! Device plugin registration.
+//!
 //! Device plugins that come and go. They register at `device-plugins/kubelet.sock`, and are there for as long as their list of devices is open.
 
 use std::{
@@ -59,7 +61,7 @@ async fn serve(shared: &Arc<Shared>) {
         if entry.file_type().is_ok_and(|kind| kind.is_socket())
             && let Err(error) = fs::remove_file(entry.path())
         {
-            warn!(path = %entry.path().display(), %error, "the socket of a device plugin stays");
+            warn!(path = %entry.path().display(), %error, "the socket of a device plugin could not be removed");
         }
     }
     let served = match socket::listen(&dir.join("kubelet.sock")) {

@@ -13,11 +13,11 @@ use crate::spec;
 /// What is written down of a claim: enough to unprepare it without the API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    /// Of the claim and its pods.
+    /// The namespace of the claim and its pods.
     pub namespace: String,
-    /// Of the ResourceClaim.
+    /// The name of the ResourceClaim.
     pub name: String,
-    /// Of the ResourceClaim.
+    /// The UID of the ResourceClaim.
     pub uid: String,
     /// Its drivers, each with its devices once it has prepared them.
     pub drivers: BTreeMap<String, Option<Vec<Device>>>,

@@ -61,7 +61,7 @@ pub async fn deregister(shared: &Shared, socket: &Path) {
         match objects.delete_collection(&scope, &selectors, Deletion::default().body(), options).await {
             Ok(()) => return,
             Err(error) => {
-                warn!(driver = name, %error, "the ResourceSlices of a DRA driver that is gone stay")
+                warn!(driver = name, %error, "the ResourceSlices of a deregistered DRA driver could not be deleted")
             }
         }
     }

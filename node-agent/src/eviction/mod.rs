@@ -1,3 +1,5 @@
+//! Node-pressure eviction.
+//!
 //! Keeping a node alive that runs out of memory, disk or process ids.
 //!
 //! ```text
@@ -125,7 +127,7 @@ impl Watchdog {
             return Some(evicted);
         }
         let (mut threshold, mut grace_s) = self.most_urgent(&observed, now)?;
-        info!(signal = threshold.signal.name(), "the node has too little");
+        info!(signal = threshold.signal.name(), "the node is under resource pressure");
         if threshold.signal.pressure() == Pressure::Disk && gc::images::remove_unused(&self.shared).await > 0
         {
             observed = self.measure(image_fs.as_deref());
@@ -171,7 +173,7 @@ impl Watchdog {
         let present: BTreeSet<Pressure> = self.last_seen.keys().copied().collect();
         let mut shown = self.shared.pressure.write();
         if *shown != present {
-            warn!(pressure = ?present, "what the node has too little of has changed");
+            warn!(pressure = ?present, "the node's pressure conditions have changed");
             *shown = present;
         }
     }
@@ -230,7 +232,7 @@ impl Watchdog {
         }
         let chosen = rank::choose(candidates, signal);
         if chosen.is_empty() {
-            warn!(signal = signal.name(), "there is nobody to evict");
+            warn!(signal = signal.name(), "there is no pod to evict");
             return None;
         }
         for candidate in &chosen {

@@ -1,3 +1,5 @@
+//! Eviction order.
+//!
 //! Who is evicted first, and what is said about it.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};

@@ -1,3 +1,5 @@
+//! Eviction signals and thresholds.
+//!
 //! What there may be too little of, and how little is too little.
 
 use std::{collections::BTreeMap, path::Path};
@@ -82,7 +84,7 @@ pub enum Bound {
 /// Less than this is too little.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Threshold {
-    /// Of what.
+    /// The eviction signal that this applies to.
     pub signal: Signal,
     /// How much.
     pub bound: Bound,

@@ -1,3 +1,5 @@
+//! Ephemeral storage.
+//!
 //! What pods write on the node's disk: layers of containers, logs and emptyDir volumes.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};

@@ -1,3 +1,5 @@
+//! Image garbage collection.
+//!
 //! Unused images go when their file system fills up: the longest unused first, until there is room.
 
 use std::{
@@ -65,7 +67,7 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
         loop {
             tokio::time::sleep(limits::IMAGE_GC).await;
             if let Err(e) = collect(&shared, &mut ledger, clock.now()).await {
-                warn!(error = %e, "images could not be looked at");
+                warn!(error = %e, "image garbage collection failed");
             }
         }
     };
@@ -95,7 +97,7 @@ pub async fn remove_unused(shared: &Shared) -> usize {
         info!(image = image.id, "removing an unused image: the node has no room left");
         match shared.runtime.remove_image(&image.id).await {
             Ok(()) => removed += 1,
-            Err(e) => warn!(image = image.id, error = %e, "an image stays"),
+            Err(e) => warn!(image = image.id, error = %e, "an image could not be removed"),
         }
     }
     removed

@@ -1,3 +1,5 @@
+//! Log rotation.
+//!
 //! Container logs are rotated by size: the agent renames the file and the runtime opens a new one.
 
 use std::{
@@ -54,12 +56,12 @@ async fn check(shared: &Shared) -> cri::Result<()> {
             Ok(Ok(false)) => {}
             Ok(Ok(true)) => {
                 if let Err(e) = shared.runtime.reopen_log(&container.id).await {
-                    warn!(path = %path.display(), error = %e, "a rotated log was not opened anew");
+                    warn!(path = %path.display(), error = %e, "a rotated log was not reopened");
                     put_back(&path);
                 }
             }
             Ok(Err(e)) => warn!(path = %path.display(), error = %e, "a log could not be rotated"),
-            Err(e) => warn!(path = %path.display(), error = %e, "a rotation broke off"),
+            Err(e) => warn!(path = %path.display(), error = %e, "a log rotation was interrupted"),
         }
     }
     Ok(())

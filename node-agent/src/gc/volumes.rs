@@ -33,7 +33,7 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
             if shared.own_node.find("", &shared.options.node_name).is_some_and(has_work)
                 && let Err(error) = collect(&shared).await
             {
-                warn!(error = chain(&error), "volumes that are no more could not be looked at");
+                warn!(error = chain(&error), "deleted local volumes could not be listed");
             }
         }
     };
@@ -95,7 +95,7 @@ fn grow(kernel: &dyn Kernel, volumes: &Path, grown: Vec<(String, u64)>) -> Vec<S
         let Some(path) = directory(volumes, name) else { return true };
         match kernel.limit(&path, *size) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                warn!(path = %path.display(), %error, "a volume could not grow");
+                warn!(path = %path.display(), %error, "a volume could not be expanded");
                 false
             }
             _ => true,
@@ -121,7 +121,7 @@ fn remove(pods: &Path, volumes: &Path, doomed: Vec<String>) -> Vec<String> {
         }
         match path.as_deref().map_or(Ok(()), tree::remove) {
             Ok(()) => removed.push(name),
-            Err(error) => warn!(volume = name, %error, "the data of a volume that is no more stays"),
+            Err(error) => warn!(volume = name, %error, "the data of a deleted volume could not be removed"),
         }
     }
     removed

@@ -1,4 +1,4 @@
-//! Mirrors: what the API shows of static pods.
+//! Mirror pods: what the API shows of static pods.
 
 use std::sync::Arc;
 
@@ -56,7 +56,7 @@ pub async fn apply(client: Client, node: String, plan: Plan) {
         if let Err(error) = deleted
             && !error.is_not_found()
         {
-            warn!(pod = spec::name(&mirror), error = client::error::chain(&error), "a mirror pod stays");
+            warn!(pod = spec::name(&mirror), error = client::error::chain(&error), "a mirror pod could not be deleted");
         }
     }
     if plan.create.is_empty() {
@@ -65,7 +65,7 @@ pub async fn apply(client: Client, node: String, plan: Plan) {
     let owner = match client.get::<Node>("", &node).await {
         Ok(owner) => owner.metadata.uid.unwrap_or_default(),
         Err(error) => {
-            return warn!(error = client::error::chain(&error), "static pods are not shown in the API yet");
+            return warn!(error = client::error::chain(&error), "mirror pods cannot be created yet");
         }
     };
     for pod in plan.create {
@@ -73,7 +73,7 @@ pub async fn apply(client: Client, node: String, plan: Plan) {
             warn!(
                 pod = spec::name(&pod),
                 error = client::error::chain(&error),
-                "a static pod is not shown in the API"
+                "a mirror pod could not be created"
             );
         }
     }

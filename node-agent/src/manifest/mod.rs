@@ -1,4 +1,4 @@
-//! Static pods: manifests in a folder of the node, which run with or without an API.
+//! Static pods: manifests in a directory of the node, which run with or without an API.
 //!
 //! Each is a file with one Pod. Its UID is a hash of the file and its place, so a changed file is another pod. For people to see it there is a
 //! *mirror* in the API ([`mirror`]); to delete that stops nothing.
@@ -31,16 +31,16 @@ pub type Pods = BTreeMap<String, Arc<Pod>>;
 
 type Stamp = (SystemTime, u64);
 
-/// A folder of manifests.
+/// A directory of manifests.
 #[derive(Debug)]
-pub struct Folder {
+pub struct ManifestDirectory {
     path: PathBuf,
     node: String,
     seen: Option<BTreeMap<PathBuf, Stamp>>,
 }
 
-impl Folder {
-    /// For a node. The folder need not exist.
+impl ManifestDirectory {
+    /// For a node. The directory need not exist.
     pub fn new(path: PathBuf, node: &str) -> Self {
         Self { path, node: node.to_owned(), seen: None }
     }
@@ -56,7 +56,7 @@ impl Folder {
             let read = read(path).and_then(|bytes| pod(&bytes, &path.to_string_lossy(), &self.node));
             match read {
                 Ok(pod) => drop(pods.insert(spec::uid(&pod).to_owned(), Arc::new(pod))),
-                Err(why) => warn!(path = %path.display(), why, "a manifest is no static pod"),
+                Err(why) => warn!(path = %path.display(), why, "a static pod manifest is invalid"),
             }
         }
         self.seen = Some(present);
@@ -64,7 +64,7 @@ impl Folder {
     }
 }
 
-/// The files of a folder but hidden ones, with what changes when they do.
+/// The files of a directory but hidden ones, with what changes when they do.
 fn stamps(folder: &Path) -> io::Result<BTreeMap<PathBuf, Stamp>> {
     let entries = match fs::read_dir(folder) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn a_folder_is_read_when_it_changes() {
         let directory = tempfile::tempdir().unwrap();
-        let mut folder = Folder::new(directory.path().join("manifests"), "n1");
+        let mut folder = ManifestDirectory::new(directory.path().join("manifests"), "n1");
         assert_eq!(folder.changed().unwrap(), Some(Pods::new()));
         assert_eq!(folder.changed().unwrap(), None);
         fs::create_dir(directory.path().join("manifests")).unwrap();

@@ -1,3 +1,5 @@
+//! Node registration.
+//!
 //! Creating the Node, and keeping its status true.
 
 use std::{sync::Arc, time::Duration};
@@ -26,7 +28,7 @@ pub struct Registrar {
     port: u16,
     ready: watch::Sender<bool>,
     pod_cidr: Option<String>,
-    /// Of the last write of the status. A watched copy that is older is not believed.
+    /// The revision of the last status write. An older copy from the watch is ignored.
     written_revision: u64,
 }
 
@@ -177,10 +179,10 @@ impl Registrar {
         let Some(cidr) = cidr.filter(|c| self.pod_cidr.as_ref() != Some(c)) else { return };
         match self.shared.runtime.update_pod_cidr(&cidr).await {
             Ok(()) => {
-                info!(cidr, "the runtime knows its pod network");
+                info!(cidr, "the runtime has the pod CIDR");
                 self.pod_cidr = Some(cidr);
             }
-            Err(e) => warn!(error = %e, "the runtime did not take its pod network"),
+            Err(e) => warn!(error = %e, "the runtime refused the pod CIDR"),
         }
     }
 

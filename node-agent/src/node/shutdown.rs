@@ -1,3 +1,5 @@
+//! Graceful node shutdown.
+//!
 //! The machine shuts down: pods end first, in their own time.
 //!
 //! systemd waits for whoever holds a lock, and says on its bus when a shutdown begins. Its own programs do both, so that nothing here speaks that
@@ -45,11 +47,11 @@ pub async fn run(
             match wait_for_shutdown(period).await {
                 // The lock is let go when this is dropped, and the machine goes on.
                 Ok(_lock) => {
-                    info!("the machine shuts down; pods end first");
+                    info!("graceful node shutdown: terminating pods");
                     shared.shutting_down.send_replace(true);
                     stop_all(&shared, &pods, &orders).await;
                 }
-                Err(e) => warn!(error = %e, "shutdowns of the machine are not seen coming"),
+                Err(e) => warn!(error = %e, "graceful node shutdown is unavailable"),
             }
             tokio::time::sleep(limits::SHUTDOWN_RETRY).await;
             // Whoever is still here after that called the shutdown off.

@@ -1,3 +1,5 @@
+//! Node status.
+//!
 //! What a Node says of itself: a pure function of the machine, the runtime and what was said before.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,3 +1,5 @@
+//! Pod admission on the node.
+//!
 //! Which pods the node refuses: what nobody here could enforce, and what would change the node itself. The reasons and words are upstream's.
 
 use std::collections::BTreeSet;

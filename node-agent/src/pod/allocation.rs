@@ -229,7 +229,7 @@ pub struct Allocations {
 }
 
 impl Allocations {
-    /// Of a node with nothing on it. What it has nothing of is not counted: nobody knows how much it is.
+    /// Starts with an empty node. A resource whose capacity is zero is unknown, and is not counted.
     pub fn new(capacity: Amount) -> Self {
         Self {
             capacity,

@@ -1,3 +1,5 @@
+//! Back-off.
+//!
 //! Growing waits per key: 10 s, 20 s, ... 300 s; forgotten after twice the longest wait without a failure.
 //! The rules are upstream's (client-go `flowcontrol.Backoff`), so users see the waits they know.
 

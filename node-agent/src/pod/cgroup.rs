@@ -44,7 +44,7 @@ pub fn of_pod(shared: &Shared, pod: &Pod) -> LinuxContainerResources {
     limits
 }
 
-/// A limit for each size of which the node has pages. Who asks for none may use none.
+/// A limit for each size of which the node has pages. A container that requests none may use none.
 fn huge_pages(facts: &Facts, asked: impl Fn(&str) -> Option<Quantity>) -> Vec<HugepageLimit> {
     let limit = |(size, _): (&u64, &u64)| {
         let name = resources::huge_pages_name(*size);

@@ -1,3 +1,5 @@
+//! Orphaned pods.
+//!
 //! Pods the runtime has but the API does not: they are stopped and removed, once the API's list is complete.
 //! All that is known of them is on their labels and annotations.
 
@@ -51,7 +53,7 @@ pub async fn remove_files(shared: &Arc<Shared>, uid: &str, mut dirs: Vec<PathBuf
     shared.release(uid);
     match effects::give_back(shared, uid).await {
         Ok(()) => dirs.push(shared.options.pod_dir(uid)),
-        Err(why) => warn!(uid, why, "volumes or claims of a gone pod stay"),
+        Err(why) => warn!(uid, why, "volumes or claims of an orphaned pod could not be released"),
     }
     shared.host.remove_dirs(dirs).await;
 }

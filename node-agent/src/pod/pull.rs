@@ -1,3 +1,5 @@
+//! Image pulls.
+//!
 //! Getting the images of a container that is to start, with events that say how it goes.
 
 use std::{convert::Infallible, time::Duration};

@@ -64,7 +64,7 @@ struct Entry {
     is_static: bool,
     written: Encoded,
     desired: Encoded,
-    /// Of the last write, until the watch has got that far. Older copies of the pod say nothing about what the API has now.
+    /// The revision of the last write, until the watch has got that far. Older copies of the pod are stale.
     written_revision: u64,
     /// The newest copy of the pod that came while a write was due.
     observed: Option<Arc<Pod>>,

@@ -1,3 +1,5 @@
+//! In-place pod resize.
+//!
 //! Changing the processor time and memory of containers while they run.
 //!
 //! A container has *applied* resources: those that it was started with, or that were set since. When it was given others ([`super::allocation`]), its
@@ -25,7 +27,7 @@ pub struct Pending {
     pub reason: &'static str,
     /// A sentence.
     pub message: String,
-    /// Of the specification that wants it.
+    /// The generation of the spec that asks for the resize.
     pub generation: Option<i64>,
 }
 

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     cri, limits,
-    manifest::{Folder, mirror},
+    manifest::{ManifestDirectory, mirror},
     shared::Shared,
     spec,
 };
@@ -52,7 +52,7 @@ pub struct Supervisor {
     inventory: Inventory,
     events: Option<cri::Events>,
     orders: mpsc::Receiver<Order>,
-    manifests: Option<Folder>,
+    manifests: Option<ManifestDirectory>,
     /// The manifests could be read, so pods that are not among them are no static pods.
     manifests_known: bool,
     mirroring: Option<AbortHandle>,
@@ -169,12 +169,12 @@ impl Supervisor {
         }
     }
 
-    /// Takes in what changed among the manifests. A folder that cannot be read is taken for unchanged.
+    /// Takes in what changed among the manifests. A directory that cannot be read is taken for unchanged.
     fn read_manifests(&mut self, shutdown: &CancellationToken) {
-        let pods = match self.manifests.as_mut().map_or(Ok(None), Folder::changed) {
+        let pods = match self.manifests.as_mut().map_or(Ok(None), ManifestDirectory::changed) {
             Ok(Some(pods)) => pods,
             Ok(None) => return,
-            Err(e) => return warn!(error = %e, "the folder of manifests cannot be read"),
+            Err(e) => return warn!(error = %e, "the directory of static pod manifests cannot be read"),
         };
         self.manifests_known = true;
         let before = std::mem::replace(&mut *self.shared.statics.write(), pods);
@@ -290,7 +290,7 @@ impl Supervisor {
         let inventory = match Inventory::take(&*self.shared.runtime).await {
             Ok(inventory) => inventory,
             Err(e) => {
-                warn!(error = %e, "the runtime does not say what it has");
+                warn!(error = %e, "the runtime cannot list sandboxes and containers");
                 return;
             }
         };

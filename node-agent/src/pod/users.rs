@@ -1,4 +1,4 @@
-//! Users of their own for pods (`hostUsers: false`): which ids of the host a pod's users have.
+//! User namespaces for pods (`hostUsers: false`): which ids of the host a pod's users have.
 //!
 //! Each such pod has a range that no other pod has. It is written into the pod's directory, in upstream's format, and belongs to the pod as long as
 //! that directory is there: longer than anything of the pod runs. What is written is all that is known, so a restart of the agent forgets nothing.

@@ -28,7 +28,7 @@ const BLOCK_BYTES: usize = 64 << 10;
 pub struct LogOptions {
     /// Go on when the end is reached.
     pub follow: bool,
-    /// Of the incarnation before.
+    /// Whether to read the log of the previous container instance.
     pub previous: bool,
     /// With times.
     pub timestamps: bool,

@@ -1,7 +1,7 @@
 //! The agent's HTTPS server, with kubelet's paths: what the API server asks for on behalf of users.
 //!
 //! The API server and administrators (`system:masters`) may ask for everything, with a client certificate of the cluster's
-//! authority. Holders of tokens may read the last row as far as their roles say; everybody else is answered 401.
+//! CA. Holders of tokens may read the last row as far as their roles say; everybody else is answered 401.
 //!
 //! | path | answers |
 //! |---|---|

@@ -45,7 +45,7 @@ pub struct Routes {
 pub struct Query(Vec<(String, String)>);
 
 impl Query {
-    /// Of a request.
+    /// Parses the query string of a request.
     pub fn of(query: Option<&str>) -> Self {
         let pairs = query.unwrap_or("").split('&').filter(|p| !p.is_empty());
         let pair = |p: &str| {

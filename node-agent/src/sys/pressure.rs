@@ -1,3 +1,5 @@
+//! Node pressure.
+//!
 //! What a node can have too little of.
 
 /// Conditions of a node.

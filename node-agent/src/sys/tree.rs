@@ -102,7 +102,7 @@ pub fn own_by_group(path: &Path, group: u32, read_only: bool) -> io::Result<()> 
     refused = give(&top, group, read_only).err().or(refused);
     if let Some(error) = refused {
         // Not every file system has owners, and pods may do without.
-        warn!(path = %path.display(), group, %error, "some files could not be given to a group");
+        warn!(path = %path.display(), group, %error, "fsGroup could not be applied to some files");
     }
     Ok(())
 }

@@ -1,3 +1,5 @@
+//! Volume mounts.
+//!
 //! Which path of the host a container sees where.
 
 use std::{

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::{Failure, Work, csi, host, make_dir};
 use crate::{limits, shared::Shared, spec, sys::Kernel};
 
-/// The folder, below a pod's volumes, of those that are claims.
+/// The directory, below a pod's volumes, of those that are claims.
 pub const PLUGIN: &str = "persistent-volume-claim";
 
 /// What a volume is made of.

@@ -33,7 +33,7 @@ impl Plugin {
         Self { devices, calls: Arc::default(), stop: CancellationToken::new() }
     }
 
-    /// Serves in the agent's folder of device plugins until the guard is dropped, and registers under a name.
+    /// Serves in the agent's directory of device plugins until the guard is dropped, and registers under a name.
     pub async fn start(&self, dir: &Path, resource: &str) -> Result<DropGuard, Status> {
         let stop = CancellationToken::new();
         let service = DevicePluginServer::new(Self { stop: stop.clone(), ..self.clone() });

@@ -15,7 +15,7 @@ use super::{
 
 /// Where a server answers, below its address.
 const PATH: &str = "/kontiki/encryption";
-/// Who asks there.
+/// The user for those requests.
 const USER: &str = "kontiki-encryption";
 
 /// Changes the keys in the file of a cluster, or makes the file if the cluster is from before encryption. Returns where it is. Servers that

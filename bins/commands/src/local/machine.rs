@@ -1,6 +1,6 @@
-//! What a local cluster needs of the machine's network: free ports and ranges, a bridge, namespaces, cables.
+//! What a local cluster needs of the machine's network: free ports and CIDRs, a bridge, namespaces, cables.
 //!
-//! Set up once and rarely, it uses the `ip` and `nft` programs, which every Debian machine has or gets by `make up`.
+//! Set up once and rarely, it uses the `ip` and `nft` binaries, which every Debian machine has or gets by `make up`.
 //! Every step is idempotent, so that `up` mends what a reboot took away.
 
 use std::{
@@ -62,7 +62,7 @@ fn free_ports(servers: usize, agents: usize) -> Result<Vec<u16>, Error> {
         .map_err(|why| Error::Refused(format!("no free TCP port: {why}")))
 }
 
-/// Every range that has a route or an address on this machine, service ranges of other clusters included.
+/// Every CIDR that has a route or an address on this machine, service CIDRs of other clusters included.
 fn routed() -> Vec<Ipv4Net> {
     let mut ranges = Vec::new();
     let routes = output(&["ip", "-4", "route", "show", "table", "all"]).unwrap_or_default();

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   DIR/cluster.json        what the cluster consists of (made once, then only read)
-//!   DIR/pki/                the authority and the keys every server shares
+//!   DIR/pki/                the CA and the keys every server shares
 //!   DIR/kubeconfig          for people
 //!   DIR/servers/<name>/     one server process: config.json, data/, log, pid
 //!   DIR/agents/<name>/      one agent process: config.json, data/, log, pid

@@ -1,4 +1,4 @@
-//! What a local cluster consists of. Pure, but for the free ports and ranges that are passed in.
+//! What a local cluster consists of. Pure, but for the free ports and CIDRs that are passed in.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -102,12 +102,12 @@ pub fn ipv6_beside(address: Ipv4Addr) -> Ipv6Net {
     Ipv6Net::new(address, 64).expect("64 is a prefix length of IPv6")
 }
 
-/// The ranges that were asked for.
+/// The CIDRs that were asked for.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ranges {
-    /// Of pods.
+    /// The pod CIDRs.
     pub cluster_cidr: Option<Cidrs>,
-    /// Of Services.
+    /// The service CIDRs.
     pub service_cidr: Option<Cidrs>,
 }
 

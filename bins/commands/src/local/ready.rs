@@ -77,7 +77,7 @@ impl Probe {
         Ok(status.leader != 0 && own == Some(status.leader))
     }
 
-    /// The nodes that are ready, as far as any server answers, with the ranges of their pods.
+    /// The nodes that are ready, as far as any server answers, with their pod CIDRs.
     pub async fn ready_nodes(&self, cluster: &Cluster) -> BTreeMap<String, Vec<String>> {
         let urls: Vec<String> = cluster.servers.iter().map(Server::api_url).collect();
         let Ok(remote) = Remote::connect(&urls, &self.tls) else { return BTreeMap::new() };

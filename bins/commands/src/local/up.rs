@@ -45,13 +45,13 @@ pub struct Request {
     pub simulated_nodes: Option<u32>,
     /// Give even a single agent a network namespace of its own.
     pub isolated: bool,
-    /// The ranges of pods and Services, as far as they are said.
+    /// The pod and service CIDRs, where they are given.
     pub ranges: plan::Ranges,
     /// Image archives that every node gets.
     pub images: Vec<PathBuf>,
     /// The `registries.yaml` of every node, from now on.
     pub private_registry: Option<PathBuf>,
-    /// The program that becomes servers and agents: `kontiki` itself.
+    /// The binary that runs servers and agents: `kontiki` itself.
     pub program: PathBuf,
 }
 
@@ -167,7 +167,7 @@ async fn reuse(
         || service_cidr.is_some_and(|asked| asked != cluster.service_cidr)
     {
         return Err(Error::Refused(format!(
-            "{} holds a cluster with pods in {} and Services in {}; its ranges cannot be changed",
+            "{} holds a cluster with pods in {} and Services in {}; its CIDRs cannot be changed",
             layout.root().display(),
             cluster.cluster_cidr,
             cluster.service_cidr
@@ -429,7 +429,7 @@ async fn wait_for_servers(layout: &Layout, cluster: &Cluster, probe: &Probe) -> 
     Ok(())
 }
 
-/// Answers the ranges of the pods of each node.
+/// Returns the pod CIDRs of each node.
 async fn wait_for_nodes(
     layout: &Layout,
     cluster: &Cluster,

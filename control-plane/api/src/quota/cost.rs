@@ -44,7 +44,7 @@ pub(super) enum Facts {
 }
 
 impl Cost {
-    /// Of an object of this resource.
+    /// The quota usage of an object of this resource.
     pub fn of(resource: &GroupResource, object: &Value) -> Self {
         let mut stored = Amounts::default();
         match (resource.group.as_str(), resource.resource.as_str()) {

@@ -1,3 +1,5 @@
+//! The availability check of APIServices.
+//!
 //! Whether extension servers answer: the condition `Available` of APIServices, and what they say they serve
 //! (kube-aggregator `pkg/controllers/status`).
 
@@ -10,7 +12,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Aggregator, Asked, Backend, Served, YIELDED, api_services, identity, is_available, openapi, proxy, read,
+    Aggregator, DiscoveryResult, Backend, Served, YIELDED, api_services, identity, is_available, openapi, proxy, read,
 };
 use crate::{
     authn::Identity,
@@ -26,12 +28,12 @@ fn caller() -> Caller {
     }
 }
 
-/// Who asks extension servers what they serve.
+/// The user that fetches discovery from extension servers.
 pub(super) fn own_identity() -> Identity {
     Identity { caller: caller() }
 }
 
-/// Asks every extension server from time to time, until shutdown. `client_ca`: the authorities whose client certificates this server believes.
+/// Asks every extension server from time to time, until shutdown. `client_ca`: the CAs whose client certificates this server trusts.
 pub async fn follow(aggregator: Arc<Aggregator>, client_ca: String, shutdown: CancellationToken) {
     let work = async {
         let mut shown_since = Instant::now();
@@ -133,7 +135,7 @@ async fn look(aggregator: &Aggregator, seen: &mut Revisions) -> bool {
 pub async fn catch_up(aggregator: &Aggregator) {
     let mut unknown = registered(aggregator).unwrap_or_default();
     unknown.retain(|one| {
-        let is_known = |asked: &Asked| asked.served.is_some() || asked.revision >= one.revision;
+        let is_known = |asked: &DiscoveryResult| asked.served.is_some() || asked.revision >= one.revision;
         is_available(&one.api_service) && !aggregator.asked.lock().get(&one.key).is_some_and(is_known)
     });
     let ask = |one: Registered| async move { _ = learn(aggregator, &one).await };
@@ -150,7 +152,7 @@ async fn learn(aggregator: &Aggregator, one: &Registered) -> Result<(), (&'stati
         }
         Err(why) => (None, Err(why)),
     };
-    aggregator.asked.lock().insert(one.key.clone(), Asked { revision: one.revision, served });
+    aggregator.asked.lock().insert(one.key.clone(), DiscoveryResult { revision: one.revision, served });
     outcome
 }
 

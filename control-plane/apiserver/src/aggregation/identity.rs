@@ -1,6 +1,8 @@
-//! By what extension servers know that a request comes from this server: an authority that signs nothing but the certificates shown to them.
+//! The front-proxy CA and its client certificate.
 //!
-//! The authority of the cluster will not do: whoever got a client certificate could say that they speak for somebody else.
+//! How extension servers know that a request comes from this server: a CA that signs nothing but the certificates shown to them.
+//!
+//! The cluster CA will not do: whoever got a client certificate could say that they speak for somebody else.
 
 use std::sync::Arc;
 
@@ -12,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::pki::Authority;
 
-/// Where the authority is kept, so that all servers share it.
+/// Where the CA is kept, so that all servers share it.
 const SECRET: &str = "front-proxy-ca";
 /// Where extension servers look.
 const CONFIG: &str = "extension-apiserver-authentication";
@@ -38,7 +40,7 @@ async fn read(registry: &Registry, target: &Target) -> Result<Option<Value>, Sta
     }
 }
 
-/// Takes up the authority of the cluster, or makes it, publishes it, and issues a certificate.
+/// Loads the front-proxy CA, or creates it, publishes it, and issues a certificate.
 pub async fn take_up(registry: &Registry, caller: &Caller, client_ca: &str) -> Result<FrontProxy, Status> {
     let options = WriteOptions { field_manager: "kube-apiserver".into(), ..WriteOptions::default() };
     let secret = target("secrets", SECRET);

@@ -1,13 +1,13 @@
 //! Aggregated API servers: groups and versions that an APIService gives to a service of the cluster, such as `metrics.k8s.io`.
 //!
 //! ```text
-//!   request --authenticate, authorize--> is there an APIService with a service? --yes--> proxy, with who asks in headers
+//!   request --authenticate, authorize--> is there an APIService with a service? --yes--> proxy, with the user in headers
 //!                                             |                                             ^
 //!                                             no --> registry            availability ------'  asks each of them twice a minute
 //! ```
 //!
-//! The server behind believes the headers because the connection shows a certificate of an authority that signs nothing else
-//! ([`identity`]). It finds that authority in the ConfigMap `kube-system/extension-apiserver-authentication`, as every extension server does.
+//! The server behind believes the headers because the connection shows a certificate of a CA that signs nothing else
+//! ([`identity`]). It finds that CA in the ConfigMap `kube-system/extension-apiserver-authentication`, as every extension server does.
 
 mod availability;
 mod clients;
@@ -38,11 +38,11 @@ pub struct Aggregator {
     /// Read or made when the server starts; without it nobody is asked.
     identity: ArcSwap<Option<FrontProxy>>,
     /// What came of the last question to each server, by group and version.
-    asked: Mutex<BTreeMap<(String, String), Asked>>,
+    asked: Mutex<BTreeMap<(String, String), DiscoveryResult>>,
 }
 
 /// What came of asking an extension server.
-struct Asked {
+struct DiscoveryResult {
     /// The revision of its APIService at that time.
     revision: i64,
     /// None if it did not answer.
@@ -62,7 +62,7 @@ struct Served {
 pub struct Backend {
     /// Who answers.
     pub service: Service,
-    /// Authorities of its certificate, in PEM; empty for those of the system.
+    /// CAs of its certificate, in PEM; empty for those of the system.
     pub bundle: Vec<u8>,
     /// Believe every certificate.
     pub insecure: bool,

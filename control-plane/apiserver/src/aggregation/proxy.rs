@@ -155,7 +155,7 @@ async fn send(
     client.request(request).await.map_err(|why| failure::explain(&why))
 }
 
-/// Who asks, in the headers that the server behind believes. Without a name it would take them for somebody else, so what no header can carry is
+/// The user, in the headers that the extension server trusts. Without a name it would take them for somebody else, so what no header can carry is
 /// an error, in the words of Go.
 fn identity(who: &Identity) -> Result<HeaderMap, String> {
     let caller = &who.caller;

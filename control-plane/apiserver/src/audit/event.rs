@@ -1,3 +1,5 @@
+//! Audit events.
+//!
 //! One record: upstream's `Event` of `audit.k8s.io/v1`, as one line of JSON.
 
 use std::collections::BTreeMap;

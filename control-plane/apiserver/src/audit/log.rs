@@ -188,18 +188,18 @@ impl Writer {
         let is_early = |(at, _): &(Instant, u64)| at.elapsed() < limits::AUDIT_COMPLAINT_INTERVAL;
         if !self.complaint.as_ref().is_some_and(is_early) {
             let path = self.file.path.display();
-            tracing::error!(%path, lost, waiting, why, "the audit log does not take all records");
+            tracing::error!(%path, lost, waiting, why, "the audit log is dropping events");
             self.complaint = Some((Instant::now(), lost));
         }
     }
 }
 
-/// A file that is put aside when it is full.
+/// A file that is rotated when it is full.
 struct Rotating {
     path: PathBuf,
     file: Option<File>,
     size: u64,
-    /// The size at which it is put aside next.
+    /// The size at which it is rotated next.
     full_at: u64,
     size_max: u64,
     kept_max: usize,
@@ -229,7 +229,7 @@ impl Rotating {
         let file = OpenOptions::new().append(true).create(true).mode(0o600).open(&self.path)?;
         let metadata = file.metadata()?;
         self.size = metadata.len();
-        // A pipe or a device is never put aside.
+        // A pipe or a device is never rotated.
         self.full_at = if metadata.is_file() { self.size_max } else { u64::MAX };
         self.file = Some(file);
         Ok(())
@@ -275,7 +275,7 @@ impl Rotating {
         if let Err(why) = fs::rename(&self.path, &aside) {
             // A log that grows too long is better than none. It is tried again when as much has been added.
             self.full_at = self.size + self.size_max;
-            tracing::warn!(path = %self.path.display(), %why, "the audit log cannot be put aside");
+            tracing::warn!(path = %self.path.display(), %why, "the audit log cannot be rotated");
             return Ok(());
         }
         self.file = None;
@@ -412,7 +412,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit.log");
         let (log, lost) = opened(&path);
-        // A folder in the place of the file cannot be written.
+        // A directory in the place of the file cannot be written.
         fs::remove_file(&path).unwrap();
         fs::create_dir(&path).unwrap();
         log.write(Bytes::from_static(b"1"));

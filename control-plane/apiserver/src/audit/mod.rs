@@ -1,4 +1,4 @@
-//! Who did what, when, and what came of it: one JSON object a line, as upstream's `audit.k8s.io/v1` has it.
+//! Audit logging: one JSON object a line, as upstream's `audit.k8s.io/v1` has it.
 //!
 //! ```text
 //!         filters --begin--> Entry --answered--> Event --line--> log      a file with a bound, see [`log`]
@@ -128,7 +128,7 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// Of a request over HTTP.
+    /// Reads it from an HTTP request.
     pub fn new(uri: &http::Uri, headers: &HeaderMap, remote: Option<SocketAddr>) -> Self {
         let named = ["x-forwarded-for", "x-real-ip"].map(|name| headers.get(name).cloned());
         let id = Mutex::new(headers.get(AUDIT_ID).cloned());

@@ -16,10 +16,10 @@ use super::{
 
 /// Takes objects, or ignores them at no cost. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Objects(Option<Arc<Told>>);
+pub struct Objects(Option<Arc<Recorded>>);
 
 #[derive(Debug, Default)]
-struct Told {
+struct Recorded {
     level: Level,
     objects: Mutex<Pair>,
     annotations: AuditAnnotations,
@@ -54,7 +54,7 @@ impl Objects {
     pub(super) fn new(level: Level) -> Self {
         let told = || {
             let annotations = AuditAnnotations::recorded(level >= Level::Request);
-            Arc::new(Told { level, annotations, objects: Mutex::default() })
+            Arc::new(Recorded { level, annotations, objects: Mutex::default() })
         };
         Self((level > Level::None).then(told))
     }

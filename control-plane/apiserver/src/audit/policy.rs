@@ -1,3 +1,5 @@
+//! The audit policy.
+//!
 //! Which requests are recorded, and how much of them: upstream's `Policy` of `audit.k8s.io/v1`, with its rules.
 
 use serde::{Deserialize, Serialize};

@@ -1,3 +1,5 @@
+//! The audit webhook backend.
+//!
 //! Sends records to a service, in batches: upstream's webhook backend, configured by a kubeconfig.
 //!
 //! Up to [`limits::AUDIT_QUEUE_EVENTS`] records and [`limits::AUDIT_QUEUE_BYTES`] wait. Several batches are under way at once, so that a
@@ -132,7 +134,7 @@ impl Courier {
         if let Err(why) = self.try_often(list(batch)).await {
             self.lost.inc_by(batch.len() as u64);
             let host = self.service.host();
-            tracing::error!(host, lost = batch.len(), why, "the audit webhook did not take records");
+            tracing::error!(host, lost = batch.len(), why, "the audit webhook did not accept events");
         }
         self.waiting.fetch_sub(batch.iter().map(Bytes::len).sum(), Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! Options about others that say who somebody is. Their names are those of kube-apiserver's flags.
+//! Options of delegated authentication. Their names are those of kube-apiserver's flags.
 
 use std::path::PathBuf;
 

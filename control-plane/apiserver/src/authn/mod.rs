@@ -1,4 +1,4 @@
-//! Who asks: turns a connection and its headers into an [`Identity`], or refuses.
+//! Authentication: turns a connection and its headers into an [`Identity`], or refuses.
 //!
 //! Tried in this order: the identity fixed by the connection (in-memory channels without a token), the headers of a proxy, the client certificate, the
 //! bearer token: a static one, a [`bootstrap_token`], one of another issuer ([`jwt`]), one of a service account, or one that the token webhook

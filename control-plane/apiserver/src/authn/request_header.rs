@@ -1,3 +1,5 @@
+//! Request header (front proxy) authentication.
+//!
 //! Users that an authenticating proxy names in headers. They are read only on connections that have shown the certificate of a proxy.
 
 use api::Status;

@@ -1,3 +1,5 @@
+//! Revocation of credentials.
+//!
 //! Credentials that were valid and no longer count: revoked certificates, and all credentials of nodes that have left the cluster.
 //!
 //! Both are recorded in ConfigMaps, which every server follows. A server that has not read them yet serves nothing but health checks.

@@ -1,4 +1,4 @@
-//! Tokens that a service of the administrator knows: it is sent a TokenReview, and its answer is kept for a while, yes or no.
+//! Webhook token authentication: the webhook is sent a TokenReview, and its answer is kept for a while, yes or no.
 
 use std::{
     collections::BTreeMap,

@@ -1,3 +1,5 @@
+//! X.509 client certificate authentication.
+//!
 //! Users from client certificates: common name is the user, organizations are the groups.
 
 use api::certificates::Subject;

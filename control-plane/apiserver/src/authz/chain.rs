@@ -1,3 +1,5 @@
+//! The authorization configuration.
+//!
 //! The authorizers and their order: upstream's `AuthorizationConfiguration` (`apiserver.config.k8s.io`).
 
 use std::{path::PathBuf, time::Duration};

@@ -1,3 +1,5 @@
+//! Privilege escalation prevention in RBAC.
+//!
 //! Nobody grants what they do not hold: checks on writes of roles and bindings.
 //!
 //! A role may be written by who holds every rule of it, or the verb `escalate` on it; a binding by who holds

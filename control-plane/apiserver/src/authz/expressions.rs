@@ -1,3 +1,5 @@
+//! The authorizer of CEL expressions.
+//!
 //! Answers the expressions of admission policies that ask what somebody may do (`authorizer.group(..)..check(..)`).
 
 use std::sync::Arc;

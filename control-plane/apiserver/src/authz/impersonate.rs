@@ -1,4 +1,4 @@
-//! Acting as somebody else: `Impersonate-*` headers, each of which must be allowed.
+//! Impersonation: `Impersonate-*` headers, each of which must be allowed.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! May they: decides about [`Attributes`] for an [`Identity`].
+//! Authorization: decides about [`Attributes`] for an [`Identity`].
 //!
 //! A node that has left the cluster may do nothing. Members of `system:masters` may do everything. For all others the authorizers of the [`chain`] are asked in turn, until one allows or
 //! denies. By default there are two: nodes are asked about by [`node`]; everybody else lives by the RBAC rules in [`rbac`], which [`policy`] keeps

@@ -1,4 +1,4 @@
-//! What a node may do: read and write itself, its pods, and what its pods refer to.
+//! The Node authorizer. A node may read and write itself, its pods, and what its pods refer to.
 //!
 //! Follows k8s.io/kubernetes plugin/pkg/auth/authorizer/node. References are looked up in the pods of the watch
 //! cache, so they are as fresh as the watch that told the node about the pod. Unlike upstream, a node may read all

@@ -132,7 +132,7 @@ impl Source {
 /// An object that cannot be read grants nothing.
 fn decode<T: DeserializeOwned>(json: &[u8]) -> Option<T> {
     serde_json::from_slice(json)
-        .inspect_err(|error| tracing::warn!(%error, "an access rule cannot be read"))
+        .inspect_err(|error| tracing::warn!(%error, "an RBAC rule cannot be read"))
         .ok()
 }
 

@@ -1,4 +1,4 @@
-//! An authorizer that is a service of the administrator: it is sent a SubjectAccessReview, and its answer is kept for a while.
+//! The webhook authorizer: the webhook is sent a SubjectAccessReview, and its answer is kept for a while.
 
 use std::time::{Duration, Instant};
 

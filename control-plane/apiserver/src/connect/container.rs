@@ -1,3 +1,5 @@
+//! Container selection.
+//!
 //! Which container of a pod is meant; pure.
 
 use api::{Status, meta};

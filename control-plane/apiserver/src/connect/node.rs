@@ -75,7 +75,7 @@ impl NodeClient {
         self.handshake(Box::new(stream)).await
     }
 
-    /// A connection to a pod that speaks TLS, whoever has signed its certificate: the API knows of no authority for pods.
+    /// A connection to a pod that speaks TLS, whoever has signed its certificate: the API knows of no CA for pods.
     pub async fn connect_unverified(&self, ip: IpAddr, port: u16) -> Result<Sender, Status> {
         let open = async {
             let stream = tcp(ip, port).await?;

@@ -93,7 +93,7 @@ struct Version<'a> {
     freshness: &'a str,
 }
 
-/// Of this server, or as another one describes them.
+/// Comes from this server, or from the discovery of an extension server.
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Resources<'a> {

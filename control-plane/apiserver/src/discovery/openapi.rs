@@ -25,9 +25,9 @@ use crate::{
 
 /// Hashes of the documents of one catalog.
 #[derive(Default)]
-pub struct Documents(Mutex<Option<Known>>);
+pub struct Documents(Mutex<Option<CachedHashes>>);
 
-struct Known {
+struct CachedHashes {
     catalog: Arc<Catalog>,
     /// Path below `/openapi/v3` and hash.
     hashes: Arc<Vec<(String, String)>>,
@@ -40,7 +40,7 @@ impl Documents {
     }
 
     fn keep(&self, catalog: &Arc<Catalog>, hashes: &Arc<Vec<(String, String)>>) {
-        *self.0.lock() = Some(Known { catalog: catalog.clone(), hashes: hashes.clone() });
+        *self.0.lock() = Some(CachedHashes { catalog: catalog.clone(), hashes: hashes.clone() });
     }
 }
 

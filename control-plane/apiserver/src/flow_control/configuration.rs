@@ -41,7 +41,7 @@ pub(super) struct Route {
     pub(super) level: Option<LevelId>,
     /// Seats that one request may take.
     pub(super) seats_max: usize,
-    /// Of schema and level, once they are stored.
+    /// The UIDs of the FlowSchema and the priority level, once they are stored.
     pub(super) uids: Option<[HeaderValue; 2]>,
     pub(super) series: Series,
 }

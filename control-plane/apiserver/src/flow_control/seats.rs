@@ -1,3 +1,5 @@
+//! Work estimation.
+//!
 //! How many seats a request takes: one, and more for a list, which keeps the server busy for longer.
 //!
 //! Writes take no further seats for the watchers that hear of them, as they do upstream: here an event is encoded once for all of them.

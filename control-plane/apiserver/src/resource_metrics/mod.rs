@@ -1,3 +1,5 @@
+//! The resource metrics API.
+//!
 //! What nodes and pods use at the moment: the API `metrics.k8s.io`, which `kubectl top` and autoscalers read.
 //!
 //! ```text

@@ -20,13 +20,13 @@ use crate::{
 
 /// What is known of the nodes. Whoever asks first looks, and others wait for what is seen.
 pub struct Samples {
-    nodes: Mutex<HashMap<String, Arc<tokio::sync::Mutex<Known>>>>,
+    nodes: Mutex<HashMap<String, Arc<tokio::sync::Mutex<NodeSamples>>>>,
     looks: Semaphore,
 }
 
 /// What is known of one node.
 #[derive(Default)]
-struct Known {
+struct NodeSamples {
     before: Option<Arc<Sample>>,
     last: Option<Arc<Sample>>,
     looked_at: Option<Instant>,
@@ -47,7 +47,7 @@ impl Samples {
         if age.is_none_or(|age| age >= limits::USAGE_AGE_MAX) {
             let recent = known.last.take().filter(|_| age.is_some_and(|age| age <= limits::USAGE_WINDOW_MAX));
             let (before, last) = self.look_again(metrics, node, recent).await;
-            *known = Known { before, last, looked_at: Some(Instant::now()) };
+            *known = NodeSamples { before, last, looked_at: Some(Instant::now()) };
         }
         Some(Window { before: known.before.clone()?, last: known.last.clone()? })
     }
@@ -55,7 +55,7 @@ impl Samples {
     /// Drops what is too old to measure from.
     pub(super) fn forget_old(&self) {
         let is_recent =
-            |known: &Known| known.looked_at.is_some_and(|at| at.elapsed() <= limits::USAGE_WINDOW_MAX);
+            |known: &NodeSamples| known.looked_at.is_some_and(|at| at.elapsed() <= limits::USAGE_WINDOW_MAX);
         self.nodes.lock().retain(|_, known| {
             Arc::strong_count(known) > 1 || known.try_lock().is_ok_and(|known| is_recent(&known))
         });

@@ -1,3 +1,5 @@
+//! Content negotiation.
+//!
 //! Which representation of an answer a client wants. The rules are those of k8s.io/apiserver pkg/endpoints/handlers/negotiation.
 
 use api::{Reason, Status, protobuf};

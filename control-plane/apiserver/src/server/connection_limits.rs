@@ -1,3 +1,5 @@
+//! Connection limits.
+//!
 //! How many connections are open, and who loses one when there are too many.
 //!
 //! A connection begins as that of a stranger. It is known as soon as its client has shown a certificate, or has sent a request

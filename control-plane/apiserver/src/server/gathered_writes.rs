@@ -1,3 +1,5 @@
+//! Write coalescing.
+//!
 //! Joins the frames of an HTTP/2 connection into few TLS records and few writes to the socket.
 //!
 //! HTTP/2 flushes after nearly every frame, and a system call costs more than all the rest of a watch event. Here a flush does

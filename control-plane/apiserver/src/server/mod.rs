@@ -42,10 +42,10 @@ pub enum Error {
     /// The options contradict themselves.
     #[error("options: {0}")]
     Options(String),
-    /// A certificate, key or authority cannot be read.
+    /// A certificate, key or CA cannot be read.
     #[error(transparent)]
     Pem(#[from] PemError),
-    /// A certificate, key or authority cannot be used.
+    /// A certificate, key or CA cannot be used.
     #[error("TLS: {0}")]
     Tls(#[from] tls::Error),
     /// A service account key cannot be used.
@@ -219,7 +219,7 @@ impl Server {
         lifecycle.closing.cancel();
         lifecycle.tasks.close();
         if tokio::time::timeout(limits::DRAIN_TIMEOUT, lifecycle.tasks.wait()).await.is_err() {
-            tracing::warn!("requests were still open when the time to drain was over");
+            tracing::warn!("requests were still open at the drain timeout");
         }
         lifecycle.closed.cancel();
         // What is cut off ends at once, and leaves a record.
@@ -251,7 +251,7 @@ impl Handle {
         self.chain.discovery.reports.write().push(report);
     }
 
-    /// Reads certificates, keys and authorities again; connections made from now on use them.
+    /// Reads certificates, keys and CAs again; connections made from now on use them.
     pub fn reload_certificates(&self) -> Result<(), Error> {
         if let Some(nodes) = tls::node_client(&self.options)? {
             self.chain.rest.nodes.renew(nodes);

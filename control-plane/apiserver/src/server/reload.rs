@@ -1,3 +1,5 @@
+//! Configuration reloading.
+//!
 //! Files of configuration that are read again while the server runs.
 
 use std::path::PathBuf;

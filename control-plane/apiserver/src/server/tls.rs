@@ -34,17 +34,17 @@ pub enum Error {
     /// Certificate and key do not fit, or are of an unknown kind.
     #[error("the certificate cannot be used: {0}")]
     Certificate(#[from] rustls::Error),
-    /// The authorities cannot be used.
-    #[error("the client authorities cannot be used: {0}")]
+    /// The CAs cannot be used.
+    #[error("the client CAs cannot be used: {0}")]
     Authorities(#[from] rustls::server::VerifierBuilderError),
     /// Every user could speak for every other.
     #[error(
-        "the authority of proxies also signs the certificates of users: name the proxies that are allowed"
+        "the request header CA also signs the certificates of users: name the proxies that are allowed"
     )]
     EverybodyIsProxy,
 }
 
-/// The server's TLS settings; replaced as a whole, so that new connections see certificate and authorities
+/// The server's TLS settings; replaced as a whole, so that new connections see certificate and CAs
 /// that belong together.
 pub struct Reloadable(ArcSwap<Settings>);
 
@@ -125,8 +125,8 @@ fn settings(options: &Options) -> Result<Arc<Settings>, super::Error> {
         None => None,
         Some(proxies) => {
             let allowed_names = delegated.requestheader_allowed_names.clone();
-            let signs_users = self::certificates("client authority", &users)?;
-            let is_shared = self::certificates("authority of proxies", proxies)?
+            let signs_users = self::certificates("client CA", &users)?;
+            let is_shared = self::certificates("request header CA", proxies)?
                 .iter()
                 .any(|one| signs_users.contains(one));
             if is_shared && allowed_names.is_empty() {
@@ -152,7 +152,7 @@ fn verifier(authorities: &str) -> Result<Arc<dyn ClientCertVerifier>, Error> {
         .build()?)
 }
 
-/// TLS towards node agents, whose certificates the cluster's authority has issued; none without a certificate to show them.
+/// TLS towards node agents, whose certificates the cluster CA has issued; none without a certificate to show them.
 pub fn node_client(options: &Options) -> Result<Option<Arc<ClientConfig>>, super::Error> {
     let Some(client) = &options.node_client else { return Ok(None) };
     let certificates = certificates("node client certificate", &client.certificate.read()?)?;
@@ -178,7 +178,7 @@ fn private_key(what: &'static str, pem: &str) -> Result<PrivateKeyDer<'static>, 
 
 fn roots(pem: &str) -> Result<Arc<RootCertStore>, Error> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates("client authority", pem)? {
+    for certificate in certificates("client CA", pem)? {
         roots.add(certificate)?;
     }
     Ok(Arc::new(roots))

@@ -1,3 +1,5 @@
+//! The cache of webhook responses.
+//!
 //! Answers of a webhook, kept for a while: clients bring the same token, and ask for the same things, again and again.
 
 use std::{

@@ -33,7 +33,7 @@ struct Key {
 pub struct Clients {
     services: Arc<dyn ServiceResolver>,
     known: Recent<Key, Arc<Client>>,
-    /// Trusts the authorities of the system, which are read when somebody first needs them.
+    /// Trusts the CAs of the system, which are read when somebody first needs them.
     system: OnceLock<Arc<ClientConfig>>,
 }
 

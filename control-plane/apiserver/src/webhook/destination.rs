@@ -25,7 +25,7 @@ pub struct Destination {
     /// Host and port. For a service the host is `<name>.<namespace>.svc`, which its certificate must be for.
     pub authority: String,
     pub service: Option<Service>,
-    /// Authorities in PEM that the certificate must come from; empty for those of the system.
+    /// CAs in PEM that the certificate must come from; empty for those of the system.
     pub bundle: Vec<u8>,
     path: String,
 }

@@ -1,3 +1,5 @@
+//! An LRU cache.
+//!
 //! What was used lately, such as clients with their connections, and no more of it than a bound says.
 
 use std::{collections::HashMap, hash::Hash};
@@ -7,10 +9,10 @@ use parking_lot::Mutex;
 /// Values by key. Whoever was used longest ago makes room.
 pub(crate) struct Recent<K, V> {
     count_max: usize,
-    known: Mutex<Known<K, V>>,
+    known: Mutex<Lru<K, V>>,
 }
 
-struct Known<K, V> {
+struct Lru<K, V> {
     values: HashMap<K, (u64, V)>,
     /// Counts uses.
     uses: u64,
@@ -19,7 +21,7 @@ struct Known<K, V> {
 impl<K: Eq + Hash + Clone, V: Clone> Recent<K, V> {
     /// For at most so many values.
     pub(crate) fn new(count_max: usize) -> Self {
-        Self { count_max, known: Mutex::new(Known { values: HashMap::new(), uses: 0 }) }
+        Self { count_max, known: Mutex::new(Lru { values: HashMap::new(), uses: 0 }) }
     }
 
     /// The value of a key, made when there is none.

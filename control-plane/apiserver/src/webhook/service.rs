@@ -1,3 +1,5 @@
+//! Service resolution.
+//!
 //! From a service of the cluster to an address that answers for it.
 
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,3 +1,5 @@
+//! Leader election.
+//!
 //! Leadership on a `coordination.k8s.io/v1` Lease, with a fence for every write of the leader.
 //!
 //! Knows the Lease; must not know what leaders do. Each term increments `leaseTransitions`, also when the holder follows itself, so

@@ -1,3 +1,5 @@
+//! Event correlation.
+//!
 //! Which reports become a new event, a higher count, or nothing. Pure: time is passed in.
 //!
 //! The numbers are client-go's: events that differ only in their message are combined after ten within ten

@@ -18,7 +18,7 @@ use crate::limits;
 /// Who we are and whom we trust, as PEM.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClientTls {
-    /// Certificates of the cluster's authority.
+    /// Certificates of the cluster CA.
     pub ca: Vec<u8>,
     /// The client certificate chain; empty if calls carry a bearer token instead.
     pub cert: Vec<u8>,

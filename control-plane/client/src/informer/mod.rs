@@ -1,3 +1,5 @@
+//! Informers.
+//!
 //! A local copy of one resource, kept current by list and watch.
 //!
 //! Knows how to follow a resource and index it; must not know who listens. A watch that breaks resumes after

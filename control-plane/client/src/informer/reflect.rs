@@ -1,3 +1,5 @@
+//! The reflector.
+//!
 //! The loop that keeps a store current: list, watch, resume, back off.
 
 use std::{

@@ -1,3 +1,5 @@
+//! The attach/detach controller.
+//!
 //! Brings volumes of CSI drivers to the nodes whose pods want them, and takes them away afterwards.
 //!
 //! Owns VolumeAttachments, which the driver's own `external-attacher` acts on, and `status.volumesAttached` of Nodes. It looks at one volume at a

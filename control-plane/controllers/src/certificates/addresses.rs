@@ -27,7 +27,7 @@ use crate::joining::{CONTROL_PLANE, SERVER_LEASE};
 struct Owners {
     servers: Vec<IpAddr>,
     nodes: Vec<Node>,
-    /// Of pods and Services.
+    /// The pod and service CIDRs.
     ranges: Vec<IpNet>,
 }
 

@@ -1,3 +1,5 @@
+//! Automatic approval of nodes' CSRs.
+//!
 //! What nodes may have certified without asking people: a name that is free, or that they still have.
 //!
 //! Upstream's approver gives the holder of a bootstrap token any name.

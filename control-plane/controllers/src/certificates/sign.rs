@@ -1,4 +1,6 @@
-//! Signs requests with the authority of the cluster.
+//! The CSR signer.
+//!
+//! Signs requests with the cluster CA.
 //!
 //! The certificate is written here byte by byte and not through a library's description of one, because a subject may have any number
 //! of groups. The subject is written anew from the values that the approver has checked; none of the request's own bytes for it are copied.
@@ -61,16 +63,16 @@ const EXTENDED_KEY_USAGE: &[u64] = &[2, 5, 29, 37];
 /// Why nothing can be signed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The authority's key is none.
-    #[error("the key of the authority cannot be read")]
+    /// The CA key cannot be parsed.
+    #[error("the CA key cannot be read")]
     Key(#[source] rcgen::Error),
     /// A kind of key that nobody here signs with.
-    #[error("the authority signs in a way that is not supported")]
+    #[error("the CA's signature algorithm is not supported")]
     Algorithm,
     /// None of the certificates belongs to the key.
-    #[error("no certificate of an authority belongs to its key")]
+    #[error("no CA certificate matches the CA key")]
     Certificate,
-    /// The authority is over.
+    /// The CA has expired.
     #[error("the signer has expired: NotAfter={0}")]
     Expired(Timestamp),
     /// A word that is no usage.
@@ -81,7 +83,7 @@ pub enum Error {
     Sign(#[source] rcgen::Error),
 }
 
-/// The cluster's authority, ready to sign.
+/// The cluster CA, ready to sign.
 pub(crate) struct Authority {
     key: KeyPair,
     /// How it signs, in DER.
@@ -118,7 +120,7 @@ impl Authority {
         Err(Error::Certificate)
     }
 
-    /// A certificate in PEM for what was asked, as long as the authority itself lives.
+    /// A certificate in PEM for what was asked, as long as the CA itself lives.
     pub(super) fn sign(
         &self,
         request: &SigningRequest,
@@ -183,7 +185,7 @@ impl Authority {
                     if let Some(value) = usages.extended() {
                         add(EXTENDED_KEY_USAGE, false, value);
                     }
-                    // An empty sequence says that the subject is no authority.
+                    // An empty sequence says that the subject is no CA.
                     add(
                         BASIC_CONSTRAINTS,
                         true,
@@ -348,7 +350,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Certificate and key of a new authority, in PEM.
+    /// Certificate and key of a new CA, in PEM.
     pub(crate) fn authority() -> (String, String) {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(Vec::new()).unwrap();

@@ -1,3 +1,5 @@
+//! ClusterRole aggregation.
+//!
 //! ClusterRoles that collect the rules of others by labels: writes down what they collect, for people and tools that
 //! read them.
 //!

@@ -1,3 +1,5 @@
+//! Rolling updates.
+//!
 //! How far a rollout may go now: surge, unavailability, and which old ReplicaSets shrink. Pure.
 
 use jiff::Timestamp;

@@ -1,3 +1,5 @@
+//! Proportional scaling.
+//!
 //! How a change of a Deployment's size is shared between its ReplicaSets while a rollout is under way. Pure.
 
 use k8s_openapi::api::apps::v1::ReplicaSet;

@@ -1,3 +1,5 @@
+//! Device taint eviction.
+//!
 //! Evicts the pods whose devices their driver has tainted with NoExecute, as soon as their claims tolerate that no longer.
 
 mod plan;

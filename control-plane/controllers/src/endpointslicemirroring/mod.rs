@@ -1,3 +1,5 @@
+//! EndpointSlice mirroring.
+//!
 //! EndpointSlices for Endpoints that people write themselves, so that everybody can read slices only.
 //!
 //! Owns the slices labeled as managed by this controller. It mirrors the Endpoints of Services without a selector.

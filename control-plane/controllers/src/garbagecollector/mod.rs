@@ -1,3 +1,5 @@
+//! The garbage collector.
+//!
 //! Objects whose owners are gone, and owners that wait for what they own.
 //!
 //! Owns nothing; deletes dependents whose owners are all absent (by UID), removes references to absent owners

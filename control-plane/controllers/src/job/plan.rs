@@ -9,7 +9,7 @@ use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use super::{
     policy::{self, Failure},
     scale::scale,
-    tracking::{self, Seen, number},
+    tracking::{self, JobSnapshot, number},
 };
 use crate::pods::{Pod, is_ready, phase};
 
@@ -93,7 +93,7 @@ pub(super) fn plan(job: &Job, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
         expire(job, spec, now, &mut plan);
         return plan;
     }
-    let seen = Seen::new(spec, pods, &mut plan.status);
+    let seen = JobSnapshot::new(spec, pods, &mut plan.status);
     let suspended = spec.suspend == Some(true);
     if !suspended {
         plan.status.start_time.get_or_insert_with(|| whole_seconds(now));
@@ -119,7 +119,7 @@ pub(super) fn plan(job: &Job, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
 /// Writes the numbers of pods, as they will be once the plan is carried out, and what is released.
 fn count(
     job: &Job,
-    seen: &Seen<'_>,
+    seen: &JobSnapshot<'_>,
     verdict: Option<&Verdict>,
     replaceable: &BTreeMap<i32, Arc<Pod>>,
     plan: &mut Plan,
@@ -154,7 +154,7 @@ fn expire(job: &Job, spec: &JobSpec, now: Timestamp, plan: &mut Plan) {
 }
 
 /// Whether the Job has failed, or fulfils its success policy. What was decided before stays.
-fn verdict(spec: &JobSpec, seen: &Seen<'_>, now: Timestamp, plan: &mut Plan) -> Option<Verdict> {
+fn verdict(spec: &JobSpec, seen: &JobSnapshot<'_>, now: Timestamp, plan: &mut Plan) -> Option<Verdict> {
     for (target, success) in [(SUCCESS_TARGET, true), (FAILURE_TARGET, false)] {
         let earlier =
             plan.status.conditions.iter().flatten().find(|c| c.type_ == target && c.status == "True");
@@ -214,7 +214,7 @@ fn restarts_exceed(spec: &JobSpec, pods: &[Arc<Pod>], limit: i32) -> bool {
 }
 
 /// Whether enough pods have succeeded and none is left.
-fn completed(seen: &Seen<'_>, plan: &Plan) -> Option<Verdict> {
+fn completed(seen: &JobSnapshot<'_>, plan: &Plan) -> Option<Verdict> {
     let enough = match seen.spec.completions {
         Some(completions) => seen.succeeded >= completions,
         None => seen.succeeded > 0,

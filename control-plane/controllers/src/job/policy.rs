@@ -1,3 +1,5 @@
+//! Pod failure policy and success policy.
+//!
 //! What the author of a Job says about failures of pods and about success. Pure.
 
 use client::refs;

@@ -12,7 +12,7 @@ use super::{
     backoff, indexes,
     plan::{New, Plan},
     policy::{self, Failure},
-    tracking::{self, Seen, number},
+    tracking::{self, JobSnapshot, number},
 };
 use crate::{
     limits,
@@ -21,7 +21,7 @@ use crate::{
 
 /// Plans what is missing, after a back-off if pods failed, or what is too much; never both at once. `replaceable`
 /// has the last failed pod of each index that waits for its next one.
-pub(super) fn scale(seen: &Seen<'_>, replaceable: &BTreeMap<i32, Arc<Pod>>, now: Timestamp, plan: &mut Plan) {
+pub(super) fn scale(seen: &JobSnapshot<'_>, replaceable: &BTreeMap<i32, Arc<Pod>>, now: Timestamp, plan: &mut Plan) {
     let (spec, active) = (seen.spec, number(seen.active.len()));
     let wanted = wanted(seen, active);
     plan.surplus = surplus(spec, &seen.active, active - wanted);
@@ -56,7 +56,7 @@ pub(super) fn scale(seen: &Seen<'_>, replaceable: &BTreeMap<i32, Arc<Pod>>, now:
     }
 }
 
-fn wanted(seen: &Seen<'_>, active: i32) -> i32 {
+fn wanted(seen: &JobSnapshot<'_>, active: i32) -> i32 {
     let parallelism = seen.spec.parallelism.unwrap_or(1);
     match seen.spec.completions {
         _ if seen.spec.suspend == Some(true) => 0,
@@ -86,7 +86,7 @@ fn surplus(spec: &JobSpec, active: &[Arc<Pod>], at_least: i32) -> Vec<Arc<Pod>> 
     going
 }
 
-fn wait_for_all(seen: &Seen<'_>, now: Timestamp) -> i64 {
+fn wait_for_all(seen: &JobSnapshot<'_>, now: Timestamp) -> i64 {
     let all = || seen.pods.iter().map(|p| &**p);
     let succeeded = all().filter(|p| phase(p) == "Succeeded");
     // Pods that were only too many are let go before they are deleted. They did not fail.
@@ -98,7 +98,7 @@ fn wait_for_all(seen: &Seen<'_>, now: Timestamp) -> i64 {
 }
 
 /// The first indexes that are neither done nor worked on.
-fn pending(seen: &Seen<'_>, count: usize) -> Vec<i32> {
+fn pending(seen: &JobSnapshot<'_>, count: usize) -> Vec<i32> {
     let mut taken = seen.completed.clone();
     taken.extend(&seen.failed_indexes);
     let late = tracking::replaces_late(seen.spec);

@@ -56,7 +56,7 @@ pub(super) fn failures(pod: &Pod, annotation: &str) -> i32 {
 }
 
 /// A Job and its pods as a pass finds them.
-pub(super) struct Seen<'a> {
+pub(super) struct JobSnapshot<'a> {
     pub(super) spec: &'a JobSpec,
     pub(super) pods: &'a [Arc<Pod>],
     pub(super) active: Vec<Arc<Pod>>,
@@ -71,7 +71,7 @@ pub(super) struct Seen<'a> {
     uncounted: BTreeSet<String>,
 }
 
-impl<'a> Seen<'a> {
+impl<'a> JobSnapshot<'a> {
     /// Replaces the UIDs of released pods in the status by numbers, and adds up.
     pub(super) fn new(spec: &'a JobSpec, pods: &'a [Arc<Pod>], status: &mut JobStatus) -> Self {
         let held: BTreeSet<&str> = pods.iter().filter(|p| is_tracked(p)).map(|p| refs::uid(&**p)).collect();

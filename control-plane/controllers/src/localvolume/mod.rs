@@ -1,3 +1,5 @@
+//! The provisioner of local persistent volumes.
+//!
 //! Volumes that are directories of a node: made for claims of StorageClasses with the provisioner `kontiki.io/local`, and
 //! removed when they are released.
 //!

@@ -1,3 +1,5 @@
+//! The namespace controller.
+//!
 //! Namespaces that end: their pods are deleted, then everything else in them, then they are let go.
 //!
 //! Owns the `kubernetes` finalizer in `spec.finalizers` and the conditions of ending namespaces. A namespace stays while some API

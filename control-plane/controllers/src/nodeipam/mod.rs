@@ -1,4 +1,4 @@
-//! Addresses of pods: each node gets its part of the cluster's network, in each address family.
+//! Node IPAM: each node gets a pod CIDR from the cluster CIDR, in each address family.
 //!
 //! Owns `spec.podCIDR` and `spec.podCIDRs` of nodes that have none. A Node that no agent speaks for gets no part: there are not many, and nobody
 //! could run pods there.
@@ -26,7 +26,7 @@ struct Controller {
     client: Client,
     recorder: Recorder,
     nodes: Informer<Node>,
-    /// Of each family.
+    /// One entry for each address family.
     parts: Vec<Parts>,
     taken: Arc<Taken>,
 }
@@ -94,7 +94,7 @@ impl Reconcile for Controller {
         };
         let patch = json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
         match self.client.merge_seen(&*node, patch).await {
-            Ok(_) => tracing::info!(node = refs::name(&*node), ?cidrs, "pod network allocated"),
+            Ok(_) => tracing::info!(node = refs::name(&*node), ?cidrs, "pod CIDR allocated"),
             // The next pass makes the same promise again.
             Err(error) => return Err(error),
         }

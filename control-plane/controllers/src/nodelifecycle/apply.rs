@@ -21,7 +21,7 @@ impl Controller {
         let mut node = node.clone();
         if let Some(marked) = health::marked_unknown(&node, liveness, now) {
             node = self.client.update_status(&marked).await?;
-            tracing::info!(node = refs::name(&node), ?liveness, "the node gives no sign of life");
+            tracing::info!(node = refs::name(&node), ?liveness, "the node has stopped sending heartbeats");
             self.report(
                 &node,
                 "NodeNotReady",

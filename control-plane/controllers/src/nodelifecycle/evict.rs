@@ -1,3 +1,5 @@
+//! Taint-based eviction.
+//!
 //! Which pods must leave a tainted node, and when. Pure.
 
 use std::{sync::Arc, time::Duration};

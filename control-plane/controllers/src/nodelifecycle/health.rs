@@ -1,3 +1,5 @@
+//! Node heartbeats.
+//!
 //! Whether a node still gives signs of life, and what its conditions say if it does not.
 
 use client::clock::whole_seconds;

@@ -1,3 +1,5 @@
+//! The node lifecycle controller.
+//!
 //! Nodes that fall silent: their conditions, taints, and the pods on them.
 //!
 //! Owns the Unknown state of node conditions, the taints that follow from conditions, readiness of pods on lost

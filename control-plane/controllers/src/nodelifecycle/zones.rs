@@ -1,3 +1,5 @@
+//! Eviction rate limits by zone.
+//!
 //! How fast the nodes of a zone may be emptied, given how many are lost. Pure; the rules are upstream's.
 
 use std::time::Duration;

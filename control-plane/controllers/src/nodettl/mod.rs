@@ -1,3 +1,5 @@
+//! The TTL controller.
+//!
 //! How long kubelets may use Secrets and ConfigMaps before they ask for them again: longer in larger clusters, so
 //! that thousands of them do not ask all the time.
 //!

@@ -1,3 +1,5 @@
+//! The PersistentVolume controller.
+//!
 //! Persistent volumes and the claims to them: brings them together, and says what became of them.
 //!
 //! Owns the binding (`spec.claimRef` of volumes, `spec.volumeName` of claims), the phases of both, and the default class

@@ -1,3 +1,5 @@
+//! Scaling behavior.
+//!
 //! How far and how fast an autoscaler may go: stabilization windows, policies and bounds. Pure.
 
 use jiff::{SignedDuration, Timestamp};

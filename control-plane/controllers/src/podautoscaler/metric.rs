@@ -29,7 +29,7 @@ pub(super) struct Judged {
 /// Why a metric asks for nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refused {
-    /// Of the condition and the event.
+    /// The reason in the condition and the event.
     pub(super) reason: &'static str,
     /// What was tried.
     pub(super) doing: String,

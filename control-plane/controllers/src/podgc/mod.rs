@@ -1,3 +1,5 @@
+//! The pod garbage collector.
+//!
 //! Pods that nobody else will remove: of nodes that are gone or out of service, unbound ones that end, and too many
 //! ended ones.
 

@@ -1,3 +1,5 @@
+//! Scale-down order.
+//!
 //! Which pods go first when there are too many: those whose loss costs least. Upstream's order.
 
 use std::{cmp::Ordering, cmp::Reverse, collections::HashMap, sync::Arc};

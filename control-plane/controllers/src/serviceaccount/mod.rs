@@ -1,3 +1,5 @@
+//! The service account controller.
+//!
 //! What every namespace has: the ServiceAccount `default` and the ConfigMap `kube-root-ca.crt`.
 
 use async_trait::async_trait;

@@ -1,4 +1,4 @@
-//! A range of Service addresses is ready until it is deleted, and then stays until no Service depends on it.
+//! A ServiceCIDR is ready until it is deleted, and then stays until no Service depends on it.
 //!
 //! Owns the condition `Ready` of ServiceCIDRs and the finalizer `networking.k8s.io/service-cidr-finalizer`. IPAddresses
 //! are not cached: the Services say the same and are cached anyway. They are read once, before a range is let go.

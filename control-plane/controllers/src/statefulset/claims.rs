@@ -1,3 +1,5 @@
+//! The PVC retention policy.
+//!
 //! Who owns the claims of a pod: nobody, unless the set's retention policy wants them deleted. Pure.
 //!
 //! The garbage collector deletes a claim with its owner: the set, or a pod that is scaled away.

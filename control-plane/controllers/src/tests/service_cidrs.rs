@@ -1,4 +1,4 @@
-//! Ranges of Service addresses, from ready to gone.
+//! ServiceCIDRs, from ready to gone.
 
 use std::time::Duration;
 

@@ -1,3 +1,5 @@
+//! Volume expansion.
+//!
 //! Claims that ask for more than they have.
 //!
 //! Volumes that are directories of nodes grow in the steps and words of upstream's: the volume gets larger, its node is told

@@ -1,3 +1,5 @@
+//! PVC and PV protection.
+//!
 //! Claims that pods use, and volumes that are bound, stay until they are free.
 //!
 //! Owns the finalizers `kubernetes.io/pvc-protection`, `pv-protection` and `vac-protection`. Admission sets them; this

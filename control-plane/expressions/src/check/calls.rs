@@ -1,3 +1,5 @@
+//! Overload resolution.
+//!
 //! Finds out which function a call means.
 
 use super::Checker;

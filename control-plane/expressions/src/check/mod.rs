@@ -1,3 +1,5 @@
+//! The type checker.
+//!
 //! Checks types before an expression runs. A wrong rule is refused when it is written, in upstream's words.
 
 mod calls;

@@ -1,3 +1,5 @@
+//! Runtime cost.
+//!
 //! What a call has really cost.
 
 use super::range::scale;
@@ -75,7 +77,7 @@ fn floor(size: usize) -> u64 {
     size as u64 / 10
 }
 
-/// Of reading a value with everything in it.
+/// The cost of reading a value with everything in it.
 fn traversal(value: &Value<'_>) -> Result<u64, Failure> {
     Ok(match value {
         Value::String(text) => floor(text.len()),
@@ -94,7 +96,7 @@ fn traversal(value: &Value<'_>) -> Result<u64, Failure> {
     })
 }
 
-/// Of comparing all elements of a list with each other.
+/// The cost of comparing all elements of a list with each other.
 fn compared(list: Option<&Value<'_>>) -> Result<u64, Failure> {
     let Some(Value::List(list)) = list else { return Ok(1 + LIST) };
     Ok(1 + LIST + pairs(list)?)

@@ -1,3 +1,5 @@
+//! Static cost estimation.
+//!
 //! The most that an expression can cost, from the sizes that its schema allows.
 
 use std::sync::Arc;

@@ -10,15 +10,15 @@ pub(crate) use actual::{after, before};
 pub(crate) use estimate::estimate;
 pub(crate) use range::Range;
 
-/// Of each byte that is read.
+/// The cost of each byte that is read.
 pub(crate) const TRAVERSAL: f64 = 0.1;
-/// Of each byte of a pattern.
+/// The cost of each byte of a pattern.
 pub(crate) const PATTERN: f64 = 0.25;
-/// Of making a list, a map and an object.
+/// The cost of creating a list, a map and an object.
 pub(crate) const LIST: u64 = 10;
 pub(crate) const MAP: u64 = 30;
 pub(crate) const RECORD: u64 = 40;
-/// Of asking an authorizer: an expression can afford two questions.
+/// The cost of an authorization check: an expression can afford two.
 const AUTHORIZE: u64 = 350_000;
 
 /// How the cost of a function depends on its arguments.

@@ -1,3 +1,5 @@
+//! Timestamp and duration functions.
+//!
 //! Parts of moments and durations.
 
 use jiff::civil::DateTime;

@@ -1,3 +1,5 @@
+//! Optional types.
+//!
 //! Values that may be absent. `or` and `orValue` are evaluated elsewhere, because they skip arguments.
 
 use super::{Row, row};

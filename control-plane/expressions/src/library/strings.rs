@@ -1,3 +1,5 @@
+//! String functions.
+//!
 //! Texts. Positions count code points.
 
 use super::{Row, row};

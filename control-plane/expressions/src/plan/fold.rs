@@ -1,3 +1,5 @@
+//! Comprehensions.
+//!
 //! The loop behind all macros over lists and maps.
 
 use super::{Fold, Machine, Step};

@@ -1,3 +1,5 @@
+//! The interpreter.
+//!
 //! Runs the steps of an expression. Each kind of step has a small function of its own, which keeps the stack small:
 //! steps call each other as deeply as an expression is nested.
 

@@ -1,3 +1,5 @@
+//! Validation ratcheting.
+//!
 //! Finds values again in the object before, and tells whether they have changed.
 
 use std::cell::RefCell;

@@ -1,3 +1,5 @@
+//! The abstract syntax tree.
+//!
 //! The tree of an expression, and the only place that makes its nodes.
 
 use std::sync::Arc;

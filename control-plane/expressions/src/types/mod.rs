@@ -57,7 +57,7 @@ pub enum Type {
     /// To be inferred.
     #[doc(hidden)]
     Variable(u32),
-    /// Of an expression with a fault, to report only the first one.
+    /// The type of an expression with an error, so that only the first error is reported.
     #[doc(hidden)]
     Error,
 }

@@ -70,7 +70,7 @@ impl PartialEq for Object {
 #[derive(Debug)]
 pub(crate) enum Field {
     Known(Arc<Schema>),
-    /// Of a built-in kind, whose types refer to each other in circles.
+    /// A field of a built-in kind, whose types refer to each other in cycles.
     Kind(api::schema::TypeId),
 }
 

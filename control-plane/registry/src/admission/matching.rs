@@ -12,7 +12,7 @@ use crate::strategy::rules::{items, text};
 
 /// A request, as rules see it. The resource is given apart, because the same objects may be served under several names.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Asked<'a> {
+pub(crate) struct RequestAttributes<'a> {
     pub(crate) operation: Operation,
     pub(crate) subresource: &'a str,
     /// Empty for objects without one; the namespace of a Namespace is itself.
@@ -34,12 +34,12 @@ pub(crate) struct Constraints {
 }
 
 impl Constraints {
-    /// Of a webhook. Without rules it is never called.
+    /// Reads the constraints of a webhook. Without rules it is never called.
     pub(crate) fn of_webhook(webhook: &Value) -> Self {
         Self { rules: Some(rules(webhook.get("rules"))), excluded: Vec::new(), ..Self::selectors(webhook) }
     }
 
-    /// Of the `matchConstraints` of a policy, or the `matchResources` of its binding.
+    /// Reads the `matchConstraints` of a policy, or the `matchResources` of its binding.
     pub(crate) fn of_policy(resources: &Value) -> Self {
         let named = rules(resources.get("resourceRules"));
         Self {
@@ -68,7 +68,7 @@ impl Constraints {
     pub(crate) async fn find(
         &self,
         cluster: &dyn Lookup,
-        asked: Asked<'_>,
+        asked: RequestAttributes<'_>,
         resources: &[GroupVersionResource],
         old: Option<&Value>,
         new: Option<&Value>,
@@ -85,7 +85,7 @@ impl Constraints {
     }
 
     /// What the rules say, without the labels.
-    pub(super) fn named(&self, asked: Asked<'_>, resources: &[GroupVersionResource]) -> Option<usize> {
+    pub(super) fn named(&self, asked: RequestAttributes<'_>, resources: &[GroupVersionResource]) -> Option<usize> {
         if self.first(&self.excluded, asked, resources).is_some() {
             return None;
         }
@@ -96,7 +96,7 @@ impl Constraints {
     }
 
     /// The resource itself before its equivalents, and earlier rules before later ones.
-    fn first(&self, rules: &[Rule], asked: Asked<'_>, resources: &[GroupVersionResource]) -> Option<usize> {
+    fn first(&self, rules: &[Rule], asked: RequestAttributes<'_>, resources: &[GroupVersionResource]) -> Option<usize> {
         let (own, others) = resources.split_first()?;
         if rules.iter().any(|rule| rule.matches(asked, own)) {
             return Some(0);
@@ -118,7 +118,7 @@ fn selects(selector: &LabelSelector, object: &Value) -> bool {
 async fn in_namespace(
     selector: &LabelSelector,
     cluster: &dyn Lookup,
-    asked: Asked<'_>,
+    asked: RequestAttributes<'_>,
     resource: &GroupVersionResource,
     new: Option<&Value>,
 ) -> Result<bool, Status> {
@@ -189,7 +189,7 @@ impl Rule {
         }
     }
 
-    fn matches(&self, asked: Asked<'_>, resource: &GroupVersionResource) -> bool {
+    fn matches(&self, asked: RequestAttributes<'_>, resource: &GroupVersionResource) -> bool {
         let any = |known: &[String], wanted: &str| known.iter().any(|one| one == "*" || one == wanted);
         let is_namespace =
             resource.group.is_empty() && resource.version == "v1" && resource.resource == "namespaces";
@@ -217,8 +217,8 @@ mod tests {
 
     use super::*;
 
-    fn asked(operation: Operation, subresource: &'static str, namespace: &'static str) -> Asked<'static> {
-        Asked { operation, subresource, namespace, name: "x" }
+    fn asked(operation: Operation, subresource: &'static str, namespace: &'static str) -> RequestAttributes<'static> {
+        RequestAttributes { operation, subresource, namespace, name: "x" }
     }
 
     fn resources(names: &[&str]) -> Vec<GroupVersionResource> {

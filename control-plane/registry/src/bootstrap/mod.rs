@@ -68,7 +68,7 @@ async fn reconcile_rbac(registry: &Registry, wanted: Value) -> Result<(), Status
 fn unless_refused(name: &str, written: Result<(), Status>) -> Result<(), Status> {
     match written {
         Err(why) if matches!(why.code, 400 | 403 | 422) || why.message.contains("webhook") => {
-            tracing::warn!(name, %why, "an object that every cluster has was refused");
+            tracing::warn!(name, %why, "a bootstrap object was refused");
             Ok(())
         }
         written => written,

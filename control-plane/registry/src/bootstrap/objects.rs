@@ -1,4 +1,4 @@
-//! Namespaces, priority classes, the storage class and the service range.
+//! Namespaces, priority classes, the storage class and the service CIDR.
 
 use serde_json::{Value, json};
 

@@ -1,3 +1,5 @@
+//! Conversion webhooks.
+//!
 //! Custom resources in another version, by the webhook that their definition names.
 //!
 //! Its answer is checked as k8s.io/apiextensions-apiserver `pkg/apiserver/conversion/webhook_converter.go` does (v1.36): as many objects as were

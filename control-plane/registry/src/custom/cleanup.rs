@@ -1,3 +1,5 @@
+//! Finalization of CustomResourceDefinitions.
+//!
 //! The end of a definition: every object of it is deleted first, finalizers and all, and then the definition goes.
 
 use std::sync::Arc;
@@ -55,7 +57,7 @@ pub(super) async fn run(core: &Arc<Core>, definition: &Value, row: Option<&Arc<R
     };
     let log = |result: Result<(), Status>| {
         if let Err(why) = result {
-            tracing::warn!(name, %why, "the status of a definition could not be written");
+            tracing::warn!(name, %why, "the status of a CustomResourceDefinition could not be written");
         }
     };
     let Some(row) = row.filter(|_| is_true(definition, "Established")) else {

@@ -47,7 +47,7 @@ pub(super) const GROUP: &str = "apiextensions.k8s.io";
 pub(super) const PLURAL: &str = "customresourcedefinitions";
 
 /// One definition, without its schemas.
-struct Known {
+struct CachedDefinition {
     brief: Value,
     /// What the rows were made from: they are made anew when it changes.
     made_from: (i64, Value, bool),
@@ -56,7 +56,7 @@ struct Known {
 
 struct Follower {
     core: Arc<Core>,
-    known: BTreeMap<String, Known>,
+    known: BTreeMap<String, CachedDefinition>,
     /// Definitions whose objects are being deleted.
     cleaning: BTreeSet<String>,
     cleanups: FuturesUnordered<BoxFuture<'static, String>>,
@@ -116,7 +116,7 @@ impl Follower {
             match (event.kind, object.tree()) {
                 (EventKind::Deleted, _) => self.forget(&object.name).await,
                 (_, Ok(definition)) => self.learn(definition, revision).await,
-                (_, Err(why)) => tracing::error!(name = object.name, %why, "a definition cannot be read"),
+                (_, Err(why)) => tracing::error!(name = object.name, %why, "a CustomResourceDefinition cannot be read"),
             }
         }
         if seen.is_some() {
@@ -151,7 +151,7 @@ impl Follower {
             // Large schemas take a while.
             _ => tokio::task::spawn_blocking(move || rows(&settled, revision)).await.unwrap_or_default(),
         };
-        self.known.insert(name.clone(), Known { brief: brief.clone(), made_from, rows: rows.clone() });
+        self.known.insert(name.clone(), CachedDefinition { brief: brief.clone(), made_from, rows: rows.clone() });
         self.publish();
         if is_changed {
             self.tell(&name).await;
@@ -178,7 +178,7 @@ impl Follower {
         }
         // Its names are free for others of its group.
         let group = text(&known.brief, "/spec/group").to_owned();
-        let waiting = |known: &&Known| {
+        let waiting = |known: &&CachedDefinition| {
             text(&known.brief, "/spec/group") == group && !names::is_true(&known.brief, "NamesAccepted")
         };
         let waiting: Vec<String> =
@@ -198,7 +198,7 @@ impl Follower {
         let others: Vec<&Value> = self.known.values().map(|known| &known.brief).collect();
         let change = |old: &Value| Ok(names::settle(old, others.iter().copied(), &clock::now()));
         if let Err(why) = cleanup::change(&self.core, name, change).await {
-            tracing::warn!(name, %why, "the status of a definition could not be written");
+            tracing::warn!(name, %why, "the status of a CustomResourceDefinition could not be written");
         }
     }
 }

@@ -71,7 +71,7 @@ impl Feed {
                 Error::Compacted { .. } => {
                     tracing::info!(
                         reached = before,
-                        "the store compacted what was not yet seen; filling anew"
+                        "the store compacted revisions that the watch cache had not seen; refilling it"
                     );
                     self.start_over().await;
                 }

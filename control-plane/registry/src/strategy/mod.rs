@@ -260,9 +260,9 @@ pub(crate) fn validate_change(strategy: &dyn Strategy, old: &Value, new: &Value,
 /// The strategy of one resource: one of those below, or one made for a custom resource.
 #[derive(Clone)]
 pub enum Particulars {
-    /// Of a built-in kind.
+    /// The strategy of a built-in kind.
     Builtin(&'static dyn Strategy),
-    /// Of a custom resource.
+    /// The strategy of a custom resource.
     Custom(Arc<dyn Strategy>),
 }
 

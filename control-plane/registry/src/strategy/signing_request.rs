@@ -1,3 +1,5 @@
+//! CertificateSigningRequests.
+//!
 //! Requests for certificates. What is asked never changes; what became of it is written through `approval` and `status`.
 
 use api::{certificates::SigningRequest as Asked, status::Cause};

@@ -1,3 +1,5 @@
+//! Sysctls.
+//!
 //! Settings of the kernel that a pod asks for.
 
 use std::collections::BTreeSet;

@@ -1,3 +1,5 @@
+//! API warnings.
+//!
 //! What is accepted in a pod, a template of pods or a volume, and is probably not what its author meant. In upstream's words.
 
 use std::collections::{BTreeMap, HashMap, HashSet};

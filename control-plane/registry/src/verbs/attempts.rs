@@ -1,3 +1,5 @@
+//! Optimistic concurrency.
+//!
 //! The loop behind every write of an object that exists: read, decide, compare and write, or begin again.
 //!
 //! The first attempt starts from the watch cache, which may be a moment old. That is safe, because the

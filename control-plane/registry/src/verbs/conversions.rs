@@ -1,3 +1,5 @@
+//! The cache of conversion webhook results.
+//!
 //! What webhooks made of custom resources, kept for whoever asks next: a change is converted once for each served version, however many watch it.
 //!
 //! An object is known by its text, so that whatever differs is converted anew. When its definition changes, all are.
@@ -16,7 +18,7 @@ use crate::{contract::Encoded, limits};
 
 /// An object and the version that is wanted of it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Wish {
+pub(super) struct ConversionKey {
     /// Such as `example.com/v2`.
     pub(super) version: Arc<str>,
     /// The revision of the definition.
@@ -29,28 +31,28 @@ type Answer = Result<Arc<Encoded>, Status>;
 /// See the module.
 #[derive(Default)]
 pub(super) struct Conversions {
-    kept: Mutex<Kept>,
+    kept: Mutex<Cache>,
     /// Conversions under way. Whoever wants the same waits for their answer, right or wrong.
-    running: Mutex<HashMap<Wish, Arc<OnceCell<Answer>>>>,
+    running: Mutex<HashMap<ConversionKey, Arc<OnceCell<Answer>>>>,
 }
 
 #[derive(Default)]
-struct Kept {
-    objects: HashMap<Wish, Arc<Encoded>>,
+struct Cache {
+    objects: HashMap<ConversionKey, Arc<Encoded>>,
     /// The oldest first.
-    order: VecDeque<Wish>,
+    order: VecDeque<ConversionKey>,
     bytes: usize,
 }
 
 impl Conversions {
     /// What was converted before.
-    pub(super) fn get(&self, wish: &Wish) -> Option<Arc<Encoded>> {
+    pub(super) fn get(&self, wish: &ConversionKey) -> Option<Arc<Encoded>> {
         self.kept.lock().objects.get(wish).cloned()
     }
 
     /// Keeps a converted object; the oldest ones go when there are too many.
-    pub(super) fn keep(&self, wish: Wish, object: Arc<Encoded>) {
-        let size = |wish: &Wish, object: &Encoded| wish.json.len() + object.json.len();
+    pub(super) fn keep(&self, wish: ConversionKey, object: Arc<Encoded>) {
+        let size = |wish: &ConversionKey, object: &Encoded| wish.json.len() + object.json.len();
         let mut kept = self.kept.lock();
         kept.bytes += size(&wish, &object);
         if let Some(before) = kept.objects.insert(wish.clone(), object) {
@@ -67,7 +69,7 @@ impl Conversions {
     }
 
     /// Converts one object, once for all who want it at the same time.
-    pub(super) async fn once(&self, wish: &Wish, convert: impl Future<Output = Answer>) -> Answer {
+    pub(super) async fn once(&self, wish: &ConversionKey, convert: impl Future<Output = Answer>) -> Answer {
         let cell = Arc::clone(self.running.lock().entry(wish.clone()).or_default());
         let run = Run { of: self, wish, cell };
         let convert = async {
@@ -84,7 +86,7 @@ impl Conversions {
 /// Somebody who waits for a conversion. The last one to leave tidies up, also when he gives up.
 struct Run<'a> {
     of: &'a Conversions,
-    wish: &'a Wish,
+    wish: &'a ConversionKey,
     cell: Arc<OnceCell<Answer>>,
 }
 
@@ -112,8 +114,8 @@ mod tests {
         codec::with_facts(json.into(), 1, &[].into()).unwrap()
     }
 
-    fn wish(name: &str) -> Wish {
-        Wish { version: "x.io/v2".into(), declared_at: 1, json: Bytes::copy_from_slice(name.as_bytes()) }
+    fn wish(name: &str) -> ConversionKey {
+        ConversionKey { version: "x.io/v2".into(), declared_at: 1, json: Bytes::copy_from_slice(name.as_bytes()) }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::{ops::Range, sync::Arc};
 use api::Status;
 use serde_json::Value;
 
-use super::{Core, conversions::Wish};
+use super::{Core, conversions::ConversionKey};
 use crate::{
     Resource,
     catalog::{Conversion, conversion, conversion_review},
@@ -109,7 +109,7 @@ impl Core {
         let declared_at = row.location.as_ref().map_or(0, |location| location.declared_at);
         let mut missing = Vec::new();
         for at in places {
-            let wish = Wish { version: Arc::clone(&version), declared_at, json: objects[at].json.bytes() };
+            let wish = ConversionKey { version: Arc::clone(&version), declared_at, json: objects[at].json.bytes() };
             match self.conversions.get(&wish) {
                 Some(known) => objects[at] = known,
                 None => missing.push((at, wish)),
@@ -181,7 +181,7 @@ fn encoded(object: &Encoded, tree: &Value) -> Result<Arc<Encoded>, Status> {
 }
 
 /// As few calls as the size of a request allows.
-fn parts(missing: &[(usize, Wish)]) -> Vec<Range<usize>> {
+fn parts(missing: &[(usize, ConversionKey)]) -> Vec<Range<usize>> {
     let (mut parts, mut start, mut bytes) = (Vec::new(), 0, 0);
     for (at, (_, wish)) in missing.iter().enumerate() {
         if at > start && bytes + wish.json.len() > limits::CONVERSION_BYTES_MAX {

@@ -52,10 +52,10 @@ const SHOWN: [(&str, &str); 18] = [
 
 /// `DeleteOptions`, parsed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Wish {
+pub(super) struct ParsedOptions {
     grace_s: Option<i64>,
     uid: String,
-    /// Of the object that is meant, or empty.
+    /// The precondition on the resource version, or empty.
     pub(super) resource_version: String,
     propagation: Option<Propagation>,
     /// As the caller wrote it.
@@ -71,7 +71,7 @@ enum Propagation {
     Orphan,
 }
 
-impl Wish {
+impl ParsedOptions {
     /// Reads and checks `DeleteOptions`.
     pub(super) fn parse(options: &Value) -> Result<Self, Status> {
         if !options.is_object() && !options.is_null() {
@@ -162,7 +162,7 @@ pub(crate) async fn delete(
         return Err(Status::method_not_allowed(&row.group_resource(), "delete"));
     }
     check_scope(&row, &target.scope.namespace, true)?;
-    let wish = Wish::parse(&delete_options)?;
+    let wish = ParsedOptions::parse(&delete_options)?;
     let mut options = options.clone();
     options.dry_run |= items(delete_options.get("dryRun")).any(|stage| stage == "All");
     one(core, caller, &row, target, &wish, &options).await
@@ -174,7 +174,7 @@ pub(super) async fn one(
     caller: &Caller,
     row: &Resource,
     target: &Target,
-    wish: &Wish,
+    wish: &ParsedOptions,
     options: &WriteOptions,
 ) -> Result<Deletion, Status> {
     let said = Warnings::default();
@@ -189,7 +189,7 @@ struct Removal<'a> {
     caller: &'a Caller,
     row: &'a Resource,
     target: &'a Target,
-    wish: &'a Wish,
+    wish: &'a ParsedOptions,
     options: &'a WriteOptions,
     said: &'a Warnings,
 }
@@ -275,7 +275,7 @@ enum Marked {
 }
 
 /// Decides how a deletion goes.
-fn marked(row: &Resource, wish: &Wish, old: &Value, now: &str) -> Marked {
+fn marked(row: &Resource, wish: &ParsedOptions, old: &Value, now: &str) -> Marked {
     let mut object = old.clone();
     if let Some(finalizers) = wish.finalizers(row, old) {
         match finalizers.is_empty() {

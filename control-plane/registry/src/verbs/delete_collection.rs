@@ -27,7 +27,7 @@ pub(crate) async fn delete_collection(
     if row.location.is_none() || !row.serves("deletecollection") {
         return Err(Status::method_not_allowed(&row.group_resource(), "deletecollection"));
     }
-    let wish = delete::Wish::parse(&delete_options)?;
+    let wish = delete::ParsedOptions::parse(&delete_options)?;
     let mut write = write.clone();
     write.dry_run |= items(delete_options.get("dryRun")).any(|stage| stage == "All");
     let listed = list::list(core, scope, options).await?;

@@ -49,7 +49,7 @@ pub(super) async fn evict(
     options.dry_run |= items(body.pointer("/deleteOptions/dryRun")).any(|stage| stage == "All");
     let body =
         posted::admit(core, caller, (&row, target), Operation::Create, body, &options, &mut warnings).await?;
-    let mut wanted = delete::Wish::parse(body.get("deleteOptions").unwrap_or(&Value::Null))?;
+    let mut wanted = delete::ParsedOptions::parse(body.get("deleteOptions").unwrap_or(&Value::Null))?;
     wanted.is_judged = true;
     // Whoever may not delete the pod spends no budget, and leaves no mark on it.
     let trial = WriteOptions { dry_run: true, ..options.clone() };
@@ -97,7 +97,7 @@ async fn mark(
     row: &Resource,
     target: &Target,
     options: &WriteOptions,
-    wish: &mut delete::Wish,
+    wish: &mut delete::ParsedOptions,
 ) -> Result<(), Status> {
     let (server, wanted) = (Caller::server(), &*wish);
     let modify = Modify { core, caller: &server, row, target, options, facet: Facet::Status };

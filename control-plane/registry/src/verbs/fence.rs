@@ -1,3 +1,5 @@
+//! Fencing.
+//!
 //! Writers that must still lead (invariant C4).
 
 use api::{

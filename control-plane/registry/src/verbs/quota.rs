@@ -26,11 +26,11 @@ pub(crate) struct Ledgers {
     by_namespace: parking_lot::Mutex<HashMap<String, Ledger>>,
 }
 
-type Ledger = Arc<tokio::sync::Mutex<HashMap<String, Known>>>;
+type Ledger = Arc<tokio::sync::Mutex<HashMap<String, CachedQuota>>>;
 
 /// One quota at one revision.
 #[derive(Clone)]
-struct Known {
+struct CachedQuota {
     revision: i64,
     object: Value,
 }
@@ -89,7 +89,7 @@ where
             Outcome::SideConflict => compared = Some(revisions),
             Outcome::Done { revision, stored } => {
                 if !dry_run {
-                    let new = |(name, object)| (name, Known { revision, object });
+                    let new = |(name, object)| (name, CachedQuota { revision, object });
                     known.extend(changed.into_iter().map(new));
                 }
                 return Ok(Outcome::Done { revision, stored });
@@ -101,7 +101,7 @@ where
 }
 
 /// What each quota will have used, for those that the write costs something.
-fn costs(quotas: &[Known], charge: &Charge<'_>) -> Result<Vec<Option<Amounts>>, String> {
+fn costs(quotas: &[CachedQuota], charge: &Charge<'_>) -> Result<Vec<Option<Amounts>>, String> {
     quotas.iter().map(|quota| Quota::of(&quota.object).charge(charge)).collect()
 }
 
@@ -110,9 +110,9 @@ async fn read(
     core: &Core,
     cache: &Cache,
     namespace: &str,
-    known: &mut HashMap<String, Known>,
+    known: &mut HashMap<String, CachedQuota>,
     fresh: bool,
-) -> Result<Vec<Known>, Status> {
+) -> Result<Vec<CachedQuota>, Status> {
     let cached: Vec<_> = cache.snapshot(core.storage.reached()).in_namespace(namespace).cloned().collect();
     known.retain(|name, known| cached.iter().any(|c| c.name == *name && c.revision < known.revision));
     let mut quotas = Vec::with_capacity(cached.len());
@@ -120,12 +120,12 @@ async fn read(
         if fresh {
             known.remove(&quota.name);
             if let Some(found) = core.storage.read(cache, namespace, &quota.name).await? {
-                quotas.push(Known { revision: found.revision, object: found.tree()? });
+                quotas.push(CachedQuota { revision: found.revision, object: found.tree()? });
             }
         } else if let Some(newer) = known.get(&quota.name) {
             quotas.push(newer.clone());
         } else {
-            quotas.push(Known { revision: quota.revision, object: quota.tree()? });
+            quotas.push(CachedQuota { revision: quota.revision, object: quota.tree()? });
         }
     }
     Ok(quotas)
@@ -137,11 +137,11 @@ fn side(
     core: &Core,
     cache: &Cache,
     namespace: &str,
-    quotas: Vec<Known>,
+    quotas: Vec<CachedQuota>,
     costs: Vec<Option<Amounts>>,
 ) -> Result<(Side, Vec<(String, Value)>), Status> {
     let (mut side, mut changed) = (Side::default(), Vec::new());
-    for (Known { revision, mut object }, used) in quotas.into_iter().zip(costs) {
+    for (CachedQuota { revision, mut object }, used) in quotas.into_iter().zip(costs) {
         let name = api::meta::name(&object).to_owned();
         let key = core.storage.key(&cache.location, namespace, &name);
         side.compare.push(Compare::mod_revision(key.clone(), Revision(revision)));

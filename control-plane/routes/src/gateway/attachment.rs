@@ -1,3 +1,5 @@
+//! Route attachment.
+//!
 //! Which listeners a route may use, and for which hosts.
 
 use super::{

@@ -102,7 +102,7 @@ kind!(
     ReferenceGrant, GrantSpec, "v1", "referencegrants", NamespaceResourceScope
 );
 
-/// Of a GatewayClass.
+/// The spec of a GatewayClass.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ClassSpec {
@@ -112,7 +112,7 @@ pub struct ClassSpec {
     pub parameters_ref: Value,
 }
 
-/// Of a Gateway.
+/// The spec of a Gateway.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct GatewaySpec {
@@ -130,7 +130,7 @@ pub struct GatewaySpec {
     pub tls: Value,
 }
 
-/// Of a ListenerSet.
+/// The spec of a ListenerSet.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ListenerSetSpec {
@@ -140,7 +140,7 @@ pub struct ListenerSetSpec {
     pub listeners: Vec<Listener>,
 }
 
-/// Of a BackendTLSPolicy.
+/// The spec of a BackendTLSPolicy.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct BackendTlsSpec {
@@ -220,7 +220,7 @@ pub struct ObjectRef {
     pub namespace: Option<String>,
     /// The name.
     pub name: String,
-    /// Of a Service.
+    /// The port, if the reference is to a Service.
     pub port: Option<i32>,
     /// Its share of the requests.
     pub weight: Option<u32>,
@@ -251,7 +251,7 @@ pub struct ParentRef {
     pub port: Option<i32>,
 }
 
-/// Of a route. What the kinds have of their own is told apart in `rules`.
+/// The spec of a route of any kind. The kinds differ in `rules`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct RouteSpec {
@@ -300,13 +300,13 @@ pub struct ValueMatch {
     /// `Exact`, `PathPrefix` or `RegularExpression`.
     #[serde(rename = "type")]
     pub kind: Option<String>,
-    /// Of a header or parameter.
+    /// The name of the header or query parameter.
     pub name: String,
     /// The text.
     pub value: String,
 }
 
-/// Of a ReferenceGrant.
+/// The spec of a ReferenceGrant.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct GrantSpec {

@@ -63,7 +63,7 @@ impl Open<'_> {
 struct Protocol {
     transport: Transport,
     mode: Mode,
-    /// Of routes.
+    /// The route kinds.
     kinds: &'static [&'static str],
 }
 
@@ -200,7 +200,7 @@ impl<'a> Parent<'a> {
             .roots
             .and_then(|roots| WebPkiClientVerifier::builder_with_provider(roots, provider).build().ok());
         let verifier = verifier
-            .ok_or_else(|| Condition::no("Accepted", "NoValidCACertificate", "no authority can be read"))?;
+            .ok_or_else(|| Condition::no("Accepted", "NoValidCACertificate", "no CA certificate can be read"))?;
         let is_optional = validation["mode"] == "AllowInsecureFallback";
         Ok(Some(ClientValidation { version: found.version.into(), verifier, is_optional }))
     }

@@ -82,7 +82,7 @@ impl Objects {
             .map_err(|why| Condition::unresolved(invalid, why))
     }
 
-    /// The authorities in `caCertificateRefs`. `wrong_kind` is the reason to give for what is no ConfigMap.
+    /// The CAs in `caCertificateRefs`. `wrong_kind` is the reason to give for what is no ConfigMap.
     pub(super) fn authorities(
         &self,
         from: &Owner,
@@ -97,7 +97,7 @@ impl Objects {
                 if !one.is("ConfigMap") {
                     return Err(Condition::unresolved(
                         wrong_kind,
-                        "authorities are read from ConfigMaps only",
+                        "CA certificates are read from ConfigMaps only",
                     ));
                 }
                 let source = Source::ConfigMap(self.permitted(from, "ConfigMap", &one)?);
@@ -115,7 +115,7 @@ impl Objects {
     }
 }
 
-/// What some references to authorities led to.
+/// What some references to CAs led to.
 pub(super) struct Authorities {
     /// Those that could be read, if any.
     pub roots: Option<Arc<RootCertStore>>,

@@ -1,4 +1,4 @@
-//! The annotations that say who may ask: ranges of addresses, limits of rate, basic and external authentication.
+//! Access control annotations: source CIDRs, rate limits, basic and external authentication.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

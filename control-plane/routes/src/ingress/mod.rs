@@ -89,7 +89,7 @@ impl Plan {
                     }
                 }
             }
-            // Who asks for a host that nobody has gets an answer that says so.
+            // A client that asks for a host that nobody has gets an answer that says so.
             let default =
                 port.listeners.get_or_insert("", || Listener { mode: Mode::Http, ..Listener::default() });
             if let Some(rule) = default.table.rules().next().filter(|_| !default.is_of_gateway) {

@@ -58,13 +58,13 @@ pub struct Tls {
     pub cert_file: Option<PathBuf>,
     /// Its key.
     pub key_file: Option<PathBuf>,
-    /// The authorities that are believed; those of the system if there are none.
+    /// The trusted CAs; those of the system if there are none.
     pub ca_file: Option<PathBuf>,
     /// Our certificate.
     pub cert_data: Option<String>,
     /// Its key.
     pub key_data: Option<String>,
-    /// The authorities that are believed.
+    /// The trusted CAs.
     pub ca_data: Option<String>,
 }
 

@@ -158,7 +158,7 @@ fn offers_for<'a>(
         for (at, device) in pool.devices().enumerate().filter(|(at, _)| pool.reach(*at).includes(node)) {
             let usage = usage.and_then(|of_pool| of_pool.get(&device.name));
             let mut offer = Offer { pool, at, usage, consumed: Amounts::new() };
-            // Who asks for all devices cannot do without one, so for them it stays in the list and fails later.
+            // A request for all devices cannot do without one, so for such a request it stays in the list and fails later.
             let is_closed = offer.is_taken() && !wanted.has_admin_access || !wanted.tolerates(device);
             if is_closed && wanted.count.is_some() {
                 continue;

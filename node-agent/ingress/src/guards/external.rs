@@ -1,3 +1,5 @@
+//! External authentication.
+//!
 //! Asks another server whether a request may pass, as `auth-url` of ingress-nginx does. Without a clear yes it may not.
 
 use std::sync::Arc;

@@ -1,3 +1,5 @@
+//! Rate limits.
+//!
 //! Limits of rate and of open requests, for each client of each Ingress. Each node counts for itself.
 //!
 //! A rate is kept by the generic cell rate algorithm: the time at which the next request is due moves on with each request,

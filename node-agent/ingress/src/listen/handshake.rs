@@ -1,3 +1,5 @@
+//! The TLS handshake.
+//!
 //! The beginning of TLS. The ClientHello is read first, since its server name says whether TLS ends here, and how.
 
 use std::{io, sync::Arc};
@@ -93,7 +95,7 @@ impl Terminator {
                 verifier = Arc::new(InsecureFallback(verifier));
             }
             config = builder.with_client_cert_verifier(verifier).with_cert_resolver(config.cert_resolver);
-            // A resumed session would not be checked against the authorities of today.
+            // A resumed session would not be checked against the current CAs.
             config.session_storage = Arc::new(NoServerSessionStorage {});
         }
         config.cert_resolver = cert_resolver;

@@ -40,7 +40,7 @@ impl Session {
         Self { server_name, certificates, passed: Mutex::new(passed) }
     }
 
-    /// The authorities may have changed since the handshake. A client that they still accept keeps its connection.
+    /// The CAs may have changed since the handshake. A client that they still accept keeps its connection.
     fn passes(&self, validation: &ClientValidation) -> bool {
         if validation.is_optional {
             return true;

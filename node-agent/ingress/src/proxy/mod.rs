@@ -19,7 +19,7 @@ use hyper::body::Incoming;
 use routes::{
     Owner, cors, path,
     port::{Listener, Port},
-    table::{Asked, Rule},
+    table::{RequestHead, Rule},
 };
 use tokio::{sync::Semaphore, time::Instant};
 
@@ -192,7 +192,7 @@ fn find<'a>(
 ) -> Result<(&'a Listener, &'a Rule), StatusCode> {
     let listener = client.listener(port, &host.name)?;
     let (path, query) = (head.uri.path(), head.uri.query().unwrap_or_default());
-    let asked = Asked { host: &host.name, path, query, method: &head.method, headers: &head.headers };
+    let asked = RequestHead { host: &host.name, path, query, method: &head.method, headers: &head.headers };
     let rule = listener.table.find(&asked).ok_or(StatusCode::NOT_FOUND)?;
     if target::is_ambiguous(&listener.table, &asked, rule) {
         Err(StatusCode::BAD_REQUEST)

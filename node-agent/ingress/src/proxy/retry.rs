@@ -1,3 +1,5 @@
+//! Retries.
+//!
 //! Whether a request is sent once more. Pure.
 
 use std::time::Duration;

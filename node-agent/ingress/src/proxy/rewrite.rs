@@ -1,3 +1,5 @@
+//! Rewrites and redirects.
+//!
 //! Other paths for pods, and other places for clients.
 
 use http::{Uri, uri::PathAndQuery};
@@ -8,7 +10,7 @@ use routes::{
     variables::Variables,
 };
 
-/// The path that a pod sees, with the query. Nothing if the request would lead out of the folder that `to` names.
+/// The path that a pod sees, with the query. Nothing if the request would lead out of the directory that `to` names.
 pub fn rewritten(by: &Path, to: &Rewrite, uri: &Uri) -> Option<PathAndQuery> {
     let new = new_path(by, to, uri.path());
     if path::climbs(&new) {

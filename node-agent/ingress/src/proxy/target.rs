@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use http::{HeaderValue, Uri, header, request::Parts};
 use routes::{
     path,
-    table::{Asked, Rule, Table},
+    table::{RequestHead, Rule, Table},
 };
 
 /// The host of a request.
@@ -39,7 +39,7 @@ pub fn normalize(head: &mut Parts) -> Option<Host> {
 /// Gives a request its path with repeated slashes back, unless that would belong to another rule than `found`.
 pub fn restore_slashes(head: &mut Parts, path: &str, host: &Host, table: &Table, found: &Rule) {
     let query = head.uri.query().unwrap_or_default();
-    let asked = Asked { host: &host.name, path, query, method: &head.method, headers: &head.headers };
+    let asked = RequestHead { host: &host.name, path, query, method: &head.method, headers: &head.headers };
     let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     if table.find(&asked).is_some_and(|rule| std::ptr::eq(rule, found))
         && let Ok(uri) = Uri::try_from(format!("{path}{query}"))
@@ -61,9 +61,9 @@ fn host_name(authority: &str) -> Option<String> {
 }
 
 /// Whether a pod may read the path as one that belongs to another rule than `found`.
-pub fn is_ambiguous(table: &Table, asked: &Asked<'_>, found: &Rule) -> bool {
+pub fn is_ambiguous(table: &Table, asked: &RequestHead<'_>, found: &Rule) -> bool {
     let is_same =
-        |path: &String| table.find(&Asked { path, ..*asked }).is_some_and(|rule| std::ptr::eq(rule, found));
+        |path: &String| table.find(&RequestHead { path, ..*asked }).is_some_and(|rule| std::ptr::eq(rule, found));
     !path::other_readings(asked.path).iter().all(is_same)
 }
 

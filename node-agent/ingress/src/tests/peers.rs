@@ -1,4 +1,4 @@
-//! What the node talks to in tests: pods, clients, and an authority for their certificates.
+//! What the node talks to in tests: pods, clients, and a CA for their certificates.
 
 use std::{
     io,
@@ -108,7 +108,7 @@ impl Authority {
         Arc::new(roots)
     }
 
-    /// Connects as a client that believes only this authority.
+    /// Connects as a client that trusts only this CA.
     pub async fn connect(
         &self,
         to: SocketAddr,

@@ -13,7 +13,7 @@ fn authorities(name: &str) -> Value {
     json!({"caCertificateRefs": [{"group": "", "kind": "ConfigMap", "name": name}]})
 }
 
-/// A connection for a server name, once that is served with a certificate of the authority.
+/// A connection for a server name, once that is served with a certificate of the CA.
 async fn connected(site: &Site, authority: &Authority, name: &str, own: Option<&Issued>) -> Connection {
     let attempt = async || {
         let mut connection = Connection::secure(authority.connect(site.at(SECURE), name, own).await).await?;

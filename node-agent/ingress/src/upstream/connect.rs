@@ -32,7 +32,7 @@ pub struct Dialer<'a> {
     pub destinations: &'a Destinations,
     /// The backend.
     pub target: &'a Target,
-    /// Shown to pods that ask for one.
+    /// Presented to pods that ask for one.
     pub certificate: Option<&'a Identity>,
     /// Includes the handshake of TLS.
     pub timeout: Duration,

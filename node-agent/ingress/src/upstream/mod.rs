@@ -1,3 +1,5 @@
+//! The upstream connection pool.
+//!
 //! Connections to pods, which are used again. One HTTP/1.1 connection has one request at a time, one of HTTP/2 many.
 
 mod connect;

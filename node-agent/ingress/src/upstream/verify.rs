@@ -8,7 +8,7 @@ use rustls::{CertificateError, Error, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName};
 use x509_parser::extensions::GeneralName;
 
-/// The authorities that the machine believes, read when a backend first needs them.
+/// The CAs that the machine trusts, read when a backend first needs them.
 static SYSTEM: LazyLock<RootCertStore> = LazyLock::new(system_roots);
 
 pub(super) fn verify(tls: &BackendTls, presented: &Presented<'_>) -> Result<(), Error> {

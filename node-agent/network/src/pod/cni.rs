@@ -1,3 +1,5 @@
+//! CNI plugins.
+//!
 //! Plugins of the Container Network Interface, for nodes whose network is not ours: the configuration, the calls, and
 //! the cache of results that deleting needs.
 //!
@@ -157,7 +159,7 @@ impl Plugins {
             return Err(failed("the configuration names no plugin".into()));
         }
         let program = self.bin_dirs.iter().map(|directory| directory.join(kind)).find(|path| path.exists());
-        let program = program.ok_or_else(|| failed(format!("no such program in {:?}", self.bin_dirs)))?;
+        let program = program.ok_or_else(|| failed(format!("no such binary in {:?}", self.bin_dirs)))?;
         let search: Vec<String> = self.bin_dirs.iter().map(|path| path.display().to_string()).collect();
         let mut child = Command::new(program)
             .env("CNI_COMMAND", verb)

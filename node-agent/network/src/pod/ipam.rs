@@ -1,3 +1,5 @@
+//! IPAM.
+//!
 //! Addresses of pods, reserved on disk: one file for each address, named after it, holding the pod's id.
 //!
 //! Creating the file is the reservation, and only one process can create it, so neither a crash nor a second

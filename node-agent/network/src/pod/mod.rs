@@ -81,7 +81,7 @@ pub struct PodNetwork {
     cidrs: Mutex<Vec<IpNet>>,
     /// None until they are known: what an earlier process left in the kernel goes on working until then.
     peers: Mutex<Option<Vec<Peer>>>,
-    /// Of pods, as it was found when the network was prepared.
+    /// The MTU of pods, as it was found when the network was prepared.
     mtu: Mutex<Option<u32>>,
     table: Table,
     /// The transaction that makes the host ports of a pod, by its id.
@@ -269,7 +269,7 @@ impl PodNetwork {
         links::disconnect(id).await?;
         for address in self.ipam().all()?.remove(id).unwrap_or_default() {
             if let Err(error) = conntrack::delete_of(address).await {
-                warn!(%error, %address, "the flows of a pod that has ended could not be deleted");
+                warn!(%error, %address, "the conntrack entries of a terminated pod could not be deleted");
             }
         }
         self.ipam().release(id)
@@ -313,7 +313,7 @@ impl PodNetwork {
                     && udp.iter().any(|port| port.takes(flow.destination))
             };
             if let Err(why) = conntrack::delete_udp(Family::of(pod), is_stale).await {
-                warn!(error = %why, "UDP flows to the last owner of a host port could not be deleted");
+                warn!(error = %why, "UDP conntrack entries for the previous owner of a host port could not be deleted");
             }
         }
         Ok(())

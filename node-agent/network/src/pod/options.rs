@@ -49,7 +49,7 @@ pub struct Options {
 pub struct Cni {
     /// The first `*.conflist` or `*.conf` in here wins over the built-in network. None switches CNI off.
     pub conf_dir: Option<PathBuf>,
-    /// Directories of plugin programs.
+    /// Directories of CNI plugin binaries.
     pub bin_dirs: Vec<PathBuf>,
 }
 

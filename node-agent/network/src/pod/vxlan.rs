@@ -81,7 +81,7 @@ pub async fn ensure(
     let mtu = path_mtu.unwrap_or(USUAL_MTU).saturating_sub(overhead(Family::of(own)));
     let change = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
     handle.link().set(change).execute().await.map_err(Error::netlink(format!("starting {name}")))?;
-    // What the node itself sends gets an address of its pods' range, so that answers come back through the tunnel.
+    // What the node itself sends gets an address of its pod CIDR, so that answers come back through the tunnel.
     for address in pod_cidrs.iter().filter_map(gateway) {
         links::add_address(handle, index, address.into()).await?;
     }

@@ -158,7 +158,7 @@ struct Loaded {
 }
 
 impl Enforcer {
-    /// An enforcer that writes through the `nft` program.
+    /// An enforcer that writes through the `nft` binary.
     pub fn new(options: Options) -> Self {
         let table = Table::new(None, &options.table);
         Self::with_loader(options, Arc::new(table))

@@ -46,7 +46,7 @@ pub enum Element {
 /// A set of one kind. It is never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Set {
-    /// Of its elements.
+    /// The type of its elements.
     pub kind: Kind,
     /// What is in it.
     pub elements: BTreeSet<Element>,

@@ -1,4 +1,4 @@
-//! The addresses of this machine, and the ports on which its programs listen. No Service may take these.
+//! The addresses of this machine, and the ports on which host processes listen. No Service may take these.
 
 use std::{
     collections::BTreeSet,
@@ -19,7 +19,7 @@ const UNCONNECTED: &str = "07";
 /// What was found at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Machine {
-    /// Of all interfaces.
+    /// The addresses of all interfaces.
     pub addresses: BTreeSet<IpAddr>,
     /// The address is unspecified for a socket on all addresses.
     pub sockets: BTreeSet<Front>,

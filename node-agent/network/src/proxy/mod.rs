@@ -17,7 +17,7 @@
 //! | `node-ports` | protocol . port | goto `node-pick-<n>` or `node-affinity-<key>` |
 //! | `node-endpoints` | protocol . port . index | pod address . pod port |
 //! | `hairpin` (set) | pod address . pod address | a pod that reaches itself through its service is masqueraded |
-//! | `keep-source` (set) | protocol . port | node ports of services that want to see who asks (`externalTrafficPolicy: Local`) |
+//! | `keep-source` (set) | protocol . port | node ports of services that preserve the client IP (`externalTrafficPolicy: Local`) |
 //! | `keep-source-of` (set) | address . protocol . port | the same for external addresses and those of load balancers |
 //! | `guarded` (set) | address . protocol . port | only clients in the ranges of `sources` come in (`loadBalancerSourceRanges`) |
 //! | `pool-addresses`, `pool-ports` (sets) | address; address . protocol . port | at an address of a pool, only these ports answer |
@@ -122,7 +122,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// A proxy that writes through the `nft` program.
+    /// A proxy that writes through the `nft` binary.
     pub fn new(options: Options) -> Self {
         let table = Table::new(Some(options.family()), &options.table);
         Self::with_loader(options, Arc::new(table))
@@ -320,7 +320,7 @@ impl Proxy {
                 debug!(deleted, "stale UDP flows were deleted");
                 *cleaned = Some(udp.clone());
             }
-            Err(why) => warn!(error = %why, "UDP flows to endpoints that are gone could not be deleted"),
+            Err(why) => warn!(error = %why, "UDP conntrack entries for removed endpoints could not be deleted"),
         }
     }
 

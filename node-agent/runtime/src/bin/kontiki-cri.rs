@@ -1,4 +1,4 @@
-//! The runtime as a program of its own, for crictl, for a stock kubelet, and for tests.
+//! The runtime as a standalone binary, for crictl, for a stock kubelet, and for tests.
 //!
 //! ```text
 //! kontiki-cri serve DIR NAME [POD_CIDR...]    serves CRI on DIR/run/cri.sock

@@ -1,3 +1,5 @@
+//! Image pulls.
+//!
 //! Fetching images: from the mirrors first, then from the registry itself.
 //!
 //! A layer is downloaded once, however many pulls need it at the same time or later. Pulls wait for each other only for the same blob of the same

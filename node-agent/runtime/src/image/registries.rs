@@ -76,7 +76,7 @@ struct Auth {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Tls {
-    /// Authorities that are trusted besides those of the machine.
+    /// CAs that are trusted besides those of the machine.
     pub ca_file: Option<PathBuf>,
     /// This node's certificate as a client.
     pub cert_file: Option<PathBuf>,

@@ -1,3 +1,5 @@
+//! The image store.
+//!
 //! The directory of images.
 //!
 //! ```text

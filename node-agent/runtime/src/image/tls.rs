@@ -10,7 +10,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use super::registries::Tls;
 use crate::error::{Error, Result};
 
-/// Reads the machine's authorities and the files that `tls` names. Blocks.
+/// Reads the machine's CAs and the files that `tls` names. Blocks.
 pub fn client_config(tls: &Tls) -> Result<ClientConfig> {
     let named = |path: &Option<PathBuf>| path.clone().filter(|path| !path.as_os_str().is_empty());
     let listed = named(&tls.ca_file).map_or(Ok(Vec::new()), |path| certificates(&path))?;

@@ -97,7 +97,7 @@ impl Budget {
             return Err(refused(format!("the layer has more than {} entries", limits::LAYER_ENTRIES_MAX)));
         }
         if path.components().count() > limits::LAYER_DEPTH_MAX {
-            return Err(refused(format!("more than {} folders deep", limits::LAYER_DEPTH_MAX)));
+            return Err(refused(format!("more than {} directories deep", limits::LAYER_DEPTH_MAX)));
         }
         Ok(())
     }

@@ -24,7 +24,7 @@ use crate::error::{Error, Result};
 const DEFAULT: &str = "kontiki-default";
 /// Its text.
 const DEFAULT_TEXT: &str = include_str!("data/kontiki-default");
-/// Where distributions have the program that compiles profiles. Services often have neither folder in their search path.
+/// Where distributions have the binary that compiles profiles. Services often have neither directory in their search path.
 const PARSERS: [&str; 2] = ["/usr/sbin/apparmor_parser", "/sbin/apparmor_parser"];
 /// The profiles that the kernel has, one on each line.
 const LOADED: &str = "/sys/kernel/security/apparmor/profiles";

@@ -14,13 +14,13 @@ use crate::limits::RELABEL_DEPTH_MAX;
 /// The attribute of a file in which the kernel keeps its label.
 const ATTRIBUTE: &str = "security.selinux";
 
-/// Folders without which the machine does not work, and which would be lost to it with a container's label.
+/// Directories without which the machine does not work, and which would be lost to it with a container's label.
 const OF_THE_SYSTEM: [&str; 15] = [
     "/", "/bin", "/boot", "/dev", "/etc", "/home", "/lib", "/lib64", "/proc", "/root", "/run", "/sbin",
     "/sys", "/usr", "/var",
 ];
 
-/// Labels a file, or a folder and everything in it. A file system that has no labels, such as NFS, or cannot be written is left as it is.
+/// Labels a file, or a directory and everything in it. A file system that has no labels, such as NFS, or cannot be written is left as it is.
 pub fn relabel(path: &Path, label: &str) -> Result<()> {
     set_attribute(path, ATTRIBUTE, label)
 }

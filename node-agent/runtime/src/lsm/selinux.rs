@@ -33,9 +33,9 @@ pub enum SeLinux {
 /// The labels of one container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Labels {
-    /// Of its processes.
+    /// The label of its processes.
     pub process: Label,
-    /// Of its root file system and its volumes.
+    /// The label of its root file system and its volumes.
     pub file: Label,
 }
 

@@ -139,7 +139,7 @@ fn own_users(options: &NamespaceOption) -> Result<Option<Ids>> {
     };
     let on_host = [options.network, options.pid, options.ipc].map(spec::mode).contains(&NamespaceMode::Node);
     if on_host {
-        let why = "a pod with users of its own cannot have the network, processes or IPC of the host";
+        let why = "a pod with a user namespace cannot use the host's network, PID or IPC namespace";
         return Err(Error::Invalid(why.into()));
     }
     match users.uids[..] {

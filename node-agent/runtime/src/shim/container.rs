@@ -440,7 +440,7 @@ pub fn adjust_oom_score(pid: i32, wish: i32) {
     let own =
         fs::read_to_string("/proc/self/oom_score_adj").ok().and_then(|text| text.trim().parse::<i32>().ok());
     if let Err(error) = fs::write(&path, wish.max(own.unwrap_or(0)).to_string()) {
-        tracing::warn!(pid, %error, "leaving the out-of-memory score as it is");
+        tracing::warn!(pid, %error, "leaving the OOM score as it is");
     }
 }
 

@@ -1,3 +1,5 @@
+//! Exec into a container.
+//!
 //! How a further process comes into a container: an exec, a probe, a hook.
 //!
 //! Whoever is in the container can look at every process there: at its root, its open files, its environment, and with `CAP_SYS_PTRACE` at its

@@ -1,3 +1,5 @@
+//! The init process of a container.
+//!
 //! How the first program of a container begins.
 //!
 //! The container library makes the container: cgroup, namespaces, mounts, root, terminal. It would also give up rights in the end, but it cannot limit

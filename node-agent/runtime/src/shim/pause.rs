@@ -1,3 +1,5 @@
+//! The pause process.
+//!
 //! The first process of a pod's shared process namespace. It does nothing but let orphans end.
 //!
 //! All containers of the pod see it, and those with `CAP_SYS_PTRACE` can look into it and make it do things. So there is nothing to be found:

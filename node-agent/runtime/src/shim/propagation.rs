@@ -1,3 +1,5 @@
+//! Mount propagation.
+//!
 //! How mounts of a container spread: whether it sees what is mounted on the host later, and the host what the container mounts.
 //!
 //! The container library copies the host's mounts with whatever they are there, so the wishes are applied to the copies, once the container's root is

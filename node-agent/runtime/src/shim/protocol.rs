@@ -26,7 +26,7 @@ use crate::sys::namespaces::Users;
 pub struct Config {
     /// Id of the sandbox.
     pub sandbox: String,
-    /// Program and arguments that become a shim; used again for the shared process namespace's first process.
+    /// Binary and arguments that become a shim; used again for the shared process namespace's first process.
     pub command: Vec<String>,
     /// Control socket to serve.
     pub socket: PathBuf,
@@ -124,7 +124,7 @@ pub struct Create {
     pub stdin: bool,
     /// The input ends with the first client that attached to it.
     pub stdin_once: bool,
-    /// Wish for the out-of-memory killer, -1000..=1000.
+    /// The OOM score adjustment, -1000..=1000.
     pub oom_score_adj: i32,
     /// The container's cgroup.
     pub cgroup: String,
@@ -171,7 +171,7 @@ pub enum Reply {
 
 /// What shims can do, as a number that grows: they live as long as their pods, so older ones are still there after an upgrade.
 ///
-/// 0: what shims could do before there was this number. 1: limits of system calls, images as volumes. Pods with users of their own began with shims that
+/// 0: what shims could do before there was this number. 1: limits of system calls, images as volumes. Pods with user namespaces began with shims that
 /// knew them, so these need no number. 2: SELinux labels.
 pub const VERSION: u32 = 2;
 

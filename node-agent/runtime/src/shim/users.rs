@@ -1,4 +1,4 @@
-//! Pods with users of their own: how programs become these users, and how files get the right owners.
+//! User namespaces: how processes enter them, and how files get the right owners.
 //!
 //! Everything of a container is made by the host's root, as for other pods, and its program enters the user namespace in the last moment. From then on
 //! it is root over what belongs to the pod, and nobody for the rest of the host. Its mounts become those of the namespace at the same time: it may add

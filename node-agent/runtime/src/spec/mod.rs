@@ -1,3 +1,5 @@
+//! The OCI runtime spec.
+//!
 //! From what CRI asks for to the document of the container: decisions, no kernel calls.
 
 pub mod capabilities;
@@ -100,7 +102,7 @@ impl Request<'_> {
         let process = self.process(&security)?;
         let (masked, mut readonly) = restricted_paths(&security, self.surroundings.users.is_some());
         if !security.privileged {
-            // The library makes only the folder above them read-only, and whoever writes to them lifts their own limits.
+            // The library makes only the directory above them read-only, and whoever writes to them lifts their own limits.
             let trees = self.surroundings.controller_trees.iter();
             readonly.extend(trees.map(|tree| tree.to_string_lossy().into_owned()));
         }
@@ -214,7 +216,7 @@ fn command_line(config: &ContainerConfig, image: &Defaults) -> Result<Vec<String
     Ok(line)
 }
 
-/// What a container may not see, and not write to. Who says nothing gets the usual restrictions, unless the pod has users of its own: the kernel lets them
+/// What a container may not see, and not write to. Who says nothing gets the usual restrictions, unless the pod has a user namespace: the kernel lets them
 /// do no harm there, and Kubernetes says `procMount: Unmasked` like this.
 fn restricted_paths(
     security: &LinuxContainerSecurityContext,

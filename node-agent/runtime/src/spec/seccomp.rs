@@ -1,3 +1,5 @@
+//! Seccomp profiles.
+//!
 //! Which system calls a container may make.
 //!
 //! Whoever asks for something that cannot be enforced here gets no container, and the reason. It would otherwise run unprotected.

@@ -1,3 +1,5 @@
+//! Cgroups, v1 and v2.
+//!
 //! Control groups, both layouts: one tree (v2) or a tree for each controller (v1, and the hybrid of both).
 //!
 //! Containers' own groups are made by the container library. Here are the groups of pods and shims around

@@ -1,3 +1,5 @@
+//! The eBPF device controller of cgroup v2.
+//!
 //! Which devices a control group may use, where there is one tree of groups (version 2): a small program in the kernel decides.
 //!
 //! ```text

@@ -110,7 +110,7 @@ impl ImageVolume {
     }
 }
 
-/// A volume of a pod with users of its own: its files belong to the user inside who has the same number as their owner on the host.
+/// A volume of a pod with a user namespace: its files belong to the user inside who has the same number as their owner on the host.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct OwnedVolume {
     /// The volume as the host has it.
@@ -135,7 +135,7 @@ fn owned(copy: Copy, users: &Users, path: &Path) -> Result<Copy> {
         Err(error) => error,
     };
     let why = format!(
-        "{} cannot belong to a pod with users of its own: its file system or this kernel knows no mapped owners ({error})",
+        "{} cannot belong to a pod with a user namespace: its file system or this kernel does not support idmapped mounts ({error})",
         path.display()
     );
     Err(Error::State(why))

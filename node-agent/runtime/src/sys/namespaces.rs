@@ -1,6 +1,6 @@
 //! A sandbox's namespaces: created on a thread of their own, kept alive by bind mounts instead of a process.
 //!
-//! If the pod has users of its own, its other namespaces belong to these users: who is root inside may change the pod's network, and nothing else. Only
+//! If the pod has a user namespace, that one owns its other namespaces: who is root inside may change the pod's network, and nothing else. Only
 //! a process without threads can make such users, and only somebody outside can say which ids of the host they have:
 //!
 //! ```text

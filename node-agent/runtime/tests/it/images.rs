@@ -96,7 +96,7 @@ fn no_archive_writes_outside_of_its_layer() {
     let through_link = [("link", Symlink, target.as_str()), ("link/file", Regular, "evil")];
     let dots = [("../escape", Regular, "evil")];
     let hard = [("hard", Link, "/etc/passwd")];
-    // A whiteout whose name is `..`: it would hide the folder of all layers.
+    // A whiteout whose name is `..`: it would hide the directory of all layers.
     let whiteout = [
         ("file", Regular, "x"),
         (".wh...", Regular, ""),

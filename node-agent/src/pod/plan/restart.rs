@@ -1,3 +1,5 @@
+//! Restart policies.
+//!
 //! Which containers run again after they ended, and when a pod is complete.
 //!
 //! A rule with the action RestartAllContainers begins a new *round*: everything stops, and the pod starts again from its first init

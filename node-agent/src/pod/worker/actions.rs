@@ -157,7 +157,7 @@ impl Worker {
                 self.pause();
             }
             Outcome::Killed(Err(e)) | Outcome::Removed(Err(e)) => {
-                warn!(pod = spec::full_name(&self.pod), error = %e, "the runtime did not do as asked");
+                warn!(pod = spec::full_name(&self.pod), error = %e, "a call to the runtime failed");
                 self.pause();
             }
         }

@@ -122,7 +122,7 @@ impl Worker {
     fn save(&self) {
         if let Err(e) = self.shared.host.save_record(&self.shared.options, &self.uid, &self.record) {
             // The next agent takes the specification for what the pod was given.
-            warn!(pod = spec::full_name(&self.pod), error = %e, "a pod's resources are not written down");
+            warn!(pod = spec::full_name(&self.pod), error = %e, "a pod's resources could not be checkpointed");
         }
     }
 

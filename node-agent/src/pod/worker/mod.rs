@@ -245,7 +245,7 @@ impl Worker {
         let mut observed = match Observed::of(&*self.shared.runtime, &self.uid).await {
             Ok(observed) => observed,
             Err(e) => {
-                warn!(pod = spec::full_name(&self.pod), error = %e, "the runtime does not say what it has of a pod");
+                warn!(pod = spec::full_name(&self.pod), error = %e, "the runtime cannot report the status of a pod");
                 return None;
             }
         };

@@ -83,7 +83,7 @@ pub async fn over_limit(shared: &Shared, uid: &str) -> Vec<String> {
             found.and_then(|found| found.status.filter(|status| !status.attached)?.attach_error?.error_code);
         if code == Some(tonic::Code::ResourceExhausted as i32) {
             if let Err(error) = registration::refresh_limit(shared, &driver).await {
-                warn!(driver, error, "the limit of volumes of a storage driver may be out of date");
+                warn!(driver, error, "the volume limit of a CSI driver may be out of date");
             }
             volumes.push(name);
         }

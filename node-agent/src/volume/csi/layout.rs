@@ -9,7 +9,7 @@
 //! pods/UID/volumes/kubernetes.io~csi/NAME/vol_data.json  whose it is, see [`Record`](super::record::Record)
 //! ```
 //!
-//! Manifests name these folders below `/var/lib/kubelet`. Ours are below the agent's own directory, of which a machine may have several.
+//! Manifests name these directories below `/var/lib/kubelet`. Ours are below the agent's own directory, of which a machine may have several.
 //! So that path means our directory, both in hostPath volumes and in what drivers are told.
 
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use client::attachments::digest;
 use super::volume::{Mode, Volume};
 use crate::host_paths::{self, KUBELET};
 
-/// The folder, below a pod's volumes, of those that drivers publish.
+/// The directory, below a pod's volumes, of those that drivers publish.
 const PUBLISHED: &str = "volumes/kubernetes.io~csi";
 
 /// Whether something is where drivers put it, and not where our own volumes are.
@@ -35,7 +35,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Of an agent with this directory.
+    /// `root` is the agent's root directory.
     pub fn new(root: &Path) -> Self {
         Self { root: root.to_owned() }
     }

@@ -47,7 +47,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// Of a volume that begins to be used.
+    /// The record of a volume that begins to be used.
     pub fn new(volume: &Volume, attachment: String) -> Self {
         let volume_mode = if volume.mode == Mode::Block { "Block" } else { "Filesystem" };
         Self {

@@ -1,3 +1,5 @@
+//! CSI driver registration.
+//!
 //! Storage drivers that come and go, as the [plugin watcher](crate::plugin_watcher) finds them.
 
 use std::{path::Path, time::Duration};
@@ -41,7 +43,7 @@ pub async fn register(
     node::install(shared, name, &said).await?;
     let registered = Registered { driver, socket: socket.to_owned() };
     shared.csi.registered.send_modify(|all| drop(all.insert(name.to_owned(), registered)));
-    info!(driver = name, "a storage driver has registered");
+    info!(driver = name, "a CSI driver has registered");
     Ok(())
 }
 
@@ -61,7 +63,7 @@ pub async fn refresh_limits(shared: &Shared) {
         }
         for name in all.keys().filter(|name| period(name).is_some()) {
             if let Err(error) = refresh_limit(shared, name).await {
-                warn!(driver = name, error, "the limit of volumes of a storage driver may be out of date");
+                warn!(driver = name, error, "the volume limit of a CSI driver may be out of date");
             }
         }
     }
@@ -88,7 +90,7 @@ pub async fn deregister(shared: &Shared, socket: &Path) {
     // One that could never register, or has registered anew by another socket.
     let Some((name, _)) = gone else { return };
     shared.csi.registered.send_modify(|all| drop(all.remove(name)));
-    info!(driver = name, "a storage driver is gone");
+    info!(driver = name, "a CSI driver is gone");
     let mut wait = limits::PLUGIN_RETRY_MIN;
     loop {
         let turn = shared.csi.writing.lock().await;
@@ -98,7 +100,7 @@ pub async fn deregister(shared: &Shared, socket: &Path) {
         }
         let Err(error) = node::uninstall(shared, name).await else { return };
         drop(turn);
-        warn!(driver = name, error, "the API does not know yet that a storage driver is gone");
+        warn!(driver = name, error, "the API does not know yet that a CSI driver is gone");
         tokio::time::sleep(wait).await;
         wait = (wait * 2).min(limits::PLUGIN_RETRY_MAX);
     }

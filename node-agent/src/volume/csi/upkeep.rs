@@ -183,7 +183,7 @@ impl Used {
                 return info!(
                     volume = name,
                     error = chain(&error),
-                    "a claim does not know yet how it has grown"
+                    "the status of an expanded PersistentVolumeClaim could not be written yet"
                 );
             }
         }

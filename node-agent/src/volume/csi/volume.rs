@@ -73,7 +73,7 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// Of a PersistentVolume, if a driver serves it.
+    /// Reads a PersistentVolume, if a CSI driver serves it.
     pub fn of_persistent(volume: &PersistentVolume, read_only: bool) -> Option<Self> {
         let spec = volume.spec.as_ref()?;
         let source = spec.csi.clone()?;
@@ -94,7 +94,7 @@ impl Volume {
         })
     }
 
-    /// Of a pod that describes it itself.
+    /// Reads an inline (ephemeral) CSI volume of a pod.
     pub fn of_pod(pod: &Pod, volume: &core::Volume) -> Option<Self> {
         let source = volume.csi.clone()?;
         let secret = source.node_publish_secret_ref.map(|secret| SecretReference {

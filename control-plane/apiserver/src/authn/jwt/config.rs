@@ -21,7 +21,7 @@ pub enum Fault {
     /// Some fields are wrong.
     #[error("{}", .0.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect::<Vec<_>>().join("; "))]
     Fields(Vec<Cause>),
-    /// The certificates of an issuer's authority cannot be used.
+    /// The certificates of an issuer's CA cannot be used.
     #[error("issuer.certificateAuthority: {0}")]
     Authority(String),
 }
@@ -73,7 +73,7 @@ pub struct Issuer {
     /// Where they are looked for instead.
     #[serde(rename = "discoveryURL")]
     pub discovery_url: Option<String>,
-    /// Authorities, in PEM, that its certificate must come from; empty for those of the system.
+    /// CAs, in PEM, that its certificate must come from; empty for those of the system.
     #[serde(default)]
     pub certificate_authority: String,
     /// Whom its tokens have to be meant for: one of these.

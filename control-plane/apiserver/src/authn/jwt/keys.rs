@@ -1,3 +1,5 @@
+//! The JWKS of an issuer.
+//!
 //! The public keys of an issuer, found as OpenID Connect Discovery says.
 
 use std::sync::Arc;
@@ -93,7 +95,7 @@ impl Keys {
         *asked = Some(Instant::now());
         let fetched = tokio::time::timeout(limits::ISSUER_TIMEOUT, self.fetch()).await;
         let keys = fetched.unwrap_or_else(|_| Err("no answer in time".into())).inspect_err(
-            |why| tracing::warn!(issuer = self.issuer, %why, "the keys of an issuer cannot be read"),
+            |why| tracing::warn!(issuer = self.issuer, %why, "the keys (JWKS) of a JWT issuer cannot be read"),
         );
         let keys = Arc::new(keys.map_err(|why| format!("fetching keys {why}"))?);
         self.known.store(Some(Arc::clone(&keys)));

@@ -1,3 +1,5 @@
+//! Claim mappings.
+//!
 //! Claims become a user; pure. Expressions are compiled when the configuration is read.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! Tokens that others issue: people who sign in by OpenID Connect, or anything else with JWTs.
+//! JWT authentication: people who sign in by OpenID Connect, or anything else with JWTs.
 //!
 //! ```text
 //!   file --config--> issuers      token --issuer's keys (keys)--> claims --mapping--> identity

@@ -1,3 +1,5 @@
+//! Bound service account tokens.
+//!
 //! A token lives as long as the objects it names: the account and, when bound, its pod or secret.
 
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use crate::authn::Identity;
 /// The revisions of the objects that a token names: account, secret, pod. None when one of them is being deleted, and time alone
 /// ends the token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Seen(Option<[i64; 3]>);
+pub struct BoundRevisions(Option<[i64; 3]>);
 
 /// The objects that a token names: resource and reference.
 fn named(about: &Kubernetes) -> [Option<(&'static str, &Reference)>; 3] {
@@ -24,7 +26,7 @@ fn named(about: &Kubernetes) -> [Option<(&'static str, &Reference)>; 3] {
 }
 
 /// Checks that every object a token names still exists under the same UID; the Secret of a [`legacy`] token, that it holds the token.
-pub fn check(registry: &Registry, claims: &Claims, token: &str) -> Result<Seen, Refusal> {
+pub fn check(registry: &Registry, claims: &Claims, token: &str) -> Result<BoundRevisions, Refusal> {
     let legacy = legacy::is_legacy(claims).then_some(token);
     let mut seen = Some([0; 3]);
     for (at, object) in named(&claims.kubernetes).into_iter().enumerate() {
@@ -35,11 +37,11 @@ pub fn check(registry: &Registry, claims: &Claims, token: &str) -> Result<Seen, 
             all
         });
     }
-    Ok(Seen(seen))
+    Ok(BoundRevisions(seen))
 }
 
 /// Whether the objects are just as they were when they were checked.
-pub fn is_unchanged(registry: &Registry, claims: &Claims, seen: Seen) -> bool {
+pub fn is_unchanged(registry: &Registry, claims: &Claims, seen: BoundRevisions) -> bool {
     let about = &claims.kubernetes;
     let Some(revisions) = seen.0 else { return false };
     named(about).into_iter().zip(revisions).all(|(object, revision)| {

@@ -1,3 +1,5 @@
+//! The cache of validated tokens.
+//!
 //! Tokens that were checked a moment ago. A signature takes 150 us to check, and clients send the same token with every
 //! request; so it is checked once, and afterwards only whether the token has expired and what it is bound to has changed.
 
@@ -5,7 +7,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::RwLock;
 
-use super::{Claims, bound::Seen};
+use super::{Claims, bound::BoundRevisions};
 use crate::{authn::Identity, limits};
 
 /// SHA-256 of a token.
@@ -21,7 +23,7 @@ pub struct Checked {
     /// For which audiences of the API it is valid.
     pub audiences: Vec<String>,
     /// The objects it is bound to, as they were.
-    pub seen: Seen,
+    pub seen: BoundRevisions,
 }
 
 /// The tokens, by their digest: the tokens themselves are not kept.
@@ -65,7 +67,7 @@ mod tests {
             jti: String::new(),
             kubernetes: super::super::Kubernetes::default(),
         };
-        Arc::new(Checked { claims, who: Identity::default(), audiences: Vec::new(), seen: Seen::default() })
+        Arc::new(Checked { claims, who: Identity::default(), audiences: Vec::new(), seen: BoundRevisions::default() })
     }
 
     #[test]

@@ -1,3 +1,5 @@
+//! Legacy service account tokens.
+//!
 //! Tokens that live in a Secret of the type `kubernetes.io/service-account-token`. They do not expire: each is valid while its Secret holds it and
 //! its account exists.
 //!

@@ -63,7 +63,7 @@ pub async fn answer(
     }))
 }
 
-/// The token that the token controller writes into a Secret, so that no controller needs the signing key. Who asks must be allowed to write and
+/// The token that the token controller writes into a Secret, so that no controller needs the signing key. The caller must be allowed to write and
 /// read that Secret, and so could have had the token anyway.
 async fn for_secret(
     registry: &Registry,

@@ -1,3 +1,5 @@
+//! The dispatcher of API priority and fairness.
+//!
 //! Who gets seats, and when. It has no clock and no lock: it is told what arrives and what leaves, and answers whose turn has come.
 //!
 //! Two rules differ from kube-apiserver's:
@@ -19,7 +21,7 @@ use super::queues::{Queues, Queuing, Waiting};
 pub(super) struct Limits {
     /// What it can always have.
     pub(super) nominal: usize,
-    /// Of them, what others may use meanwhile.
+    /// How many of these seats other priority levels may borrow.
     pub(super) lendable: usize,
     /// What it may borrow; none for all there is.
     pub(super) borrowable: Option<usize>,

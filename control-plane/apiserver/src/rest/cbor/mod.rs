@@ -18,9 +18,9 @@ pub use decode::{Error, to_json};
 pub use encode::from_json;
 pub(super) use encode::{list_head, put_json, watch_event};
 
-/// Of objects and lists.
+/// The media type of objects and lists.
 pub const MEDIA_TYPE: &str = "application/cbor";
-/// Of watches: one event after the other (RFC 8742).
+/// The media type of watches: one event after the other (RFC 8742).
 pub const SEQUENCE_MEDIA_TYPE: &str = "application/cbor-seq";
 
 // The major types, which are the three high bits of the first byte of an item.

@@ -15,13 +15,13 @@ use routes::material::{Lookup, Material, Source};
 use crate::bare::{self, BareCache};
 
 /// What the last pass read; nothing for an object that did not exist.
-type Known = BTreeMap<Source, Option<Arc<Material>>>;
+type MaterialCache = BTreeMap<Source, Option<Arc<Material>>>;
 
 pub(super) struct Materials {
     client: Client,
     secrets: Arc<dyn BareCache>,
     config_maps: Arc<dyn BareCache>,
-    known: Mutex<Known>,
+    known: Mutex<MaterialCache>,
 }
 
 impl Materials {
@@ -41,7 +41,7 @@ impl Materials {
     /// Runs `plan` to learn what it reads, reads that, and runs it again until it has all that it asks for.
     pub async fn with<T>(&self, plan: impl Fn(Lookup<'_>) -> T) -> Result<T, Error> {
         let mut known = self.known.lock().clone();
-        let mut current = Known::new();
+        let mut current = MaterialCache::new();
         loop {
             let (planned, missing) = attempt(&plan, &current);
             if missing.is_empty() {
@@ -82,7 +82,7 @@ impl Materials {
 }
 
 /// Plans with what is known, and answers what else was asked for.
-fn attempt<T>(plan: &impl Fn(Lookup<'_>) -> T, known: &Known) -> (T, BTreeSet<Source>) {
+fn attempt<T>(plan: &impl Fn(Lookup<'_>) -> T, known: &MaterialCache) -> (T, BTreeSet<Source>) {
     let missing = RefCell::new(BTreeSet::new());
     let planned = plan(&|source| {
         if !known.contains_key(source) {

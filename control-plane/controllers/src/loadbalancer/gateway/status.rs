@@ -38,7 +38,7 @@ pub(super) fn of_gateway(
     status
 }
 
-/// Of a ListenerSet, and that part of a Gateway's.
+/// The status of a ListenerSet, or the listeners' part of a Gateway's status.
 pub(super) fn of_listeners<K: Object + WithStatus>(object: &K, summary: &Summary) -> Value {
     let listeners = summary.listeners.iter().map(|listener| {
         let before = items(&object.status()["listeners"]).find(|one| one["name"] == listener.name);

@@ -1,3 +1,5 @@
+//! PodSecurity defaults and exemptions.
+//!
 //! What holds where no label says otherwise, and for whom nothing holds.
 //!
 //! The form is that of upstream's `PodSecurityConfiguration`, so that a file written for kube-apiserver can be taken over. A field that it

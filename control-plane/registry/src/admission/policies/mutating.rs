@@ -1,3 +1,5 @@
+//! Mutating admission policies.
+//!
 //! What is to be changed.
 
 use api::{Status, apply, patch};

@@ -1,3 +1,5 @@
+//! Validating admission policies.
+//!
 //! What must hold.
 
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use super::{
     Half,
     configuration::{SideEffects, Webhook},
     review::{self, Answer, Question},
-    subject::{Shown, Subject},
+    subject::{VersionedObjects, Subject},
 };
 
 /// Why a webhook did not let a request pass.
@@ -29,7 +29,7 @@ pub(super) async fn ask(
     subject: &Subject<'_>,
     webhook: &Webhook,
     named: usize,
-    shown: &Shown,
+    shown: &VersionedObjects,
     half: Half,
 ) -> Result<Answer, Failure> {
     let request = subject.request;

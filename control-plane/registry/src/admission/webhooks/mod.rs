@@ -1,4 +1,4 @@
-//! Webhooks: other people's programs that change requests, or refuse them.
+//! Admission webhooks: external services that mutate or refuse requests.
 //!
 //! ```text
 //!   mutating:   one after the other, each sees what those before it did      (twice at most, see `rounds`)
@@ -27,7 +27,7 @@ pub(crate) use configuration::{Configured, Webhooks};
 
 pub(in crate::admission) use subject::Subject;
 
-use self::{call::Failure, configuration::Webhook, rounds::Rounds, subject::Shown};
+use self::{call::Failure, configuration::Webhook, rounds::Rounds, subject::VersionedObjects};
 use super::Request;
 use crate::{Resource, limits};
 
@@ -157,7 +157,7 @@ fn judge<'a>(
     webhook: &'a Webhook,
     at: usize,
     named: usize,
-    shown: &'a Shown,
+    shown: &'a VersionedObjects,
 ) -> BoxFuture<'a, Result<(), Status>> {
     let verdict = async move {
         let answer = call::ask(subject, webhook, named, shown, Half::Validating).await;
@@ -176,7 +176,7 @@ fn forgive(request: &Request<'_>, webhook: &Webhook, key: &str, failure: Failure
         Failure::Call(why) => {
             let why = format!("failed calling webhook {:?}: {why}", webhook.name);
             if webhook.ignores_failure {
-                tracing::warn!(%why, "a request passes without the webhook");
+                tracing::warn!(%why, "an admission webhook failed open");
                 request.write.audit.add(&format!("failed-open.{key}"), || webhook.name.clone());
                 return Ok(());
             }

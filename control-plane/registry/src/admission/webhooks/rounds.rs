@@ -1,3 +1,5 @@
+//! Webhook reinvocation.
+//!
 //! Which webhooks are asked a second time, because others changed the object after them.
 //!
 //! Mutating admission runs once, and once more if a webhook changed something: in the second round the built-in plugins see everything, and of

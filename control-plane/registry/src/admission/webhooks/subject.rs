@@ -10,7 +10,7 @@ use crate::{
     Resource,
     admission::{
         Operation, Request,
-        matching::{Asked, Constraints},
+        matching::{RequestAttributes, Constraints},
     },
     catalog::Schema,
     conditions::Variables,
@@ -29,19 +29,19 @@ pub(in crate::admission) struct Subject<'a> {
 
 /// The objects of a request in one version.
 #[derive(Debug)]
-pub(super) struct Shown {
+pub(super) struct VersionedObjects {
     pub(super) object: Option<Value>,
     pub(super) old: Option<Value>,
 }
 
 /// The variables of expressions that follow from the request.
-pub(in crate::admission) struct Seen {
-    shown: Shown,
+pub(in crate::admission) struct CelVariables {
+    shown: VersionedObjects,
     pub(in crate::admission) request: Value,
     pub(in crate::admission) namespace: Value,
 }
 
-impl Seen {
+impl CelVariables {
     /// The object, or null.
     pub(in crate::admission) fn object(&self) -> &Value {
         self.shown.object.as_ref().unwrap_or(&Value::Null)
@@ -87,7 +87,7 @@ impl<'a> Subject<'a> {
     /// Whether rules name the request, whatever the labels of its object.
     pub(in crate::admission) fn is_named(&self, constraints: &Constraints) -> bool {
         let Request { operation, subresource, name, .. } = *self.request;
-        let asked = Asked { operation, subresource, namespace: self.namespace(None), name };
+        let asked = RequestAttributes { operation, subresource, namespace: self.namespace(None), name };
         constraints.named(asked, &self.resources).is_some()
     }
 
@@ -99,7 +99,7 @@ impl<'a> Subject<'a> {
     ) -> Result<Option<usize>, Status> {
         let request = self.request;
         let present = Some(object).filter(|object| !object.is_null());
-        let asked = Asked {
+        let asked = RequestAttributes {
             operation: request.operation,
             subresource: request.subresource,
             namespace: self.namespace(present),
@@ -109,7 +109,7 @@ impl<'a> Subject<'a> {
     }
 
     /// What the expressions of a policy see.
-    pub(in crate::admission) async fn seen(&self, named: usize, object: &Value) -> Result<Seen, Status> {
+    pub(in crate::admission) async fn seen(&self, named: usize, object: &Value) -> Result<CelVariables, Status> {
         let shown = self.show(named, object).await?;
         let about = Question { object: None, old: None, ..self.question(named, &shown) };
         let request = serde_json::to_value(about.request()).map_err(Status::internal)?;
@@ -119,7 +119,7 @@ impl<'a> Subject<'a> {
             name => self.request.cluster.find("", "namespaces", "", name).await?,
         };
         let namespace = namespace.map(|namespace| namespace.tree()).transpose()?.unwrap_or_default();
-        Ok(Seen { shown, request, namespace })
+        Ok(CelVariables { shown, request, namespace })
     }
 
     /// What objects look like in the version that is meant.
@@ -147,9 +147,9 @@ impl<'a> Subject<'a> {
     }
 
     /// The objects as the webhook's rules name them; `object` is null when there is none.
-    pub(super) async fn show(&self, named: usize, object: &Value) -> Result<Shown, Status> {
+    pub(super) async fn show(&self, named: usize, object: &Value) -> Result<VersionedObjects, Status> {
         let old = self.request.old.unwrap_or(&Value::Null);
-        Ok(Shown { object: self.view(named, object).await?, old: self.view(named, old).await? })
+        Ok(VersionedObjects { object: self.view(named, object).await?, old: self.view(named, old).await? })
     }
 
     async fn view(&self, named: usize, object: &Value) -> Result<Option<Value>, Status> {
@@ -173,7 +173,7 @@ impl<'a> Subject<'a> {
     }
 
     /// The question, but for its id.
-    pub(super) fn question<'q>(&'q self, named: usize, shown: &'q Shown) -> Question<'q> {
+    pub(super) fn question<'q>(&'q self, named: usize, shown: &'q VersionedObjects) -> Question<'q> {
         let request = self.request;
         let object = shown.object.as_ref();
         Question {

@@ -1,3 +1,5 @@
+//! The encryption configuration.
+//!
 //! The file that says what is encrypted, and with which keys: upstream's `EncryptionConfiguration` of
 //! `apiserver.config.k8s.io/v1`, with upstream's rules and messages.
 //!

@@ -1,3 +1,5 @@
+//! Encryption at rest.
+//!
 //! Values of chosen resources are encrypted between the codec and the store.
 //!
 //! ```text
@@ -181,12 +183,12 @@ impl Encryption {
             .and_then(|configuration| Ring::new(&configuration, &*self.0.connect, &self.ring()));
         match ring {
             Ok(ring) => {
-                tracing::info!(path = %path.display(), "the configuration of encryption has changed");
+                tracing::info!(path = %path.display(), "the encryption configuration has changed");
                 self.0.ring.store(Arc::new(ring));
                 file.missing.clear();
             }
             Err(why) => {
-                tracing::error!(path = %path.display(), %why, "the configuration of encryption cannot be used; the one before stays");
+                tracing::error!(path = %path.display(), %why, "the encryption configuration cannot be used; keeping the previous one");
             }
         }
         file.text = text;

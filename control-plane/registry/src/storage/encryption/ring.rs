@@ -1,3 +1,5 @@
+//! The key ring.
+//!
 //! The keys of one configuration: which one writes a resource, and all that can read.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};

@@ -1,3 +1,5 @@
+//! Key rotation.
+//!
 //! New keys for a configuration, and the configuration of a new cluster.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};

@@ -1,4 +1,4 @@
-//! Keys that a key service wraps: KMS v2, seen from here.
+//! Keys that a KMS plugin wraps: KMS v2, seen from here.
 //!
 //! The service never sees a value. Each server makes a random key, lets the service wrap it, and derives the keys of
 //! values from it; the wrapped key is stored with each value. So the service is asked when a server starts, when its key
@@ -180,9 +180,9 @@ impl Service {
         let was_well = !matches!(&state.checked, Some((_, Err(_))));
         match &found {
             Err(why) if was_well => {
-                tracing::error!(service = self.kms.name, %why, "the key service does not do its work");
+                tracing::error!(service = self.kms.name, %why, "the KMS plugin is unhealthy");
             }
-            Ok(()) if !was_well => tracing::info!(service = self.kms.name, "the key service works again"),
+            Ok(()) if !was_well => tracing::info!(service = self.kms.name, "the KMS plugin is healthy again"),
             _ => {}
         }
         state.checked = Some((Instant::now(), found));
@@ -203,7 +203,7 @@ impl Service {
             tracing::info!(
                 service = self.kms.name,
                 key_id = current.key_id,
-                "a new key of the key service is in use"
+                "a new KMS key is in use"
             );
             let mut state = self.state.lock();
             remember(&mut state, &current.secret);

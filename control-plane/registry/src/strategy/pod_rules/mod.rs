@@ -1,3 +1,5 @@
+//! Validation of pod specs.
+//!
 //! What the spec of a pod may say, in a pod or in a template.
 //!
 //! Rules, their order and their words are those of `pkg/apis/core/validation` (v1.36). Rules about single fields are in `fields`.

@@ -1,3 +1,5 @@
+//! Security contexts.
+//!
 //! Users, groups and profiles: what a pod may be told about its processes.
 
 use api::{pointer::Pointer as _, status::Cause};
@@ -83,7 +85,7 @@ pub(super) fn of_container(path: &str, container: &Value, pod: &Pod<'_>, causes:
     profiles(path, context, causes);
 }
 
-/// Of seccomp and of AppArmor.
+/// Validates the seccomp and AppArmor profiles.
 fn profiles(path: &str, context: &Value, causes: &mut Vec<Cause>) {
     for (field, name) in [("seccompProfile", "seccomp"), ("appArmorProfile", "AppArmor")] {
         let Some(profile) = context.get(field).filter(|profile| profile.is_object()) else { continue };
@@ -123,7 +125,7 @@ fn profiles(path: &str, context: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// A pod with users of its own shares nothing with the node that asks who they are.
+/// A pod with a user namespace shares nothing with the node that asks who they are.
 pub(super) fn host_users(path: &str, pod: &Pod<'_>, causes: &mut Vec<Cause>) {
     const WHY: &str = "when `hostUsers` is false";
     if pod.has_host_users() {

@@ -1,3 +1,5 @@
+//! Allocation of cluster IPs and node ports.
+//!
 //! What a Service claims for itself alone: addresses and node ports, chosen or asked for.
 
 use std::{collections::BTreeSet, net::IpAddr};

@@ -3,7 +3,7 @@
 use http::{HeaderMap, HeaderName};
 
 use super::*;
-use crate::table::Asked;
+use crate::table::RequestHead;
 
 /// A rule that leads to a Service.
 fn to(service: &str, matches: Value) -> Value {
@@ -30,7 +30,7 @@ fn check(objects: &Objects, cases: &[(&str, &str)]) {
         let headers: HeaderMap = headers
             .map(|(name, value)| (name.parse::<HeaderName>().unwrap(), value.parse().unwrap()))
             .collect();
-        let asked = Asked { host, path, query, method: &method, headers: &headers };
+        let asked = RequestHead { host, path, query, method: &method, headers: &headers };
         let rule = plan.ports[&80].listeners.nearest(host).and_then(|listener| listener.table.find(&asked));
         assert_eq!(fixtures::outcome(rule, &headers), *expect, "{request}");
     }

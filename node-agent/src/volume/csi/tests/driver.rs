@@ -64,7 +64,7 @@ struct Service {
 }
 
 impl Driver {
-    /// Starts as a container would that has the agent's folders from its hostPath volumes.
+    /// Starts as a container would that has the agent's directories from its hostPath volumes.
     pub fn start(root: &Path, data: &Path, memory: &Arc<Memory>) -> Self {
         let layout = Layout::new(root);
         let service = Service { layout: layout.clone(), data: data.to_owned(), memory: Arc::clone(memory) };
