@@ -8,7 +8,7 @@ use store_client::remote::{self, RemoteKv};
 
 use crate::{
     Error,
-    certificates::{Files, CertificateRole},
+    certificates::{CertificateRole, Files},
     pki::Pki,
     start::Plan,
 };

@@ -87,8 +87,8 @@ impl Authority {
     /// Loads a CA from its PEM texts.
     pub fn from_pem(certificate: &str, key: &str) -> Result<Self, Error> {
         let pair = KeyPair::from_pem(key).map_err(make("the CA from its key"))?;
-        let issuer = Issuer::from_ca_cert_pem(certificate, pair)
-            .map_err(make("the CA from its certificate"))?;
+        let issuer =
+            Issuer::from_ca_cert_pem(certificate, pair).map_err(make("the CA from its certificate"))?;
         Ok(Self { issuer, certificate: certificate.to_owned(), key: key.to_owned() })
     }
 

@@ -124,7 +124,10 @@ impl Served {
             if let Some(old) = before.remove(&name).filter(|old| old.resource.resource != resource.resource) {
                 self.stop(&old);
             }
-            self.known.insert(name, DiscoveredResource { resource: Arc::new(resource.clone()), missing_since: None });
+            self.known.insert(
+                name,
+                DiscoveredResource { resource: Arc::new(resource.clone()), missing_since: None },
+            );
         }
         for (name, mut known) in before {
             let missing = known.missing_since.get_or_insert_with(Instant::now).elapsed();

@@ -278,7 +278,13 @@ mod tests {
         let is_found = |length: usize| {
             let (path, headers) = (format!("/{}", "a".repeat(length)), HeaderMap::new());
             table
-                .find(&RequestHead { host: "", path: &path, query: "", method: &Method::GET, headers: &headers })
+                .find(&RequestHead {
+                    host: "",
+                    path: &path,
+                    query: "",
+                    method: &Method::GET,
+                    headers: &headers,
+                })
                 .is_some()
         };
         assert_eq!([100, 60_000].map(is_found), [true, false]);

@@ -13,8 +13,8 @@ use super::token::hash;
 /// Accepts the servers of the CA whose certificate has the hash `pinned`.
 pub(super) fn verify(pinned: &str, presented: &Presented<'_>) -> Result<(), Error> {
     let authority = presented.intermediates.iter().find(|certificate| hash(certificate) == pinned);
-    let authority =
-        authority.ok_or_else(|| Error::General("the token's CA hash does not match the cluster CA".to_owned()))?;
+    let authority = authority
+        .ok_or_else(|| Error::General("the token's CA hash does not match the cluster CA".to_owned()))?;
     let mut roots = RootCertStore::empty();
     roots.add(authority.clone())?;
     presented.verify(&roots)

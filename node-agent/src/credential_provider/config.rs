@@ -83,7 +83,10 @@ impl Provider {
     fn check(&self) -> Result<(), String> {
         let is_program = |file: fs::Metadata| file.is_file() && file.permissions().mode() & 0o111 != 0;
         if self.name.contains('/') || !fs::metadata(&self.program).is_ok_and(is_program) {
-            return Err(format!("{} is not a binary in the credential provider directory", self.program.display()));
+            return Err(format!(
+                "{} is not a binary in the credential provider directory",
+                self.program.display()
+            ));
         }
         if !API_VERSIONS.contains(&self.api_version.as_str()) {
             return Err(format!("apiVersion {:?} is not supported", self.api_version));

@@ -56,7 +56,11 @@ pub async fn apply(client: Client, node: String, plan: Plan) {
         if let Err(error) = deleted
             && !error.is_not_found()
         {
-            warn!(pod = spec::name(&mirror), error = client::error::chain(&error), "a mirror pod could not be deleted");
+            warn!(
+                pod = spec::name(&mirror),
+                error = client::error::chain(&error),
+                "a mirror pod could not be deleted"
+            );
         }
     }
     if plan.create.is_empty() {

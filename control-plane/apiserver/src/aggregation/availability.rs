@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Aggregator, DiscoveryResult, Backend, Served, YIELDED, api_services, identity, is_available, openapi, proxy, read,
+    Aggregator, Backend, DiscoveryResult, Served, YIELDED, api_services, identity, is_available, openapi,
+    proxy, read,
 };
 use crate::{
     authn::Identity,

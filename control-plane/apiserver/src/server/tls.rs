@@ -38,9 +38,7 @@ pub enum Error {
     #[error("the client CAs cannot be used: {0}")]
     Authorities(#[from] rustls::server::VerifierBuilderError),
     /// Every user could speak for every other.
-    #[error(
-        "the request header CA also signs the certificates of users: name the proxies that are allowed"
-    )]
+    #[error("the request header CA also signs the certificates of users: name the proxies that are allowed")]
     EverybodyIsProxy,
 }
 
@@ -126,9 +124,8 @@ fn settings(options: &Options) -> Result<Arc<Settings>, super::Error> {
         Some(proxies) => {
             let allowed_names = delegated.requestheader_allowed_names.clone();
             let signs_users = self::certificates("client CA", &users)?;
-            let is_shared = self::certificates("request header CA", proxies)?
-                .iter()
-                .any(|one| signs_users.contains(one));
+            let is_shared =
+                self::certificates("request header CA", proxies)?.iter().any(|one| signs_users.contains(one));
             if is_shared && allowed_names.is_empty() {
                 return Err(Error::EverybodyIsProxy.into());
             }

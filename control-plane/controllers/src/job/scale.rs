@@ -21,7 +21,12 @@ use crate::{
 
 /// Plans what is missing, after a back-off if pods failed, or what is too much; never both at once. `replaceable`
 /// has the last failed pod of each index that waits for its next one.
-pub(super) fn scale(seen: &JobSnapshot<'_>, replaceable: &BTreeMap<i32, Arc<Pod>>, now: Timestamp, plan: &mut Plan) {
+pub(super) fn scale(
+    seen: &JobSnapshot<'_>,
+    replaceable: &BTreeMap<i32, Arc<Pod>>,
+    now: Timestamp,
+    plan: &mut Plan,
+) {
     let (spec, active) = (seen.spec, number(seen.active.len()));
     let wanted = wanted(seen, active);
     plan.surplus = surplus(spec, &seen.active, active - wanted);

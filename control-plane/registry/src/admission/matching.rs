@@ -85,7 +85,11 @@ impl Constraints {
     }
 
     /// What the rules say, without the labels.
-    pub(super) fn named(&self, asked: RequestAttributes<'_>, resources: &[GroupVersionResource]) -> Option<usize> {
+    pub(super) fn named(
+        &self,
+        asked: RequestAttributes<'_>,
+        resources: &[GroupVersionResource],
+    ) -> Option<usize> {
         if self.first(&self.excluded, asked, resources).is_some() {
             return None;
         }
@@ -96,7 +100,12 @@ impl Constraints {
     }
 
     /// The resource itself before its equivalents, and earlier rules before later ones.
-    fn first(&self, rules: &[Rule], asked: RequestAttributes<'_>, resources: &[GroupVersionResource]) -> Option<usize> {
+    fn first(
+        &self,
+        rules: &[Rule],
+        asked: RequestAttributes<'_>,
+        resources: &[GroupVersionResource],
+    ) -> Option<usize> {
         let (own, others) = resources.split_first()?;
         if rules.iter().any(|rule| rule.matches(asked, own)) {
             return Some(0);
@@ -217,7 +226,11 @@ mod tests {
 
     use super::*;
 
-    fn asked(operation: Operation, subresource: &'static str, namespace: &'static str) -> RequestAttributes<'static> {
+    fn asked(
+        operation: Operation,
+        subresource: &'static str,
+        namespace: &'static str,
+    ) -> RequestAttributes<'static> {
         RequestAttributes { operation, subresource, namespace, name: "x" }
     }
 

@@ -116,7 +116,9 @@ impl Follower {
             match (event.kind, object.tree()) {
                 (EventKind::Deleted, _) => self.forget(&object.name).await,
                 (_, Ok(definition)) => self.learn(definition, revision).await,
-                (_, Err(why)) => tracing::error!(name = object.name, %why, "a CustomResourceDefinition cannot be read"),
+                (_, Err(why)) => {
+                    tracing::error!(name = object.name, %why, "a CustomResourceDefinition cannot be read")
+                }
             }
         }
         if seen.is_some() {
@@ -151,7 +153,8 @@ impl Follower {
             // Large schemas take a while.
             _ => tokio::task::spawn_blocking(move || rows(&settled, revision)).await.unwrap_or_default(),
         };
-        self.known.insert(name.clone(), CachedDefinition { brief: brief.clone(), made_from, rows: rows.clone() });
+        self.known
+            .insert(name.clone(), CachedDefinition { brief: brief.clone(), made_from, rows: rows.clone() });
         self.publish();
         if is_changed {
             self.tell(&name).await;

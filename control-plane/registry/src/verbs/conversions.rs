@@ -115,7 +115,11 @@ mod tests {
     }
 
     fn wish(name: &str) -> ConversionKey {
-        ConversionKey { version: "x.io/v2".into(), declared_at: 1, json: Bytes::copy_from_slice(name.as_bytes()) }
+        ConversionKey {
+            version: "x.io/v2".into(),
+            declared_at: 1,
+            json: Bytes::copy_from_slice(name.as_bytes()),
+        }
     }
 
     #[test]

@@ -109,7 +109,8 @@ impl Core {
         let declared_at = row.location.as_ref().map_or(0, |location| location.declared_at);
         let mut missing = Vec::new();
         for at in places {
-            let wish = ConversionKey { version: Arc::clone(&version), declared_at, json: objects[at].json.bytes() };
+            let wish =
+                ConversionKey { version: Arc::clone(&version), declared_at, json: objects[at].json.bytes() };
             match self.conversions.get(&wish) {
                 Some(known) => objects[at] = known,
                 None => missing.push((at, wish)),

@@ -118,7 +118,10 @@ fn read(objects: &Objects, policy: &BackendTLSPolicy, lookup: Lookup<'_>) -> Rea
     let found = objects.authorities(&owner, validation, lookup, "InvalidKind");
     let trust = match validation["wellKnownCACertificates"].as_str().unwrap_or_default() {
         "System" => Ok(Trust::System),
-        "" => found.roots.map(Trust::Authorities).ok_or(("NoValidCACertificate", "no CA certificate can be read")),
+        "" => found
+            .roots
+            .map(Trust::Authorities)
+            .ok_or(("NoValidCACertificate", "no CA certificate can be read")),
         _ => Err(("Invalid", "wellKnownCACertificates must be System")),
     };
     let tls = trust.and_then(|trust| {

@@ -199,8 +199,9 @@ impl<'a> Parent<'a> {
         let verifier = found
             .roots
             .and_then(|roots| WebPkiClientVerifier::builder_with_provider(roots, provider).build().ok());
-        let verifier = verifier
-            .ok_or_else(|| Condition::no("Accepted", "NoValidCACertificate", "no CA certificate can be read"))?;
+        let verifier = verifier.ok_or_else(|| {
+            Condition::no("Accepted", "NoValidCACertificate", "no CA certificate can be read")
+        })?;
         let is_optional = validation["mode"] == "AllowInsecureFallback";
         Ok(Some(ClientValidation { version: found.version.into(), verifier, is_optional }))
     }

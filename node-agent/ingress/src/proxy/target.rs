@@ -62,8 +62,9 @@ fn host_name(authority: &str) -> Option<String> {
 
 /// Whether a pod may read the path as one that belongs to another rule than `found`.
 pub fn is_ambiguous(table: &Table, asked: &RequestHead<'_>, found: &Rule) -> bool {
-    let is_same =
-        |path: &String| table.find(&RequestHead { path, ..*asked }).is_some_and(|rule| std::ptr::eq(rule, found));
+    let is_same = |path: &String| {
+        table.find(&RequestHead { path, ..*asked }).is_some_and(|rule| std::ptr::eq(rule, found))
+    };
     !path::other_readings(asked.path).iter().all(is_same)
 }
 

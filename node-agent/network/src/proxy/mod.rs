@@ -320,7 +320,9 @@ impl Proxy {
                 debug!(deleted, "stale UDP flows were deleted");
                 *cleaned = Some(udp.clone());
             }
-            Err(why) => warn!(error = %why, "UDP conntrack entries for removed endpoints could not be deleted"),
+            Err(why) => {
+                warn!(error = %why, "UDP conntrack entries for removed endpoints could not be deleted")
+            }
         }
     }
 

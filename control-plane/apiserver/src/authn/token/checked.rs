@@ -67,7 +67,12 @@ mod tests {
             jti: String::new(),
             kubernetes: super::super::Kubernetes::default(),
         };
-        Arc::new(Checked { claims, who: Identity::default(), audiences: Vec::new(), seen: BoundRevisions::default() })
+        Arc::new(Checked {
+            claims,
+            who: Identity::default(),
+            audiences: Vec::new(),
+            seen: BoundRevisions::default(),
+        })
     }
 
     #[test]

@@ -6,7 +6,7 @@ use super::{
     Half,
     configuration::{SideEffects, Webhook},
     review::{self, Answer, Question},
-    subject::{VersionedObjects, Subject},
+    subject::{Subject, VersionedObjects},
 };
 
 /// Why a webhook did not let a request pass.

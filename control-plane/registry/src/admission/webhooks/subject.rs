@@ -10,7 +10,7 @@ use crate::{
     Resource,
     admission::{
         Operation, Request,
-        matching::{RequestAttributes, Constraints},
+        matching::{Constraints, RequestAttributes},
     },
     catalog::Schema,
     conditions::Variables,
@@ -109,7 +109,11 @@ impl<'a> Subject<'a> {
     }
 
     /// What the expressions of a policy see.
-    pub(in crate::admission) async fn seen(&self, named: usize, object: &Value) -> Result<CelVariables, Status> {
+    pub(in crate::admission) async fn seen(
+        &self,
+        named: usize,
+        object: &Value,
+    ) -> Result<CelVariables, Status> {
         let shown = self.show(named, object).await?;
         let about = Question { object: None, old: None, ..self.question(named, &shown) };
         let request = serde_json::to_value(about.request()).map_err(Status::internal)?;

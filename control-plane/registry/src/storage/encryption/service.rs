@@ -200,11 +200,7 @@ impl Service {
         let is_present = |current: &Arc<Current>| current.key_id == status.key_id;
         if !self.state.lock().current.as_ref().is_some_and(is_present) {
             let current = self.new_key().await?;
-            tracing::info!(
-                service = self.kms.name,
-                key_id = current.key_id,
-                "a new KMS key is in use"
-            );
+            tracing::info!(service = self.kms.name, key_id = current.key_id, "a new KMS key is in use");
             let mut state = self.state.lock();
             remember(&mut state, &current.secret);
             state.current = Some(Arc::new(current));
