@@ -212,7 +212,7 @@ async fn clients_controllers_and_nodes_outlive_the_leader() {
 async fn a_client_in_memory_watches_and_is_authorized() {
     let server = ControlPlane::builder().in_memory().start().await.unwrap();
     let maps = Api::<ConfigMap>::default_namespaced(server.kube_client());
-    let selected = WatchParams::default().fields("metadata.name=seen");
+    let selected = WatchParams::default().fields("metadata.name=seen").disable_bookmarks();
     let mut events = maps.watch(&selected, "0").await.unwrap().boxed();
     create_map(&maps, "seen").await.unwrap();
     let event = tokio::time::timeout(limits::WAIT_MAX, events.try_next()).await.unwrap().unwrap();

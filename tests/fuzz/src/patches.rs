@@ -30,7 +30,8 @@ pub fn json(input: &[u8]) {
     let (mut object, patch) = (deployment(), document(input, JSON_PATCHES));
     let Ok(result) = api::patch::json(&object, &patch) else { return };
     let operations: json_patch::Patch = serde_json::from_value(patch).expect("it was accepted as a patch");
-    if json_patch::patch(&mut object, &operations).is_ok() {
+    // Without the undo after a failure, which can panic when a patch has several operations.
+    if json_patch::patch_unsafe(&mut object, &operations).is_ok() {
         assert_eq!(result, object);
     }
 }

@@ -100,7 +100,9 @@ async fn an_operator_sees_what_is_encrypted_and_encrypts_it_anew() {
     assert_eq!(admin.post(SECRETS, &secret).await.code, 201);
     let seen = admin.get("/kontiki/encryption").await.json();
     assert_eq!((&seen["keys"][0]["writes"], &seen["outdated"]), (&json!(["secrets"]), &json!(0)), "{seen}");
-    assert_eq!(seen["resources"][0]["objects"].as_object().unwrap().values().next(), Some(&json!(1)));
+    // The server may have stored the Secret of its front proxy by now.
+    let encrypted = seen["resources"][0]["objects"].as_object().unwrap().values().next().unwrap().as_u64();
+    assert!(matches!(encrypted, Some(1 | 2)), "{seen}");
     let done = admin.send(Method::POST, "/kontiki/encryption", "", "").await.json();
     assert_eq!(done, json!({"rewritten": 0, "next": ""}));
     let mut ann = cluster.as_user("ann", &[]).await;
