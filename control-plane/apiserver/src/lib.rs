@@ -74,6 +74,7 @@ mod rest;
 mod served;
 mod server;
 mod tables;
+mod token_request;
 mod type_checking;
 mod watch_pacing;
 mod webhook;

@@ -8,11 +8,11 @@ use registry::{Deleted, ListOptions, PatchBody, WriteOptions};
 
 use super::{Call, aggregated, convert};
 use crate::{
-    authn::token,
     authz::{escalation, upsert},
     limits,
     request::Attributes,
     rest::review,
+    token_request,
 };
 
 /// Creates an object, posts to a subresource, answers a review, or asks for a token.
@@ -55,7 +55,7 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
 
 async fn token(call: &Call, target: &Target, body: serde_json::Value) -> Result<Bytes, Status> {
     let issuer = call.handler.authenticator.issuer().ok_or_else(Status::no_such_resource)?;
-    let answer = token::request::answer(
+    let answer = token_request::answer(
         &call.handler.registry,
         &call.handler.authorizer,
         issuer,

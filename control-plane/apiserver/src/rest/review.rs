@@ -6,9 +6,10 @@ use serde_json::{Value, json};
 
 use super::Handler;
 use crate::{
-    authn::{Authenticator, Identity, review as identities, token},
+    authn::{Authenticator, Identity, review as identities},
     authz::{Authorizer, review as permissions},
     context::Context,
+    token_request,
 };
 
 /// Answers a review. `namespace` is that of the request.
@@ -43,7 +44,7 @@ pub async fn answer(
 /// Answers a TokenRequest.
 pub async fn token(handler: &Handler, context: &Context, body: Value) -> Result<Value, Status> {
     let issuer = handler.authenticator.issuer().ok_or_else(Status::no_such_resource)?;
-    token::request::answer(
+    token_request::answer(
         &context.registry,
         &handler.authorizer,
         issuer,

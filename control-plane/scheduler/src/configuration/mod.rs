@@ -3,7 +3,6 @@
 //! What would place pods otherwise than its writer means is refused: plugins that are not in the registry, and unknown fields. What only
 //! tunes kube-scheduler's process, such as `leaderElection` or `percentageOfNodesToScore`, is taken and has no effect.
 
-pub(crate) mod arguments;
 mod profiles;
 
 use std::{collections::HashSet, path::PathBuf, sync::Arc, time::Duration};

@@ -1,5 +1,6 @@
 //! The built-in plugins: kube-scheduler's default set, under its names and in its order.
 
+mod arguments;
 pub mod balanced_allocation;
 pub mod default_spread;
 pub mod dynamic_resources;
@@ -23,7 +24,6 @@ use serde_json::Value;
 
 use crate::{
     cluster::{Cluster, Slot},
-    configuration::arguments,
     framework::{Local, Move, Normalize, Prepared, Reason, SCORE_MAX, SchedulerPlugin},
     pod::{Pod, Requirements},
     profile::Profile,

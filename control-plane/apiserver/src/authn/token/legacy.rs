@@ -28,7 +28,7 @@ const DAY_S: i64 = 86_400;
 
 /// The claims as they are in the token.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct LegacyClaims {
+pub struct LegacyClaims {
     iss: String,
     sub: String,
     #[serde(rename = "kubernetes.io/serviceaccount/namespace")]
@@ -42,7 +42,7 @@ pub(super) struct LegacyClaims {
 }
 
 impl LegacyClaims {
-    pub(super) fn new(about: &Kubernetes, secret: &str) -> Self {
+    pub fn new(about: &Kubernetes, secret: &str) -> Self {
         Self {
             iss: ISSUER.to_owned(),
             sub: identity::service_account_user(&about.namespace, &about.serviceaccount.name),

@@ -1,12 +1,11 @@
 //! Service account tokens: JWTs that name an account and, usually, the pod or secret they live and die with.
 //!
 //! [`Issuer`] signs with its first key and accepts all of them, so that keys can be rotated. [`bound`] checks
-//! a token against the objects it names; [`checked`] remembers the outcome; [`request`] answers `serviceaccounts/<name>/token`.
+//! a token against the objects it names; [`checked`] remembers the outcome.
 
 pub mod bound;
 pub mod checked;
 pub mod legacy;
-pub mod request;
 
 use jsonwebtoken::{
     Algorithm, DecodingKey, EncodingKey, Header, Validation,

@@ -4,8 +4,15 @@ use api::{GroupVersionResource, Status, identity, meta, objects::Target, status:
 use registry::{Registry, references};
 use serde_json::{Value, json};
 
-use super::{Claims, Issuer, Kubernetes, Reference, legacy::LegacyClaims};
-use crate::{authn::Identity, authz::Authorizer, limits, request::Attributes};
+use crate::{
+    authn::{
+        Identity,
+        token::{Claims, Issuer, Kubernetes, Reference, legacy::LegacyClaims},
+    },
+    authz::Authorizer,
+    limits,
+    request::Attributes,
+};
 
 /// Answers a TokenRequest for the account that `target` names.
 pub async fn answer(
