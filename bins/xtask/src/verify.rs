@@ -37,7 +37,7 @@ enum Check {
 
 const TESTS: &str = "tests";
 
-// All in the release profile: what is tested is what runs, and the C++ engine is compiled once.
+// All in the release profile: the binaries that are tested are those that run, and the C++ engine is compiled once.
 //
 // The simulation has steps of its own: it alone switches on the feature `known-bugs` of the log and the store, and cargo builds what is selected
 // together with the same features. The programs that other tests start would have those bugs.
@@ -92,8 +92,9 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
         println!("[{}/{}] {}", at + 1, steps.len(), step.name);
         let begin = Instant::now();
         let passed = match step.check {
-            Check::Tests { nextest, .. } if is_installed("nextest") => passes(&arguments(nextest)?)?,
-            Check::Cargo(command) | Check::Tests { plain: command, .. } => passes(&arguments(command)?)?,
+            Check::Tests { nextest, .. } if is_installed("nextest") => tests(nextest)?,
+            Check::Tests { plain, .. } => tests(plain)?,
+            Check::Cargo(command) => passes(&arguments(command)?)?,
             Check::Function(check) => check()?,
         };
         println!("      {} in {:.1} s", if passed { "ok" } else { "FAILED" }, begin.elapsed().as_secs_f64());
@@ -109,6 +110,13 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     }
     ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
     Ok(())
+}
+
+/// Whether the tests pass. They are compiled as `rustc-for-tests.sh` explains, unless the user has a wrapper of their own.
+fn tests(command: &'static str) -> anyhow::Result<bool> {
+    let xtask = std::env::var("CARGO_MANIFEST_DIR").context("cargo runs xtask")?;
+    let wrapper = std::env::var("RUSTC_WRAPPER").unwrap_or_else(|_| format!("{xtask}/rustc-for-tests.sh"));
+    passes_with(&[("RUSTC_WRAPPER", &wrapper)], &arguments(command)?)
 }
 
 /// What this machine lacks, and which tests pass without having tried anything for want of it.
