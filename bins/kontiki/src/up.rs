@@ -104,7 +104,8 @@ impl Up {
     }
 
     fn run_ephemeral(self) -> anyhow::Result<()> {
-        program::start_log_at(if self.quiet { "error" } else { "warn" }, false);
+        let level = if self.quiet { "error" } else { "warn" };
+        program::start_log_at(&format!("{level},{}", ::store::RAFT_LOG_FILTER), false);
         program::raise_file_limit();
         let (cluster_cidr, service_cidr) = (self.cluster_cidr, self.service_cidr);
         let control_plane = ControlPlane::builder().configure(|options| {
