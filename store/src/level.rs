@@ -14,7 +14,7 @@
 //!
 //! A new kind of command, table or record needs a new row here, and a check of
 //! [`Machine::level`](crate::machine::Machine::level) before it is used. This module only decides when to raise the
-//! level; the members are asked in [`background`](crate::member::background).
+//! level; the members are asked in `background`.
 
 use std::fmt;
 use std::time::Duration;

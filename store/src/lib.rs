@@ -66,7 +66,7 @@
 //!
 //! | tag | promise | kept by |
 //! |---|---|---|
-//! | S1 | a revision is assigned once, in log order, one for each mutating transaction | [`mvcc::Draft`] |
+//! | S1 | a revision is assigned once, in log order, one for each mutating transaction | `mvcc::Draft` |
 //! | S2 | an acknowledged write survives the crash of every member at once | the Raft log; [`machine`] |
 //! | S3 | a watcher sees every change from its start exactly once and in order, or is told what was compacted | [`watch`] |
 //! | S4 | a linearizable read is never older than any write acknowledged before it began | [`Handle`] |

@@ -1,4 +1,4 @@
-//! A server joins and leaves. [`membership`](super::membership) is the other end.
+//! A server joins and leaves. `membership` is the other end.
 
 use std::{
     net::{IpAddr, SocketAddr},

@@ -3,7 +3,7 @@
 //! | key | value |
 //! |---|---|
 //! | `u`, `0` | enabled u8, revision u64 LE |
-//! | `u`, `u`, name | a record of [`codec`]: hashed password, roles, since |
+//! | `u`, `u`, name | a record of `codec`: hashed password, roles, since |
 //! | `u`, `r`, name | a record: permissions |
 //! | `u`, `t`, SHA-256 of the secret | a record: user, index of issue and of last renewal |
 

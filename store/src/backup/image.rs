@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | 0 | 8 | `KNTKIMG` and a line feed |
 //! | 8 | 4 | version of this format, 1 |
-//! | 12 | 4 | version of the layout of the entries, [`meta::FORMAT`](crate::mvcc::meta::FORMAT) |
+//! | 12 | 4 | version of the layout of the entries, [`meta::FORMAT`] |
 //! | 16 | 8 | cluster id |
 //! | 24 | 8 | id of the member whose state it is |
 //! | 32 | 8 | revision |

@@ -13,7 +13,7 @@
 //! | [`Handle::maintenance`] | Maintenance | snapshots, hashes and alarms |
 //! | [`Handle::history`](crate::history) | | reading the past, and bringing back deleted keys |
 //!
-//! [`bootstrap`] finds out at the start who the member is. [`background`] is what a member does without being asked: it
+//! `bootstrap` finds out at the start who the member is. `background` is what a member does without being asked: it
 //! ends leases, compacts history, watches its disk, and so on.
 //!
 //! This module must not know gRPC services and listeners: see [`service`](crate::service) and

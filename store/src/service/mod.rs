@@ -2,13 +2,13 @@
 //!
 //! | files | serve |
 //! |---|---|
-//! | [`kv`], [`watch`], [`lease`], [`cluster`], [`maintenance`], [`auth`], [`lock`], [`election`] | the services of etcd |
-//! | [`history`] | our own service for the past |
-//! | [`members`] | what the other members ask |
-//! | [`http_endpoints`] | health, metrics, version, and the same API as JSON |
+//! | `kv`, `watch`, `lease`, `cluster`, `maintenance`, `auth`, `lock`, `election` | the services of etcd |
+//! | `history` | our own service for the past |
+//! | `members` | what the other members ask |
+//! | `http_endpoints` | health, metrics, version, and the same API as JSON |
 //!
 //! Each of these files translates the requests of one service to calls of the [`Handle`], and the results back. They
-//! decide nothing about data. [`authentication`] finds out who sends a request, and [`error`] chooses the texts and
+//! decide nothing about data. `authentication` finds out who sends a request, and `error` chooses the texts and
 //! codes of errors, which etcd's clients compare word by word.
 //!
 //! Downgrades are not served, because members can go back to an older version without them: see
@@ -159,7 +159,7 @@ pub(crate) fn protocol() -> DescriptorPool {
     DescriptorPool::decode(proto::etcd::DESCRIPTORS).expect("the build has made them")
 }
 
-/// Implements the gRPC services. For each request there is one that acts for the sender: see [`authentication`].
+/// Implements the gRPC services. For each request there is one that acts for the sender: see `authentication`.
 #[derive(Clone)]
 pub struct Api {
     handle: Handle,

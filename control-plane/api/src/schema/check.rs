@@ -50,7 +50,7 @@ pub fn strict_error(unknown: &[Unknown], duplicates: &[String]) -> Option<String
 }
 
 /// Checks the types of `value` against `ty` and brings it to its canonical form. Unknown fields are returned
-/// (the first [`REPORTED_FIELDS_MAX`]), and with `prune` also removed.
+/// (the first `REPORTED_FIELDS_MAX`), and with `prune` also removed.
 ///
 /// For custom resources only metadata is checked and changed; the rest is left to a [`Validator`](super::Validator).
 pub fn check(table: &Table, ty: TypeId, value: &mut Value, prune: bool) -> Result<Vec<Unknown>, TypeError> {

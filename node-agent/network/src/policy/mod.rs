@@ -132,7 +132,7 @@ impl Handle {
         self.proxy_ports.send_replace(tcp.chain(udp.iter().map(|port| (Protocol::Udp, *port))).collect());
     }
 
-    /// Waits until policies hold for a pod that has these addresses, for [`limits::ISOLATION_TIMEOUT`] at most. Whether
+    /// Waits until policies hold for a pod that has these addresses, for `limits::ISOLATION_TIMEOUT` at most. Whether
     /// they do.
     #[boxed]
     pub async fn isolate(&self, pod: &Pod, addresses: &[String]) -> bool {

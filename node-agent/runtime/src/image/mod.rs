@@ -2,7 +2,7 @@
 //!
 //! | module | what it knows |
 //! |---|---|
-//! | [`reference`] | names: `busybox` is `docker.io/library/busybox:latest` |
+//! | [`mod@reference`] | names: `busybox` is `docker.io/library/busybox:latest` |
 //! | [`config`] | the documents of an image: manifest, index, configuration |
 //! | [`store`] | the directory: documents by digest, unpacked layers by chain, names |
 //! | [`unpack`] | a layer archive becomes an overlay directory, whiteouts and all |

@@ -5,8 +5,8 @@
 //! A whiteout `.wh.name` becomes the character device 0:0 that overlayfs reads as "not here", `.wh..wh..opq` the
 //! attribute that hides everything below. The uncompressed bytes are hashed on the way.
 //!
-//! What is done to the disk takes a [`Name`], which is one component of a path and nothing else: a whiteout `.wh...` would otherwise
-//! hide `..`. How much a layer may take is bounded by [`Budget`].
+//! What is done to the disk takes a `Name`, which is one component of a path and nothing else: a whiteout `.wh...` would otherwise
+//! hide `..`. How much a layer may take is bounded by `Budget`.
 
 use std::cell::Cell;
 use std::ffi::{OsStr, OsString};

@@ -1,7 +1,7 @@
 //! One pod's worker: observes, plans, reports, acts; again after everything that happens.
 //!
 //! The loop itself never waits for an action: actions run beside it, and their outcomes come back as
-//! [`Outcome`]s. So a pod that pulls a large image can be deleted, and a status is never late because of a
+//! `Outcome`s. So a pod that pulls a large image can be deleted, and a status is never late because of a
 //! slow kill. Shutting the agent down drops the worker and touches no container (invariant N1).
 
 mod actions;

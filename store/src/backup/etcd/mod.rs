@@ -1,4 +1,4 @@
-//! Snapshots in the format of etcd: [`read`] converts them to our own state, and [`write`] the other way round.
+//! Snapshots in the format of etcd: [`read`] converts them to our own state, and [`mod@write`] the other way round.
 //!
 //! A snapshot is the [database](super::bolt) of a member, followed by its SHA-256 when etcd sent it; the file
 //! `member/snap/db` of a member that was stopped has none. As with [images](super::image), the length tells which it

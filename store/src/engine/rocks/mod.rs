@@ -1,6 +1,6 @@
 //! RocksDB as the engine of a member.
 //!
-//! There is no write-ahead log. A batch is atomic in the memtables, and those of both column families (see [`blobs`])
+//! There is no write-ahead log. A batch is atomic in the memtables, and those of both column families (see `blobs`)
 //! are flushed together and in order, so a crash leaves the effects of some first part of the batches. RocksDB does not
 //! resume after a background error (`max_bgerror_resume_count = 0`): a failed flush says nothing about what is on the
 //! disk (invariant S7).
@@ -13,7 +13,7 @@
 //! |---|---|
 //! | `current` | name of the database in use, replaced by rename |
 //! | `db-<n>` | a database; any but the one in use is left over from an interrupted restore, and deleted at start |
-//! | `db-<n>/removed` | bytes of its tables that are of deleted entries, and of all its tables; see [`compaction`] |
+//! | `db-<n>/removed` | bytes of its tables that are of deleted entries, and of all its tables; see `compaction` |
 
 mod blobs;
 mod compaction;

@@ -1,6 +1,6 @@
 //! Every number and every list of every kind at its extremes, found by the schema table (invariant C5).
 //!
-//! Kinds that have a [`seed`] are stored, so that controllers, the scheduler and the node work on them. The others are sent as dry
+//! Kinds that have a `seed` are stored, so that controllers, the scheduler and the node work on them. The others are sent as dry
 //! runs. `KONTIKI_TEST_LIST_ITEMS` makes the lists longer, for finding work that is quadratic.
 
 use std::{

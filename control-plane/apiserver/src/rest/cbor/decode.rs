@@ -28,10 +28,10 @@ pub enum Error {
     /// It has something that objects cannot have.
     #[error("cbor: {0} is not supported")]
     Unsupported(&'static str),
-    /// It is nested deeper than [`limits::CBOR_DEPTH_MAX`].
+    /// It is nested deeper than `limits::CBOR_DEPTH_MAX`.
     #[error("cbor: exceeded max nested level")]
     TooDeep,
-    /// Its JSON is longer than [`limits::BODY_BYTES_MAX`].
+    /// Its JSON is longer than `limits::BODY_BYTES_MAX`.
     #[error("cbor: too large as JSON")]
     TooLarge,
 }

@@ -10,11 +10,11 @@
 //!                              '-- service: keys that a KMS wraps
 //! ```
 //!
-//! [`envelope`] has the stored form. Every value has a data key of its own, derived from the key that its header names, so
+//! `envelope` has the stored form. Every value has a data key of its own, derived from the key that its header names, so
 //! no nonce is ever used twice. The store's key is authenticated with the value: a value that is moved to another name
 //! cannot be read.
 //!
-//! Plain values are always readable, so encryption can be switched on and off; [`report`] says what is encrypted with
+//! Plain values are always readable, so encryption can be switched on and off; `report` says what is encrypted with
 //! what, and writes anew what is not as the configuration says.
 //!
 //! A value whose key is not known is not the same as no value. Reads of its resource fail until the key is there, because
