@@ -51,6 +51,7 @@ mod connect;
 mod context;
 mod deadline;
 mod discovery;
+pub mod endpoint;
 mod filters;
 mod flow_control;
 mod grpc;

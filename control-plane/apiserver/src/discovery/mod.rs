@@ -5,7 +5,10 @@ pub mod groups;
 pub mod health;
 pub mod openapi;
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 use api::{Reason, Status};
 use http::{HeaderValue, header};
@@ -17,6 +20,7 @@ use crate::{
     aggregation::{self, Aggregator},
     authn::Authenticator,
     context::Context,
+    endpoint::{self, Endpoint},
     membership::{self, Membership},
     metrics::Metrics,
     readiness::Readiness,
@@ -44,6 +48,8 @@ pub struct Handler {
     pub documents: openapi::Documents,
     /// Adds and removes servers, if the embedding program can.
     pub membership: OnceLock<Box<dyn Membership>>,
+    /// Further paths of the embedding program.
+    pub endpoints: RwLock<BTreeMap<&'static str, Arc<dyn Endpoint>>>,
     /// Metrics and health checks of the embedding program.
     pub reports: RwLock<Vec<Arc<dyn Report>>>,
 }
@@ -57,6 +63,10 @@ pub async fn serve(handler: &Handler, context: &Context) -> Result<Response, Sta
     if path == membership::PATH {
         let membership = handler.membership.get().ok_or_else(Status::no_such_resource)?;
         return membership::serve(membership.as_ref(), context).await;
+    }
+    let embedded = handler.endpoints.read().get(path).cloned();
+    if let Some(embedded) = embedded {
+        return endpoint::serve(embedded.as_ref(), context).await;
     }
     if context.what.verb != "get" && context.what.verb != "head" {
         let message = "the server does not allow this method on the requested resource";

@@ -131,6 +131,7 @@ impl HandlerChain {
             metrics,
             documents: Default::default(),
             membership: Default::default(),
+            endpoints: Default::default(),
             reports: Default::default(),
         };
         Ok(Self {

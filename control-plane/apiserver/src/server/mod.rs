@@ -29,6 +29,7 @@ use crate::{
     authn::{Identity, jwt, token, token_file},
     authz::{chain as authorizers, policy},
     flow_control, limits,
+    endpoint::Endpoint,
     membership::Membership,
     options::{Options, PemError},
     report::Report,
@@ -141,6 +142,11 @@ impl Server {
     /// Lets servers join and leave through this one. The first call counts.
     pub fn serve_membership(&self, membership: Box<dyn Membership>) {
         self.handle.chain.discovery.membership.get_or_init(|| membership);
+    }
+
+    /// Has `endpoint` answer the requests for exactly this path.
+    pub fn serve_endpoint(&self, path: &'static str, endpoint: Box<dyn Endpoint>) {
+        self.handle.chain.discovery.endpoints.write().insert(path, endpoint.into());
     }
 
     /// Where the server listens; the port is known even if 0 was asked for.

@@ -26,6 +26,11 @@ pub(super) fn all(apis: Apis) -> Vec<Value> {
     for (name, rules, subjects) in [
         ("kontiki:node-autoapprove-serving", serving, nodes),
         (
+            "kontiki:node-upgrade",
+            json!([{"nonResourceURLs": ["/kontiki/upgrade"], "verbs": ["get", "post"]}]),
+            nodes,
+        ),
+        (
             "kontiki:server-joiner",
             json!([{"nonResourceURLs": ["/kontiki/servers"], "verbs": ["post"]}]),
             [SERVER_TOKENS],
