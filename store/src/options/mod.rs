@@ -153,6 +153,9 @@ pub struct Options {
     /// does not know; 86 400. Until then each member can go back to the old version. A cluster that was just founded
     /// does not wait.
     pub upgrade_delay_s: u64,
+    /// While this file exists, this member does not raise the cluster's level, and the delay does not begin. Give it to all
+    /// members: the leader decides. `None` by default.
+    pub upgrade_hold_file: Option<PathBuf>,
     /// A directory into which this member writes backups of itself; `None` for no backups.
     pub backup_dir: Option<PathBuf>,
     /// Seconds between two backups; 3600.
@@ -204,6 +207,7 @@ impl Default for Options {
             free_bytes_min: 256 << 20,
             hash_check_interval_s: 600,
             upgrade_delay_s: 86_400,
+            upgrade_hold_file: None,
             backup_dir: None,
             backup_interval_s: 3600,
             backup_retention: Retention::Count(24),

@@ -24,7 +24,9 @@ pub async fn run(member: Handle, mut has_founded: bool) -> Result<(), Error> {
     let mut ticks = interval(LEVEL_CHECK_INTERVAL);
     while machine.level() < machine.known_level() {
         ticks.tick().await;
-        if !member.leadership_now().is_self {
+        let hold = member.options().upgrade_hold_file.as_deref();
+        let is_held = hold.is_some_and(|file| file.try_exists().unwrap_or(true));
+        if is_held || !member.leadership_now().is_self {
             rise = Rise::default();
             continue;
         }
