@@ -187,7 +187,14 @@ pub async fn run<K: Key>(
     for _ in 0..workers.max(1) {
         tasks.spawn(work(name, controller.clone(), queue.clone()));
     }
-    shutdown.cancelled().await;
+    // Most delays are the distance to a time in an object. One that was computed while the clock was an hour behind is an hour too long.
+    let mut clock = clock::Reading::now();
+    while shutdown.run_until_cancelled(tokio::time::sleep(limits::CLOCK_CHECK_PERIOD)).await.is_some() {
+        let earlier = std::mem::replace(&mut clock, clock::Reading::now());
+        if clock.was_set_since(&earlier) {
+            queue.end_delays();
+        }
+    }
     queue.close();
     let finish = async { while tasks.join_next().await.is_some() {} };
     if tokio::time::timeout(limits::STEP_DOWN_TIMEOUT, finish).await.is_err() {

@@ -119,3 +119,7 @@ pub const FAKE_HISTORY_MAX: usize = 20_000;
 pub const FAKE_OBJECTS_MAX: usize = 50_000;
 /// How long a cache may lag behind our own writes before we act on it anyway, as upstream's expectations.
 pub const EXPECTATION_TIMEOUT: Duration = Duration::from_secs(300);
+/// How often a controller checks whether the wall clock was set.
+pub const CLOCK_CHECK_PERIOD: Duration = Duration::from_secs(10);
+/// The smallest change of the wall clock that counts as a step. Times in objects have whole seconds.
+pub const CLOCK_STEP_MIN: Duration = Duration::from_secs(2);

@@ -141,6 +141,12 @@ impl<K: Key> Queue<K> {
         self.shared.changed.notify_one();
     }
 
+    /// Hands out at once every key that waits for its time.
+    pub(crate) fn end_delays(&self) {
+        self.shared.state.lock().promote(Instant::now() + limits::QUEUE_DELAY_MAX);
+        self.shared.changed.notify_one();
+    }
+
     /// Ends the key's back-off.
     pub fn forget(&self, key: &K) {
         self.shared.state.lock().failures.remove(key);
