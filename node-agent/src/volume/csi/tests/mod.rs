@@ -88,6 +88,8 @@ impl Node {
             root_dir: self.root(),
             resolv_conf: self.dir.path().join("resolv.conf"),
             status_interval: Duration::from_secs(1),
+            // The disk of the machine that runs the test may well be nine tenths full.
+            eviction_hard: Default::default(),
             ..Options::default()
         };
         let agent = Agent::new(options, Arc::new(self.objects.clone()), self.runtime.clone()).unwrap();
