@@ -4,7 +4,7 @@ use std::{net::IpAddr, path::Path, time::Duration};
 
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
-    IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType, SerialNumber,
+    IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData as _, SanType, SerialNumber,
 };
 use x509_parser::{pem::parse_x509_pem, prelude::X509Certificate};
 
@@ -13,6 +13,9 @@ pub const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// Lifetime of an issued certificate: a year, renewed by [`needs_renewal`] long before.
 pub const LEAF_LIFETIME: Duration = Duration::from_secs(365 * 86_400);
+
+/// The ConfigMap in `kube-system` that tells nodes of a new cluster CA.
+pub const CA_CONFIG_MAP: &str = "kontiki-cluster-ca";
 
 /// Certificates begin to be valid this long before they are made, for clocks that are behind.
 const BACKDATE: Duration = Duration::from_secs(300);
@@ -75,18 +78,28 @@ impl Authority {
     /// Makes a new CA with this common name.
     pub fn create(name: &str) -> Result<Self, Error> {
         let key = KeyPair::generate().map_err(make("the CA key"))?;
-        let mut params = params(name, &[], AUTHORITY_LIFETIME)?;
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages =
-            vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
+        let params = authority_params(name)?;
         let certificate = params.self_signed(&key).map_err(make("the CA"))?;
         let (certificate, key_pem) = (certificate.pem(), key.serialize_pem());
         Ok(Self { issuer: Issuer::new(params, key), certificate, key: key_pem })
     }
 
-    /// Loads a CA from its PEM texts.
-    pub fn from_pem(certificate: &str, key: &str) -> Result<Self, Error> {
+    /// Makes a new CA, and a cross-signed certificate of it: with that in the chain, clients that trust only this CA accept the
+    /// certificates of the new one. The name must differ from this CA's.
+    pub fn successor(&self, name: &str) -> Result<(Self, String), Error> {
+        let next = Self::create(name)?;
+        let mut params = authority_params(name)?;
+        params.use_authority_key_identifier_extension = true;
+        let cross = params.signed_by(next.issuer.key(), &self.issuer).map_err(make("a cross certificate"))?;
+        Ok((next, cross.pem()))
+    }
+
+    /// Loads a CA from its PEM texts. Of several certificates, the one that belongs to the key is taken.
+    pub fn from_pem(certificates: &str, key: &str) -> Result<Self, Error> {
         let pair = KeyPair::from_pem(key).map_err(make("the CA from its key"))?;
+        let public = pair.subject_public_key_info();
+        let is_own = |one: &&str| inspect(one, |one| one.public_key().raw == public.as_slice());
+        let certificate = blocks(certificates).find(is_own).unwrap_or(certificates);
         let issuer =
             Issuer::from_ca_cert_pem(certificate, pair).map_err(make("the CA from its certificate"))?;
         Ok(Self { issuer, certificate: certificate.to_owned(), key: key.to_owned() })
@@ -163,6 +176,14 @@ impl Issued {
     }
 }
 
+fn authority_params(name: &str) -> Result<CertificateParams, Error> {
+    let mut params = params(name, &[], AUTHORITY_LIFETIME)?;
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages =
+        vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
+    Ok(params)
+}
+
 fn params(name: &str, groups: &[&str], lifetime: Duration) -> Result<CertificateParams, Error> {
     let mut params = CertificateParams::new(Vec::new()).map_err(make("a certificate"))?;
     let mut subject = DistinguishedName::new();
@@ -227,6 +248,41 @@ pub fn needs_renewal(certificate_pem: &str, now: jiff::Timestamp) -> Result<bool
     Ok(now.as_second() < from || to - now.as_second() < (to - from) / 3)
 }
 
+/// The certificates or keys of a PEM text, each as PEM.
+pub fn blocks(pem: &str) -> impl Iterator<Item = &str> {
+    let starts: Vec<usize> = pem.match_indices("-----BEGIN ").map(|(start, _)| start).collect();
+    (0..starts.len()).map(move |at| &pem[starts[at]..starts.get(at + 1).copied().unwrap_or(pem.len())])
+}
+
+/// Whether one of the CAs in `authorities` has signed the first certificate of a PEM text. Dates are not checked.
+pub fn is_issued_by(certificate: &str, authorities: &str) -> bool {
+    blocks(authorities).any(|authority| {
+        inspect(authority, |authority| {
+            inspect(certificate, |certificate| certificate.verify_signature(Some(authority.public_key())).is_ok())
+        })
+    })
+}
+
+/// Whether a CA is one of `trusted`, or one of those has cross-signed it with one of the certificates in `cross`.
+pub fn is_endorsed(authority: &str, trusted: &str, cross: &str) -> bool {
+    let signed = blocks(cross).filter(|one| inspect(one, |one| one.is_ca()) && is_issued_by(one, trusted));
+    blocks(trusted).chain(signed).any(|known| {
+        inspect(known, |known| {
+            inspect(authority, |authority| {
+                authority.public_key().raw == known.public_key().raw
+                    && authority.subject().as_raw() == known.subject().as_raw()
+            })
+        })
+    })
+}
+
+/// Whether the first certificate of a PEM text can be read and passes `check`.
+fn inspect(pem: &str, check: impl FnOnce(&X509Certificate<'_>) -> bool) -> bool {
+    let Ok((_, block)) = parse_x509_pem(pem.as_bytes()) else { return false };
+    let Ok(certificate) = block.parse_x509() else { return false };
+    check(&certificate)
+}
+
 /// A kubeconfig that reaches `server` (an HTTPS URL) as the user of a client certificate.
 pub fn kubeconfig(name: &str, server: &str, authority_pem: &str, client: &Issued) -> String {
     use base64::{Engine, engine::general_purpose::STANDARD};
@@ -266,6 +322,25 @@ mod tests {
         assert!(needs_renewal(&issued.certificate, after_days(250)).unwrap());
         assert!(needs_renewal(&issued.certificate, after_days(400)).unwrap());
         assert!(needs_renewal("nonsense", after_days(0)).is_err());
+    }
+
+    #[test]
+    fn only_a_trusted_ca_can_endorse_another() {
+        let old = Authority::create("old").unwrap();
+        let (new, cross) = old.successor("new").unwrap();
+        let (forged, forged_cross) = Authority::create("old").unwrap().successor("new").unwrap();
+        assert!(is_endorsed(old.certificate(), old.certificate(), ""));
+        assert!(is_endorsed(new.certificate(), old.certificate(), &cross));
+        assert!(!is_endorsed(old.certificate(), new.certificate(), &cross));
+        assert!(!is_endorsed(forged.certificate(), old.certificate(), &format!("{cross}{forged_cross}")));
+        let leaf = old.issue_client("ann", &[]).unwrap().certificate;
+        assert!(!is_endorsed(&leaf, old.certificate(), &leaf));
+
+        let both = format!("{}{}", old.certificate(), new.certificate());
+        let loaded = Authority::from_pem(&both, new.key()).unwrap();
+        assert_eq!(loaded.certificate(), new.certificate());
+        let leaf = loaded.issue_client("ann", &[]).unwrap().certificate;
+        assert!(is_issued_by(&leaf, &both) && !is_issued_by(&leaf, old.certificate()));
     }
 
     #[test]

@@ -35,17 +35,18 @@ pub(super) fn own_identity() -> Identity {
 }
 
 /// Asks every extension server from time to time, until shutdown. `client_ca`: the CAs whose client certificates this server trusts.
-pub async fn follow(aggregator: Arc<Aggregator>, client_ca: String, shutdown: CancellationToken) {
+pub async fn follow(aggregator: Arc<Aggregator>, client_ca: crate::Pem, shutdown: CancellationToken) {
     let work = async {
-        let mut shown_since = Instant::now();
+        let (mut shown_since, mut published) = (Instant::now(), String::new());
         loop {
+            let trusted = client_ca.read().unwrap_or_else(|_| published.clone());
             let is_old = shown_since.elapsed() > limits::FRONT_PROXY_AGE_MAX;
-            if is_old || aggregator.identity.load().is_none() {
-                match identity::take_up(&aggregator.registry, &caller(), &client_ca).await {
+            if is_old || trusted != published || aggregator.identity.load().is_none() {
+                match identity::take_up(&aggregator.registry, &caller(), &trusted).await {
                     Ok(identity) => {
                         aggregator.identity.store(Arc::new(Some(identity)));
                         aggregator.clients.forget();
-                        shown_since = Instant::now();
+                        (shown_since, published) = (Instant::now(), trusted);
                     }
                     Err(why) => tracing::debug!(%why, "no certificate for extension servers yet"),
                 }

@@ -272,7 +272,8 @@ impl Authenticator {
         digest: token::checked::Digest,
     ) -> Result<(Arc<Checked>, bool), token::Refusal> {
         let now = jiff::Timestamp::now();
-        let known = self.checked.get(&digest, now);
+        let generation = issuer.generation();
+        let known = self.checked.get(&digest, now).filter(|known| known.generation == generation);
         if let Some(known) = &known
             && token::bound::is_unchanged(&self.registry, &known.claims, known.seen)
         {
@@ -286,7 +287,7 @@ impl Authenticator {
         let seen = token::bound::check(&self.registry, &claims, token)
             .inspect_err(|_| self.checked.remove(&digest))?;
         let (who, audiences) = (token::bound::identity(&claims), issuer.audiences_of(&claims, &[]));
-        let checked = Arc::new(Checked { claims, who, audiences, seen });
+        let checked = Arc::new(Checked { claims, who, audiences, seen, generation });
         self.checked.insert(digest, Arc::clone(&checked));
         Ok((checked, is_new))
     }

@@ -101,11 +101,11 @@ fn shared(what: &Attributes) -> Decision {
     if found { allow() } else { refuse("") }
 }
 
-/// Every node needs the settings of cluster DNS, the list of revoked certificates, and the owners of ports and hosts.
+/// Every node needs the settings of cluster DNS, the CAs to trust, the list of revoked certificates, and the owners of ports and hosts.
 fn reads_node_settings(what: &Attributes) -> bool {
     what.is_read_only()
         && what.namespace == "kube-system"
-        && matches!(what.name.as_str(), "kube-dns" | api::revocation::NAME | api::traffic_claims::NAME)
+        && matches!(what.name.as_str(), "kube-dns" | crate::pki::CA_CONFIG_MAP | api::revocation::NAME | api::traffic_claims::NAME)
 }
 
 fn own_node(name: &str, what: &Attributes) -> Decision {

@@ -93,7 +93,11 @@ pub async fn serve_tls(
     };
     let (peer, certificate) = tls.peer(stream.get_ref().1.peer_certificates().unwrap_or_default());
     let revoked = match &certificate {
-        Some(certificate) => chain.authenticator.revocations.withdrawn(certificate.clone()).boxed(),
+        Some(certificate) => {
+            let withdrawn = chain.authenticator.revocations.withdrawn(certificate.clone()).boxed();
+            let shown = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+            futures::future::select(withdrawn, tls.distrusted(shown).boxed()).map(drop).boxed()
+        }
         None => std::future::pending().boxed(),
     };
     let connection =

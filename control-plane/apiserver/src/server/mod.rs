@@ -189,7 +189,7 @@ impl Server {
             shutdown.clone(),
         ));
         lifecycle.tasks.spawn(type_checking::follow(chain.registry.clone(), shutdown.clone()));
-        let client_ca = handle.options.client_ca.read()?;
+        let client_ca = handle.options.client_ca.clone();
         lifecycle.tasks.spawn(aggregation::follow(chain.aggregator.clone(), client_ca, shutdown.clone()));
         if let Some(path) = handle.options.authentication_config.clone() {
             let own = handle.options.service_account_issuer.clone();
@@ -257,12 +257,23 @@ impl Handle {
         self.chain.discovery.reports.write().push(report);
     }
 
-    /// Reads certificates, keys and CAs again; connections made from now on use them.
+    /// Reads certificates, keys and CAs again; connections made from now on use them. Connections whose client certificate is no
+    /// longer trusted are closed.
     pub fn reload_certificates(&self) -> Result<(), Error> {
         if let Some(nodes) = tls::node_client(&self.options)? {
             self.chain.rest.nodes.renew(nodes);
         }
         self.tls.reload(&self.options)
+    }
+
+    /// Replaces the keys of service account tokens, given as PEM. The first one signs, and all verify.
+    pub fn replace_service_account_keys(&self, keys: &[String]) -> Result<(), Error> {
+        Ok(self.chain.authenticator.issuer().ok_or(token::KeyError::None)?.replace_keys(keys)?)
+    }
+
+    /// Whether a service account token names the key that signs now. Its signature is not checked.
+    pub fn names_signing_key(&self, token: &str) -> bool {
+        self.chain.authenticator.issuer().is_some_and(|issuer| issuer.names_signing_key(token))
     }
 
     /// Waits until requests can be authorized.

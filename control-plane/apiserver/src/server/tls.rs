@@ -1,6 +1,6 @@
 //! TLS of both sides: the server's own, with optional client certificates, and the client's towards node agents.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use api::certificates::Certificate;
 use arc_swap::ArcSwap;
@@ -11,6 +11,7 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject};
 use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     authn::{Identity, Peer, x509},
@@ -54,7 +55,10 @@ impl Reloadable {
 
     /// Reads them again; on failure the old ones stay.
     pub fn reload(&self, options: &Options) -> Result<(), super::Error> {
-        self.0.store(settings(options)?);
+        let new = settings(options)?;
+        let old = self.0.swap(new.clone());
+        old.next.get_or_init(|| new);
+        old.is_replaced.cancel();
         Ok(())
     }
 
@@ -69,6 +73,10 @@ pub struct Settings {
     /// Performs handshakes.
     pub acceptor: TlsAcceptor,
     front_proxy: Option<FrontProxy>,
+    verifier: Arc<dyn ClientCertVerifier>,
+    /// The settings that have replaced these.
+    next: OnceLock<Arc<Settings>>,
+    is_replaced: CancellationToken,
 }
 
 /// The handshake takes certificates of users and of proxies. This tells them apart afterwards.
@@ -87,6 +95,20 @@ impl Settings {
             Ok(read) => (self.holder(x509::identity(&read.subject), leaf, intermediates), Some(read)),
             Err(_) => (Peer::Ambiguous, None),
         }
+    }
+
+    /// Ends when later settings would not have accepted these certificates in their handshake: their CA was removed.
+    pub async fn distrusted(self: Arc<Self>, chain: Vec<CertificateDer<'static>>) {
+        let (mut settings, shown_at) = (self, UnixTime::now());
+        while let Some((leaf, intermediates)) = chain.split_first() {
+            settings.is_replaced.cancelled().await;
+            let Some(next) = settings.next.get().cloned() else { break };
+            if next.verifier.verify_client_cert(leaf, intermediates, shown_at).is_err() {
+                return;
+            }
+            settings = next;
+        }
+        std::future::pending().await
     }
 
     fn holder(
@@ -136,11 +158,12 @@ fn settings(options: &Options) -> Result<Arc<Settings>, super::Error> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(Error::from)?
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(verifier.clone())
         .with_single_cert(certificates, key)
         .map_err(Error::from)?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(Arc::new(Settings { acceptor: TlsAcceptor::from(Arc::new(config)), front_proxy }))
+    let (acceptor, next, is_replaced) = (TlsAcceptor::from(Arc::new(config)), OnceLock::new(), CancellationToken::new());
+    Ok(Arc::new(Settings { acceptor, front_proxy, verifier, next, is_replaced }))
 }
 
 fn verifier(authorities: &str) -> Result<Arc<dyn ClientCertVerifier>, Error> {

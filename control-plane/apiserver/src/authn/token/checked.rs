@@ -24,6 +24,8 @@ pub struct Checked {
     pub audiences: Vec<String>,
     /// The objects it is bound to, as they were.
     pub seen: BoundRevisions,
+    /// The generation of the issuer's keys that verified it.
+    pub generation: u64,
 }
 
 /// The tokens, by their digest: the tokens themselves are not kept.
@@ -72,6 +74,7 @@ mod tests {
             who: Identity::default(),
             audiences: Vec::new(),
             seen: BoundRevisions::default(),
+            generation: 0,
         })
     }
 

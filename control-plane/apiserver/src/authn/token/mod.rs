@@ -7,6 +7,12 @@ pub mod bound;
 pub mod checked;
 pub mod legacy;
 
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use arc_swap::ArcSwap;
 use jsonwebtoken::{
     Algorithm, DecodingKey, EncodingKey, Header, Validation,
     jwk::{Jwk, JwkSet, PublicKeyUse, ThumbprintHash},
@@ -110,21 +116,34 @@ struct Key {
 pub struct Issuer {
     name: String,
     audiences: Vec<String>,
-    keys: Vec<Key>,
+    keys: ArcSwap<Vec<Key>>,
+    generation: AtomicU64,
 }
 
 impl Issuer {
     /// An issuer called `name` (an HTTPS URL) whose own `audiences` the API server accepts. The first key signs.
     pub fn new(name: &str, audiences: &[String], keys_pem: &[String]) -> Result<Self, KeyError> {
-        if keys_pem.is_empty() {
-            return Err(KeyError::None);
-        }
-        let keys = keys_pem
-            .iter()
-            .enumerate()
-            .map(|(index, pem)| Key::read(pem).map_err(|source| KeyError::Unusable { index, source }));
         let audiences = if audiences.is_empty() { vec![name.to_owned()] } else { audiences.to_vec() };
-        Ok(Self { name: name.to_owned(), audiences, keys: keys.collect::<Result<_, _>>()? })
+        let keys = ArcSwap::from_pointee(Key::read_all(keys_pem)?);
+        Ok(Self { name: name.to_owned(), audiences, keys, generation: AtomicU64::new(0) })
+    }
+
+    /// Uses these keys from now on. The first key signs.
+    pub fn replace_keys(&self, keys_pem: &[String]) -> Result<(), KeyError> {
+        self.keys.store(Arc::new(Key::read_all(keys_pem)?));
+        self.generation.fetch_add(1, Ordering::SeqCst);
+        Ok(())
+    }
+
+    /// Counts how often the keys were replaced. A token that was verified in an earlier generation must be verified again.
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::SeqCst)
+    }
+
+    /// Whether a token names the key that signs now. Its signature is not checked.
+    pub fn names_signing_key(&self, token: &str) -> bool {
+        let id = self.keys.load()[0].id.clone();
+        jsonwebtoken::decode_header(token).is_ok_and(|header| header.kid == Some(id))
     }
 
     /// The issuer's URL.
@@ -139,7 +158,8 @@ impl Issuer {
 
     /// Signs claims.
     pub fn sign(&self, claims: &impl Serialize) -> Result<String, jsonwebtoken::errors::Error> {
-        let key = &self.keys[0];
+        let keys = self.keys.load_full();
+        let key = &keys[0];
         let mut header = Header::new(key.algorithm);
         header.kid = Some(key.id.clone());
         jsonwebtoken::encode(&header, claims, &key.sign)
@@ -150,7 +170,8 @@ impl Issuer {
         let header = jsonwebtoken::decode_header(token).map_err(|_| Refusal::Malformed)?;
         let known =
             |key: &&Key| header.kid.as_ref().is_none_or(|kid| *kid == key.id) && header.alg == key.algorithm;
-        let key = self.keys.iter().find(known).ok_or(Refusal::Malformed)?;
+        let keys = self.keys.load_full();
+        let key = keys.iter().find(known).ok_or(Refusal::Malformed)?;
         let mut rules = Validation::new(key.algorithm);
         rules.set_issuer(&[self.name.as_str(), legacy::ISSUER]);
         rules.set_required_spec_claims(&["iss", "sub"]);
@@ -189,12 +210,12 @@ impl Issuer {
 
     /// The document at `/openid/v1/jwks`.
     pub fn jwks(&self) -> JwkSet {
-        JwkSet { keys: self.keys.iter().map(|key| key.public.clone()).collect() }
+        JwkSet { keys: self.keys.load().iter().map(|key| key.public.clone()).collect() }
     }
 
     /// The document at `/.well-known/openid-configuration`.
     pub fn discovery(&self) -> serde_json::Value {
-        let mut algorithms: Vec<String> = self.keys.iter().map(|k| format!("{:?}", k.algorithm)).collect();
+        let mut algorithms: Vec<String> = self.keys.load().iter().map(|k| format!("{:?}", k.algorithm)).collect();
         algorithms.dedup();
         serde_json::json!({
             "issuer": self.name,
@@ -210,6 +231,14 @@ impl Issuer {
 const CLOCK_SKEW_S: i64 = 10;
 
 impl Key {
+    fn read_all(keys_pem: &[String]) -> Result<Vec<Self>, KeyError> {
+        if keys_pem.is_empty() {
+            return Err(KeyError::None);
+        }
+        let keys = keys_pem.iter().enumerate();
+        keys.map(|(index, pem)| Self::read(pem).map_err(|source| KeyError::Unusable { index, source })).collect()
+    }
+
     fn read(pem: &str) -> Result<Self, jsonwebtoken::errors::Error> {
         let bytes = pem.as_bytes();
         let (algorithm, sign) = match EncodingKey::from_ec_pem(bytes) {
