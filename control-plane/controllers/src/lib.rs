@@ -98,4 +98,4 @@ mod volumeprotection;
 
 pub use catalog::{GROUP, all, generic};
 pub use certificates::AuthorityError;
-pub use options::{NodeEviction, Options, OptionsError, Secret};
+pub use options::{ClusterCa, NodeEviction, Options, OptionsError, Secret};

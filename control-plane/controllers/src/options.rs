@@ -2,6 +2,7 @@
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use crate::certificates::{Authority, AuthorityError};
 
@@ -13,6 +14,25 @@ pub struct Secret(pub String);
 impl std::fmt::Debug for Secret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(if self.0.is_empty() { "none" } else { "secret" })
+    }
+}
+
+/// The cluster CA at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterCa {
+    /// As [`Options::root_ca`].
+    pub certificates: String,
+    /// As [`Options::signing_key`].
+    pub key: Secret,
+}
+
+impl ClusterCa {
+    /// Who signs certificates, if anybody does.
+    pub(crate) fn authority(&self) -> Result<Option<Authority>, AuthorityError> {
+        match self.key.0.as_str() {
+            "" => Ok(None),
+            key => Authority::read(&self.certificates, key).map(Some),
+        }
     }
 }
 
@@ -82,6 +102,9 @@ pub struct Options {
     /// Private key of one of those certificates as PEM, to sign requests for certificates; empty signs none.
     #[serde(skip_serializing)]
     pub signing_key: Secret,
+    /// A CA that may be rotated while the controllers run. It takes the place of `root_ca` and `signing_key`.
+    #[serde(skip)]
+    pub rotating_ca: Option<watch::Receiver<ClusterCa>>,
 }
 
 impl Default for Options {
@@ -104,6 +127,7 @@ impl Default for Options {
             service_cidr_grace_seconds: 10,
             root_ca: String::new(),
             signing_key: Secret::default(),
+            rotating_ca: None,
         }
     }
 }
@@ -138,12 +162,21 @@ pub enum OptionsError {
 }
 
 impl Options {
-    /// Who signs certificates, if anybody does.
-    pub(crate) fn authority(&self) -> Result<Option<Authority>, AuthorityError> {
-        match self.signing_key.0.as_str() {
-            "" => Ok(None),
-            key => Authority::read(&self.root_ca, key).map(Some),
-        }
+    /// The cluster CA, now and from now on.
+    pub(crate) fn ca(&self) -> watch::Receiver<ClusterCa> {
+        let fixed = || ClusterCa { certificates: self.root_ca.clone(), key: self.signing_key.clone() };
+        self.rotating_ca.clone().unwrap_or_else(|| watch::channel(fixed()).1)
+    }
+
+    /// Calls `handler` whenever the cluster CA changes, until the context ends.
+    pub(crate) fn on_ca_change(&self, context: &client::Context, handler: impl Fn() + Send + 'static) {
+        let Some(mut ca) = self.rotating_ca.clone() else { return };
+        ca.mark_unchanged();
+        context.spawn(async move {
+            while ca.changed().await.is_ok() {
+                handler();
+            }
+        });
     }
 
     /// Prefix length of a node's part of a range.
@@ -169,7 +202,7 @@ impl Options {
         if !(is_rate(rate) && is_rate(secondary_rate) && (0.0..=1.0).contains(&unhealthy_zone_threshold)) {
             return Err(OptionsError::NodeEviction);
         }
-        self.authority()?;
+        self.ca().borrow().authority()?;
         let counts = [
             ("nodeGraceSeconds", self.node_grace_seconds),
             ("nodePeriodSeconds", self.node_period_seconds),

@@ -8,8 +8,6 @@ mod nodes;
 mod rules;
 mod sign;
 
-use std::sync::Arc;
-
 use api::certificates::SigningRequest;
 use async_trait::async_trait;
 use client::{
@@ -47,8 +45,8 @@ struct Controller {
     role: Role,
     client: Client,
     requests: Informer<CertificateSigningRequest>,
-    /// Without it nothing is signed.
-    authority: Option<Arc<Authority>>,
+    /// Without its key nothing is signed.
+    ca: tokio::sync::watch::Receiver<crate::ClusterCa>,
     pod_ranges: Vec<ipnet::IpNet>,
     /// Held while addresses are claimed, so that two nodes cannot both get the same.
     claiming: tokio::sync::Semaphore,
@@ -108,14 +106,11 @@ pub(crate) fn start_cleaner(context: &Context, options: &Options) {
 }
 
 fn start_as(role: Role, name: &'static str, context: &Context, options: &Options) {
-    // The options were checked when the controllers were made.
-    let authority =
-        (role == Role::Signer).then(|| options.authority().ok().flatten()).flatten().map(Arc::new);
     let controller = Controller {
         role,
         client: context.client.clone(),
         requests: context.informers.get(),
-        authority,
+        ca: options.ca(),
         pod_ranges: options.cluster_cidrs.clone(),
         claiming: tokio::sync::Semaphore::new(1),
     };
@@ -148,10 +143,15 @@ impl Reconcile for Controller {
 impl Controller {
     async fn decide(&self, object: &CertificateSigningRequest) -> Result<(), Error> {
         let Ok(request) = SigningRequest::read(&object.spec.request.0) else { return Ok(()) };
-        match (rules::next(object, Some(&request)), self.role, &self.authority) {
-            (Step::Approve(rights), Role::Approver, _) => self.approve(object, &request, &rights).await,
-            (Step::Fail(why), Role::Signer, _) => self.fail(object, why).await,
-            (Step::Sign, Role::Signer, Some(authority)) => self.sign(object, &request, authority).await,
+        match (rules::next(object, Some(&request)), self.role) {
+            (Step::Approve(rights), Role::Approver) => self.approve(object, &request, &rights).await,
+            (Step::Fail(why), Role::Signer) => self.fail(object, why).await,
+            (Step::Sign, Role::Signer) => {
+                // The CA was checked when the controllers were made.
+                let authority = self.ca.borrow().authority().ok().flatten();
+                let Some(authority) = authority else { return Ok(()) };
+                self.sign(object, &request, &authority).await
+            }
             (Step::Nothing | Step::Approve(_) | Step::Fail(_) | Step::Sign, ..) => Ok(()),
         }
     }

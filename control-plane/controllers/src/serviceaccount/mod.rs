@@ -13,8 +13,9 @@ use k8s_openapi::{
     api::core::v1::{ConfigMap, Namespace, ServiceAccount},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use tokio::sync::watch;
 
-use crate::{Options, catalog::READ};
+use crate::{ClusterCa, Options, catalog::READ};
 
 const ACCOUNT: &str = "default";
 const ROOT_CA: &str = "kube-root-ca.crt";
@@ -34,7 +35,7 @@ struct Publisher {
     client: Client,
     namespaces: Informer<Namespace>,
     bundles: Informer<ConfigMap>,
-    root_ca: String,
+    ca: watch::Receiver<ClusterCa>,
 }
 
 pub(crate) fn rights() -> Rights {
@@ -65,18 +66,23 @@ pub(crate) fn publisher_rights() -> Rights {
 }
 
 pub(crate) fn start_publisher(context: &Context, options: &Options) {
-    if options.root_ca.is_empty() {
+    let ca = options.ca();
+    if ca.borrow().certificates.is_empty() {
         return;
     }
     let controller = Publisher {
         client: context.client.clone(),
         namespaces: context.informers.get(),
         bundles: context.informers.select(Selection::of_fields(&format!("metadata.name={ROOT_CA}"))),
-        root_ca: options.root_ca.clone(),
+        ca,
     };
     let queue = Queue::default();
     enqueue_changes(&controller.namespaces, &queue);
     enqueue(&controller.bundles, &queue, namespace_of);
+    let (namespaces, again) = (controller.namespaces.clone(), queue.clone());
+    options.on_ca_change(context, move || {
+        namespaces.list().iter().for_each(|namespace| again.add(ObjectKey::of(&namespace.metadata)));
+    });
     context.drive("root-ca-cert-publisher", controller, queue);
 }
 
@@ -117,7 +123,8 @@ impl Publisher {
     async fn publish_root_ca(&self, namespace: &str) -> Result<(), Error> {
         let known = self.bundles.find(namespace, ROOT_CA);
         let current = known.as_ref().and_then(|b| b.data.as_ref()).and_then(|d| d.get(ROOT_CA_KEY));
-        if current == Some(&self.root_ca) {
+        let root_ca = self.ca.borrow().certificates.clone();
+        if current == Some(&root_ca) {
             return Ok(());
         }
         let mut metadata = known.as_ref().map_or_else(|| named(namespace, ROOT_CA), |b| b.metadata.clone());
@@ -125,7 +132,7 @@ impl Publisher {
             .annotations
             .get_or_insert_default()
             .insert(DESCRIPTION.to_owned(), DESCRIPTION_TEXT.to_owned());
-        let data = Some([(ROOT_CA_KEY.to_owned(), self.root_ca.clone())].into());
+        let data = Some([(ROOT_CA_KEY.to_owned(), root_ca)].into());
         let bundle = ConfigMap { metadata, data, ..ConfigMap::default() };
         match known {
             None => tolerant(self.client.create(&bundle).await),

@@ -19,14 +19,15 @@ use k8s_openapi::{
     api::core::v1::{Secret, ServiceAccount},
 };
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
-use crate::{Options, catalog::READ};
+use crate::{ClusterCa, Options, catalog::READ};
 
 struct Controller {
     client: Client,
     secrets: Informer<Secret>,
     accounts: Informer<ServiceAccount>,
-    root_ca: String,
+    ca: watch::Receiver<ClusterCa>,
 }
 
 pub(crate) fn rights() -> Rights {
@@ -42,7 +43,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
         client: context.client.clone(),
         secrets: context.informers.select(Selection::of_fields(&format!("type={TOKEN_SECRET_TYPE}"))),
         accounts: context.informers.get(),
-        root_ca: options.root_ca.clone(),
+        ca: options.ca(),
     };
     let (queue, secrets) = (Queue::default(), controller.secrets.clone());
     enqueue_changes(&controller.secrets, &queue);
@@ -53,6 +54,10 @@ pub(crate) fn start(context: &Context, options: &Options) {
             .into_iter()
             .filter(|secret| annotation(secret, ACCOUNT_NAME) == account.name);
         own.map(|secret| ObjectKey::of(&secret.metadata)).collect()
+    });
+    let (secrets, again) = (controller.secrets.clone(), queue.clone());
+    options.on_ca_change(context, move || {
+        secrets.list().iter().for_each(|secret| again.add(ObjectKey::of(&secret.metadata)));
     });
     context.drive("serviceaccounttoken", controller, queue);
 }
@@ -106,8 +111,9 @@ impl Controller {
         let mut data = serde_json::Map::new();
         let mut put =
             |key: &str, text: &str| data.insert(key.to_owned(), json!(ByteString(text.as_bytes().to_vec())));
-        if !self.root_ca.is_empty() && has("ca.crt") != self.root_ca.as_bytes() {
-            put("ca.crt", &self.root_ca);
+        let root_ca = self.ca.borrow().certificates.clone();
+        if !root_ca.is_empty() && has("ca.crt") != root_ca.as_bytes() {
+            put("ca.crt", &root_ca);
         }
         if has("namespace").is_empty() {
             put("namespace", refs::namespace(secret));
