@@ -207,8 +207,6 @@ pub const NODE_IMAGE_NAMES_MAX: usize = 5;
 pub const SERVER_CONNECTIONS_MAX: usize = 512;
 /// Time for a TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the server's certificate files are looked at.
-pub const CERTIFICATE_CHECK: Duration = Duration::from_secs(60);
 /// Time to reach the runtime's streaming server.
 pub const STREAM_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes buffered in each direction of a proxied stream.

@@ -258,7 +258,9 @@ pub fn blocks(pem: &str) -> impl Iterator<Item = &str> {
 pub fn is_issued_by(certificate: &str, authorities: &str) -> bool {
     blocks(authorities).any(|authority| {
         inspect(authority, |authority| {
-            inspect(certificate, |certificate| certificate.verify_signature(Some(authority.public_key())).is_ok())
+            inspect(certificate, |certificate| {
+                certificate.verify_signature(Some(authority.public_key())).is_ok()
+            })
         })
     })
 }

@@ -72,9 +72,6 @@ impl Server {
         let routes = Arc::new(Routes::new(shared, pods, tasks.clone(), shutdown.clone()));
         let slots = Arc::new(Semaphore::new(limits::SERVER_CONNECTIONS_MAX));
         let identity = Arc::new(self.identity);
-        let reload = Arc::clone(&identity);
-        let token = shutdown.clone();
-        tasks.spawn(async move { reload.keep_fresh(token).await });
         let accept = async {
             loop {
                 let Ok(permit) = Arc::clone(&slots).acquire_owned().await else { return };

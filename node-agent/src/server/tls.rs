@@ -5,12 +5,11 @@ use std::{fs, path::Path, sync::Arc, time::SystemTime};
 use api::{certificates::Certificate, revocation};
 use client::Informer;
 use k8s_openapi::api::core::v1::ConfigMap;
-use parking_lot::RwLock;
+use parking_lot::Mutex;
 use rustls::{RootCertStore, ServerConfig, server::WebPkiClientVerifier};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{Error, limits, options::ServerTls};
@@ -23,7 +22,7 @@ const API_SERVER: &str = "kube-apiserver-kubelet-client";
 /// Certificates of the server, read again when they change.
 pub struct Identity {
     files: ServerTls,
-    current: RwLock<(Stamp, TlsAcceptor)>,
+    current: Mutex<(Stamp, TlsAcceptor)>,
 }
 
 type Stamp = [Option<SystemTime>; 3];
@@ -31,34 +30,25 @@ type Stamp = [Option<SystemTime>; 3];
 impl Identity {
     /// Reads the files.
     pub fn load(files: &ServerTls) -> Result<Self, Error> {
-        let current = RwLock::new((stamp(files), acceptor(files)?));
+        let current = Mutex::new((stamp(files), acceptor(files)?));
         Ok(Self { files: files.clone(), current })
     }
 
-    /// For the next handshake.
+    /// For the next handshake. The files are looked at first; those that do not fit together are not taken.
     pub fn acceptor(&self) -> TlsAcceptor {
-        self.current.read().1.clone()
-    }
-
-    /// Looks at the files now and then until shutdown. Files that do not fit together are not taken.
-    pub async fn keep_fresh(&self, shutdown: CancellationToken) {
-        let work = async {
-            loop {
-                tokio::time::sleep(limits::CERTIFICATE_CHECK).await;
-                let now = stamp(&self.files);
-                if now == self.current.read().0 {
-                    continue;
+        let mut current = self.current.lock();
+        let now = stamp(&self.files);
+        if now != current.0 {
+            current.0 = now;
+            match acceptor(&self.files) {
+                Ok(acceptor) => {
+                    info!("the server has new certificates");
+                    current.1 = acceptor;
                 }
-                match acceptor(&self.files) {
-                    Ok(acceptor) => {
-                        info!("the server has new certificates");
-                        *self.current.write() = (now, acceptor);
-                    }
-                    Err(e) => warn!(error = %e, "new certificates are not usable; the old ones stay"),
-                }
+                Err(e) => warn!(error = %e, "new certificates are not usable; the old ones stay"),
             }
-        };
-        shutdown.run_until_cancelled(work).await;
+        }
+        current.1.clone()
     }
 }
 

@@ -105,7 +105,10 @@ fn shared(what: &Attributes) -> Decision {
 fn reads_node_settings(what: &Attributes) -> bool {
     what.is_read_only()
         && what.namespace == "kube-system"
-        && matches!(what.name.as_str(), "kube-dns" | crate::pki::CA_CONFIG_MAP | api::revocation::NAME | api::traffic_claims::NAME)
+        && matches!(
+            what.name.as_str(),
+            "kube-dns" | crate::pki::CA_CONFIG_MAP | api::revocation::NAME | api::traffic_claims::NAME
+        )
 }
 
 fn own_node(name: &str, what: &Attributes) -> Decision {

@@ -162,7 +162,8 @@ fn settings(options: &Options) -> Result<Arc<Settings>, super::Error> {
         .with_single_cert(certificates, key)
         .map_err(Error::from)?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    let (acceptor, next, is_replaced) = (TlsAcceptor::from(Arc::new(config)), OnceLock::new(), CancellationToken::new());
+    let (acceptor, next, is_replaced) =
+        (TlsAcceptor::from(Arc::new(config)), OnceLock::new(), CancellationToken::new());
     Ok(Arc::new(Settings { acceptor, front_proxy, verifier, next, is_replaced }))
 }
 

@@ -215,7 +215,8 @@ impl Issuer {
 
     /// The document at `/.well-known/openid-configuration`.
     pub fn discovery(&self) -> serde_json::Value {
-        let mut algorithms: Vec<String> = self.keys.load().iter().map(|k| format!("{:?}", k.algorithm)).collect();
+        let mut algorithms: Vec<String> =
+            self.keys.load().iter().map(|k| format!("{:?}", k.algorithm)).collect();
         algorithms.dedup();
         serde_json::json!({
             "issuer": self.name,
@@ -236,7 +237,8 @@ impl Key {
             return Err(KeyError::None);
         }
         let keys = keys_pem.iter().enumerate();
-        keys.map(|(index, pem)| Self::read(pem).map_err(|source| KeyError::Unusable { index, source })).collect()
+        keys.map(|(index, pem)| Self::read(pem).map_err(|source| KeyError::Unusable { index, source }))
+            .collect()
     }
 
     fn read(pem: &str) -> Result<Self, jsonwebtoken::errors::Error> {
