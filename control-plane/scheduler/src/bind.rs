@@ -1,21 +1,44 @@
 //! Binds pods to their nodes, many in one call.
 
-use std::{sync::Arc, time::Duration};
+use std::{panic::AssertUnwindSafe, sync::Arc};
 
-use api::{
-    Status,
-    objects::{Target, Write},
-};
-use bytes::Bytes;
+use api::Status;
+use async_trait::async_trait;
 use client::{Client, ObjectKey};
-use futures::{StreamExt, stream};
-use k8s_openapi::api::core::v1::Pod as KubePod;
-use serde_json::json;
+use futures::{FutureExt as _, StreamExt, future::join_all, stream};
 
 use crate::{
-    devices::Reservation, extender::Extender, limits::EXTENDER_BINDINGS_MAX, pod::Pod,
-    reservations::Reservations, storage::Decision,
+    devices::Reservation,
+    extender::Extender,
+    limits::{BIND_TIMEOUT, EXTENDER_BINDINGS_MAX},
+    pod::Pod,
+    reservations::Reservations,
+    storage::Decision,
 };
+
+/// Binds pods for a [plugin](crate::SchedulerPlugin::binder).
+#[async_trait]
+pub trait Binder: Send + Sync + 'static {
+    /// Answers for each binding, in their order. After an error, a panic or [`BIND_TIMEOUT`] a pod is tried again with a back-off,
+    /// unless the API shows it bound.
+    async fn bind(&self, client: &Client, bindings: &[Binding<'_>]) -> Vec<Result<(), Status>>;
+}
+
+/// A pod and the node that it was given.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Binding<'a> {
+    /// The pod.
+    pub pod: &'a Pod,
+    /// The name of the node.
+    pub node: &'a str,
+}
+
+/// Who binds a pod.
+pub(crate) enum BoundBy {
+    Extender(Arc<Extender>),
+    Plugin(Arc<dyn Binder>),
+}
 
 /// A pod that was given a node.
 pub(crate) struct Placed {
@@ -27,8 +50,7 @@ pub(crate) struct Placed {
     pub(crate) devices: Vec<Reservation>,
     /// What plugins have reserved for it.
     pub(crate) reserved: Reservations,
-    /// The extender that binds it in our place.
-    pub(crate) binder: Option<Arc<Extender>>,
+    pub(crate) binder: BoundBy,
 }
 
 impl Placed {
@@ -38,55 +60,47 @@ impl Placed {
     }
 }
 
-/// Longest a batch of bindings may take; then the outcome is unknown and the API's watch decides.
-const BIND_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Answers with what the API or an extender said to each.
-pub(crate) async fn bind(client: Client, placed: Vec<Placed>) -> Vec<(Placed, Result<(), Status>)> {
-    let (ours, others): (Vec<_>, Vec<_>) = placed.into_iter().partition(|placed| placed.binder.is_none());
-    let others =
-        stream::iter(others).map(by_extender).buffer_unordered(EXTENDER_BINDINGS_MAX).collect::<Vec<_>>();
-    let (mut ours, others) = tokio::join!(by_api(client, ours), others);
-    ours.extend(others);
-    ours
+/// Answers with what a plugin or an extender said to each.
+pub(crate) async fn bind(client: Client, all: Vec<Placed>) -> Vec<(Placed, Result<(), Status>)> {
+    let mut batches: Vec<(Arc<dyn Binder>, Vec<Placed>)> = Vec::new();
+    let mut others = Vec::new();
+    for placed in all {
+        match &placed.binder {
+            BoundBy::Extender(extender) => others.push(by_extender(Arc::clone(extender), placed)),
+            BoundBy::Plugin(binder) => match batches.iter().position(|(one, _)| Arc::ptr_eq(one, binder)) {
+                Some(at) => batches[at].1.push(placed),
+                None => batches.push((Arc::clone(binder), vec![placed])),
+            },
+        }
+    }
+    let mut ours = Vec::new();
+    for (binder, batch) in batches {
+        ours.push(by_plugin(client.clone(), binder, batch));
+    }
+    let others = stream::iter(others).buffer_unordered(EXTENDER_BINDINGS_MAX).collect::<Vec<_>>();
+    let (ours, others) = tokio::join!(join_all(ours), others);
+    ours.into_iter().flatten().chain(others).collect()
 }
 
-async fn by_extender(placed: Placed) -> (Placed, Result<(), Status>) {
-    let outcome = match &placed.binder {
-        Some(extender) => extender.bind(&placed.pod, &placed.node).await.map_err(Status::unavailable),
-        None => Err(Status::internal("the pod has no extender to bind it")),
-    };
+async fn by_extender(extender: Arc<Extender>, placed: Placed) -> (Placed, Result<(), Status>) {
+    let outcome = extender.bind(&placed.pod, &placed.node).await.map_err(Status::unavailable);
     (placed, outcome)
 }
 
-async fn by_api(client: Client, placed: Vec<Placed>) -> Vec<(Placed, Result<(), Status>)> {
-    if placed.is_empty() {
-        return Vec::new();
-    }
-    let writes = placed
-        .iter()
-        .map(|Placed { pod, node, .. }| {
-            let body = json!({
-                "apiVersion": "v1", "kind": "Binding",
-                "metadata": {"namespace": pod.namespace, "name": pod.name, "uid": pod.uid},
-                "target": {"apiVersion": "v1", "kind": "Node", "name": node},
-            });
-            let pods = client::typed::resource_of::<KubePod>();
-            let target = Target::new(pods, &pod.namespace, &pod.name).subresource("binding");
-            Write::Create(target, Bytes::from(body.to_string()))
-        })
-        .collect();
-    let sent = client.objects().batch(writes, client.write_options());
-    let outcome = match tokio::time::timeout(BIND_TIMEOUT, sent).await {
-        Ok(outcome) => outcome,
-        Err(_) => Err(Status::timeout("the API did not answer to the bindings in time")),
+async fn by_plugin(
+    client: Client,
+    binder: Arc<dyn Binder>,
+    batch: Vec<Placed>,
+) -> Vec<(Placed, Result<(), Status>)> {
+    let bindings: Vec<Binding<'_>> =
+        batch.iter().map(|placed| Binding { pod: &placed.pod, node: &placed.node }).collect();
+    // Called within the future, so that a panic before the plugin's first await is caught too.
+    let call = AssertUnwindSafe(async { binder.bind(&client, &bindings).await }).catch_unwind();
+    let outcomes = match tokio::time::timeout(BIND_TIMEOUT, call).await {
+        Ok(Ok(outcomes)) => outcomes,
+        Ok(Err(_)) => vec![Err(Status::internal("the Bind plugin panicked")); batch.len()],
+        Err(_) => vec![Err(Status::timeout("the bindings were not answered in time")); batch.len()],
     };
-    match outcome {
-        Ok(outcomes) => {
-            let missing = || Err(Status::internal("the API answered to fewer bindings than it was sent"));
-            let mut outcomes = outcomes.into_iter();
-            placed.into_iter().map(|p| (p, outcomes.next().unwrap_or_else(missing).map(drop))).collect()
-        }
-        Err(status) => placed.into_iter().map(|p| (p, Err(status.clone()))).collect(),
-    }
+    let missing = || Err(Status::internal("fewer bindings were answered than were sent"));
+    batch.into_iter().zip(outcomes.into_iter().chain(std::iter::repeat_with(missing))).collect()
 }

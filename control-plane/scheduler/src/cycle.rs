@@ -15,13 +15,9 @@ use client::{ObjectKey, error::chain};
 
 use crate::{
     cluster::{Cluster, Node, Slot},
-    devices::request::Obstacle,
     extender::Verdict,
-    framework::{Local, Normalize, Reason, View},
-    plugins::{
-        dynamic_resources::{self, DynamicResources},
-        node_affinity, volume_binding,
-    },
+    framework::{Binder, ClaimReservations, Local, Normalize, Obstacle, Reason, SchedulerPlugin, View},
+    plugins::node_affinity,
     pod::{Pod, Requirements},
     profile::Profile,
     registry::{Active, Enabled, Registry},
@@ -55,18 +51,18 @@ impl Unschedulable {
         Self { error: Some(why), ..Self::default() }
     }
 
-    /// The pod's ResourceClaims keep it from all nodes.
-    fn by(&self, obstacle: Obstacle) -> Self {
+    /// A plugin keeps the pod from all nodes.
+    fn by(&self, plugin: &str, obstacle: Obstacle) -> Self {
         match obstacle {
             Obstacle::Unschedulable(why) => Self { nodes: self.nodes, blocker: Some(why), ..Self::default() },
             Obstacle::Error(why) => {
-                Self::failed(format!("running \"DynamicResources\" filter plugin: {why}"))
+                Self::failed(format!("running {plugin:?} filter plugin: {why}"))
             }
         }
     }
 
     /// One more node gave this reason.
-    pub(crate) fn add(&mut self, reason: &Reason) {
+    pub fn add(&mut self, reason: &Reason) {
         match self.reasons.get_mut(&*reason.text) {
             Some(count) => *count += 1,
             None => drop(self.reasons.insert(reason.text.to_string(), 1)),
@@ -122,8 +118,8 @@ struct Feasible {
     slots: Vec<Slot>,
     class: u64,
     global: Vec<Active>,
-    /// Raw scores of DynamicResources for `slots`, or empty.
-    device_scores: Vec<i64>,
+    /// The weight and the raw scores of each filter that ran last.
+    last_scores: Vec<(i64, HashMap<Slot, i64>)>,
 }
 
 /// The plugins of one profile, and what they judged so far.
@@ -132,6 +128,7 @@ pub struct Scheduler {
     /// Each with whether it may refuse nodes, and the weight of its score.
     locals: Vec<(Box<dyn Local>, bool, i64)>,
     plugins: Vec<Enabled>,
+    pub(crate) post_filters: Vec<Arc<dyn SchedulerPlugin>>,
     /// Whether the local plugins read nothing but what [`Requirements::local_class`] covers.
     shares_local_class: bool,
     classes: HashMap<u64, Class>,
@@ -158,7 +155,9 @@ impl Scheduler {
         let local = |one: &Enabled| Some((one.plugin.local(&profile)?, one.filters, one.weight));
         let locals: Vec<_> = plugins.iter().filter_map(local).collect();
         let shares_local_class = locals.iter().all(|(plugin, ..)| plugin.reads_only_local_class());
-        Self { profile, locals, plugins, shares_local_class, classes: HashMap::new(), clock: 0 }
+        let mut post_filters = registry.plugins().to_vec();
+        post_filters.retain(|plugin| !profile.disabled_post_filters.contains(plugin.name()));
+        Self { profile, locals, plugins, post_filters, shares_local_class, classes: HashMap::new(), clock: 0 }
     }
 
     /// Whether a plugin needs whole pods and nodes.
@@ -176,6 +175,38 @@ impl Scheduler {
     /// Why a plugin holds the pod back, if one does.
     pub(crate) fn pre_enqueue(&self, pod: &Pod, cluster: &Cluster) -> Result<(), Reason> {
         self.plugins.iter().try_for_each(|one| one.plugin.pre_enqueue(pod, cluster))
+    }
+
+    pub(crate) fn queue_sort(&self, pod: &Pod) -> Option<i64> {
+        self.plugins.iter().rev().find_map(|one| one.plugin.queue_sort(pod))
+    }
+
+    pub(crate) fn is_ready(&self, pod: &Pod, cluster: &Cluster) -> bool {
+        self.plugins.iter().all(|one| one.plugin.is_ready(pod, cluster))
+    }
+
+    fn filters(&self) -> impl Iterator<Item = &Enabled> {
+        self.plugins.iter().filter(|one| one.filters)
+    }
+
+    /// Why no node can fit, if a plugin knows that beforehand.
+    fn pre_filter(&self, pod: &Pod, cluster: &Cluster) -> Option<Reason> {
+        self.filters().find_map(|one| one.plugin.pre_filter(pod, cluster).err())
+    }
+
+    /// What the pod's claims get on the node, if that is still possible.
+    pub(crate) fn reserve_claims(&self, pod: &Pod, node: &Node, cluster: &Cluster) -> Option<ClaimReservations> {
+        let mut claims = ClaimReservations::default();
+        for Enabled { plugin, args, .. } in &self.plugins {
+            if !plugin.reserve_claims(pod, &View { cluster, node, args }, &mut claims) {
+                return None;
+            }
+        }
+        Some(claims)
+    }
+
+    pub(crate) fn binder(&self, pod: &Pod) -> Option<Arc<dyn Binder>> {
+        self.plugins.iter().rev().find_map(|one| one.plugin.binder(pod))
     }
 
     /// Runs Reserve of each plugin in order. If one fails, those before it are unreserved.
@@ -203,11 +234,6 @@ impl Scheduler {
         hasher.finish()
     }
 
-    /// Its profile.
-    pub fn profile(&self) -> &Profile {
-        &self.profile
-    }
-
     /// Chooses a node for the pod. The cluster is as before afterwards.
     pub fn choose(&mut self, pod: &Pod, cluster: &mut Cluster) -> Result<Slot, Unschedulable> {
         // Others made room for it there.
@@ -230,7 +256,9 @@ impl Scheduler {
         let is_plain = self.profile.filters(node_affinity::NAME)
             && pod.device_claims.is_empty()
             && pod.requirements.claims.is_empty()
-            && cluster.ahead_of(pod, slot..slot + 1).is_empty();
+            && cluster.ahead_of(pod, slot..slot + 1).is_empty()
+            && self.pre_filter(pod, cluster).is_none()
+            && self.filters().all(|one| matches!(one.plugin.prepare_last(pod, cluster), Ok(None)));
         if !is_plain {
             return None;
         }
@@ -269,7 +297,7 @@ impl Scheduler {
         self.clock += 1;
         let mut refused = Unschedulable { nodes: cluster.len(), ..Unschedulable::default() };
         if refused.nodes > 0 {
-            refused.blocker = volume_binding::blocker(pod, &cluster.storage);
+            refused.blocker = self.pre_filter(pod, cluster).map(|reason| reason.text.into_owned());
         }
         if refused.nodes == 0 || refused.blocker.is_some() {
             return Err(refused);
@@ -301,32 +329,36 @@ impl Scheduler {
                 verdict.refusal(&cluster.nodes[slot].name).map(Reason::unresolvable)
             });
         }
-        let (mut devices, mut device_scores) = (None, Vec::new());
-        if !pod.device_claims.is_empty() {
-            let plugin = DynamicResources::prepare(pod, &cluster.devices).map_err(|why| refused.by(why))?;
-            let (plugin, all) = (devices.insert(plugin), std::mem::take(&mut slots));
+        let cluster = &*cluster;
+        let (mut last, mut last_scores) = (Vec::new(), Vec::new());
+        for Enabled { plugin, weight, .. } in self.filters() {
+            let ended = |why| refused.by(plugin.name(), why);
+            let Some(mut filter) = plugin.prepare_last(pod, cluster).map_err(ended)? else { continue };
+            let (all, mut scores) = (std::mem::take(&mut slots), HashMap::new());
             for slot in all.iter().copied() {
-                match plugin.judge(&cluster.nodes[slot], all.len()).map_err(|why| refused.by(why))? {
+                match filter.filter(&cluster.nodes[slot], all.len()).map_err(ended)? {
                     Ok(score) => {
                         slots.push(slot);
-                        device_scores.extend(score);
+                        scores.extend(score.map(|score| (slot, score)));
                     }
                     Err(reason) => refusals.push((slot, reason)),
                 }
             }
+            last.push(filter);
+            last_scores.push((*weight, scores));
         }
         if !slots.is_empty() {
-            return Ok(Feasible { slots, class: id, global, device_scores });
+            return Ok(Feasible { slots, class: id, global, last_scores });
         }
         candidates.for_each(|slot| refused.add_node(slot, class.reasons[slot].iter()));
         for of_node in refusals.chunk_by(|a, b| a.0 == b.0) {
             refused.add_node(of_node[0].0, of_node.iter().map(|(_, reason)| reason));
         }
-        if let Some(mut plugin) = devices {
-            refused.stranded = plugin.stranded.take();
-            // Nobody should go from a node whose devices would not do anyway.
+        for mut filter in last {
+            refused.stranded = refused.stranded.take().or_else(|| filter.stranded_claim());
+            // Nobody should go from a node that this filter would refuse anyway.
             let count = refused.curable.len();
-            refused.curable.retain(|slot| matches!(plugin.judge(&cluster.nodes[*slot], count), Ok(Ok(_))));
+            refused.curable.retain(|slot| matches!(filter.filter(&cluster.nodes[*slot], count), Ok(Ok(_))));
         }
         Err(refused)
     }
@@ -352,7 +384,7 @@ impl Scheduler {
     }
 
     fn best(&self, pod: &Pod, feasible: Feasible, cluster: &Cluster, verdict: Option<&Verdict>) -> Slot {
-        let Feasible { slots, class, global, mut device_scores } = feasible;
+        let Feasible { slots, class, global, last_scores } = feasible;
         let mut totals: Vec<i64> = match verdict {
             Some(verdict) => slots.iter().map(|slot| verdict.score(&cluster.nodes[*slot].name)).collect(),
             None => vec![0; slots.len()],
@@ -369,13 +401,15 @@ impl Scheduler {
         for plugin in &global {
             add(&mut totals, &plugin.score(&slots, cluster).unwrap_or_default(), plugin.weight);
         }
-        Normalize::More.apply(&mut device_scores);
+        for (weight, by_slot) in &last_scores {
+            scores.clear();
+            scores.extend(slots.iter().map(|slot| by_slot.get(slot).copied().unwrap_or(0)));
+            Normalize::More.apply(&mut scores);
+            add(&mut totals, &scores, *weight);
+        }
         for Enabled { plugin, weight, .. } in self.plugins.iter().filter(|one| one.weight > 0) {
             let scores = plugin.score_nodes(pod, &slots, cluster, &self.profile);
             add(&mut totals, &scores.unwrap_or_default(), *weight);
-            if plugin.name() == dynamic_resources::NAME {
-                add(&mut totals, &device_scores, *weight);
-            }
         }
         let best = totals.iter().copied().max().unwrap_or(0);
         let mut ties = slots.iter().zip(&totals).filter(|(_, total)| **total == best);

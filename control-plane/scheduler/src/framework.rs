@@ -37,35 +37,43 @@
 //! | [`prepare`](SchedulerPlugin::prepare) | PreFilter, AddPod, RemovePod, Filter, PreScore, Score | once per scheduling cycle |
 //! | [`score_nodes`](SchedulerPlugin::score_nodes) | PreScore, Score, NormalizeScore | once per scheduling cycle |
 //!
-//! Before and after the choice of a node there are:
+//! The other extension points, in the order in which a pod meets them:
 //!
-//! | hook | kube-scheduler's extension points | called |
+//! | hook | kube-scheduler's extension points | built-in plugins |
 //! |---|---|---|
-//! | [`pre_enqueue`](SchedulerPlugin::pre_enqueue) | PreEnqueue | before each scheduling cycle |
-//! | [`reserve`](SchedulerPlugin::reserve) | Reserve | when a node was chosen |
-//! | the [`Reserved`] that it returns | PreBind, PostBind, Unreserve | until the pod is bound, or is not |
+//! | [`queue_sort`](SchedulerPlugin::queue_sort) | QueueSort | PrioritySort |
+//! | [`is_ready`](SchedulerPlugin::is_ready), [`pre_enqueue`](SchedulerPlugin::pre_enqueue) | PreEnqueue | DynamicResources |
+//! | [`pre_filter`](SchedulerPlugin::pre_filter) | PreFilter | VolumeBinding |
+//! | [`prepare_last`](SchedulerPlugin::prepare_last) | PreFilter, Filter, Score | DynamicResources |
+//! | [`post_filter`](SchedulerPlugin::post_filter) | PostFilter | DefaultPreemption |
+//! | [`reserve_claims`](SchedulerPlugin::reserve_claims) | Reserve, PreBind, Unreserve | VolumeBinding, DynamicResources |
+//! | [`reserve`](SchedulerPlugin::reserve) and its [`Reserved`] | Reserve, PreBind, PostBind, Unreserve | |
+//! | [`permit`](SchedulerPlugin::permit) | Permit | Coscheduling |
+//! | [`binder`](SchedulerPlugin::binder) | Bind | DefaultBinder |
 //!
-//! These run in every profile that enables the plugin's filter or its score.
+//! Plugins decide and the scheduler acts: it evicts the victims, holds a gang back, and writes volumes and devices to their claims.
 //!
-//! # What is not a plugin
+//! `queue_sort`, `post_filter`, `permit` and `binder` need one answer. They are asked from the last plugin to the first, so yours
+//! come before the built-in ones. `permit` runs in all profiles, `post_filter` in those that do not disable it at `postFilter`, and
+//! the others in those that enable the plugin's filter or its score.
 //!
-//! There are no QueueSort, PostFilter, Permit and Bind points; an [extender](crate::extender) can bind. The following have names in
-//! the registry, so that configurations can mention them, but are part of the scheduler's core and change its private state:
-//! PrioritySort, SchedulingGates, DefaultPreemption, Coscheduling (gangs), DefaultBinder, DynamicResources, and all of VolumeBinding
-//! but its filter for single nodes.
+//! A plugin can also [take the place](SchedulerPlugin::is_replacement) of a built-in one.
 
 use std::{any::Any, borrow::Cow, sync::Arc};
 
 use async_trait::async_trait;
-use client::{Client, Informer, Informers, Object, PluginError, Rights, informer::Changes};
+use client::{Client, Informer, Informers, Object, ObjectKey, PluginError, Rights, informer::Changes};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::Value;
 
 use crate::profile::Profile;
 pub use crate::{
+    bind::{Binder, Binding},
     census::{Census, Group, Location},
     cluster::{Cluster, Namespaces, Node as NodeInfo, Slot},
-    devices::Devices,
+    cycle::Unschedulable,
+    devices::{Devices, Reservation as DeviceReservation},
+    gang::Membership,
     images::{Image, Images},
     plugins::{
         balanced_allocation::BalancedAllocation,
@@ -74,6 +82,7 @@ pub use crate::{
         resources_fit::{ResourcesFit, Strategy},
     },
     pod::{Claim, DeviceClaim, HostPort, Pod as PodInfo, Requirements},
+    post_filter::{Candidate, DryRun, FailedCycle, NoVictims},
     resources::Resources,
     storage::{Decision, Storage},
     workloads::{Kind as WorkloadKind, Workloads},
@@ -122,7 +131,12 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Whether its filter runs even in profiles that disable it.
+    /// Whether it takes the place of the registered plugin of the same name, which it can [find](crate::Registry::find) and call.
+    fn is_replacement(&self) -> bool {
+        false
+    }
+
+    /// Whether it runs even in profiles that disable it. They can still disable its score and its PostFilter.
     fn is_required(&self) -> bool {
         false
     }
@@ -151,6 +165,53 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
         _cluster: &Cluster,
         _profile: &Profile,
     ) -> Option<Vec<i64>> {
+        None
+    }
+
+    /// The pod's rank in the queue: higher goes first, and of equal ones the older. By default it is the pod's priority.
+    fn queue_sort(&self, _pod: &PodInfo) -> Option<i64> {
+        None
+    }
+
+    /// Like [`pre_enqueue`](Self::pre_enqueue), for a wait that is too short to be reported.
+    fn is_ready(&self, _pod: &PodInfo, _cluster: &Cluster) -> bool {
+        true
+    }
+
+    /// Says why no node can fit the pod, if so.
+    fn pre_filter(&self, _pod: &PodInfo, _cluster: &Cluster) -> Result<(), Reason> {
+        Ok(())
+    }
+
+    /// Like [`prepare`](Self::prepare), for a filter so expensive that it should see only the nodes that all others have left.
+    fn prepare_last<'a>(
+        &self,
+        _pod: &'a PodInfo,
+        _cluster: &'a Cluster,
+    ) -> Result<Option<Box<dyn LastFilter + 'a>>, Obstacle> {
+        Ok(None)
+    }
+
+    /// No node fits. Says which pods must be evicted from which node, or why none. The first [`Candidate`] of any plugin is taken.
+    /// It is not called for a member of a gang that is being placed.
+    fn post_filter(&self, _cycle: &mut FailedCycle<'_>) -> Option<Result<Candidate, NoVictims>> {
+        None
+    }
+
+    /// Adds the volumes and devices that the pod's claims get on [`View::node`]. Answers false if they cannot have them after all;
+    /// then the pod is tried again with a back-off.
+    fn reserve_claims(&self, _pod: &PodInfo, _view: &View<'_>, _claims: &mut ClaimReservations) -> bool {
+        true
+    }
+
+    /// The gang of the pod: no member is bound before enough of them have nodes. It is asked about every pod of the cluster, without
+    /// [`PodInfo::object()`], and the group must follow from the pod alone. To let a single pod wait, use [`Reserved::pre_bind`].
+    fn permit(&self, _pod: &PodInfo, _cluster: &Cluster) -> Option<Membership> {
+        None
+    }
+
+    /// What binds the pod, unless an extender does. Pods that get the same `Arc` are bound in batches.
+    fn binder(&self, _pod: &PodInfo) -> Option<Arc<dyn Binder>> {
         None
     }
 
@@ -204,6 +265,17 @@ pub trait Reserved: Send + Sync + 'static {
     /// The scheduler has given the node up: a plugin or the binding failed, the pod's gang did not fit, or the scheduler stops. A
     /// binding whose answer was lost may have succeeded all the same. Plugins are called in reverse order.
     fn unreserve(self: Box<Self>) {}
+}
+
+/// What the claims of a pod get on its node. The scheduler shows it to the next cycles at once, in [`Storage::decision`] and
+/// [`Devices::allocation`], writes it to the claims, and binds the pod when they are ready. If that fails, it is forgotten.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct ClaimReservations {
+    /// For PersistentVolumeClaims that wait for their first consumer.
+    pub volumes: Vec<(ObjectKey, Decision)>,
+    /// For ResourceClaims.
+    pub devices: Vec<DeviceReservation>,
 }
 
 /// Why a node does not fit.
@@ -372,4 +444,25 @@ pub trait Prepared {
     fn score(&self, _feasible: &[Slot], _cluster: &Cluster) -> Option<Vec<i64>> {
         None
     }
+}
+
+/// A filter that [runs last](SchedulerPlugin::prepare_last). It lives for one scheduling cycle, and sees no [`DryRun`].
+pub trait LastFilter {
+    /// Why one of so many `nodes` does not fit, or its score if there is one. Scores count in proportion to the largest.
+    fn filter(&mut self, node: &NodeInfo, nodes: usize) -> Result<Result<Option<i64>, Reason>, Obstacle>;
+
+    /// Asked if no node fits: a ResourceClaim whose devices keep the pod from a node. The scheduler takes the pod out of it, and
+    /// preempts nobody.
+    fn stranded_claim(&mut self) -> Option<ObjectKey> {
+        None
+    }
+}
+
+/// What ends a scheduling cycle for all nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// The pod waits until something changes.
+    Unschedulable(String),
+    /// The pod is tried again with a back-off.
+    Error(String),
 }

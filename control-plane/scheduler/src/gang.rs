@@ -1,9 +1,6 @@
 //! Gang scheduling.
 //!
 //! Gangs: pods that are of use only together, so that a number of them get nodes at once or none does.
-//!
-//! Kubernetes 1.36 has gangs only as an alpha feature that is off. These are the labels and the PodGroup of the coscheduling plugin
-//! of kubernetes-sigs/scheduler-plugins, which Kubeflow, KubeRay and others write.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -14,26 +11,13 @@ use serde::Deserialize;
 
 use crate::pod::Pod;
 
-/// Names the PodGroup of a pod.
-const POD_GROUP: &str = "scheduling.x-k8s.io/pod-group";
-/// The older form, which needs no custom resource: one label names the gang, the other its size.
-const NAME: &str = "pod-group.scheduling.sigs.k8s.io/name";
-const MIN_AVAILABLE: &str = "pod-group.scheduling.sigs.k8s.io/min-available";
-
-/// What a pod's labels say of its gang.
+/// The gang of a pod, as a [plugin](crate::SchedulerPlugin::permit) sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Membership {
-    pub(crate) group: ObjectKey,
-    /// How many members must have nodes, unless a PodGroup says that.
-    pub(crate) min_member: Option<usize>,
-}
-
-impl Membership {
-    pub(crate) fn of(pod: &Pod) -> Option<Self> {
-        let label = |name: &str| pod.requirements.labels.get(name).filter(|value| !value.is_empty());
-        let group = ObjectKey::new(&pod.namespace, label(POD_GROUP).or_else(|| label(NAME))?);
-        Some(Self { group, min_member: label(MIN_AVAILABLE).and_then(|size| size.parse().ok()) })
-    }
+pub struct Membership {
+    /// Equal for all members.
+    pub group: ObjectKey,
+    /// How many members must have nodes. With `None`, the PodGroup that `group` names says that.
+    pub min_member: Option<usize>,
 }
 
 /// The part of a PodGroup that is read.
@@ -76,10 +60,10 @@ pub(crate) struct Gangs {
 
 impl Gangs {
     /// A pod appeared or changed.
-    pub(crate) fn put(&mut self, pod: &Pod) {
+    pub(crate) fn put(&mut self, pod: &Pod, membership: Option<Membership>) {
         self.remove(&pod.uid);
         let counts = pod.succeeded || !(pod.finished || pod.terminating || pod.gated);
-        if let Some(Membership { group, .. }) = Membership::of(pod).filter(|_| counts) {
+        if let Some(Membership { group, .. }) = membership.filter(|_| counts) {
             self.members.entry(group.clone()).or_default().insert(pod.uid.clone(), pod.succeeded);
             self.groups.insert(pod.uid.clone(), group);
         }

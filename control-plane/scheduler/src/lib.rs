@@ -21,8 +21,7 @@
 //! Pods choose a [`Profile`] by `spec.schedulerName`. Profiles and [`extender`]s come from a KubeSchedulerConfiguration
 //! ([`configuration`]). The members of a gang get their nodes together or not at all.
 //!
-//! Further plugins are added to the [`Registry`] of the [`Options`]; [`framework`] shows how to write one, and says which parts
-//! belong to the scheduler's core instead.
+//! Further plugins are added to the [`Registry`] of the [`Options`]; [`framework`] shows how to write one.
 //!
 //! Promises: a pod is bound at most once (the API refuses a second binding); what was assumed and then refused
 //! is given back; a restart loses nothing, because the API is the only memory.
@@ -47,7 +46,7 @@ mod label_index;
 pub mod limits;
 mod plugins;
 mod pod;
-mod preemption;
+mod post_filter;
 mod profile;
 mod projection;
 mod queue;

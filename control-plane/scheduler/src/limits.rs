@@ -43,3 +43,5 @@ pub const EXTENDER_BINDINGS_MAX: usize = 16;
 pub const PRE_BIND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pods that wait for PreBind plugins at once; further ones are tried again later. Each is one future.
 pub const PRE_BINDING_MAX: usize = 4_096;
+/// Longest that a batch of bindings may take; then the outcome is unknown and the API's watch decides.
+pub const BIND_TIMEOUT: Duration = Duration::from_secs(30);

@@ -163,6 +163,8 @@ pub struct Pod {
     pub device_claims: Vec<DeviceClaim>,
     /// What decides where it may go.
     pub requirements: Arc<Requirements>,
+    /// What QueueSort said, while it waits for a node.
+    pub(crate) rank: i64,
     /// The whole Pod, while it waits for a node and a plugin of its profile reads objects.
     pub(crate) object: Option<Arc<KubePod>>,
 }
@@ -209,6 +211,7 @@ impl Pod {
                 .filter_map(|one| device_claim(pod, one))
                 .collect(),
             requirements: Arc::new(requirements(pod, spec, &namespace)),
+            rank: 0,
             object: None,
             namespace,
         })

@@ -28,8 +28,8 @@ pub struct Profile {
     pub weights: BTreeMap<String, i64>,
     /// The `args` of registered plugins, by plugin name.
     pub args: BTreeMap<String, Value>,
-    /// Whether pods of lower priority are evicted to make room.
-    pub preempts: bool,
+    /// Names of the plugins whose PostFilter does not run. With `DefaultPreemption` among them, it evicts no pods to make room.
+    pub disabled_post_filters: BTreeSet<String>,
     /// Settings of NodeResourcesFit.
     pub fit: ResourcesFit,
     /// Settings of NodeResourcesBalancedAllocation.
@@ -49,7 +49,7 @@ impl Default for Profile {
             disabled_filters: BTreeSet::new(),
             weights: BTreeMap::new(),
             args: BTreeMap::new(),
-            preempts: true,
+            disabled_post_filters: BTreeSet::new(),
             fit: ResourcesFit::default(),
             balance: BalancedAllocation::default(),
             node_affinity: NodeAffinity::default(),

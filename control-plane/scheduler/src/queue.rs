@@ -56,7 +56,7 @@ impl SubQueue {
 #[derive(Debug)]
 struct Waiting {
     place: SubQueue,
-    priority: i32,
+    priority: i64,
     failures: u32,
     /// Something helpful happened while the pod was taken: do not park it on what was true before.
     helped: bool,
@@ -82,7 +82,7 @@ impl Queue {
 
     /// A pod appeared or changed. A pod that backs off or is taken keeps its place; a parked one is activated,
     /// for the change may be what it waited for.
-    pub fn add(&mut self, uid: &str, priority: i32) {
+    pub fn add(&mut self, uid: &str, priority: i64) {
         match self.waiting.get_mut(uid) {
             Some(known) => {
                 known.priority = priority;
@@ -121,7 +121,8 @@ impl Queue {
             self.active.remove(&rank);
         }
         self.next += 1;
-        let rank = (-i64::from(waiting.priority), self.next);
+        // The complement reverses the order as the negative would, and cannot overflow.
+        let rank = (!waiting.priority, self.next);
         waiting.place = SubQueue::Active { rank };
         waiting.helped = false;
         self.active.insert(rank, uid.to_owned());

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::{
     cluster::{Cluster, Node, Slot},
-    framework::{Move, Prepared, Reason, SCORE_MAX, SchedulerPlugin, View},
+    framework::{Membership, Move, Prepared, Reason, SCORE_MAX, SchedulerPlugin, View},
     plugins,
     pod::Pod,
     profile::Profile,
@@ -42,10 +42,12 @@ impl Registry {
     /// Adds a plugin. It runs in every profile that does not disable it. Register it before a configuration is
     /// [read](crate::configuration::read).
     pub fn register(&mut self, plugin: Arc<dyn SchedulerPlugin>) -> Result<(), DuplicatePlugin> {
-        if self.find(plugin.name()).is_some() {
-            return Err(DuplicatePlugin(plugin.name().to_owned()));
+        let known = self.names().position(|name| name == plugin.name());
+        match known {
+            Some(at) if plugin.is_replacement() => self.plugins[at] = plugin,
+            Some(_) => return Err(DuplicatePlugin(plugin.name().to_owned())),
+            None => self.plugins.push(plugin),
         }
-        self.plugins.push(plugin);
         Ok(())
     }
 
@@ -58,8 +60,14 @@ impl Registry {
         &self.plugins
     }
 
-    pub(crate) fn find(&self, name: &str) -> Option<&Arc<dyn SchedulerPlugin>> {
+    /// The plugin with this name.
+    pub fn find(&self, name: &str) -> Option<&Arc<dyn SchedulerPlugin>> {
         self.plugins.iter().find(|plugin| plugin.name() == name)
+    }
+
+    /// The gang of a pod. No profile has a say, because the members may have different ones.
+    pub(crate) fn permit(&self, pod: &Pod, cluster: &Cluster) -> Option<Membership> {
+        self.plugins.iter().rev().find_map(|plugin| plugin.permit(pod, cluster))
     }
 
     /// The rights that the plugins ask for, and those to read what they watch.

@@ -3,6 +3,7 @@
 mod allocator;
 mod devices;
 mod extenders;
+mod extension_points;
 mod gangs;
 mod images;
 mod plugins;

@@ -7,7 +7,6 @@ use serde_json::Value;
 
 use crate::{
     Registry, SchedulerPlugin,
-    plugins::PREEMPTION,
     profile::{self, Profile},
 };
 
@@ -81,13 +80,15 @@ pub(super) fn read(written: Written, registry: &Registry) -> Result<Profile, Str
     };
     let mut profile = Profile {
         name: written.scheduler_name.clone().unwrap_or_else(|| profile::DEFAULT.to_owned()),
-        preempts: weight("postFilter", PREEMPTION, 1).is_some(),
         ..Profile::default()
     };
     for plugin in registry.plugins() {
         let (name, default) = (plugin.name(), plugin.default_weight());
         if weight("filter", name, 1).is_none() {
             profile.disabled_filters.insert(name.to_owned());
+        }
+        if weight("postFilter", name, 1).is_none() {
+            profile.disabled_post_filters.insert(name.to_owned());
         }
         let configured = weight("score", name, default).unwrap_or(0);
         if configured != default {

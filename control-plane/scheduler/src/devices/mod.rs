@@ -30,12 +30,19 @@ use self::{
 
 /// A claim of a pod that was given a node, and the devices that it has or is to get.
 #[derive(Clone, Debug)]
-pub(crate) struct Reservation {
+pub struct Reservation {
     pub(crate) key: ObjectKey,
     pub(crate) uid: String,
     pub(crate) allocation: Arc<AllocationResult>,
     /// The claim as the API last answered. The cache may not show that yet.
     pub(crate) latest: Option<Arc<ResourceClaim>>,
+}
+
+impl Reservation {
+    /// The pod is to use the claim with these devices. If the claim has devices already, they must be the same.
+    pub fn new(claim: &ResourceClaim, allocation: Arc<AllocationResult>) -> Self {
+        Self { key: ObjectKey::of(&claim.metadata), uid: refs::uid(claim).to_owned(), allocation, latest: None }
+    }
 }
 
 /// How one device is used. Admin access does not count.
@@ -132,17 +139,23 @@ impl Devices {
         is_known && self.put_claim(&key, Some(Arc::clone(claim)))
     }
 
-    pub(crate) fn claim(&self, key: &ObjectKey) -> Option<&Arc<ResourceClaim>> {
+    /// Whether a pod is giving the claim up. Nobody may count on its devices meanwhile.
+    pub fn is_releasing(&self, key: &ObjectKey) -> bool {
+        self.releasing.contains(key)
+    }
+
+    /// A ResourceClaim, at least as new as the scheduler's last write to it.
+    pub fn claim(&self, key: &ObjectKey) -> Option<&Arc<ResourceClaim>> {
         self.claims.get(key)
     }
 
     /// The devices that a claim has, or is about to get.
-    pub(crate) fn allocation(&self, key: &ObjectKey) -> Option<&Arc<AllocationResult>> {
+    pub fn allocation(&self, key: &ObjectKey) -> Option<&Arc<AllocationResult>> {
         self.counted.get(key)
     }
 
     /// How many pods are being written into a claim.
-    pub(crate) fn arriving(&self, key: &ObjectKey) -> usize {
+    pub fn arriving(&self, key: &ObjectKey) -> usize {
         self.assumed.get(key).map_or(0, |(_, pods)| *pods)
     }
 

@@ -13,16 +13,8 @@ use super::{
     Devices,
     capacity::{self, Amounts},
 };
+pub(crate) use crate::framework::Obstacle;
 use crate::limits::{POD_SELECTORS_MAX, SELECTORS_MAX};
-
-/// Why a pod's claims cannot be allocated, on whichever node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Obstacle {
-    /// Something must be created or changed first.
-    Unschedulable(String),
-    /// Something is wrong, such as a selector that fails.
-    Error(String),
-}
 
 /// Compiled selectors by their text.
 #[derive(Debug, Default)]

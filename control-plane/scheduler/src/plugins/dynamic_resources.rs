@@ -9,7 +9,8 @@ use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
 
 use super::Reason;
 use crate::{
-    cluster::Node,
+    cluster::{Cluster, Node},
+    framework::{ClaimReservations, LastFilter, View},
     devices::{
         Devices, Reservation, allocation,
         allocator::{self, Allowance, Failure},
@@ -33,6 +34,26 @@ pub(crate) fn awaits_claims(pod: &Pod, devices: &Devices) -> bool {
     })
 }
 
+pub(super) fn prepare_last<'a>(
+    pod: &'a Pod,
+    cluster: &'a Cluster,
+) -> Result<Option<Box<dyn LastFilter + 'a>>, Obstacle> {
+    if pod.device_claims.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(Box::new(DynamicResources::prepare(pod, &cluster.devices)?)))
+}
+
+pub(super) fn reserve(pod: &Pod, view: &View<'_>, claims: &mut ClaimReservations) -> bool {
+    if pod.device_claims.is_empty() {
+        return true;
+    }
+    let plugin = DynamicResources::prepare(pod, &view.cluster().devices).ok();
+    let Some(devices) = plugin.and_then(|plugin| plugin.decide(view.node())) else { return false };
+    claims.devices.extend(devices);
+    true
+}
+
 /// The claims of one pod.
 pub(crate) struct DynamicResources<'a> {
     pod: &'a Pod,
@@ -42,7 +63,7 @@ pub(crate) struct DynamicResources<'a> {
     requests: Requests<'a>,
     budget: Allowance,
     /// A claim that kept the pod from a node, and that the pod could give up.
-    pub(crate) stranded: Option<ObjectKey>,
+    stranded: Option<ObjectKey>,
 }
 
 impl<'a> DynamicResources<'a> {
@@ -116,13 +137,17 @@ impl<'a> DynamicResources<'a> {
             allocation::build(&self.requests, &choices, &node.name, &|| uuid::Uuid::new_v4().to_string());
         let kept = self.allocated.iter().map(|(claim, allocation)| (&***claim, Arc::clone(allocation)));
         let all = kept.chain(self.unallocated.iter().copied().zip(made.into_iter().map(Arc::new)));
-        let reservation = |(claim, allocation): (&ResourceClaim, _)| Reservation {
-            key: ObjectKey::of(&claim.metadata),
-            uid: refs::uid(claim).to_owned(),
-            allocation,
-            latest: None,
-        };
-        Some(all.map(reservation).collect())
+        Some(all.map(|(claim, allocation)| Reservation::new(claim, allocation)).collect())
+    }
+}
+
+impl LastFilter for DynamicResources<'_> {
+    fn filter(&mut self, node: &Node, nodes: usize) -> Result<Result<Option<i64>, Reason>, Obstacle> {
+        self.judge(node, nodes)
+    }
+
+    fn stranded_claim(&mut self) -> Option<ObjectKey> {
+        self.stranded.take()
     }
 }
 
@@ -140,7 +165,7 @@ fn find<'a>(pod: &Pod, wanted: &DeviceClaim, devices: &'a Devices) -> Result<&'a
     if matches!(wanted, DeviceClaim::Generated(_)) && !refs::is_controlled_by(&claim.metadata, &pod.uid) {
         return Err(format!("ResourceClaim {key} was not created for Pod {} (Pod is not owner)", pod.key()));
     }
-    if devices.releasing.contains(&key) {
+    if devices.is_releasing(&key) {
         return Err(format!("resource claim {key} is in the process of being deallocated"));
     }
     let consumers = allocation::consumers(claim);

@@ -2,6 +2,9 @@
 
 mod arguments;
 pub mod balanced_allocation;
+mod coscheduling;
+mod default_binder;
+mod default_preemption;
 pub mod default_spread;
 pub mod dynamic_resources;
 pub mod image_locality;
@@ -24,16 +27,18 @@ use serde_json::Value;
 
 use crate::{
     cluster::{Cluster, Slot},
-    framework::{Local, Move, Normalize, Prepared, Reason, SCORE_MAX, SchedulerPlugin},
+    framework::{
+        Binder, Candidate, ClaimReservations, FailedCycle, LastFilter, Local, Membership, Move, NoVictims, Normalize,
+        Obstacle, Prepared, Reason, SCORE_MAX, SchedulerPlugin, View,
+    },
     pod::{Pod, Requirements},
     profile::Profile,
 };
 
-/// The plugin whose absence from a profile turns preemption off.
-pub(crate) const PREEMPTION: &str = "DefaultPreemption";
-
 type Prepare = fn(&Requirements, &Cluster, &Profile) -> Option<Box<dyn Prepared>>;
 type Score = fn(&Requirements, &[Slot], &Cluster, &Profile) -> Option<Vec<i64>>;
+type PrepareLast = for<'a> fn(&'a Pod, &'a Cluster) -> Result<Option<Box<dyn LastFilter + 'a>>, Obstacle>;
+type PostFilter = fn(&mut FailedCycle<'_>) -> Option<Result<Candidate, NoVictims>>;
 
 struct BuiltIn {
     name: &'static str,
@@ -42,6 +47,14 @@ struct BuiltIn {
     local: fn(&Profile) -> Option<Box<dyn Local>>,
     prepare: Prepare,
     score: Score,
+    queue_sort: fn(&Pod) -> Option<i64>,
+    is_ready: fn(&Pod, &Cluster) -> bool,
+    pre_filter: fn(&Pod, &Cluster) -> Option<String>,
+    prepare_last: PrepareLast,
+    post_filter: PostFilter,
+    reserve_claims: fn(&Pod, &View<'_>, &mut ClaimReservations) -> bool,
+    permit: fn(&Pod) -> Option<Membership>,
+    binder: fn() -> Option<Arc<dyn Binder>>,
 }
 
 const EMPTY: BuiltIn = BuiltIn {
@@ -51,13 +64,22 @@ const EMPTY: BuiltIn = BuiltIn {
     local: |_| None,
     prepare: |_, _, _| None,
     score: |_, _, _, _| None,
+    queue_sort: |_| None,
+    is_ready: |_, _| true,
+    pre_filter: |_, _| None,
+    prepare_last: |_, _| Ok(None),
+    post_filter: |_| None,
+    reserve_claims: |_, _, _| true,
+    permit: |_| None,
+    binder: || None,
 };
 
-/// Every built-in plugin. Those without a hook are parts of the scheduler itself, which a configuration may name.
+/// Every built-in plugin. Those without a hook are names that a configuration may use: a pod with a node or with
+/// gates never enters the queue, because the API would refuse its binding.
 pub(crate) fn built_in() -> Vec<Arc<dyn SchedulerPlugin>> {
     let all = [
         BuiltIn { name: "SchedulingGates", ..EMPTY },
-        BuiltIn { name: "PrioritySort", ..EMPTY },
+        BuiltIn { name: "PrioritySort", is_required: true, queue_sort: |pod| Some(pod.priority.into()), ..EMPTY },
         BuiltIn {
             name: "NodeUnschedulable",
             local: |_| Some(Box::new(node_unschedulable::NodeUnschedulable)),
@@ -89,7 +111,7 @@ pub(crate) fn built_in() -> Vec<Arc<dyn SchedulerPlugin>> {
             ..EMPTY
         },
         BuiltIn { name: "NodeVolumeLimits", prepare: prepare_volume_limits, ..EMPTY },
-        BuiltIn { name: "VolumeBinding", is_required: true, prepare: prepare_volume_binding, ..EMPTY },
+        BuiltIn { name: "VolumeBinding", is_required: true, pre_filter: |pod, cluster| volume_binding::blocker(pod, &cluster.storage), prepare: prepare_volume_binding, reserve_claims: volume_binding::reserve, ..EMPTY },
         BuiltIn {
             name: "VolumeZone",
             prepare: |pod, cluster, _| volume_zone::prepare(pod, &cluster.storage),
@@ -103,9 +125,8 @@ pub(crate) fn built_in() -> Vec<Arc<dyn SchedulerPlugin>> {
             ..EMPTY
         },
         BuiltIn { name: "InterPodAffinity", weight: 2, prepare: prepare_affinity, ..EMPTY },
-        // The cycle runs it last, because it is by far the most expensive filter.
-        BuiltIn { name: dynamic_resources::NAME, weight: 2, is_required: true, ..EMPTY },
-        BuiltIn { name: PREEMPTION, ..EMPTY },
+        BuiltIn { name: dynamic_resources::NAME, weight: 2, is_required: true, is_ready: |pod, cluster| !dynamic_resources::awaits_claims(pod, &cluster.devices), prepare_last: dynamic_resources::prepare_last, reserve_claims: dynamic_resources::reserve, ..EMPTY },
+        BuiltIn { name: "DefaultPreemption", post_filter: |cycle| Some(default_preemption::preempt(cycle)), ..EMPTY },
         BuiltIn {
             name: "NodeResourcesBalancedAllocation",
             weight: 1,
@@ -118,9 +139,9 @@ pub(crate) fn built_in() -> Vec<Arc<dyn SchedulerPlugin>> {
             score: |pod, feasible, cluster, _| image_locality::score(pod, feasible, cluster),
             ..EMPTY
         },
-        BuiltIn { name: "DefaultBinder", ..EMPTY },
+        BuiltIn { name: "DefaultBinder", is_required: true, binder: || Some(Arc::clone(&*default_binder::BINDER)), ..EMPTY },
         BuiltIn { name: "NodeDeclaredFeatures", ..EMPTY },
-        BuiltIn { name: "Coscheduling", ..EMPTY },
+        BuiltIn { name: "Coscheduling", permit: coscheduling::membership, ..EMPTY },
     ];
     all.into_iter().map(|plugin| Arc::new(plugin) as Arc<dyn SchedulerPlugin>).collect()
 }
@@ -162,6 +183,42 @@ impl SchedulerPlugin for BuiltIn {
         profile: &Profile,
     ) -> Option<Vec<i64>> {
         (self.score)(&pod.requirements, feasible, cluster, profile)
+    }
+
+    fn queue_sort(&self, pod: &Pod) -> Option<i64> {
+        (self.queue_sort)(pod)
+    }
+
+    fn is_ready(&self, pod: &Pod, cluster: &Cluster) -> bool {
+        (self.is_ready)(pod, cluster)
+    }
+
+    fn pre_filter(&self, pod: &Pod, cluster: &Cluster) -> Result<(), Reason> {
+        (self.pre_filter)(pod, cluster).map_or(Ok(()), |why| Err(Reason::unresolvable(why)))
+    }
+
+    fn prepare_last<'a>(
+        &self,
+        pod: &'a Pod,
+        cluster: &'a Cluster,
+    ) -> Result<Option<Box<dyn LastFilter + 'a>>, Obstacle> {
+        (self.prepare_last)(pod, cluster)
+    }
+
+    fn post_filter(&self, cycle: &mut FailedCycle<'_>) -> Option<Result<Candidate, NoVictims>> {
+        (self.post_filter)(cycle)
+    }
+
+    fn reserve_claims(&self, pod: &Pod, view: &View<'_>, claims: &mut ClaimReservations) -> bool {
+        (self.reserve_claims)(pod, view, claims)
+    }
+
+    fn permit(&self, pod: &Pod, _cluster: &Cluster) -> Option<Membership> {
+        (self.permit)(pod)
+    }
+
+    fn binder(&self, _pod: &Pod) -> Option<Arc<dyn Binder>> {
+        (self.binder)()
     }
 }
 

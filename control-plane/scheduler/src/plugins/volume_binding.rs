@@ -19,6 +19,7 @@ use k8s_openapi::api::{
 use super::{Prepared, Reason};
 use crate::{
     cluster::{Cluster, Node},
+    framework::{ClaimReservations, View},
     pod::{Pod, Requirements},
     storage::{Decision, Storage},
 };
@@ -57,6 +58,16 @@ pub fn blocker(pod: &Pod, storage: &Storage) -> Option<String> {
         is_unbound |= !volumes::is_fully_bound(claim) && delayed_class(claim, storage).is_none();
     }
     is_unbound.then(|| "pod has unbound immediate PersistentVolumeClaims".to_owned())
+}
+
+pub(super) fn reserve(pod: &Pod, view: &View<'_>, claims: &mut ClaimReservations) -> bool {
+    if pod.requirements.claims.is_empty() {
+        return true;
+    }
+    let plugin = VolumeBinding::prepare(&pod.requirements, &view.cluster().storage);
+    let Ok(volumes) = plugin.decide(view.node()) else { return false };
+    claims.volumes.extend(volumes);
+    true
 }
 
 fn volume_name(claim: &PersistentVolumeClaim) -> &str {

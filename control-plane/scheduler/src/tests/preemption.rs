@@ -28,7 +28,7 @@ fn budget(app: &str, allowed: i32) -> Arc<PodDisruptionBudget> {
 fn preempt(cluster: &mut Cluster, incoming: &Pod, budgets: &[Arc<PodDisruptionBudget>]) -> String {
     let mut scheduler = Scheduler::default();
     let refused = scheduler.choose(incoming, cluster).expect_err("it must not fit");
-    match scheduler.preempt(incoming, &refused, budgets, cluster) {
+    match scheduler.post_filter(incoming, &refused, budgets, cluster).unwrap() {
         Ok(candidate) => {
             let mut names: Vec<&str> = candidate.victims.iter().map(|pod| pod.name.as_str()).collect();
             names.sort_unstable();

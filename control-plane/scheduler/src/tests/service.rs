@@ -189,7 +189,7 @@ async fn bind_claim(api: &Api, name: &str, decision: Decision) -> Result<(), Str
         claims: vec![(ObjectKey::new("ns", name), decision)],
         devices: Vec::new(),
         reserved: Default::default(),
-        binder: None,
+        binder: crate::bind::BoundBy::Plugin(super::extension_points::default_binder(&pod)),
     };
     claims.bind(placed).await.1
 }

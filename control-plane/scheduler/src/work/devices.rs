@@ -28,7 +28,7 @@ impl Work {
         }
         // Their own pods need not wait for their back-off: most have only waited for the claim to be made.
         for pod in self.waiting.values().filter(|pod| uses(pod, keys)) {
-            self.queue.add(&pod.uid, pod.priority);
+            self.queue.add(&pod.uid, pod.rank);
         }
         if is_freed {
             self.devices_changed();

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use client::{ObjectKey, informer::Cached};
+use client::{ObjectKey, informer::Cached, isolation::isolated};
 use k8s_openapi::{api::core::v1::Pod as KubePod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use tokio::time::Instant;
 
@@ -170,7 +170,7 @@ impl Work {
     }
 
     pub(crate) fn pod_changed(&mut self, key: &ObjectKey) {
-        client::isolation::isolated("following the change of a pod", || self.follow_pod(key));
+        isolated("following the change of a pod", || self.follow_pod(key));
     }
 
     fn follow_pod(&mut self, key: &ObjectKey) {
@@ -184,7 +184,9 @@ impl Work {
             return;
         };
         self.uids.insert(key.clone(), pod.uid.clone());
-        self.gangs.put(&pod);
+        // A pod must count on its node whatever a plugin does.
+        let membership = isolated("running a Permit plugin", || self.options.registry.permit(&pod, &self.cluster));
+        self.gangs.put(&pod, membership.flatten());
         if !pod.node.is_empty() {
             self.is_placed(&pod);
         } else if self.is_ours(&pod) {
@@ -235,19 +237,21 @@ impl Work {
         }
     }
 
-    fn waits(&mut self, pod: Pod) {
+    fn waits(&mut self, mut pod: Pod) {
         // We have bound it, and the cache still shows what was written to it before.
         if self.cluster.is_placed(&pod.uid) && !self.waiting.contains_key(&pod.uid) {
             return;
         }
+        let rank = isolated("running a QueueSort plugin", || self.schedulers[&pod.scheduler].queue_sort(&pod));
+        pod.rank = rank.flatten().unwrap_or(0);
         // Our own report that a pod fits nowhere changes the pod, but nothing that could make it fit.
-        let judged = |known: &Pod| (known.requirements.class, known.priority, known.device_claims.clone());
+        let judged = |known: &Pod| (known.requirements.class, known.priority, known.rank, known.device_claims.clone());
         let known = self.waiting.get(&pod.uid).map(judged);
         let before = self.waiting.get(&pod.uid).and_then(|known| known.object.as_deref());
         let has_changed =
             before.zip(pod.object.as_deref()).is_some_and(|(before, now)| is_edited(before, now));
         if known != Some(judged(&pod)) || has_changed {
-            self.queue.add(&pod.uid, pod.priority);
+            self.queue.add(&pod.uid, pod.rank);
         }
         // Later it is we who know best: the API may still show what we changed since.
         let nominated = match known {

@@ -32,7 +32,8 @@ pub(super) struct Attempt {
 impl Work {
     /// Whether a pod from the queue is scheduled by itself. If not, it is parked, or its gang is being placed now.
     pub(super) fn goes_alone(&mut self, pod: &Pod) -> bool {
-        let Some(Membership { group, min_member }) = Membership::of(pod) else { return true };
+        let membership = self.options.registry.permit(pod, &self.cluster);
+        let Some(Membership { group, min_member }) = membership else { return true };
         let Some(min_member) = min_member.or_else(|| Some(self.pod_groups().get(&group)?.spec.min_member))
         else {
             self.hold_back(pod, &format!("PodGroup {group} not found"));
@@ -145,7 +146,7 @@ impl Work {
     pub(crate) fn pod_groups_changed(&mut self, groups: impl IntoIterator<Item = ObjectKey>) {
         for group in groups {
             for pod in self.gangs.members(&group).filter_map(|(uid, _)| self.waiting.get(uid)) {
-                self.queue.add(&pod.uid, pod.priority);
+                self.queue.add(&pod.uid, pod.rank);
             }
         }
     }

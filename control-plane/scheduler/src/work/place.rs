@@ -8,18 +8,15 @@ use tracing::debug;
 
 use super::{Round, Work};
 use crate::{
-    bind::Placed,
+    bind::{BoundBy, Placed},
     cluster::Slot,
     cycle::Unschedulable,
     evict::Eviction,
     extender::{Consultation, Verdict},
     limits::{PRE_BINDING_MAX, ROUND_MAX},
-    plugins::{
-        dynamic_resources::{self, DynamicResources},
-        volume_binding::VolumeBinding,
-    },
+    framework::ClaimReservations,
     pod::Pod,
-    preemption::Candidate,
+    post_filter::Candidate,
     reservations::Reservations,
 };
 
@@ -55,10 +52,7 @@ impl Work {
                 // A panic over one pod would end the server, and again after each restart.
                 let uid = pod.uid.clone();
                 if isolated("scheduling a pod", || self.schedule(pod, answer, &mut round)).is_none() {
-                    self.queue.retry(&uid, Instant::now());
-                    if let Some(pod) = self.waiting.get(&uid) {
-                        self.reporter.unscheduled(pod, "SchedulerError", "a scheduler plugin panicked", "");
-                    }
+                    self.panicked(&uid);
                 }
             }
         }
@@ -85,11 +79,24 @@ impl Work {
             self.queue.remove(&uid);
             return None;
         };
-        if dynamic_resources::awaits_claims(&pod, &self.cluster.devices) {
-            self.queue.park(&uid, Instant::now());
-            return None;
+        let has_turn = isolated("taking a pod from the queue", || {
+            if !self.schedulers[&pod.scheduler].is_ready(&pod, &self.cluster) {
+                self.queue.park(&uid, Instant::now());
+                return false;
+            }
+            self.goes_alone(&pod)
+        });
+        if has_turn.is_none() {
+            self.panicked(&uid);
         }
-        self.goes_alone(&pod).then_some((pod, None))
+        has_turn?.then_some((pod, None))
+    }
+
+    fn panicked(&mut self, uid: &str) {
+        self.queue.retry(uid, Instant::now());
+        if let Some(pod) = self.waiting.get(uid) {
+            self.reporter.unscheduled(pod, "SchedulerError", "a scheduler plugin panicked", "");
+        }
     }
 
     fn schedule(&mut self, pod: Pod, answer: Option<Answer>, round: &mut Round) {
@@ -130,20 +137,15 @@ impl Work {
 
     fn place(&mut self, pod: Pod, slot: Slot, round: &mut Round) {
         let (node, uid) = (&self.cluster.nodes[slot], pod.uid.clone());
-        let claims = match pod.requirements.claims.as_slice() {
-            [] => Some(Vec::new()),
-            _ => VolumeBinding::prepare(&pod.requirements, &self.cluster.storage).decide(node).ok(),
+        let scheduler = &self.schedulers[&pod.scheduler];
+        let extender = self.options.extenders.iter().find(|one| one.bind_verb.is_some() && one.cares_for(&pod));
+        let extender = extender.map(Arc::clone).map(BoundBy::Extender);
+        let Some(binder) = extender.or_else(|| scheduler.binder(&pod).map(BoundBy::Plugin)) else {
+            return self.refuse(&pod, &Unschedulable::failed("no Bind plugin binds the pod".to_owned()), round);
         };
-        let devices = match pod.device_claims.as_slice() {
-            [] => Some(Vec::new()),
-            _ => DynamicResources::prepare(&pod, &self.cluster.devices)
-                .ok()
-                .and_then(|plugin| plugin.decide(node)),
-        };
-        let binder = self.options.extenders.iter().find(|one| one.bind_verb.is_some() && one.cares_for(&pod));
-        let (node, binder) = (node.name.clone(), binder.map(Arc::clone));
-        let reserved = Reservations::default();
-        let placed = claims.zip(devices).map(|(claims, devices)| Placed {
+        let claims = scheduler.reserve_claims(&pod, node, &self.cluster);
+        let (node, reserved) = (node.name.clone(), Reservations::default());
+        let placed = claims.map(|ClaimReservations { volumes: claims, devices }| Placed {
             pod,
             node,
             claims,
@@ -156,7 +158,6 @@ impl Work {
         let Some(mut placed) = placed.filter(|placed| has_room || !placed.has_claims()) else {
             return self.queue.retry(&uid, Instant::now());
         };
-        let scheduler = &self.schedulers[&placed.pod.scheduler];
         placed.reserved = match scheduler.reserve(&placed.pod, &self.cluster.nodes[slot], &self.cluster) {
             Ok(reserved) => reserved,
             Err(why) => return self.refuse(&placed.pod, &Unschedulable::failed(why), round),
@@ -206,11 +207,12 @@ impl Work {
             self.queue.park(&pod.uid, Instant::now());
         }
         let scheduler = &self.schedulers[&pod.scheduler];
-        if refused.nodes > 0 && refused.stranded.is_none() && scheduler.profile().preempts {
+        if refused.nodes > 0 && refused.stranded.is_none() {
             let budgets = self.caches.budgets.list();
-            match scheduler.preempt(pod, refused, &budgets, &mut self.cluster) {
-                Ok(candidate) => self.make_room(pod, candidate, round),
-                Err(nobody) => {
+            match scheduler.post_filter(pod, refused, &budgets, &mut self.cluster) {
+                None => {}
+                Some(Ok(candidate)) => self.make_room(pod, candidate, round),
+                Some(Err(nobody)) => {
                     why = format!("{why} preemption: {}", nobody.why);
                     if !nobody.keeps_waiting {
                         self.cluster.withdraw(&pod.uid);
@@ -224,13 +226,13 @@ impl Work {
     }
 
     fn make_room(&mut self, pod: &Pod, candidate: Candidate, round: &mut Round) {
-        let Candidate { slot, victims, .. } = candidate;
+        let Candidate { slot, victims } = candidate;
         victims.iter().for_each(|victim| self.cluster.doom(&victim.uid));
         // Who hoped for the same place must look elsewhere.
         for other in self.cluster.behind(pod, slot) {
             self.cluster.withdraw(&other.uid);
             self.reporter.withdrawn(&other);
-            self.queue.add(&other.uid, other.priority);
+            self.queue.add(&other.uid, other.rank);
         }
         self.cluster.nominate(pod, slot);
         self.evicting += 1;

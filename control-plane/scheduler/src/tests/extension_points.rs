@@ -1,0 +1,192 @@
+//! The extension points of the built-in plugins, used by another through the public interface. The one node has room for one CPU.
+
+use std::{sync::Arc, time::Duration};
+
+use api::Status;
+use client::{Client, ObjectKey};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use super::service::Api;
+use crate::{
+    Options, Reason, Registry, SchedulerPlugin, View,
+    framework::{
+        Binder, Binding, Candidate, ClaimReservations, Cluster, Decision, FailedCycle, LastFilter, Membership,
+        NoVictims, NodeInfo, Obstacle, PodInfo,
+    },
+};
+
+pub(super) fn default_binder(pod: &Pod) -> Arc<dyn Binder> {
+    Registry::default().find("DefaultBinder").unwrap().binder(&PodInfo::read(pod).unwrap()).unwrap()
+}
+
+/// Does what the name of a pod says. It takes the place of VolumeBinding.
+#[derive(Default)]
+struct Scripted(Arc<Recorder>);
+
+/// Notes its batches and leaves the rest to DefaultBinder.
+#[derive(Default)]
+struct Recorder(Mutex<Vec<String>>);
+
+struct Refusing;
+
+impl SchedulerPlugin for Scripted {
+    fn name(&self) -> &str {
+        "VolumeBinding"
+    }
+
+    fn is_replacement(&self) -> bool {
+        true
+    }
+
+    fn reads_objects(&self) -> bool {
+        false
+    }
+
+    fn queue_sort(&self, pod: &PodInfo) -> Option<i64> {
+        (pod.name == "urgent").then_some(i64::MAX)
+    }
+
+    fn is_ready(&self, pod: &PodInfo, _: &Cluster) -> bool {
+        pod.name != "unready"
+    }
+
+    fn pre_filter(&self, pod: &PodInfo, _: &Cluster) -> Result<(), Reason> {
+        if pod.name == "blocked" { Err(Reason::unresolvable("not today")) } else { Ok(()) }
+    }
+
+    fn prepare_last<'a>(
+        &self,
+        pod: &'a PodInfo,
+        _: &'a Cluster,
+    ) -> Result<Option<Box<dyn LastFilter + 'a>>, Obstacle> {
+        Ok(if pod.name == "picky" { Some(Box::new(Refusing)) } else { None })
+    }
+
+    fn post_filter(&self, cycle: &mut FailedCycle<'_>) -> Option<Result<Candidate, NoVictims>> {
+        let slot = *cycle.unschedulable().curable.first().filter(|_| cycle.pod().name == "rude")?;
+        let mut dry_run = cycle.dry_run(slot);
+        let victims: Vec<_> = dry_run.node().pods.values().cloned().collect();
+        assert!(!dry_run.filter().is_empty());
+        victims.iter().for_each(|victim| dry_run.remove_pod(victim));
+        dry_run.filter().is_empty().then_some(Ok(Candidate { slot, victims }))
+    }
+
+    fn reserve_claims(&self, pod: &PodInfo, view: &View<'_>, claims: &mut ClaimReservations) -> bool {
+        for claim in &pod.requirements.claims {
+            let key = ObjectKey::new(&pod.namespace, &claim.name);
+            claims.volumes.push((key, Decision::Node(view.node().name.clone())));
+        }
+        true
+    }
+
+    fn permit(&self, pod: &PodInfo, _: &Cluster) -> Option<Membership> {
+        assert_ne!(pod.name, "panics-in-permit");
+        let group = ObjectKey::new("ns", "twins");
+        pod.name.starts_with("twin").then_some(Membership { group, min_member: Some(2) })
+    }
+
+    fn binder(&self, pod: &PodInfo) -> Option<Arc<dyn Binder>> {
+        if pod.name.starts_with("own") { Some(self.0.clone()) } else { None }
+    }
+}
+
+impl LastFilter for Refusing {
+    fn filter(&mut self, _: &NodeInfo, _: usize) -> Result<Result<Option<i64>, Reason>, Obstacle> {
+        Ok(Err(Reason::unresolvable("node(s) were not good enough")))
+    }
+}
+
+#[async_trait::async_trait]
+impl Binder for Recorder {
+    async fn bind(&self, client: &Client, bindings: &[Binding<'_>]) -> Vec<Result<(), Status>> {
+        let names: Vec<&str> = bindings.iter().map(|one| one.pod.name.as_str()).collect();
+        assert_ne!(names, ["own-panics"]);
+        self.0.lock().push(names.join(" "));
+        let binder = Registry::default().find("DefaultBinder").unwrap().binder(bindings[0].pod).unwrap();
+        binder.bind(client, bindings).await
+    }
+}
+
+async fn start() -> (Api, Arc<Recorder>) {
+    let (mut options, plugin) = (Options::default(), Scripted::default());
+    let recorder = Arc::clone(&plugin.0);
+    options.registry.register(Arc::new(plugin)).unwrap();
+    (Api::start_with(options).await, recorder)
+}
+
+/// Creates pods that the scheduler sees at the same moment.
+async fn together(api: &Api, names: &[&str], cpu: &str) {
+    let spec = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]});
+    let pod = |name: &&str| -> Value { json!({"metadata": {"name": name, "namespace": "ns"}, "spec": spec}) };
+    let pods: Vec<Pod> = names.iter().map(|name| serde_json::from_value(pod(name)).unwrap()).collect();
+    api.client.create_many(&pods).await.unwrap();
+}
+
+/// The pods that have a node once the scheduler has had time for all that it would do.
+async fn bound(api: &Api) -> Vec<String> {
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    let pods = api.client.list::<Pod>("ns", "").await.unwrap().into_iter();
+    pods.filter(|pod| pod.spec.as_ref().unwrap().node_name.is_some())
+        .map(|pod| pod.metadata.name.unwrap())
+        .collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn queue_sort_says_who_gets_the_last_place() {
+    let (api, _) = start().await;
+    together(&api, &["a", "urgent", "z"], "1").await;
+    assert_eq!(bound(&api).await, ["urgent"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_held_back_before_and_after_the_filters() {
+    let (api, _) = start().await;
+    together(&api, &["blocked", "picky", "plain", "unready"], "1m").await;
+    api.event("FailedScheduling", "0/1 nodes are available: not today.").await;
+    api.event("FailedScheduling", "1 node(s) were not good enough").await;
+    assert_eq!(bound(&api).await, ["plain"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn post_filter_evicts_a_pod_that_default_preemption_would_leave() {
+    let (api, _) = start().await;
+    api.pod("first", json!({})).await;
+    api.bound("first").await;
+    api.pod("polite", json!({})).await;
+    api.event("FailedScheduling", "No preemption victims found").await;
+    let uid = api.pod("rude", json!({})).await.metadata.uid.unwrap();
+    api.event("Preempted", &format!("Preempted by pod {uid} on node n")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replacement_of_volume_binding_decides_what_a_claim_gets() {
+    let (api, _) = start().await;
+    // The built-in plugin would wait for this claim to be bound.
+    api.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "data", "namespace": "ns"}, "spec": {}})).await;
+    api.pod("db", json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]})).await;
+    assert_eq!(bound(&api).await, [""; 0]);
+    let claim = api.client.get::<PersistentVolumeClaim>("ns", "data").await.unwrap();
+    assert_eq!(claim.metadata.annotations.unwrap()["volume.kubernetes.io/selected-node"], "n");
+}
+
+#[tokio::test(start_paused = true)]
+async fn permit_makes_a_gang() {
+    let (api, _) = start().await;
+    together(&api, &["panics-in-permit", "twin-a"], "1m").await;
+    api.event("FailedScheduling", "a scheduler plugin panicked").await;
+    assert_eq!(bound(&api).await, [""; 0]);
+    together(&api, &["twin-b"], "1m").await;
+    assert_eq!(bound(&api).await, ["twin-a", "twin-b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_binder_gets_its_pods_in_one_batch() {
+    let (api, recorder) = start().await;
+    together(&api, &["own-a", "other", "own-b"], "1m").await;
+    assert_eq!(bound(&api).await, ["other", "own-a", "own-b"]);
+    assert_eq!(*recorder.0.lock(), ["own-a own-b"]);
+    together(&api, &["own-panics"], "1m").await;
+    api.event("FailedScheduling", "the Bind plugin panicked").await;
+}
