@@ -30,12 +30,12 @@ impl AuditAnnotations {
     }
 
     /// Whether annotations may show parts of objects.
-    pub(crate) fn takes_contents(&self) -> bool {
+    pub fn takes_contents(&self) -> bool {
         self.0.as_ref().is_some_and(|recorded| recorded.with_contents)
     }
 
     /// Adds one. The first value of a key stays, and what is no qualified name with a prefix is left out, as upstream has it.
-    pub(crate) fn add(&self, key: &str, value: impl FnOnce() -> String) {
+    pub fn add(&self, key: &str, value: impl FnOnce() -> String) {
         let Some(recorded) = &self.0 else { return };
         let mut annotations = recorded.annotations.lock();
         let is_key = key.contains('/') && api::names::is_qualified_name(key);

@@ -3,8 +3,8 @@
 use tidy::{Source, sources};
 
 const FOLDER: &str = "control-plane/registry/src/admission/";
-/// The chain itself, and dynamic admission, which is part of the server.
-const SERVER: &[&str] = &["mod.rs", "plugin.rs", "request.rs", "matching.rs", "policies/", "webhooks/"];
+/// The chain itself.
+const SERVER: &[&str] = &["mod.rs", "plugin.rs", "request.rs"];
 
 /// The fields and methods in request.rs that are visible to the plugins' modules but not public.
 fn private_names(request: &Source) -> Vec<&str> {
@@ -39,6 +39,6 @@ fn built_in_admission_plugins_use_only_what_is_public_of_a_request() {
     assert!(found.is_empty(), "\n{}", found.join("\n"));
 
     let count = |text: &str| faults(&Source { path: "a.rs".into(), text: text.into() }, request).len();
-    assert_eq!(count("request\n    .cluster.list(); request.name; request.authorizer();"), 3);
+    assert_eq!(count("request\n    .cluster.list(); request.name; request.row;"), 3);
     assert_eq!(count("request.name(); request.find();"), 0);
 }

@@ -7,7 +7,7 @@
 use api::{GroupResource, GroupVersionResource, Status, selector::LabelSelector};
 use serde_json::Value;
 
-use super::{Lookup, Operation};
+use super::{Operation, Request};
 use crate::strategy::rules::{items, text};
 
 /// A request, as rules see it. The resource is given apart, because the same objects may be served under several names.
@@ -67,7 +67,7 @@ impl Constraints {
     /// objects. `None` when it is not meant at all.
     pub(crate) async fn find(
         &self,
-        cluster: &dyn Lookup,
+        request: &Request<'_>,
         asked: RequestAttributes<'_>,
         resources: &[GroupVersionResource],
         old: Option<&Value>,
@@ -80,7 +80,7 @@ impl Constraints {
         }
         let selector = self.namespaces.as_ref().map_err(Status::internal)?;
         let is_meant =
-            selector.is_empty() || in_namespace(selector, cluster, asked, &resources[0], new).await?;
+            selector.is_empty() || in_namespace(selector, request, asked, &resources[0], new).await?;
         Ok(is_meant.then_some(at))
     }
 
@@ -126,7 +126,7 @@ fn selects(selector: &LabelSelector, object: &Value) -> bool {
 /// Whether the labels of the request's namespace are selected. What lives in no namespace is.
 async fn in_namespace(
     selector: &LabelSelector,
-    cluster: &dyn Lookup,
+    request: &Request<'_>,
     asked: RequestAttributes<'_>,
     resource: &GroupVersionResource,
     new: Option<&Value>,
@@ -143,7 +143,7 @@ async fn in_namespace(
     {
         return Ok(selects(selector, new));
     }
-    match cluster.find("", "namespaces", "", asked.namespace).await? {
+    match request.find("", "namespaces", "", asked.namespace).await? {
         Some(namespace) => Ok(selector.matches(&namespace.labels)),
         None => {
             let namespaces = GroupResource { group: String::new(), resource: "namespaces".into() };

@@ -37,9 +37,8 @@
 //! Registry::default().register(std::sync::Arc::new(RequireOwner)).unwrap();
 //! ```
 //!
-//! The built-in plugins see a request and the cluster only through the public methods of [`Request`]; tests/tidy checks that. The four
-//! that run admission policies and webhooks are the exception: they are part of the server, and use its compiled configurations, its
-//! conversions and its connections.
+//! The built-in plugins see a request and the cluster only through the public methods of [`Request`], also those that run
+//! admission policies and webhooks; tests/tidy checks that.
 //!
 //! Invariant C1: storage takes only an `Admitted` object. Only `validate` makes one, and it consumes the result of `mutate`, so a
 //! write that skips or repeats a phase does not compile. That validation came between the two is asserted.
@@ -50,14 +49,14 @@ mod claim_resize;
 mod default_class;
 mod external_ips;
 mod limit_ranger;
-pub(crate) mod matching;
+mod matching;
 mod namespace;
 mod node_restriction;
 mod own_addresses;
 mod plugin;
 mod pod_resize;
 pub mod pod_security;
-pub(crate) mod policies;
+mod policies;
 mod priority;
 mod request;
 mod resource_claims;
@@ -67,7 +66,7 @@ mod storage_protection;
 mod taints;
 mod tolerations;
 mod topology_labels;
-pub(crate) mod webhooks;
+mod webhooks;
 
 use std::sync::{
     Arc,
@@ -88,6 +87,11 @@ pub use self::{
     request::{Operation, Request},
 };
 use crate::{Resource, contract::Encoded};
+// What the signatures of `Request` name.
+pub use crate::{AuditAnnotations, Snapshot, WriteOptions, outbound::CallError};
+pub use expressions;
+
+pub(crate) use self::request::States;
 
 /// What plugins can learn of the cluster: other objects, of built-in resources only, and the names and versions of those that they judge.
 #[async_trait]
@@ -120,11 +124,11 @@ pub(crate) trait Lookup: Send + Sync {
     /// The objects of any resource in a namespace, or everywhere when it is empty, as far as this server has heard of them.
     async fn objects(&self, row: &Resource, namespace: &str) -> Result<Vec<Value>, Status>;
 
-    /// The admission policies that are bound.
-    async fn policies(&self, kind: policies::Kind) -> Result<policies::Policies, Status>;
+    /// All objects of a resource. While its cache is filled anew there are none, unless that is waited for.
+    async fn present(&self, group: &str, plural: &str, wait: bool) -> Result<Option<Snapshot>, Status>;
 
-    /// The webhooks that are configured.
-    async fn webhooks(&self, half: Half) -> Result<webhooks::Webhooks, Status>;
+    /// What plugins keep for as long as the server runs.
+    fn states(&self) -> &States;
 
     /// Under which other names the objects of a resource are served, this subresource included.
     fn equivalents(&self, row: &Resource, subresource: &str) -> Vec<Arc<Resource>>;
@@ -222,8 +226,12 @@ impl Admitted {
     }
 }
 
-/// Whether the rules of any webhook or policy name the request. These see whole objects; nobody else here looks at `managedFields`.
+/// Whether the rules of any webhook or policy name the request. These see whole objects, as do plugins that ask for it; nobody else
+/// here looks at `managedFields`.
 pub(crate) async fn is_inspected(request: &Request<'_>) -> Result<bool, Status> {
+    if !request.is_judged && request.options.admission.reads_managed_fields(request)? {
+        return Ok(true);
+    }
     if request.is_judged || webhooks::is_exempt(request.row) {
         return Ok(false);
     }
@@ -231,12 +239,12 @@ pub(crate) async fn is_inspected(request: &Request<'_>) -> Result<bool, Status> 
     let mut names =
         |constraints: &Constraints| subject.get_or_insert_with(|| Subject::of(request)).is_named(constraints);
     for half in [Half::Mutating, Half::Validating] {
-        if request.cluster.webhooks(half).await?.iter().any(|webhook| names(&webhook.constraints)) {
+        if webhooks::current(request, half).await?.iter().any(|webhook| names(&webhook.constraints)) {
             return Ok(true);
         }
     }
     for kind in [policies::Kind::Mutating, policies::Kind::Validating] {
-        if request.cluster.policies(kind).await?.iter().any(|policy| names(&policy.constraints)) {
+        if policies::current(request, kind).await?.iter().any(|policy| names(&policy.constraints)) {
             return Ok(true);
         }
     }

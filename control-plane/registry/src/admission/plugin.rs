@@ -4,6 +4,7 @@ use std::{
     fmt,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
+    time::Duration,
 };
 
 use api::Status;
@@ -22,10 +23,10 @@ use crate::{
 /// Changes or refuses requests. See the [module](super) for an example.
 ///
 /// The object is the whole object as it will be stored, also for the subresources `status` and `scale`, and may lack its
-/// `managedFields`. For a binding, an eviction or a connection it is the body of the request.
+/// [`managedFields`](Self::reads_managed_fields). For a binding, an eviction or a connection it is the body of the request.
 ///
 /// A write that meets a conflict is admitted again, and a later plugin may still refuse it, so avoid side effects. A plugin that
-/// panics, or waits for longer than [`limits::ADMISSION_PLUGIN_TIMEOUT`], fails that request only. It must not block its thread.
+/// panics, or waits for longer than its [timeout](Self::timeout), fails that request only. It must not block its thread.
 #[async_trait]
 pub trait AdmissionPlugin: Send + Sync + 'static {
     /// The name by which it can be disabled, in upper camel case.
@@ -45,9 +46,29 @@ pub trait AdmissionPlugin: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Whether the security of the cluster depends on it, so that it cannot be disabled.
+    /// Whether the security of the cluster depends on it, so that it cannot be disabled or replaced.
     fn is_required(&self) -> bool {
         false
+    }
+
+    /// Whether it takes the place of the plugin of the same name. In all else it is treated like any registered plugin.
+    fn is_replacement(&self) -> bool {
+        false
+    }
+
+    /// Whether [`mutate`](Self::mutate) is called again if the mutating phase has a second round.
+    fn is_reinvoked(&self) -> bool {
+        false
+    }
+
+    /// Whether the objects that it handles must have their `managedFields`, which makes those writes slower.
+    fn reads_managed_fields(&self) -> bool {
+        false
+    }
+
+    /// How long one call may take.
+    fn timeout(&self) -> Duration {
+        limits::ADMISSION_PLUGIN_TIMEOUT
     }
 }
 
@@ -89,8 +110,12 @@ impl Registry {
     /// It is not asked about what the server writes as `system:apiserver`, such as the first namespaces and roles, so it cannot keep
     /// the server from starting.
     pub fn register(&mut self, plugin: Arc<dyn AdmissionPlugin>) -> Result<(), DuplicatePlugin> {
-        if self.names().any(|name| name == plugin.name()) {
-            return Err(DuplicatePlugin(plugin.name().to_owned()));
+        if let Some(known) = self.entries.iter_mut().find(|entry| entry.plugin.name() == plugin.name()) {
+            if !plugin.is_replacement() || known.plugin.is_required() {
+                return Err(DuplicatePlugin(plugin.name().to_owned()));
+            }
+            *known = Entry { plugin, is_built_in: false };
+            return Ok(());
         }
         let first_dynamic = BuiltIn::MutatingAdmissionPolicy;
         let at = self.names().take_while(|name| *name != first_dynamic.name()).count();
@@ -111,6 +136,15 @@ impl Registry {
         }
     }
 
+    pub(super) fn reads_managed_fields(&self, request: &Request<'_>) -> Result<bool, Status> {
+        for entry in &self.entries {
+            if !entry.is_built_in && entry.plugin.reads_managed_fields() && entry.handles(request)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Runs the mutating phase. There are at most two rounds, as in kube-apiserver.
     pub(super) async fn mutate(&self, request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
         for is_second in [false, true] {
@@ -119,7 +153,7 @@ impl Registry {
                     if entry.handles(request)? {
                         entry.isolated(entry.plugin.mutate(request, object)).await?;
                     }
-                } else if !is_second && !object.is_null() && entry.handles(request)? {
+                } else if (!is_second || entry.plugin.is_reinvoked()) && !object.is_null() && entry.handles(request)? {
                     entry.bounded(request, Box::pin(entry.mutate_and_decode(request, object))).await?;
                 }
             }
@@ -170,7 +204,7 @@ impl Entry {
 
     async fn bounded(&self, request: &Request<'_>, call: Call<'_>) -> Result<(), Status> {
         offload::before_webhook();
-        let outcome = tokio::time::timeout(limits::ADMISSION_PLUGIN_TIMEOUT, self.isolated(call)).await;
+        let outcome = tokio::time::timeout(self.plugin.timeout(), self.isolated(call)).await;
         // The plugin is not asked again about the same state of the object.
         outcome.unwrap_or_else(|_| Err(self.failed("timed out"))).inspect_err(|_| request.warnings.refuse())
     }
@@ -194,7 +228,7 @@ impl Entry {
         let mut after = request.cluster.take_back(request, row, object, sent).await?;
         copy(object, &mut after, &["metadata", "managedFields"]);
         *object = after;
-        request.rounds.want_second();
+        request.reinvoke();
         Ok(())
     }
 

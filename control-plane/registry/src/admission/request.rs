@@ -1,21 +1,26 @@
 //! A request as admission plugins see it, and what they can ask of the cluster.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    any::Any,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
-use api::{GroupVersionResource, Status, objects::Target};
+use api::{GroupVersionKind, GroupVersionResource, Status, objects::Target};
 use async_recursion::async_recursion as boxed;
+use bytes::Bytes;
 use expressions::{Authorizer as _, Check};
-use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::{Lookup, Warnings, policies, webhooks};
+use super::{Lookup, Warnings};
 use crate::{
-    Options, Resource,
+    Options, Resource, Snapshot,
     contract::{Caller, Encoded, WriteOptions},
-    outbound::{Authorization, Webhooks},
+    offload,
+    outbound::{Authorization, CallError, Webhooks},
 };
 
 /// What a request does.
@@ -33,7 +38,7 @@ pub enum Operation {
 
 impl Operation {
     /// As rules of webhooks and policies write it.
-    pub(crate) fn word(self) -> &'static str {
+    pub fn word(self) -> &'static str {
         match self {
             Self::Create => "CREATE",
             Self::Update => "UPDATE",
@@ -74,18 +79,26 @@ pub struct Request<'a> {
 #[derive(Default)]
 pub(crate) struct Rounds {
     is_second_wanted: AtomicBool,
-    pub(super) policies: Mutex<Option<policies::Mutation>>,
-    pub(super) webhooks: Mutex<Option<webhooks::Mutation>>,
+    states: States,
 }
 
 impl Rounds {
-    /// Asks for a second round, because the object was changed after the built-in plugins saw it.
-    pub(super) fn want_second(&self) {
-        self.is_second_wanted.store(true, Ordering::Relaxed);
-    }
-
     pub(super) fn is_second_wanted(&self) -> bool {
         self.is_second_wanted.load(Ordering::Relaxed)
+    }
+}
+
+/// One value of each type that was asked for. The list only grows, so reading takes no lock.
+#[derive(Default)]
+pub(crate) struct States(OnceLock<Box<(Box<dyn Any + Send + Sync>, States)>>);
+
+impl States {
+    fn of_type<T: Any + Default + Send + Sync>(&self) -> &T {
+        let (value, rest) = &**self.0.get_or_init(|| {
+            let value: Box<dyn Any + Send + Sync> = Box::new(T::default());
+            Box::new((value, Self::default()))
+        });
+        value.downcast_ref::<T>().unwrap_or_else(|| rest.of_type())
     }
 }
 
@@ -155,6 +168,33 @@ impl<'a> Request<'a> {
         self.deletion
     }
 
+    /// The field manager and the other options of the write, and the annotations of its audit event.
+    pub fn write_options(&self) -> &'a WriteOptions {
+        self.write
+    }
+
+    /// A value that lives as long as this admission of the request, through both rounds of the mutating phase. There is one of each
+    /// type, so use a type of your own.
+    pub fn state<T: Any + Default + Send + Sync>(&self) -> &T {
+        self.rounds.states.of_type()
+    }
+
+    /// Like [`state`](Self::state), but it lives as long as the server. One plugin may serve several servers and clusters.
+    pub fn server_state<T: Any + Default + Send + Sync>(&self) -> &'a T {
+        self.cluster.states().of_type()
+    }
+
+    /// Asks for the second round of the mutating phase. A registered plugin that changes the object gets it without asking.
+    pub fn reinvoke(&self) {
+        self.rounds.is_second_wanted.store(true, Ordering::Relaxed);
+    }
+
+    /// Keeps the server from admitting the same state of the object again after the error that the plugin is about to return. The
+    /// errors of registered plugins always count so.
+    pub fn mark_refused(&self) {
+        self.warnings.refuse();
+    }
+
     /// The options of the server.
     pub fn server_options(&self) -> &'a Options {
         self.options
@@ -207,6 +247,45 @@ impl<'a> Request<'a> {
         self.cluster.list(group, resource, namespace)
     }
 
+    /// All objects of a built-in resource of version `v1`, with the revision of their last change, without a copy. `None` if the
+    /// resource is not served, or if this server's cache is being filled and `wait` is false.
+    pub async fn snapshot(&self, group: &str, resource: &str, wait: bool) -> Result<Option<Snapshot>, Status> {
+        self.cluster.present(group, resource, wait).await
+    }
+
+    /// The resource that serves a kind.
+    pub fn resource_of(&self, kind: &GroupVersionKind) -> Option<Arc<Resource>> {
+        self.cluster.row_of(kind)
+    }
+
+    /// The other versions and groups in which the objects of the request are served, with its subresource.
+    pub fn equivalent_resources(&self) -> Vec<Arc<Resource>> {
+        self.cluster.equivalents(self.row, self.subresource)
+    }
+
+    /// An object as a client of this or an [equivalent](Self::equivalent_resources) resource sees it: in that version, and as the
+    /// subresource shows it.
+    pub async fn convert(&self, to: &Resource, object: &Value) -> Result<Value, Status> {
+        self.cluster.view(self, to, object).await
+    }
+
+    /// What becomes of the object `before` when its [converted](Self::convert) form is replaced by `changed`.
+    pub async fn convert_back(&self, from: &Resource, before: &Value, changed: Value) -> Result<Value, Status> {
+        self.cluster.take_back(self, from, before, changed).await
+    }
+
+    /// Whether the server has the means to [call webhooks](Self::call_webhook) yet.
+    pub fn can_call_webhooks(&self) -> bool {
+        self.webhooks.is_some()
+    }
+
+    /// Posts JSON to the URL or Service of a `WebhookClientConfig`, over the server's connections, and returns the response's body.
+    pub async fn call_webhook(&self, config: &Value, body: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
+        let webhooks = self.webhooks.ok_or_else(|| CallError::Refused("there is no way to call it".into()))?;
+        offload::before_webhook();
+        webhooks.call(config, body, timeout).await
+    }
+
     /// Asks the authorizer whether the user may also do something else. `resource` may name a subresource, as in `pods/exec`.
     pub fn is_allowed(&self, verb: &str, group: &str, resource: &str, namespace: &str, name: &str) -> bool {
         let authorizer = self.authorizer();
@@ -232,14 +311,14 @@ impl<'a> Request<'a> {
         Status::forbidden(&self.row.group_resource(), self.name, why)
     }
 
-    /// For expressions that ask what the caller may do.
-    pub(super) fn authorizer(&self) -> CallersRights<'_> {
+    /// The `authorizer` of CEL expressions: it answers what the user may do.
+    pub fn authorizer(&self) -> impl expressions::Authorizer + Send + Sync {
         CallersRights { caller: self.caller, by: self.authorizer }
     }
 }
 
 /// Answers expressions that ask what somebody may do.
-pub(crate) struct CallersRights<'a> {
+struct CallersRights<'a> {
     caller: &'a Caller,
     by: Option<&'a dyn Authorization>,
 }

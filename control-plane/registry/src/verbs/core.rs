@@ -17,10 +17,7 @@ use tokio::{sync::watch, time::Instant};
 use super::{conversions::Conversions, quota::Ledgers, ttl::Leases};
 use crate::{
     Catalog, Options, Resource,
-    admission::{
-        self, Lookup, policies,
-        webhooks::{Configured, Half},
-    },
+    admission::{self, Lookup, States},
     catalog::{self, StorageLocation},
     contract::Encoded,
     limits,
@@ -41,12 +38,9 @@ pub(crate) struct Core {
     pub(crate) webhooks: OnceLock<Arc<dyn Webhooks>>,
     /// Lent by the transport, too: what callers may do.
     pub(crate) authorization: OnceLock<Arc<dyn Authorization>>,
-    validating_policies: policies::Configured,
-    mutating_policies: policies::Configured,
+    plugin_states: States,
     /// The revision up to which custom resources are served as they are defined; -1 until all definitions have been read once.
     pub(crate) followed: watch::Sender<i64>,
-    mutating: Configured,
-    validating: Configured,
 }
 
 /// Where node ports are held.
@@ -68,11 +62,8 @@ impl Core {
             conversions: Conversions::default(),
             webhooks: OnceLock::new(),
             authorization: OnceLock::new(),
-            validating_policies: policies::Configured::default(),
-            mutating_policies: policies::Configured::default(),
+            plugin_states: States::default(),
             followed: watch::Sender::new(-1),
-            mutating: Configured::default(),
-            validating: Configured::default(),
         }
     }
 
@@ -185,39 +176,19 @@ impl Lookup for Core {
         found.iter().map(|object| object.tree()).collect()
     }
 
-    async fn policies(&self, kind: policies::Kind) -> Result<policies::Policies, Status> {
-        let configured = match kind {
-            policies::Kind::Validating => &self.validating_policies,
-            policies::Kind::Mutating => &self.mutating_policies,
-        };
-        let [policies, bindings] =
-            kind.resources().map(|plural| self.cache_of("admissionregistration.k8s.io", "v1", plural));
-        let (Some(policies), Some(bindings)) = (policies, bindings) else { return Ok(Arc::default()) };
-        let known = configured.known();
-        let present =
-            (present(&policies, known.is_some()).await?, present(&bindings, known.is_some()).await?);
-        match present {
-            (Some(policies), Some(bindings)) => {
-                let revisions = [policies.revision(), bindings.revision()];
-                configured.compile(revisions, policies.iter(), bindings.iter())
-            }
-            _ => Ok(known.unwrap_or_default()),
+    async fn present(&self, group: &str, plural: &str, wait: bool) -> Result<Option<Snapshot>, Status> {
+        let Some(cache) = self.cache_of(group, "v1", plural) else { return Ok(None) };
+        let present = cache.present();
+        if present.is_some() || !wait {
+            return Ok(present);
         }
+        cache.wait_filled(limits::CACHE_FILL_MAX).await?;
+        let present = cache.present();
+        present.map(Some).ok_or_else(|| Status::unavailable("not yet ready to handle request"))
     }
 
-    async fn webhooks(&self, half: Half) -> Result<admission::webhooks::Webhooks, Status> {
-        let (plural, configured) = match half {
-            Half::Mutating => ("mutatingwebhookconfigurations", &self.mutating),
-            Half::Validating => ("validatingwebhookconfigurations", &self.validating),
-        };
-        let Some(cache) = self.cache_of("admissionregistration.k8s.io", "v1", plural) else {
-            return Ok(Arc::default());
-        };
-        let known = configured.known();
-        match present(&cache, known.is_some()).await? {
-            Some(present) => configured.compile(present.revision(), present.iter()),
-            None => Ok(known.unwrap_or_default()),
-        }
+    fn states(&self) -> &States {
+        &self.plugin_states
     }
 
     fn equivalents(&self, row: &Resource, subresource: &str) -> Vec<Arc<Resource>> {
@@ -248,19 +219,6 @@ impl Lookup for Core {
     ) -> Result<Value, Status> {
         self.taken_back(request, through, before, viewed).await
     }
-}
-
-/// The present of a cache. While it is filled anew there is none, and what is known of before holds; if nothing is, it is waited for.
-async fn present(cache: &Cache, is_known: bool) -> Result<Option<Snapshot>, Status> {
-    if let Some(present) = cache.present() {
-        return Ok(Some(present));
-    }
-    if is_known {
-        return Ok(None);
-    }
-    cache.wait_filled(limits::CACHE_FILL_MAX).await?;
-    let present = cache.present();
-    present.map(Some).ok_or_else(|| Status::unavailable("not yet ready to handle request"))
 }
 
 /// Namespaces are for namespaced resources only.

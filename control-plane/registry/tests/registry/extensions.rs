@@ -1,6 +1,9 @@
 //! Admission plugins from outside the crate, and a control plane without Kubernetes' kinds.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
 
 use api::{GroupVersionResource, Status};
 use async_trait::async_trait;
@@ -112,6 +115,57 @@ async fn plugins_are_disabled_by_name() {
     world.create("configmaps", config_map("panics", json!({}))).await.unwrap();
     for name in ["NodeRestriction", "Unknown"] {
         assert_eq!(options(&[name]).validate().unwrap_err().field, "disabledAdmissionPlugins");
+    }
+}
+
+/// Takes the place of the plugin that it names. It counts its calls in the data of ConfigMaps.
+struct Counting(&'static str);
+
+#[derive(Default)]
+struct Calls(AtomicUsize);
+
+#[async_trait]
+impl AdmissionPlugin for Counting {
+    fn name(&self) -> &str {
+        self.0
+    }
+
+    fn is_replacement(&self) -> bool {
+        true
+    }
+
+    fn is_reinvoked(&self) -> bool {
+        true
+    }
+
+    fn handles(&self, request: &Request<'_>) -> bool {
+        request.is("", "configmaps", Operation::Create)
+    }
+
+    async fn mutate(&self, request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
+        let count = |calls: &Calls| calls.0.fetch_add(1, Ordering::Relaxed) + 1;
+        let calls = format!("{} of {}", count(request.state()), count(request.server_state()));
+        let namespaces = request.snapshot("", "namespaces", true).await?.unwrap();
+        assert!(namespaces.get("", request.namespace()).is_some());
+        object["data"]["calls"] = json!(calls);
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn a_plugin_replaces_a_built_in_one_and_keeps_state_for_a_request_and_for_a_server() {
+    let mut admission = admission::Registry::default();
+    admission.register(Arc::new(Counting("NodeRestriction"))).unwrap_err();
+    admission.register(Arc::new(Counting("MutatingAdmissionWebhook"))).unwrap();
+    assert!(admission.names().eq(admission::Registry::default().names()));
+    // Two servers share the plugin and not its state.
+    for _ in 0..2 {
+        let world = with_options(Options { admission: admission.clone(), ..Options::default() }).await;
+        world.create("namespaces", json!({"metadata": {"name": "d"}})).await.unwrap();
+        for (name, calls) in [("first", "2 of 2"), ("second", "2 of 4")] {
+            world.create("configmaps", config_map(name, json!({}))).await.unwrap();
+            assert_eq!(world.get("configmaps", name).await.unwrap()["data"]["calls"], calls);
+        }
     }
 }
 

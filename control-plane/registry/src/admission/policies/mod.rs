@@ -13,14 +13,38 @@ use api::{
     Reason, Status,
     status::{Cause, CauseType},
 };
+use parking_lot::Mutex;
 use serde_json::Value;
 
-pub(crate) use compiled::{Configured, Kind, Policies, Policy};
-pub(super) use mutating::Mutation;
+pub(super) use compiled::{Kind, Policies, Policy};
 pub(super) use validating::validate;
 
-use self::compiled::Binding;
-use super::{Request, webhooks::Subject};
+use self::{
+    compiled::{Binding, Configured},
+    mutating::Mutation,
+};
+use super::{Request, webhooks::{GROUP, Subject}};
+
+/// The compiled policies of one server.
+#[derive(Default)]
+struct Compiled {
+    validating: Configured,
+    mutating: Configured,
+}
+
+/// The policies that are bound. While a cache is filled anew, those of before hold.
+pub(super) async fn current(request: &Request<'_>, kind: Kind) -> Result<Policies, Status> {
+    let compiled = request.server_state::<Compiled>();
+    let configured = match kind {
+        Kind::Validating => &compiled.validating,
+        Kind::Mutating => &compiled.mutating,
+    };
+    let ([policies, bindings], known) = (kind.resources(), configured.known());
+    let policies = request.snapshot(GROUP, policies, known.is_none()).await?;
+    let bindings = request.snapshot(GROUP, bindings, known.is_none()).await?;
+    let (Some(policies), Some(bindings)) = (policies, bindings) else { return Ok(known.unwrap_or_default()) };
+    configured.compile([policies.revision(), bindings.revision()], policies.iter(), bindings.iter())
+}
 
 /// A policy with a binding that concerns the request, and the parameters of it.
 struct Invocation<'p> {
@@ -93,14 +117,15 @@ fn refuse(request: &Request<'_>, message: String, reason: Option<Reason>) -> Sta
 
 /// Runs one round of the mutating phase.
 pub(super) async fn mutate(request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
-    let earlier = request.rounds.policies.lock().take();
+    let state = request.state::<Mutex<Option<Mutation>>>();
+    let earlier = state.lock().take();
     let mut mutation = match earlier {
         Some(mutation) => mutation,
         None => Mutation::begin(request).await?,
     };
     if mutation.round(request, object).await? {
-        request.rounds.want_second();
+        request.reinvoke();
     }
-    *request.rounds.policies.lock() = Some(mutation);
+    *state.lock() = Some(mutation);
     Ok(())
 }

@@ -31,9 +31,9 @@ pub(in crate::admission) struct Mutation {
 impl Mutation {
     /// Takes the policies as they are configured now.
     pub(in crate::admission) async fn begin(request: &Request<'_>) -> Result<Self, Status> {
-        let policies = match webhooks::is_exempt(request.row) {
+        let policies = match webhooks::is_exempt(request.resource()) {
             true => Policies::default(),
-            false => request.cluster.policies(Kind::Mutating).await?,
+            false => super::current(request, Kind::Mutating).await?,
         };
         Ok(Self { policies, is_second: false })
     }
@@ -95,7 +95,7 @@ async fn change(
                 namespace: &seen.namespace,
                 parameters,
                 authorizer: &authorizer,
-                resource: (&request.row.group, &request.row.plural),
+                resource: (&request.resource().group, &request.resource().plural),
             };
             match scene.concerns(policy) {
                 Ok(true) => {}

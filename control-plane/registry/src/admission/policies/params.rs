@@ -17,9 +17,9 @@ pub(super) async fn collect(
         return Ok(vec![Value::Null]);
     };
     let shown = format!("&ParamKind{{APIVersion:{},Kind:{},}}", kind.api_version(), kind.kind);
-    let row = request.cluster.row_of(kind).ok_or_else(|| format!("paramKind kind `{shown}` not known"))?;
+    let row = request.resource_of(kind).ok_or_else(|| format!("paramKind kind `{shown}` not known"))?;
     let given = text(reference, "/namespace");
-    let namespace = match (row.namespaced, given, request.namespace) {
+    let namespace = match (row.namespaced, given, request.namespace()) {
         (false, "", _) => "",
         (false, ..) => {
             return Err("paramRef.namespace must not be provided for a cluster-scoped `paramKind`".into());
@@ -33,7 +33,7 @@ pub(super) async fn collect(
         (true, "", own) => own,
         (true, given, _) => given,
     };
-    let all = request.cluster.objects(&row, namespace).await;
+    let all = request.list(&row.gvr(), namespace).await;
     let all = all.map_err(|_| format!("paramKind kind `{shown}` not yet synced to use for admission"))?;
     let name = text(reference, "/name");
     let selector = match &reference["selector"] {

@@ -27,10 +27,10 @@ const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 
 /// Refuses what a policy forbids; warns of what a binding only wants to know.
 pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value) -> Result<(), Status> {
-    if webhooks::is_exempt(request.row) {
+    if webhooks::is_exempt(request.resource()) {
         return Ok(());
     }
-    let policies = request.cluster.policies(Kind::Validating).await?;
+    let policies = super::current(request, Kind::Validating).await?;
     if policies.is_empty() {
         return Ok(());
     }
@@ -60,10 +60,10 @@ pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value
         for (at, refusal) in verdict.refusals {
             let by = who(&policy.name, Some(&binding.name));
             if binding.actions.iter().any(|action| action == "Warn") {
-                request.warnings.say(format!("Validation failed for {by}: {}", refusal.message));
+                request.warn(&format!("Validation failed for {by}: {}", refusal.message));
             }
             if binding.actions.iter().any(|action| action == "Audit") {
-                request.write.audit.add("validation.policy.admission.k8s.io/validation_failure", || {
+                request.write_options().audit.add("validation.policy.admission.k8s.io/validation_failure", || {
                     json!([{"message": refusal.message, "policy": policy.name, "binding": binding.name,
                         "expressionIndex": at, "validationActions": binding.actions}])
                     .to_string()
@@ -79,7 +79,7 @@ pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value
         }
     }
     for (key, values) in annotations {
-        request.write.audit.add(&key, || values.join(", "));
+        request.write_options().audit.add(&key, || values.join(", "));
     }
     match refused {
         None => Ok(()),
@@ -121,7 +121,7 @@ async fn judge(
         namespace: &seen.namespace,
         parameters,
         authorizer: &authorizer,
-        resource: (&request.row.group, &request.row.plural),
+        resource: (&request.resource().group, &request.resource().plural),
     };
     let failed = |at: usize, message: String| {
         (!policy.ignores_failure).then_some((at, Refusal { message, reason: None }))

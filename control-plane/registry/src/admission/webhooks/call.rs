@@ -33,7 +33,7 @@ pub(super) async fn ask(
     half: Half,
 ) -> Result<Answer, Failure> {
     let request = subject.request;
-    if request.write.dry_run {
+    if request.is_dry_run() {
         match webhook.side_effects {
             SideEffects::NoneOnDryRun => {}
             SideEffects::Unset => return Err(Failure::Call("Webhook SideEffects is nil".into())),
@@ -50,17 +50,15 @@ pub(super) async fn ask(
     let uid = crate::clock::uid();
     let question = Question { uid: &uid, ..subject.question(named, shown) };
     let body = question.body(version).map_err(|why| Failure::Refused(Status::internal(why)))?;
-    let caller = request.webhooks.ok_or_else(|| Failure::Call("there is no way to call it".into()))?;
-    crate::offload::before_webhook();
-    let answered = caller.call(&webhook.client, body, webhook.timeout).await;
+    let answered = request.call_webhook(&webhook.client, body, webhook.timeout).await;
     let answered = answered.map_err(|why| Failure::Call(format!("failed to call webhook: {why}")))?;
     let answer = review::read(version, &uid, half == Half::Mutating, &answered)
         .map_err(|why| Failure::Call(format!("received invalid webhook response: {why}")))?;
     for (key, value) in &answer.audit {
-        request.write.audit.add(&format!("{}/{key}", webhook.name), || value.clone());
+        request.write_options().audit.add(&format!("{}/{key}", webhook.name), || value.clone());
     }
     for warning in &answer.warnings {
-        request.warnings.say(warning.as_str());
+        request.warn(warning);
     }
     if !answer.allowed {
         return Err(review::refusal(&webhook.name, answer.result.as_ref()).into());

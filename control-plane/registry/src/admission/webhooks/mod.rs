@@ -21,15 +21,17 @@ use std::collections::{BTreeMap, btree_map::Entry};
 
 use api::Status;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
-
-pub(crate) use configuration::{Configured, Webhooks};
 
 pub(in crate::admission) use subject::Subject;
 
-use self::{call::Failure, configuration::Webhook, rounds::Rounds, subject::VersionedObjects};
+use self::{call::Failure, configuration::{Configured, Webhook, Webhooks}, rounds::Rounds, subject::VersionedObjects};
 use super::Request;
 use crate::{Resource, limits};
+
+/// The API group of webhook configurations and policies.
+pub(super) const GROUP: &str = "admissionregistration.k8s.io";
 
 /// Which webhooks are meant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,14 +44,35 @@ pub(crate) enum Half {
 
 /// Whether requests for a resource are kept from webhooks and policies: nobody could remove one that refuses everything.
 pub(in crate::admission) fn is_exempt(row: &Resource) -> bool {
-    row.group == "admissionregistration.k8s.io"
+    row.group == GROUP
+}
+
+/// The compiled webhooks of one server.
+#[derive(Default)]
+struct Compiled {
+    mutating: Configured,
+    validating: Configured,
+}
+
+/// The webhooks that are configured. While their cache is filled anew, those of before hold.
+pub(super) async fn current(request: &Request<'_>, half: Half) -> Result<Webhooks, Status> {
+    let compiled = request.server_state::<Compiled>();
+    let (resource, configured) = match half {
+        Half::Mutating => ("mutatingwebhookconfigurations", &compiled.mutating),
+        Half::Validating => ("validatingwebhookconfigurations", &compiled.validating),
+    };
+    let known = configured.known();
+    match request.snapshot(GROUP, resource, known.is_none()).await? {
+        Some(present) => configured.compile(present.revision(), present.iter()),
+        None => Ok(known.unwrap_or_default()),
+    }
 }
 
 async fn configured(request: &Request<'_>, half: Half) -> Result<Option<Webhooks>, Status> {
-    if request.webhooks.is_none() || is_exempt(request.row) {
+    if !request.can_call_webhooks() || is_exempt(request.resource()) {
         return Ok(None);
     }
-    let webhooks = request.cluster.webhooks(half).await?;
+    let webhooks = current(request, half).await?;
     Ok(Some(webhooks).filter(|webhooks| !webhooks.is_empty()))
 }
 
@@ -78,7 +101,7 @@ impl Mutation {
             let call = self.rounds.call(at);
             let outcome = change(&subject, webhook, named, &call, object).await;
             let key = format!("mutation.webhook.admission.k8s.io/{call}");
-            request.write.audit.add(&key, || {
+            request.write_options().audit.add(&key, || {
                 let mutated = matches!(outcome, Ok(true));
                 json!({"configuration": webhook.configuration, "webhook": webhook.name, "mutated": mutated})
                     .to_string()
@@ -117,7 +140,7 @@ async fn change(
         return Err(Status::internal(why).into());
     };
     let after = subject.take_back(named, object, patch::apply(seen, &operations)?).await?;
-    let audit = &subject.request.write.audit;
+    let audit = &subject.request.write_options().audit;
     if audit.takes_contents() {
         audit.add(&format!("patch.webhook.admission.k8s.io/{call}"), || {
             let patch: Option<Value> = answer.patch.as_deref().and_then(|text| serde_json::from_slice(text).ok());
@@ -177,27 +200,28 @@ fn forgive(request: &Request<'_>, webhook: &Webhook, key: &str, failure: Failure
             let why = format!("failed calling webhook {:?}: {why}", webhook.name);
             if webhook.ignores_failure {
                 tracing::warn!(%why, "an admission webhook failed open");
-                request.write.audit.add(&format!("failed-open.{key}"), || webhook.name.clone());
+                request.write_options().audit.add(&format!("failed-open.{key}"), || webhook.name.clone());
                 return Ok(());
             }
             Status::internal(why)
         }
     };
-    request.warnings.refuse();
+    request.mark_refused();
     Err(status)
 }
 
 /// Runs one round of the mutating phase.
 pub(super) async fn mutate(request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
-    let earlier = request.rounds.webhooks.lock().take();
+    let state = request.state::<Mutex<Option<Mutation>>>();
+    let earlier = state.lock().take();
     let mut mutation = match earlier {
         Some(mutation) => mutation,
         None => Mutation::begin(request).await?,
     };
     mutation.round(request, object).await?;
     if mutation.again() {
-        request.rounds.want_second();
+        request.reinvoke();
     }
-    *request.rounds.webhooks.lock() = Some(mutation);
+    *state.lock() = Some(mutation);
     Ok(())
 }

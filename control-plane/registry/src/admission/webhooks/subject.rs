@@ -55,11 +55,11 @@ impl CelVariables {
 
 impl<'a> Subject<'a> {
     pub(in crate::admission) fn of(request: &'a Request<'a>) -> Self {
-        let others = request.cluster.equivalents(request.row, request.subresource);
-        let rows = || std::iter::once(request.row).chain(others.iter().map(|row| &**row));
+        let others = request.equivalent_resources();
+        let rows = || std::iter::once(request.resource()).chain(others.iter().map(|row| &**row));
         let resources = rows().map(Resource::gvr).collect();
         let kind = |row: &Resource| {
-            row.subresource(request.subresource)
+            row.subresource(request.subresource())
                 .map_or_else(|| row.gvk(), |subresource| subresource.kind.clone())
         };
         let kinds = rows().map(kind).collect();
@@ -68,25 +68,25 @@ impl<'a> Subject<'a> {
 
     fn row(&self, named: usize) -> &Resource {
         match named.checked_sub(1) {
-            None => self.request.row,
+            None => self.request.resource(),
             Some(other) => &self.others[other],
         }
     }
 
     /// A new object may have no name yet when it is asked about first, and has one later.
     fn name<'o>(&'o self, object: Option<&'o Value>) -> &'o str {
-        let is_new = self.request.operation == Operation::Create && self.request.subresource.is_empty();
-        object.filter(|_| is_new).map_or(self.request.name, meta::name)
+        let is_new = self.request.operation() == Operation::Create && self.request.subresource().is_empty();
+        object.filter(|_| is_new).map_or(self.request.name(), meta::name)
     }
 
     /// The namespace of a Namespace is itself.
     fn namespace<'o>(&'o self, object: Option<&'o Value>) -> &'o str {
-        if self.request.is_for("", "namespaces") { self.name(object) } else { self.request.namespace }
+        if self.request.is_for("", "namespaces") { self.name(object) } else { self.request.namespace() }
     }
 
     /// Whether rules name the request, whatever the labels of its object.
     pub(in crate::admission) fn is_named(&self, constraints: &Constraints) -> bool {
-        let Request { operation, subresource, name, .. } = *self.request;
+        let (operation, subresource, name) = (self.request.operation(), self.request.subresource(), self.request.name());
         let asked = RequestAttributes { operation, subresource, namespace: self.namespace(None), name };
         constraints.named(asked, &self.resources).is_some()
     }
@@ -100,12 +100,12 @@ impl<'a> Subject<'a> {
         let request = self.request;
         let present = Some(object).filter(|object| !object.is_null());
         let asked = RequestAttributes {
-            operation: request.operation,
-            subresource: request.subresource,
+            operation: request.operation(),
+            subresource: request.subresource(),
             namespace: self.namespace(present),
             name: self.name(present),
         };
-        constraints.find(request.cluster, asked, &self.resources, request.old, present).await
+        constraints.find(request, asked, &self.resources, request.old_object(), present).await
     }
 
     /// What the expressions of a policy see.
@@ -117,10 +117,10 @@ impl<'a> Subject<'a> {
         let shown = self.show(named, object).await?;
         let about = Question { object: None, old: None, ..self.question(named, &shown) };
         let request = serde_json::to_value(about.request()).map_err(Status::internal)?;
-        let namespace = match self.request.namespace {
+        let namespace = match self.request.namespace() {
             "" => None,
             _ if self.request.is_for("", "namespaces") => None,
-            name => self.request.cluster.find("", "namespaces", "", name).await?,
+            name => self.request.find("", "namespaces", "", name).await?,
         };
         let namespace = namespace.map(|namespace| namespace.tree()).transpose()?.unwrap_or_default();
         Ok(CelVariables { shown, request, namespace })
@@ -152,7 +152,7 @@ impl<'a> Subject<'a> {
 
     /// The objects as the webhook's rules name them; `object` is null when there is none.
     pub(super) async fn show(&self, named: usize, object: &Value) -> Result<VersionedObjects, Status> {
-        let old = self.request.old.unwrap_or(&Value::Null);
+        let old = self.request.old_object().unwrap_or(&Value::Null);
         Ok(VersionedObjects { object: self.view(named, object).await?, old: self.view(named, old).await? })
     }
 
@@ -160,7 +160,7 @@ impl<'a> Subject<'a> {
         if object.is_null() {
             return Ok(None);
         }
-        let viewed = self.request.cluster.view(self.request, self.row(named), object).await;
+        let viewed = self.request.convert(self.row(named), object).await;
         viewed.map(Some).map_err(|why| Status::internal(why.message))
     }
 
@@ -172,7 +172,7 @@ impl<'a> Subject<'a> {
         shown: Value,
     ) -> Result<Value, Status> {
         let request = self.request;
-        let taken = request.cluster.take_back(request, self.row(named), before, shown).await;
+        let taken = request.convert_back(self.row(named), before, shown).await;
         taken.map_err(|why| Status::internal(why.message))
     }
 
@@ -186,14 +186,14 @@ impl<'a> Subject<'a> {
             resource: &self.resources[named],
             request_kind: &self.kinds[0],
             request_resource: &self.resources[0],
-            subresource: request.subresource,
+            subresource: request.subresource(),
             name: self.name(object),
             namespace: self.namespace(object),
-            operation: request.operation.word(),
-            caller: request.caller,
+            operation: request.operation().word(),
+            caller: request.user(),
             object,
             old: shown.old.as_ref(),
-            dry_run: request.write.dry_run,
+            dry_run: request.is_dry_run(),
             options: self.options.as_ref(),
         }
     }
@@ -201,24 +201,24 @@ impl<'a> Subject<'a> {
 
 /// `CreateOptions`, `UpdateOptions` or `DeleteOptions`; a connection has none.
 fn options(request: &Request<'_>) -> Option<Value> {
-    let kind = match request.operation {
+    let kind = match request.operation() {
         Operation::Create => "CreateOptions",
         Operation::Update => "UpdateOptions",
         Operation::Delete => "DeleteOptions",
         Operation::Connect => return None,
     };
     let mut options =
-        request.deletion.filter(|options| options.is_object()).cloned().unwrap_or_else(|| json!({}));
+        request.delete_options().filter(|options| options.is_object()).cloned().unwrap_or_else(|| json!({}));
     options["kind"] = kind.into();
     options["apiVersion"] = "meta.k8s.io/v1".into();
-    if request.write.dry_run {
+    if request.is_dry_run() {
         options["dryRun"] = json!(["All"]);
     }
-    if request.operation != Operation::Delete {
-        if !request.write.field_manager.is_empty() {
-            options["fieldManager"] = request.write.field_manager.as_str().into();
+    if request.operation() != Operation::Delete {
+        if !request.write_options().field_manager.is_empty() {
+            options["fieldManager"] = request.write_options().field_manager.as_str().into();
         }
-        match request.write.field_validation {
+        match request.write_options().field_validation {
             FieldValidation::Strict => options["fieldValidation"] = "Strict".into(),
             FieldValidation::Ignore => options["fieldValidation"] = "Ignore".into(),
             // What it is when nobody says anything.
