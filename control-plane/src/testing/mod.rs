@@ -14,7 +14,7 @@
 //!
 //! Unlike envtest it runs the controllers and the scheduler: a deleted namespace goes away, dependents follow their owner, and a
 //! Deployment gets pods. On simulated nodes the pods become ready, although no process runs in them; [`annotations`] make them
-//! fail or end.
+//! fail or end. For nodes with other labels, sizes or lifetimes, run a [`simulated::Machine`] of your own.
 
 mod builder;
 mod limits;
@@ -29,7 +29,7 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use async_recursion::async_recursion as boxed;
 use futures::future::{BoxFuture, join_all, select_all};
-pub use node_sim::annotations;
+pub use node_sim::{self as simulated, annotations};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 

@@ -8,11 +8,14 @@ use client::{
     grpc::{ClientTls, Remote},
 };
 use k8s_openapi::api::core::v1::Node;
-use node_sim::{Machine, Watches};
 use tokio::task::JoinSet;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{Error, wait_for};
+use super::{
+    Error,
+    simulated::{self, Machine, Watches},
+    wait_for,
+};
 use crate::ControlPlane;
 
 /// The range that RFC 2544 reserves for benchmarks, so no real machine has these addresses.
@@ -32,7 +35,7 @@ impl Nodes {
         let (mut agents, mut shared) = (JoinSet::new(), None);
         for number in 1..=count {
             let address = Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number);
-            let machine = Machine::new(node_sim::Options::new(format!("node-{number}"), address.into()));
+            let machine = Machine::new(simulated::Options::new(format!("node-{number}"), address.into()));
             let objects = connect(servers, machine.name())?;
             let informers = shared.get_or_insert_with(|| Informers::new(Arc::clone(&objects), stop.clone()));
             let (watches, stop) = (Watches::Shared(informers.clone()), stop.clone());

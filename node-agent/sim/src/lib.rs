@@ -39,5 +39,5 @@ mod tests;
 pub use agent::Watches;
 pub use client::nodes::SIMULATED;
 pub use machine::{Machine, Options};
-pub use node_agent::{Error, sys::Clock};
+pub use node_agent::{self, Error, sys::Clock};
 pub use state::{Event, EventKind, PodRef};
