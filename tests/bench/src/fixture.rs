@@ -1,4 +1,5 @@
-//! What a test pays for its cluster: `kontiki up --ephemeral` beside kube-apiserver with etcd, which is what envtest starts.
+//! What a test pays for its cluster: `kontiki up --ephemeral`, and `kontiki::testing` in a process of its own, beside kube-apiserver
+//! with etcd, which is what envtest starts.
 //!
 //! Ours also runs the scheduler and the controllers, and makes its keys within the measured time. The peer does neither.
 
@@ -37,6 +38,9 @@ pub struct Options {
     /// The peer's store [default: etcd on PATH]
     #[arg(long, env = "ETCD")]
     peer_store: Option<PathBuf>,
+    /// Also measure kontiki::testing without RocksDB and the node: the binary `fixture` of tests/embedder
+    #[arg(long, value_name = "BINARY")]
+    in_process: Option<PathBuf>,
     /// Measure ours alone
     #[arg(long)]
     no_peer: bool,
@@ -79,21 +83,29 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             None
         }
     };
-    let mut figures = Figures::default();
+    let mut subjects: Vec<(&str, &Path, &[&str])> = vec![("kontiki up --ephemeral", kontiki.as_path(), ["up", "--ephemeral"].as_slice())];
+    if let Some(fixture) = &options.in_process {
+        subjects.push(("kontiki::testing", fixture.as_path(), &[]));
+    }
+    let mut tables: Vec<Figures<Figure>> = subjects.iter().map(|_| Figures::default()).collect();
     for _ in 0..options.rounds.unwrap_or(if options.quick { 1 } else { 5 }).max(1) {
-        ours(&kontiki, &mut figures).await.context("measuring kontiki")?;
-        if let Some(peer) = &peer {
-            theirs(peer, &mut figures).await.context("measuring the peer")?;
+        for (&(name, program, arguments), figures) in subjects.iter().zip(&mut tables) {
+            ours(program, arguments, figures).await.with_context(|| format!("measuring {name}"))?;
+            if let Some(peer) = &peer {
+                theirs(peer, figures).await.context("measuring the peer")?;
+            }
         }
     }
-    println!("{}", figures.table_of(peer.is_some().then_some("peer"), &ROWS));
+    for ((name, ..), figures) in subjects.iter().zip(&tables) {
+        println!("{name}\n{}", figures.table_of(peer.is_some().then_some("peer"), &ROWS));
+    }
     Ok(())
 }
 
-async fn ours(kontiki: &Path, figures: &mut Figures<Figure>) -> anyhow::Result<()> {
+async fn ours(program: &Path, arguments: &[&str], figures: &mut Figures<Figure>) -> anyhow::Result<()> {
     let begin = Instant::now();
-    let mut command = tokio::process::Command::new(kontiki);
-    command.args(["up", "--ephemeral"]).stdin(Stdio::null()).stdout(Stdio::piped());
+    let mut command = tokio::process::Command::new(program);
+    command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = command.kill_on_drop(true).spawn()?;
     let mut lines = BufReader::new(child.stdout.take().context("its output is piped")?).lines();
     let kubeconfig = tokio::time::timeout(CLUSTER_MAX, lines.next_line()).await??;
