@@ -55,9 +55,7 @@ impl Unschedulable {
     fn by(&self, plugin: &str, obstacle: Obstacle) -> Self {
         match obstacle {
             Obstacle::Unschedulable(why) => Self { nodes: self.nodes, blocker: Some(why), ..Self::default() },
-            Obstacle::Error(why) => {
-                Self::failed(format!("running {plugin:?} filter plugin: {why}"))
-            }
+            Obstacle::Error(why) => Self::failed(format!("running {plugin:?} filter plugin: {why}")),
         }
     }
 
@@ -195,7 +193,12 @@ impl Scheduler {
     }
 
     /// What the pod's claims get on the node, if that is still possible.
-    pub(crate) fn reserve_claims(&self, pod: &Pod, node: &Node, cluster: &Cluster) -> Option<ClaimReservations> {
+    pub(crate) fn reserve_claims(
+        &self,
+        pod: &Pod,
+        node: &Node,
+        cluster: &Cluster,
+    ) -> Option<ClaimReservations> {
         let mut claims = ClaimReservations::default();
         for Enabled { plugin, args, .. } in &self.plugins {
             if !plugin.reserve_claims(pod, &View { cluster, node, args }, &mut claims) {

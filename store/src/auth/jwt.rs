@@ -63,7 +63,11 @@ pub struct Signer {
 
 impl Signer {
     /// A signer, or why there cannot be one.
-    pub fn new(settings: &Settings) -> Result<Self, String> {
+    pub fn new(settings: &Settings) -> Result<Self, crate::Error> {
+        Self::read(settings).map_err(|detail| crate::Error::Options { option: "auth_token", detail })
+    }
+
+    fn read(settings: &Settings) -> Result<Self, String> {
         let method = &settings.method;
         let algorithm = Algorithm::from_str(method)
             .map_err(|_| format!("{method:?} is not a sign-method that is known"))?;
@@ -202,8 +206,9 @@ mod tests {
             }
             assert_eq!(stranger.recognize(&token, 1000), None, "{method}: another key");
             assert_eq!(public.sign("ann", 7, 1000), None, "{method}: a public key signs nothing");
-            let mismatch =
-                Signer::new(&settings(method, Some(private), Some(other.public_key_pem()))).unwrap_err();
+            let mismatch = Signer::new(&settings(method, Some(private), Some(other.public_key_pem())))
+                .unwrap_err()
+                .to_string();
             assert!(mismatch.contains("don't match"), "{mismatch}");
         }
         let secret = Signer::new(&settings("HS256", Some("secret".to_owned()), None)).unwrap();
@@ -240,7 +245,7 @@ mod tests {
             (settings("HS256", Some(String::new()), None), "priv-key"),
         ];
         for (settings, expected) in cases {
-            let error = Signer::new(&settings).unwrap_err();
+            let error = Signer::new(&settings).unwrap_err().to_string();
             assert!(error.contains(expected), "{settings:?}: {error}");
             assert!(!format!("{settings:?}").contains("PRIVATE"), "keys are not shown");
         }

@@ -46,10 +46,7 @@ impl TokenKind {
     pub(crate) fn signer(&self) -> Result<Option<jwt::Signer>, Error> {
         match self {
             Self::Simple => Ok(None),
-            Self::Jwt(settings) => {
-                let refuse = |detail| Error::Options { option: "auth_token", detail };
-                Ok(Some(jwt::Signer::new(settings).map_err(refuse)?))
-            }
+            Self::Jwt(settings) => jwt::Signer::new(settings).map(Some),
         }
     }
 }

@@ -83,7 +83,8 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             None
         }
     };
-    let mut subjects: Vec<(&str, &Path, &[&str])> = vec![("kontiki up --ephemeral", kontiki.as_path(), ["up", "--ephemeral"].as_slice())];
+    let mut subjects: Vec<(&str, &Path, &[&str])> =
+        vec![("kontiki up --ephemeral", kontiki.as_path(), ["up", "--ephemeral"].as_slice())];
     if let Some(fixture) = &options.in_process {
         subjects.push(("kontiki::testing", fixture.as_path(), &[]));
     }

@@ -153,7 +153,10 @@ impl Registry {
                     if entry.handles(request)? {
                         entry.isolated(entry.plugin.mutate(request, object)).await?;
                     }
-                } else if (!is_second || entry.plugin.is_reinvoked()) && !object.is_null() && entry.handles(request)? {
+                } else if (!is_second || entry.plugin.is_reinvoked())
+                    && !object.is_null()
+                    && entry.handles(request)?
+                {
                     entry.bounded(request, Box::pin(entry.mutate_and_decode(request, object))).await?;
                 }
             }

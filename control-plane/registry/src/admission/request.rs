@@ -249,7 +249,12 @@ impl<'a> Request<'a> {
 
     /// All objects of a built-in resource of version `v1`, with the revision of their last change, without a copy. `None` if the
     /// resource is not served, or if this server's cache is being filled and `wait` is false.
-    pub async fn snapshot(&self, group: &str, resource: &str, wait: bool) -> Result<Option<Snapshot>, Status> {
+    pub async fn snapshot(
+        &self,
+        group: &str,
+        resource: &str,
+        wait: bool,
+    ) -> Result<Option<Snapshot>, Status> {
         self.cluster.present(group, resource, wait).await
     }
 
@@ -270,7 +275,12 @@ impl<'a> Request<'a> {
     }
 
     /// What becomes of the object `before` when its [converted](Self::convert) form is replaced by `changed`.
-    pub async fn convert_back(&self, from: &Resource, before: &Value, changed: Value) -> Result<Value, Status> {
+    pub async fn convert_back(
+        &self,
+        from: &Resource,
+        before: &Value,
+        changed: Value,
+    ) -> Result<Value, Status> {
         self.cluster.take_back(self, from, before, changed).await
     }
 
@@ -280,8 +290,14 @@ impl<'a> Request<'a> {
     }
 
     /// Posts JSON to the URL or Service of a `WebhookClientConfig`, over the server's connections, and returns the response's body.
-    pub async fn call_webhook(&self, config: &Value, body: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
-        let webhooks = self.webhooks.ok_or_else(|| CallError::Refused("there is no way to call it".into()))?;
+    pub async fn call_webhook(
+        &self,
+        config: &Value,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, CallError> {
+        let webhooks =
+            self.webhooks.ok_or_else(|| CallError::Refused("there is no way to call it".into()))?;
         offload::before_webhook();
         webhooks.call(config, body, timeout).await
     }

@@ -41,7 +41,12 @@ pub struct Reservation {
 impl Reservation {
     /// The pod is to use the claim with these devices. If the claim has devices already, they must be the same.
     pub fn new(claim: &ResourceClaim, allocation: Arc<AllocationResult>) -> Self {
-        Self { key: ObjectKey::of(&claim.metadata), uid: refs::uid(claim).to_owned(), allocation, latest: None }
+        Self {
+            key: ObjectKey::of(&claim.metadata),
+            uid: refs::uid(claim).to_owned(),
+            allocation,
+            latest: None,
+        }
     }
 }
 

@@ -10,12 +10,12 @@ use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
 use super::Reason;
 use crate::{
     cluster::{Cluster, Node},
-    framework::{ClaimReservations, LastFilter, View},
     devices::{
         Devices, Reservation, allocation,
         allocator::{self, Allowance, Failure},
         request::{Obstacle, Requests},
     },
+    framework::{ClaimReservations, LastFilter, View},
     limits::{SEARCH_STEPS_MAX, SEARCH_STEPS_MIN},
     pod::{DeviceClaim, Pod},
 };

@@ -28,8 +28,8 @@ use serde_json::Value;
 use crate::{
     cluster::{Cluster, Slot},
     framework::{
-        Binder, Candidate, ClaimReservations, FailedCycle, LastFilter, Local, Membership, Move, NoVictims, Normalize,
-        Obstacle, Prepared, Reason, SCORE_MAX, SchedulerPlugin, View,
+        Binder, Candidate, ClaimReservations, FailedCycle, LastFilter, Local, Membership, Move, NoVictims,
+        Normalize, Obstacle, Prepared, Reason, SCORE_MAX, SchedulerPlugin, View,
     },
     pod::{Pod, Requirements},
     profile::Profile,
@@ -79,7 +79,12 @@ const EMPTY: BuiltIn = BuiltIn {
 pub(crate) fn built_in() -> Vec<Arc<dyn SchedulerPlugin>> {
     let all = [
         BuiltIn { name: "SchedulingGates", ..EMPTY },
-        BuiltIn { name: "PrioritySort", is_required: true, queue_sort: |pod| Some(pod.priority.into()), ..EMPTY },
+        BuiltIn {
+            name: "PrioritySort",
+            is_required: true,
+            queue_sort: |pod| Some(pod.priority.into()),
+            ..EMPTY
+        },
         BuiltIn {
             name: "NodeUnschedulable",
             local: |_| Some(Box::new(node_unschedulable::NodeUnschedulable)),
@@ -111,7 +116,14 @@ pub(crate) fn built_in() -> Vec<Arc<dyn SchedulerPlugin>> {
             ..EMPTY
         },
         BuiltIn { name: "NodeVolumeLimits", prepare: prepare_volume_limits, ..EMPTY },
-        BuiltIn { name: "VolumeBinding", is_required: true, pre_filter: |pod, cluster| volume_binding::blocker(pod, &cluster.storage), prepare: prepare_volume_binding, reserve_claims: volume_binding::reserve, ..EMPTY },
+        BuiltIn {
+            name: "VolumeBinding",
+            is_required: true,
+            pre_filter: |pod, cluster| volume_binding::blocker(pod, &cluster.storage),
+            prepare: prepare_volume_binding,
+            reserve_claims: volume_binding::reserve,
+            ..EMPTY
+        },
         BuiltIn {
             name: "VolumeZone",
             prepare: |pod, cluster, _| volume_zone::prepare(pod, &cluster.storage),
@@ -125,8 +137,20 @@ pub(crate) fn built_in() -> Vec<Arc<dyn SchedulerPlugin>> {
             ..EMPTY
         },
         BuiltIn { name: "InterPodAffinity", weight: 2, prepare: prepare_affinity, ..EMPTY },
-        BuiltIn { name: dynamic_resources::NAME, weight: 2, is_required: true, is_ready: |pod, cluster| !dynamic_resources::awaits_claims(pod, &cluster.devices), prepare_last: dynamic_resources::prepare_last, reserve_claims: dynamic_resources::reserve, ..EMPTY },
-        BuiltIn { name: "DefaultPreemption", post_filter: |cycle| Some(default_preemption::preempt(cycle)), ..EMPTY },
+        BuiltIn {
+            name: dynamic_resources::NAME,
+            weight: 2,
+            is_required: true,
+            is_ready: |pod, cluster| !dynamic_resources::awaits_claims(pod, &cluster.devices),
+            prepare_last: dynamic_resources::prepare_last,
+            reserve_claims: dynamic_resources::reserve,
+            ..EMPTY
+        },
+        BuiltIn {
+            name: "DefaultPreemption",
+            post_filter: |cycle| Some(default_preemption::preempt(cycle)),
+            ..EMPTY
+        },
         BuiltIn {
             name: "NodeResourcesBalancedAllocation",
             weight: 1,
@@ -139,7 +163,12 @@ pub(crate) fn built_in() -> Vec<Arc<dyn SchedulerPlugin>> {
             score: |pod, feasible, cluster, _| image_locality::score(pod, feasible, cluster),
             ..EMPTY
         },
-        BuiltIn { name: "DefaultBinder", is_required: true, binder: || Some(Arc::clone(&*default_binder::BINDER)), ..EMPTY },
+        BuiltIn {
+            name: "DefaultBinder",
+            is_required: true,
+            binder: || Some(Arc::clone(&*default_binder::BINDER)),
+            ..EMPTY
+        },
         BuiltIn { name: "NodeDeclaredFeatures", ..EMPTY },
         BuiltIn { name: "Coscheduling", permit: coscheduling::membership, ..EMPTY },
     ];

@@ -12,8 +12,8 @@ use super::service::Api;
 use crate::{
     Options, Reason, Registry, SchedulerPlugin, View,
     framework::{
-        Binder, Binding, Candidate, ClaimReservations, Cluster, Decision, FailedCycle, LastFilter, Membership,
-        NoVictims, NodeInfo, Obstacle, PodInfo,
+        Binder, Binding, Candidate, ClaimReservations, Cluster, Decision, FailedCycle, LastFilter,
+        Membership, NoVictims, NodeInfo, Obstacle, PodInfo,
     },
 };
 
@@ -164,7 +164,8 @@ async fn post_filter_evicts_a_pod_that_default_preemption_would_leave() {
 async fn a_replacement_of_volume_binding_decides_what_a_claim_gets() {
     let (api, _) = start().await;
     // The built-in plugin would wait for this claim to be bound.
-    api.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "data", "namespace": "ns"}, "spec": {}})).await;
+    api.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "data", "namespace": "ns"}, "spec": {}}))
+        .await;
     api.pod("db", json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]})).await;
     assert_eq!(bound(&api).await, [""; 0]);
     let claim = api.client.get::<PersistentVolumeClaim>("ns", "data").await.unwrap();

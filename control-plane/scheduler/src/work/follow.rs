@@ -185,7 +185,8 @@ impl Work {
         };
         self.uids.insert(key.clone(), pod.uid.clone());
         // A pod must count on its node whatever a plugin does.
-        let membership = isolated("running a Permit plugin", || self.options.registry.permit(&pod, &self.cluster));
+        let membership =
+            isolated("running a Permit plugin", || self.options.registry.permit(&pod, &self.cluster));
         self.gangs.put(&pod, membership.flatten());
         if !pod.node.is_empty() {
             self.is_placed(&pod);
@@ -242,10 +243,12 @@ impl Work {
         if self.cluster.is_placed(&pod.uid) && !self.waiting.contains_key(&pod.uid) {
             return;
         }
-        let rank = isolated("running a QueueSort plugin", || self.schedulers[&pod.scheduler].queue_sort(&pod));
+        let rank =
+            isolated("running a QueueSort plugin", || self.schedulers[&pod.scheduler].queue_sort(&pod));
         pod.rank = rank.flatten().unwrap_or(0);
         // Our own report that a pod fits nowhere changes the pod, but nothing that could make it fit.
-        let judged = |known: &Pod| (known.requirements.class, known.priority, known.rank, known.device_claims.clone());
+        let judged =
+            |known: &Pod| (known.requirements.class, known.priority, known.rank, known.device_claims.clone());
         let known = self.waiting.get(&pod.uid).map(judged);
         let before = self.waiting.get(&pod.uid).and_then(|known| known.object.as_deref());
         let has_changed =

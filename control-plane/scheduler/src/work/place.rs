@@ -13,8 +13,8 @@ use crate::{
     cycle::Unschedulable,
     evict::Eviction,
     extender::{Consultation, Verdict},
-    limits::{PRE_BINDING_MAX, ROUND_MAX},
     framework::ClaimReservations,
+    limits::{PRE_BINDING_MAX, ROUND_MAX},
     pod::Pod,
     post_filter::Candidate,
     reservations::Reservations,
@@ -138,10 +138,15 @@ impl Work {
     fn place(&mut self, pod: Pod, slot: Slot, round: &mut Round) {
         let (node, uid) = (&self.cluster.nodes[slot], pod.uid.clone());
         let scheduler = &self.schedulers[&pod.scheduler];
-        let extender = self.options.extenders.iter().find(|one| one.bind_verb.is_some() && one.cares_for(&pod));
+        let extender =
+            self.options.extenders.iter().find(|one| one.bind_verb.is_some() && one.cares_for(&pod));
         let extender = extender.map(Arc::clone).map(BoundBy::Extender);
         let Some(binder) = extender.or_else(|| scheduler.binder(&pod).map(BoundBy::Plugin)) else {
-            return self.refuse(&pod, &Unschedulable::failed("no Bind plugin binds the pod".to_owned()), round);
+            return self.refuse(
+                &pod,
+                &Unschedulable::failed("no Bind plugin binds the pod".to_owned()),
+                round,
+            );
         };
         let claims = scheduler.reserve_claims(&pod, node, &self.cluster);
         let (node, reserved) = (node.name.clone(), Reservations::default());

@@ -23,7 +23,10 @@ use self::{
     compiled::{Binding, Configured},
     mutating::Mutation,
 };
-use super::{Request, webhooks::{GROUP, Subject}};
+use super::{
+    Request,
+    webhooks::{GROUP, Subject},
+};
 
 /// The compiled policies of one server.
 #[derive(Default)]

@@ -63,11 +63,14 @@ pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value
                 request.warn(&format!("Validation failed for {by}: {}", refusal.message));
             }
             if binding.actions.iter().any(|action| action == "Audit") {
-                request.write_options().audit.add("validation.policy.admission.k8s.io/validation_failure", || {
-                    json!([{"message": refusal.message, "policy": policy.name, "binding": binding.name,
+                request.write_options().audit.add(
+                    "validation.policy.admission.k8s.io/validation_failure",
+                    || {
+                        json!([{"message": refusal.message, "policy": policy.name, "binding": binding.name,
                         "expressionIndex": at, "validationActions": binding.actions}])
-                    .to_string()
-                });
+                        .to_string()
+                    },
+                );
             }
             if binding.actions.iter().any(|action| action == "Deny") {
                 refused.get_or_insert((by, refusal));

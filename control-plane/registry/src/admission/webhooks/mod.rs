@@ -26,7 +26,12 @@ use serde_json::{Value, json};
 
 pub(in crate::admission) use subject::Subject;
 
-use self::{call::Failure, configuration::{Configured, Webhook, Webhooks}, rounds::Rounds, subject::VersionedObjects};
+use self::{
+    call::Failure,
+    configuration::{Configured, Webhook, Webhooks},
+    rounds::Rounds,
+    subject::VersionedObjects,
+};
 use super::Request;
 use crate::{Resource, limits};
 

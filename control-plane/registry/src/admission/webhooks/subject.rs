@@ -86,7 +86,8 @@ impl<'a> Subject<'a> {
 
     /// Whether rules name the request, whatever the labels of its object.
     pub(in crate::admission) fn is_named(&self, constraints: &Constraints) -> bool {
-        let (operation, subresource, name) = (self.request.operation(), self.request.subresource(), self.request.name());
+        let (operation, subresource, name) =
+            (self.request.operation(), self.request.subresource(), self.request.name());
         let asked = RequestAttributes { operation, subresource, namespace: self.namespace(None), name };
         constraints.named(asked, &self.resources).is_some()
     }
