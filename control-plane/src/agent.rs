@@ -111,6 +111,13 @@ impl Agent {
         let (upkeep, of, ending) = (Upkeep::new(&options, objects.clone())?, informers.clone(), stop.clone());
         parts
             .spawn(async move { ("certificate renewal", upkeep.run(of, ending).await.map_err(Error::from)) });
+        let own_address = crate::join::node::own_address(&options)?;
+        if let Some(own) = own_address.clone() {
+            let changed = stop.clone().run_until_cancelled_owned(own.changed());
+            parts.spawn(async move {
+                ("the check of the address", changed.await.map_or(Ok(()), |moved| Err(Error::from(moved))))
+            });
+        }
         let dns_address = ranges::dns_address(options.service_cidr);
         network::address::add(dns_address).await?;
         let (of, dns_feed) =
@@ -189,7 +196,8 @@ impl Agent {
             let policies = policies.clone();
             Box::pin(async move { policies.isolate(&pod, &addresses).await })
         });
-        let health: node_agent::HealthCheck = Arc::new(move || outages.describe());
+        let health: node_agent::HealthCheck =
+            Arc::new(move || outages.describe().or_else(|| own_address.as_ref()?.fault()));
         let metrics: node_agent::WriteMetrics = Arc::new(move |text| {
             dns_feed.write_metrics(text);
             text.push_str(&ingress_metrics.to_string());

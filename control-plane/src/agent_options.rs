@@ -37,6 +37,9 @@ pub struct Options {
     pub instance: String,
     /// URLs of the API servers, `https://host:port`. No default.
     pub servers: Vec<String>,
+    /// A server or virtual IP, for `--join`. A node that has joined asks it for the list of servers when none of those it knows answers.
+    #[serde(skip)]
+    pub join_address: Option<String>,
     /// Certificate of the cluster CA.
     pub ca: PathBuf,
     /// Client certificate of the node.
@@ -131,6 +134,7 @@ impl Default for Options {
             data_dir: PathBuf::new(),
             instance: String::new(),
             servers: Vec::new(),
+            join_address: None,
             ca: PathBuf::new(),
             client_certificate: PathBuf::new(),
             client_key: PathBuf::new(),

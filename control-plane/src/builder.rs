@@ -76,7 +76,7 @@ impl Builder {
     }
 
     /// Joins the cluster of the server at `address`, with a token for servers from `kontiki token create --server` or
-    /// [`Tokens`](crate::join::tokens::Tokens). Needs a data directory, and has no effect once the server has joined.
+    /// [`Tokens`](crate::join::tokens::Tokens). Needs a data directory. Once the server has joined, the token is not used.
     pub fn join(self, address: impl Into<String>, token: impl Into<String>) -> Self {
         Self { invitation: Some((address.into(), token.into())), ..self }
     }
@@ -272,6 +272,7 @@ impl Builder {
             Some((address, token)) => Some(Invitation { address: address.clone(), token: token.parse()? }),
             None => None,
         };
+        options.join_address = invitation.as_ref().map(|one| one.address.clone()).or(options.join_address);
         if self.name.is_none() && options.name == Options::default().name {
             // Which name is the default depends on whether the server joins.
             options.name.clear();

@@ -36,6 +36,9 @@ pub enum Error {
     /// The cluster could not be joined.
     #[error("the server cannot join")]
     Join(#[from] crate::join::Error),
+    /// The address of the machine has changed. The server takes the new one when it is started again.
+    #[error(transparent)]
+    Address(crate::join::Error),
     /// Keys or certificates.
     #[error(transparent)]
     Pki(#[from] pki::Error),

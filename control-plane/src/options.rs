@@ -42,11 +42,15 @@ pub struct Options {
     /// Virtual IP of the API: a free address in the servers' network, which the leader of the store holds. None by default.
     pub virtual_ip: Option<IpAddr>,
     /// Address at which pods, nodes and other servers reach this one; the serving certificate is valid for it. Loopback by default.
+    /// With `0.0.0.0` or `::` it is detected, and detected again when it is gone.
     pub advertise: IpAddr,
     /// The initial members of the store, including this one, each with `name` and `url`. Empty for a cluster of one.
     pub peers: Vec<Peer>,
     /// Whether this server was added to an existing cluster of `peers`, like etcd's `--initial-cluster-state existing`.
     pub has_joined: bool,
+    /// Another server, for `--join`. A server whose address has changed tells it first, and then those that it remembers.
+    #[serde(skip)]
+    pub join_address: Option<String>,
     /// Listen address for Raft peers; needed with several servers.
     pub listen_peer: Option<SocketAddr>,
     /// Listen address of the etcd API; clients need a certificate of the store CA. None by default.
@@ -119,6 +123,7 @@ impl Default for Options {
             advertise: IpAddr::V4(Ipv4Addr::LOCALHOST),
             peers: Vec::new(),
             has_joined: false,
+            join_address: None,
             listen_peer: None,
             listen_etcd: None,
             etcd_servers: Vec::new(),

@@ -22,7 +22,7 @@ use crate::{
     control_plane::as_admin,
     crds,
     host::{self, Connect},
-    join::membership::Members,
+    join::{self, membership::Members},
     limits::START_RETRY,
     pki::Pki,
     plugins::{self, Hosting},
@@ -73,7 +73,17 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     // A server that joins is sent the files of the keys, and one in memory has none.
     if let Some((member, store)) = etcd_api.filter(|_| !in_memory) {
         let members = Members { options: options.clone(), registry: registry.clone(), member, store };
-        server.serve_membership(Box::new(members));
+        server.serve_membership(Box::new(members.clone()));
+        if host.is_none() {
+            let maintaining = join::peer_url::maintain(members, address.port());
+            let maintaining = stop.clone().run_until_cancelled_owned(maintaining.boxed());
+            tasks.spawn("the peer URL", maintaining.map(|_| Ok(())).boxed());
+        }
+    }
+    if let Some(own) = if in_memory || host.is_some() { None } else { join::server::own_address(&options)? } {
+        let changed = stop.clone().run_until_cancelled_owned(own.changed());
+        let changed = changed.map(|moved| moved.map_or(Ok(()), |why| Err(Error::Address(why))));
+        tasks.spawn("the check of the address", changed.boxed());
     }
     tasks.spawn("the API server", server.run(stop.clone()).map_err(Error::from).boxed());
     #[cfg(feature = "virtual-ip")]

@@ -98,6 +98,7 @@ impl Agent {
             Some(path) => program::read_config(path)?,
             None => Options::default(),
         };
+        options.join_address = self.join.address();
         options.name = self.name.unwrap_or(options.name);
         options.data_dir = self.data_dir.unwrap_or(options.data_dir);
         if self.join.is_asked() && options.data_dir.as_os_str().is_empty() {

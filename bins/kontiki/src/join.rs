@@ -10,8 +10,8 @@ pub const AGENT_DIR: &str = "/var/lib/kontiki-agent";
 
 #[derive(Args)]
 pub struct Join {
-    /// Join the cluster at this server or virtual IP. Has no effect once the machine has joined
-    #[arg(long, value_name = "ADDRESS", requires = "token")]
+    /// Join the cluster at this server or virtual IP. A machine that has joined needs no token, and finds servers that have moved there
+    #[arg(long, value_name = "ADDRESS")]
     join: Option<String>,
     /// Bootstrap token, from `kontiki token create`
     #[arg(long, env = "KONTIKI_TOKEN", hide_env_values = true)]
@@ -29,6 +29,10 @@ impl Join {
     pub fn apply(&self, server: Builder) -> Builder {
         let (Some(address), Some(token)) = (&self.join, &self.token) else { return server };
         server.join(address, token)
+    }
+
+    pub fn address(&self) -> Option<String> {
+        self.join.clone()
     }
 
     pub fn is_asked(&self) -> bool {

@@ -35,8 +35,8 @@ pub struct Server {
     /// Listen address of the Kubernetes API [default: 0.0.0.0:6443]
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen: Option<SocketAddr>,
-    /// Address at which nodes, pods and other servers reach this one [default with --join: the source address towards the cluster]
-    #[arg(long, value_name = "ADDRESS")]
+    /// Address at which nodes, pods and other servers reach this one; `auto` (`auto6` for IPv6) detects it, and follows when it changes [default with --join: auto]
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_advertise)]
     advertise: Option<IpAddr>,
     /// Virtual IP of the API: a free address in the servers' network, which a healthy server holds. Servers that join inherit it
     #[arg(long, value_name = "ADDRESS")]
@@ -144,6 +144,14 @@ struct Audit {
     audit_webhook_config_file: Option<PathBuf>,
 }
 
+fn parse_advertise(text: &str) -> Result<IpAddr, String> {
+    match text {
+        "auto" => Ok(IpAddr::from([0u8; 4])),
+        "auto6" => Ok(IpAddr::from([0u8; 16])),
+        address => address.parse().map_err(|_| "expected an IP address, `auto` or `auto6`".to_owned()),
+    }
+}
+
 fn parse_peer(text: &str) -> Result<Peer, String> {
     let (name, url) =
         text.split_once('=').ok_or("expected NAME=URL, such as server-1=https://10.0.0.1:2380")?;
@@ -182,6 +190,7 @@ impl Server {
         if self.join.is_asked() && options.data_dir.as_os_str().is_empty() {
             options.data_dir = SERVER_DIR.into();
         }
+        options.join_address = self.join.address();
         options.virtual_ip = self.virtual_ip.or(options.virtual_ip);
         options.pki_dir = self.pki_dir.or(options.pki_dir);
         options.listen = self.listen.unwrap_or(options.listen);

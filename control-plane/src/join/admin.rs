@@ -27,7 +27,12 @@ impl Admin {
                 "{dir} holds no keys of a cluster: name a server's directory with --data-dir"
             )));
         }
-        let pki = Pki::load(&keys)?;
+        Self::at(&keys, format!("127.0.0.1:{port}"), user)
+    }
+
+    /// For the server at `address`, a host and a port, of the cluster whose keys are in the directory `keys`.
+    pub(super) fn at(keys: &Path, address: String, user: &str) -> Result<Self, Error> {
+        let pki = Pki::load(keys)?;
         let admin = pki.client(user, &["system:masters"])?;
         let tls = ClientTls {
             ca: pki.ca().as_bytes().to_vec(),
@@ -35,7 +40,7 @@ impl Admin {
             key: admin.key.into_bytes(),
         };
         let http = crate::http::Client::new(&tls)?;
-        Ok(Self { http, address: format!("127.0.0.1:{port}"), ca: pki.ca().to_owned() })
+        Ok(Self { http, address, ca: pki.ca().to_owned() })
     }
 
     /// What the server answers with success.

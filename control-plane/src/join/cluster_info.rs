@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Error;
+#[cfg(feature = "node")]
+use super::address::Network;
 use crate::{Options, options::is_kubernetes};
 
 /// Where it is read.
@@ -64,6 +66,13 @@ impl Settings {
         options.cluster_cidr = self.cluster_cidr;
         options.service_cidr = self.service_cidr;
         options.domain.clone_from(&self.domain);
+    }
+
+    /// What a node detects its address by.
+    #[cfg(feature = "node")]
+    pub(super) fn network(&self) -> Network {
+        let servers = self.servers.iter().map(SocketAddr::ip).collect();
+        Network::new(servers, [self.cluster_cidr, self.service_cidr], self.virtual_ip)
     }
 
     /// Where the API is reached, the virtual address first.

@@ -1,7 +1,7 @@
 //! What a machine is told to join with, and its first contact with the cluster.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    net::{IpAddr, SocketAddr},
     time::Duration,
 };
 
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::{
-    Error, SERVER_PORT, Token,
+    Error, SERVER_PORT, Token, address,
     cluster_info::{self, Settings},
     pinning,
 };
@@ -59,13 +59,7 @@ impl Invitation {
 
     /// The address from which this machine reaches the cluster. `flag` is how people say it if this does not find it.
     pub(super) async fn own_address(&self, settings: &Settings, flag: &str) -> Result<IpAddr, Error> {
-        // Connecting a datagram socket sends nothing, but makes the kernel choose a source address.
-        let source = |server: SocketAddr| {
-            let any: IpAddr =
-                if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-            let socket = UdpSocket::bind((any, 0)).ok()?;
-            socket.connect(server).and_then(|()| socket.local_addr()).ok().map(|own| own.ip())
-        };
+        let source = |server: SocketAddr| address::source_towards(server.ip());
         let named = tokio::net::lookup_host(host_and_port(&self.address)).await;
         let mut sources =
             named.into_iter().flatten().chain(settings.servers.iter().copied()).filter_map(source);

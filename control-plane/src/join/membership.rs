@@ -1,6 +1,6 @@
 //! What a server does when another asks to join, or is to be removed: it changes the members of the store.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use api::{Reason, Status};
 use async_trait::async_trait;
@@ -8,6 +8,7 @@ use proto::etcd::etcdserverpb::{self as pb, cluster_client::ClusterClient};
 use registry::Registry;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::{net::TcpStream, time::timeout};
 use tonic::{Code, service::Routes};
 use tracing::info;
 
@@ -16,6 +17,9 @@ use super::{
     server::{Listed, Servers},
 };
 use crate::{Options, Peer, pki::Pki, presence};
+
+/// How long the former peer URL of a server has to take a connection.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a server that was added is given.
 #[derive(Serialize, Deserialize)]
@@ -31,6 +35,7 @@ pub(super) struct Admitted {
 }
 
 /// The members of the store, as one server changes them.
+#[derive(Clone)]
 pub(crate) struct Members {
     pub(crate) options: Options,
     pub(crate) registry: Registry,
@@ -93,6 +98,31 @@ impl apiserver::membership::Membership for Members {
         }))
     }
 
+    async fn update(&self, member: &str, peer_url: &str) -> Result<(), Status> {
+        let (cluster, _) = self.as_known_here().await?;
+        let found = self.members().await?.into_iter().find(|one| identity(cluster, one.id) == member);
+        let Some(pb::Member { id, name, peer_ur_ls, .. }) = found else {
+            let why = "that server is not a member of this cluster: empty its data directory and join again";
+            return Err(Status::failure(Reason::NotFound, why));
+        };
+        let former = peer_ur_ls.concat();
+        if former == peer_url {
+            return Ok(());
+        }
+        let is_own = id == self.member.member_id().0 && self.options.peer_url().as_deref() == Some(peer_url);
+        // A copy of a server's disk must not take the place of the original.
+        let probe = timeout(PROBE_TIMEOUT, TcpStream::connect(former.trim_start_matches("https://")));
+        if !is_own && probe.await.is_ok_and(|connected| connected.is_ok()) {
+            return Err(conflict(format!(
+                "something still answers for the server {name} at {former}: stop it"
+            )));
+        }
+        let moved = pb::MemberUpdateRequest { id, peer_ur_ls: vec![peer_url.to_owned()] };
+        ClusterClient::new(self.store.clone()).member_update(moved).await.map_err(of_store)?;
+        info!(server = name, former, peer_url, "a server has a new address");
+        Ok(())
+    }
+
     async fn remove(&self, name: Option<&str>) -> Result<String, Status> {
         let members = self.members().await?;
         let name = name.unwrap_or(&self.options.name);
@@ -107,6 +137,14 @@ impl apiserver::membership::Membership for Members {
 }
 
 impl Members {
+    /// The id of the cluster and its members, as far as this member has heard. That needs no majority.
+    pub(super) async fn as_known_here(&self) -> Result<(u64, Vec<pb::Member>), Status> {
+        let request = pb::MemberListRequest { linearizable: false };
+        let listed = ClusterClient::new(self.store.clone()).member_list(request).await.map_err(of_store)?;
+        let pb::MemberListResponse { header, members } = listed.into_inner();
+        Ok((header.map_or(0, |header| header.cluster_id), members))
+    }
+
     async fn members(&self) -> Result<Vec<pb::Member>, Status> {
         let request = pb::MemberListRequest { linearizable: true };
         let listed = ClusterClient::new(self.store.clone()).member_list(request).await.map_err(of_store)?;
@@ -117,6 +155,11 @@ impl Members {
     fn has_loopback_peers(&self) -> bool {
         self.options.listen_peer.is_some_and(|address| address.ip().is_loopback())
     }
+}
+
+/// Tells a member from a later one of the same name, and from the members of a cluster that was restored from a backup.
+pub(super) fn identity(cluster: u64, member: u64) -> String {
+    format!("{cluster:x}-{member:x}")
 }
 
 /// Whether a member has to be added. One that was added and has never started has no name yet, and may ask again.

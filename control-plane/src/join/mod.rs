@@ -9,14 +9,16 @@
 //! ```
 //!
 //! What a machine has learned is kept in its data directory. It needs the token once, and the address only as long as
-//! it knows no other.
+//! it knows no other. A machine whose own address changes goes on: see [`address`].
 
+pub mod address;
 mod admin;
 pub(crate) mod cluster_info;
 mod invitation;
 pub(crate) mod membership;
 #[cfg(feature = "node")]
 pub mod node;
+pub(crate) mod peer_url;
 mod pinning;
 pub mod revocation;
 pub mod server;
@@ -30,7 +32,7 @@ pub mod tokens;
 #[cfg(feature = "node")]
 pub(crate) mod upkeep;
 
-use std::path::Path;
+use std::{net::IpAddr, path::Path};
 
 #[doc(hidden)]
 pub use admin::Admin;
@@ -53,6 +55,14 @@ pub enum Error {
     /// What was asked for contradicts what is there.
     #[error("{0}")]
     Refused(String),
+    /// The machine has another address now.
+    #[error("the address of this machine has changed from {old} to {new}: start again to use it")]
+    Moved {
+        /// The address that the process was started with.
+        old: IpAddr,
+        /// The one that was detected.
+        new: IpAddr,
+    },
     /// A server was not reached, or said no.
     #[error(transparent)]
     Server(#[from] crate::http::Error),
@@ -78,6 +88,11 @@ pub fn hostname() -> String {
         name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '.' { c } else { '-' }).collect();
     let name = name.trim_matches(['-', '.']).to_owned();
     if name.is_empty() { "node".to_owned() } else { name }
+}
+
+/// Why a machine that has not joined cannot use `--join` alone.
+fn no_token() -> Error {
+    Error::Refused("joining needs a token too: `kontiki token create` on a server makes one".to_owned())
 }
 
 /// The text of a file, or `None` if there is no such file.

@@ -3,6 +3,7 @@
 //! | in the data directory | what |
 //! |---|---|
 //! | `joined.json` | its name and address, and what it knows of the cluster |
+//! | `address.json` | whether that address was given or detected |
 //! | `pki/` | the CA's certificate, and its own two certificates with their keys |
 //! | `options.json` | what the agent was last started with, so that `kontiki leave` needs no flags |
 //! | `agent.lock` | locked while the agent runs |
@@ -26,8 +27,9 @@ use tracing::info;
 
 use super::{
     Error, Invitation, JOINED,
+    address::OwnAddress,
     cluster_info::Settings,
-    read_json, remove,
+    no_token, read_json, remove,
     signing::{self, Usage},
     write_json,
 };
@@ -39,6 +41,8 @@ use crate::{
 const OPTIONS: &str = "options.json";
 const LOCK: &str = "agent.lock";
 const LEFT: &str = "left";
+/// The flag that gives the address of a node.
+const FLAG: &str = "--address";
 /// Longest wait for the agent to end, and for the Node to be deleted.
 const LEAVE_PATIENCE: Duration = Duration::from_secs(60);
 /// How often either is looked at.
@@ -76,6 +80,7 @@ impl Joined {
 pub async fn prepare(options: Options, invitation: Option<Invitation>) -> Result<Options, Error> {
     let dir = options.data_dir.clone();
     let mut joined = match (Joined::read(&dir)?, &invitation) {
+        (None, None) if options.join_address.is_some() => return Err(no_token()),
         (None, None) => return Ok(options),
         _ if has_left(&dir) => return Err(left(&dir)),
         (Some(joined), _) => joined,
@@ -85,15 +90,16 @@ pub async fn prepare(options: Options, invitation: Option<Invitation>) -> Result
         let (dir, name) = (dir.display(), &joined.name);
         return Err(Error::Refused(format!("{dir} belongs to the node {name}, not to {}", options.name)));
     }
-    let has_moved = !options.address.is_loopback() && options.address != joined.address;
-    joined.address = if has_moved { options.address } else { joined.address };
+    let given = Some(options.address).filter(|address| !address.is_loopback());
+    let address = OwnAddress::settle(&dir, given, joined.address, joined.cluster.network(), FLAG)?.get();
+    let has_moved = std::mem::replace(&mut joined.address, address) != address;
     let options = joined.configure(options);
-    if has_moved {
-        remove(&options.server_certificate)?;
-        joined.write(&dir)?;
-    }
-    if !options.server_certificate.exists() {
+    // An address that was detected is certified while the agent runs: its pods must not wait for a server.
+    if has_moved && given.is_some() || !options.server_certificate.exists() {
         Usage::Serving.obtain(&options, &signing::session(&options)?).await?;
+    }
+    if has_moved {
+        joined.write(&dir)?;
     }
     if let (true, Some(invitation)) = (Usage::Client.is_due(&options, Timestamp::now())?, &invitation) {
         // A machine that was switched off for a year cannot renew by itself. Its key still has the right to its name.
@@ -110,7 +116,7 @@ async fn join(options: &Options, invitation: &Invitation) -> Result<Joined, Erro
     let name = if options.name.is_empty() { super::hostname() } else { options.name.clone() };
     let (session, cluster) = invitation.accept().await?;
     let address = match options.address {
-        given if given.is_loopback() => invitation.own_address(&cluster, "--address").await?,
+        given if given.is_loopback() => invitation.own_address(&cluster, FLAG).await?,
         given => given,
     };
     let joined = Joined { name, address, cluster };
@@ -121,6 +127,12 @@ async fn join(options: &Options, invitation: &Invitation) -> Result<Joined, Erro
     joined.write(&options.data_dir)?;
     info!(node = joined.name, %address, "joined the cluster");
     Ok(joined)
+}
+
+/// The address that the agent with these prepared options watches; `None` for a node that has not joined.
+pub(crate) fn own_address(options: &Options) -> Result<Option<OwnAddress>, Error> {
+    let Some(joined) = Joined::read(&options.data_dir)? else { return Ok(None) };
+    OwnAddress::read(&options.data_dir, options.address, joined.cluster.network(), FLAG)
 }
 
 /// What the agent of a node that has joined was last started with; `None` for any other directory.

@@ -13,13 +13,20 @@ use serde_json::Value;
 use tracing::info;
 
 use super::{
-    Admin, Error, Invitation, JOINED, cluster_info::Settings, membership::Admitted, read, read_json,
-    write_json,
+    Admin, Error, Invitation, JOINED,
+    address::{Network, OwnAddress},
+    cluster_info::Settings,
+    membership::Admitted,
+    no_token,
+    peer_url::socket_address,
+    read, read_json, write_json,
 };
 use crate::{Options, Peer, files::write_private, pki::Pki};
 
 /// Port at which the members of the store reach each other unless they are given another, as etcd's.
 const PEER_PORT: u16 = 2380;
+/// The flag that gives the address of a server.
+const FLAG: &str = "--advertise";
 
 /// What a server remembers of joining.
 #[derive(Debug, Serialize, Deserialize)]
@@ -31,6 +38,26 @@ struct Joined {
     peers: Vec<Peer>,
     cluster_token: String,
     cluster: Settings,
+}
+
+impl Joined {
+    /// Takes the addresses of this start, and says whether they are new. Unless it is given, the peer listener moves along.
+    fn move_to(&mut self, advertise: IpAddr, listen_peer: Option<SocketAddr>) -> bool {
+        let moved = |listen: SocketAddr| match listen.ip() == self.advertise {
+            true => SocketAddr::new(advertise, listen.port()),
+            false => listen,
+        };
+        let listen_peer = listen_peer.or(self.listen_peer.map(moved));
+        if (advertise, listen_peer) == (self.advertise, self.listen_peer) {
+            return false;
+        }
+        (self.advertise, self.listen_peer) = (advertise, listen_peer);
+        let url = Options { advertise, listen_peer, ..Options::default() }.peer_url().unwrap_or_default();
+        for own in self.peers.iter_mut().filter(|peer| peer.name == self.name) {
+            own.url.clone_from(&url);
+        }
+        true
+    }
 }
 
 /// The servers of a cluster.
@@ -66,29 +93,30 @@ pub async fn list(data_dir: &Path, port: Option<u16>) -> Result<Servers, Error> 
 /// The options with which a server is to start: one that joins, one that has joined, or one that others may join.
 ///
 /// A name that is empty stands for the machine's in a server that joins, and for the default in others. A loopback
-/// address stands for the one from which it reaches the cluster.
+/// address stands for the one from which it reaches the cluster; an unspecified one also for that of the default route.
 #[boxed]
 pub(crate) async fn prepare(mut options: Options, invitation: Option<Invitation>) -> Result<Options, Error> {
-    let joined = match (read_json::<Joined>(&options.data_dir.join(JOINED))?, invitation) {
+    let mut joined = match (read_json::<Joined>(&options.data_dir.join(JOINED))?, invitation) {
         (Some(joined), _) => joined,
         (None, Some(invitation)) => join(options.clone(), &invitation).await?,
-        (None, None) => {
-            if options.name.is_empty() {
-                options.name = Options::default().name;
-            }
-            if options.peers.is_empty() && options.etcd_servers.is_empty() && !options.advertise.is_loopback()
-            {
-                options.listen_peer.get_or_insert(SocketAddr::new(options.advertise, PEER_PORT));
-            }
-            return Ok(options);
+        (None, None) if options.join_address.is_some() && !options.data_dir.join("store").exists() => {
+            return Err(no_token());
         }
+        (None, None) => return prepare_founder(options),
     };
-    let is_renamed = !options.name.is_empty() && options.name != joined.name;
-    if is_renamed || !options.advertise.is_loopback() && options.advertise != joined.advertise {
+    if !options.name.is_empty() && options.name != joined.name {
         let (dir, Joined { name, advertise, .. }) = (options.data_dir.display(), joined);
         return Err(Error::Refused(format!("{dir} belongs to the server {name} at {advertise}")));
     }
     joined.cluster.configure_server(&mut options);
+    options.peers.clone_from(&joined.peers);
+    let own =
+        OwnAddress::settle(&options.data_dir, given(&options), joined.advertise, network(&options), FLAG)?;
+    let has_moved = joined.move_to(own.get(), options.listen_peer);
+    check_peer_listener(&own, joined.listen_peer)?;
+    if has_moved {
+        write_json(&options.data_dir.join(JOINED), &joined)?;
+    }
     if options.listen == Options::default().listen {
         // No other machine could reach that.
         options.listen = SocketAddr::from(([0, 0, 0, 0], joined.cluster.port));
@@ -106,6 +134,44 @@ pub(crate) async fn prepare(mut options: Options, invitation: Option<Invitation>
     })
 }
 
+/// The options of a server that has not joined: it has founded its cluster, or is to.
+fn prepare_founder(mut options: Options) -> Result<Options, Error> {
+    if options.name.is_empty() {
+        options.name = Options::default().name;
+    }
+    if options.advertise.is_loopback() {
+        return Ok(options);
+    }
+    let own =
+        OwnAddress::settle(&options.data_dir, given(&options), options.advertise, network(&options), FLAG)?;
+    options.advertise = own.get();
+    if options.peers.is_empty() && options.etcd_servers.is_empty() {
+        options.listen_peer.get_or_insert(SocketAddr::new(options.advertise, PEER_PORT));
+    }
+    check_peer_listener(&own, options.listen_peer)?;
+    Ok(options)
+}
+
+/// The address that a server with these prepared options watches, if other machines reach it at one.
+pub(crate) fn own_address(options: &Options) -> Result<Option<OwnAddress>, Error> {
+    OwnAddress::read(&options.data_dir, options.advertise, network(options), FLAG)
+}
+
+fn given(options: &Options) -> Option<IpAddr> {
+    Some(options.advertise).filter(|address| !address.is_loopback() && !address.is_unspecified())
+}
+
+fn network(options: &Options) -> Network {
+    let peers = options.peers.iter().filter_map(|peer| Some(socket_address(&peer.url)?.ip()));
+    Network::new(peers.collect(), [options.cluster_cidr, options.service_cidr], options.virtual_ip)
+}
+
+/// The store would fail to listen, with an error that does not say what to do.
+fn check_peer_listener(own: &OwnAddress, listen_peer: Option<SocketAddr>) -> Result<(), Error> {
+    let fault = own.fault().filter(|_| listen_peer.is_some_and(|listen| listen.ip() == own.get()));
+    fault.map_or(Ok(()), |fault| Err(Error::Refused(fault)))
+}
+
 async fn join(mut options: Options, invitation: &Invitation) -> Result<Joined, Error> {
     let refuse = |why: String| Err(Error::Refused(why));
     if options.data_dir.join("store").exists() {
@@ -118,8 +184,8 @@ async fn join(mut options: Options, invitation: &Invitation) -> Result<Joined, E
     if options.name.is_empty() {
         options.name = super::hostname();
     }
-    if options.advertise.is_loopback() {
-        options.advertise = invitation.own_address(&cluster, "--advertise").await?;
+    if given(&options).is_none() {
+        options.advertise = invitation.own_address(&cluster, FLAG).await?;
     }
     options.listen_peer.get_or_insert(SocketAddr::new(options.advertise, PEER_PORT));
     // The service `kubernetes` has one port for all its addresses.

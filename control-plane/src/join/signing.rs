@@ -9,6 +9,11 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::Method;
 use jiff::Timestamp;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
+use rustls::{
+    client::verify_server_name,
+    pki_types::{CertificateDer, ServerName, pem::PemObject as _},
+    server::ParsedCertificate,
+};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -93,10 +98,17 @@ impl Usage {
     }
 }
 
+/// Whether the serving certificate is for the node's address.
+pub(super) fn certifies_address(options: &Options) -> bool {
+    let Ok(certificate) = CertificateDer::from_pem_file(&options.server_certificate) else { return false };
+    ParsedCertificate::try_from(&certificate)
+        .is_ok_and(|parsed| verify_server_name(&parsed, &ServerName::from(options.address)).is_ok())
+}
+
 /// The way to the servers for a node that has its client certificate.
 pub(super) fn session(options: &Options) -> Result<Session, Error> {
     let tls = options.tls().map_err(|why| Error::Refused(client::error::chain(&why)))?;
-    let servers = options.servers.iter().map(|url| host_and_port(url)).collect();
+    let servers = options.servers.iter().chain(&options.join_address).map(|url| host_and_port(url)).collect();
     Ok(Session { http: crate::http::Client::new(&tls)?, servers })
 }
 

@@ -151,6 +151,53 @@ async fn a_node_renews_its_certificates_and_does_not_come_back_once_it_has_left(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_and_the_membership_follow_a_lone_server_to_its_new_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("server");
+    let start = |machine: u8| {
+        let at = |options: &mut Options| {
+            options.advertise = [198, 51, 100, machine].into();
+            options.listen_peer = Some(([127, 0, 0, machine], 0).into());
+        };
+        ControlPlane::builder().data_dir(&data).configure(at).start()
+    };
+    let server = start(1).await.unwrap();
+    let tokens = Tokens::of(&data, Some(server.address().port())).unwrap();
+    let token = tokens.create(Role::Node, None, "").await.unwrap();
+    let options = agent::Options {
+        name: "n1".to_owned(),
+        address: [192, 0, 2, 1].into(),
+        data_dir: dir.path().join("n1"),
+        join_address: Some(server.url()),
+        ..agent::Options::default()
+    };
+    assert_says(node::prepare(options.clone(), None).await, "needs a token");
+    let options = node::prepare(options, Some(Invitation { address: server.url(), token })).await.unwrap();
+    assert!(super::signing::certifies_address(&options));
+    assert!(!super::signing::certifies_address(&agent::Options {
+        address: [192, 0, 2, 2].into(),
+        ..options.clone()
+    }));
+    server.stop().await.unwrap();
+
+    let (server, stranger) = (start(2).await.unwrap(), Cluster::start().await);
+    let upkeep = Upkeep::new(&options, remote(&options)).unwrap();
+    assert_says(upkeep.ask_for_servers(&stranger.server.url()).await, "is not a server of this cluster");
+    let port = server.address().port();
+    let followed = async {
+        while node::last_options(&options.data_dir).unwrap().unwrap().servers
+            != [format!("https://198.51.100.2:{port}")]
+        {
+            upkeep.ask_for_servers(&server.url()).await.unwrap();
+        }
+        while !server::list(&data, Some(port)).await.unwrap().servers[0].peer_url.contains("127.0.0.2") {}
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(30), Box::pin(followed)).await.unwrap();
+    server.stop().await.unwrap();
+    stranger.server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_registers_once_with_its_taints_and_can_be_revoked() {
     let cluster = Cluster::start().await;
     let options = cluster.join(1, "n1", &cluster.token(Role::Node).await).await.unwrap();

@@ -3,14 +3,17 @@
 use std::{fs::File, net::SocketAddr, sync::Arc, time::Duration};
 
 use client::{Informers, error::chain, grpc::Remote};
+use http::Method;
 use jiff::Timestamp;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;
+use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::{
     Error,
+    invitation::{Session, host_and_port},
     node::{self, Joined},
     signing::{self, Usage},
 };
@@ -20,6 +23,16 @@ use crate::agent::Options;
 const RENEWAL_CHECK: Duration = Duration::from_secs(3600);
 /// How often the list of servers in memory, and whether the node is to leave, are looked at.
 const FOLLOW_CHECK: Duration = Duration::from_millis(500);
+/// How often a node checks that a server takes connections.
+const CONTACT_CHECK: Duration = Duration::from_secs(10);
+/// How long each server has for that.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time between two attempts while none does.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest time between two requests for a certificate that is denied. Each leaves an object for an hour.
+const CERTIFY_RETRY_MAX: Duration = Duration::from_secs(120);
+/// The EndpointSlice of the servers.
+const API_SLICE: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
 
 /// The upkeep of one node.
 pub(crate) struct Upkeep {
@@ -27,7 +40,7 @@ pub(crate) struct Upkeep {
     options: Mutex<Options>,
     remote: Arc<Remote>,
     /// Nodes that have not joined, such as those of `kontiki up`, keep the servers that they were given.
-    joined: Option<Joined>,
+    joined: Option<Mutex<Joined>>,
 }
 
 /// Keeps a second agent, and `kontiki leave`, out of the directory of a node that has joined.
@@ -42,7 +55,11 @@ pub(crate) fn lock(options: &Options) -> Result<Option<File>, Error> {
 impl Upkeep {
     /// For a node that asks the API through `remote`.
     pub(crate) fn new(options: &Options, remote: Arc<Remote>) -> Result<Self, Error> {
-        Ok(Self { joined: Joined::read(&options.data_dir)?, options: Mutex::new(options.clone()), remote })
+        Ok(Self {
+            joined: Joined::read(&options.data_dir)?.map(Mutex::new),
+            options: Mutex::new(options.clone()),
+            remote,
+        })
     }
 
     /// Works until `stop`, or fails when the node is to leave.
@@ -58,6 +75,8 @@ impl Upkeep {
         tokio::select! {
             () = stop.cancelled() => Ok(()),
             () = renewing => Ok(()),
+            () = Box::pin(self.rediscover()) => Ok(()),
+            () = Box::pin(self.certify_address()) => Ok(()),
             left = self.follow(&informers) => Err(left),
         }
     }
@@ -77,21 +96,104 @@ impl Upkeep {
 
     /// Returns only when the node is to leave.
     async fn follow(&self, informers: &Informers) -> Error {
-        let Some(mut joined) = self.joined.clone() else { return std::future::pending().await };
+        if self.joined.is_none() {
+            return std::future::pending().await;
+        }
         let (slices, dir) = (informers.get::<EndpointSlice>(), self.options.lock().data_dir.clone());
+        let mut last = Vec::new();
         while !node::has_left(&dir) {
             let live = slices.find("default", "kubernetes").map(|slice| servers(&slice)).unwrap_or_default();
-            if !live.is_empty() && live != joined.cluster.servers {
-                info!(servers = ?live, "the servers have changed");
-                joined.cluster.servers = live;
-                self.options.lock().servers = joined.cluster.urls();
-                if let Err(why) = self.reconnect().and_then(|()| joined.write(&dir)) {
-                    warn!(error = chain(&why), "the new list of servers could not be kept");
-                }
+            // Only a change counts: the informer keeps its old list while no server answers.
+            if live != last {
+                self.set_servers(&live);
+                last = live;
             }
             tokio::time::sleep(FOLLOW_CHECK).await;
         }
         node::left(&dir)
+    }
+
+    /// Takes the list of servers from the one that `--join` names: at the start, and whenever no known server answers. Never ends.
+    async fn rediscover(&self) {
+        let address = self.options.lock().join_address.clone().filter(|_| self.joined.is_some());
+        let Some(address) = address else { return std::future::pending().await };
+        let (mut is_first, mut is_reported) = (true, false);
+        loop {
+            let is_lost = std::mem::take(&mut is_first) || self.reachable_server().await.is_none();
+            let failure = if is_lost { self.ask_for_servers(&address).await.err() } else { None };
+            if let (Some(why), false) = (&failure, is_reported) {
+                warn!(
+                    error = chain(why),
+                    "the server of --join cannot be asked; if it has moved, give its new address"
+                );
+            }
+            is_reported = failure.is_some();
+            tokio::time::sleep(if is_lost { SEARCH_INTERVAL } else { CONTACT_CHECK }).await;
+        }
+    }
+
+    /// The server must have a certificate of the CA that the node trusts already.
+    pub(super) async fn ask_for_servers(&self, address: &str) -> Result<(), Error> {
+        let options = self.options.lock().clone();
+        let (session, address) = (signing::session(&options)?, host_and_port(address));
+        let slice: EndpointSlice = session.http.ask(Method::GET, &address, API_SLICE, None).await?;
+        self.set_servers(&servers(&slice));
+        Ok(())
+    }
+
+    /// Gets a serving certificate for an address that has changed. Never ends.
+    async fn certify_address(&self) {
+        let mut pause = SEARCH_INTERVAL;
+        loop {
+            let options = self.options.lock().clone();
+            if self.joined.is_none() || signing::certifies_address(&options) {
+                return std::future::pending().await;
+            }
+            // The request is approved if it comes from the new address, so neither loopback nor the virtual IP will do.
+            if let Some(server) = self.reachable_server().await {
+                let obtained = async {
+                    let session =
+                        Session { servers: vec![server.to_string()], ..signing::session(&options)? };
+                    Usage::Serving.obtain(&options, &session).await
+                };
+                match Box::pin(obtained).await {
+                    Ok(()) => {
+                        info!(address = %options.address, "the node has a certificate for its new address")
+                    }
+                    Err(why) => {
+                        warn!(error = chain(&why), "the node has no certificate for its new address yet")
+                    }
+                }
+                pause = (pause * 2).min(CERTIFY_RETRY_MAX);
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// The first known server that takes a connection.
+    async fn reachable_server(&self) -> Option<SocketAddr> {
+        let known = self.joined.as_ref()?.lock().cluster.servers.clone();
+        for server in known {
+            if matches!(tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(server)).await, Ok(Ok(_))) {
+                return Some(server);
+            }
+        }
+        None
+    }
+
+    fn set_servers(&self, live: &[SocketAddr]) {
+        let (Some(joined), Some(first)) = (&self.joined, live.first()) else { return };
+        let mut joined = joined.lock();
+        if joined.cluster.servers == live {
+            return;
+        }
+        info!(servers = ?live, "the servers have changed");
+        (joined.cluster.servers, joined.cluster.port) = (live.to_vec(), first.port());
+        self.options.lock().servers = joined.cluster.urls();
+        let dir = self.options.lock().data_dir.clone();
+        if let Err(why) = self.reconnect().and_then(|()| joined.write(&dir)) {
+            warn!(error = chain(&why), "the new list of servers could not be kept");
+        }
     }
 
     fn reconnect(&self) -> Result<(), Error> {
