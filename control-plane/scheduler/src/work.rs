@@ -218,13 +218,14 @@ impl Work {
                     }
                     if !why.is(Reason::NotFound) && !why.is(Reason::Conflict) {
                         warn!(pod = %pod.key(), %node, %why, "binding was refused");
-                        self.reporter.event(
-                            &pod.scheduler,
-                            &pod,
-                            EventType::Warning,
-                            "FailedScheduling",
-                            format!("Binding rejected: {}", why.message),
-                        );
+                        let message = format!("Binding rejected: {}", why.message);
+                        // After a timeout or an error of the server the pod may be bound all the same.
+                        if matches!(why.code, 400 | 403 | 422) {
+                            self.reporter.unscheduled(&pod, "SchedulerError", &message, "");
+                        } else {
+                            let (kind, reason) = (EventType::Warning, "FailedScheduling");
+                            self.reporter.event(&pod.scheduler, &pod, kind, reason, message);
+                        }
                     }
                 }
             }

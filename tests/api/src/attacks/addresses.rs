@@ -103,7 +103,8 @@ pub fn traffic_goes_where_it_belongs(cluster: &Cluster) -> anyhow::Result<()> {
     if cluster.kubectl_with(&["create", "-f", "-"], &squatter.to_string()).is_ok() {
         wait_for("the pod runs, or cannot", || {
             let status = cluster.get(&["pod", "squatter"])?["status"].clone();
-            let has_no_place = status["conditions"][0]["reason"] == "Unschedulable";
+            let has_no_place = status["conditions"][0]["type"] == "PodScheduled"
+                && status["conditions"][0]["status"] == "False";
             ensure!(status["phase"] != "Pending" || has_no_place, "{status}");
             Ok(())
         })?;
