@@ -97,6 +97,7 @@ type -P docker-registry >/dev/null || bring "a registry" "$dir/usr/bin/docker-re
 type -P apparmor_parser >/dev/null || bring apparmor_parser "$dir/usr/bin/apparmor_parser" apparmor
 pinned kubectl kubernetes-client=1.34
 pinned helm kubernetes-helm=4.2
+pinned weed seaweedfs=4.18
 pinned cargo-deny cargo-deny=0.19
 pinned mdbook mdbook=0.5
 bring "the Python client of Kubernetes" "$dir/python" python_client

@@ -15,7 +15,7 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    ControlPlane, Error, Host, Options, Peer, built_in,
+    ControlPlane, Error, Host, Options, Peer, backup, built_in,
     join::{self, Invitation},
     limits::CLUSTER_SERVERS_MAX,
     pki::Pki,
@@ -49,6 +49,7 @@ pub struct Builder {
     disabled_controllers: Vec<String>,
     /// The address and the token.
     invitation: Option<(String, String)>,
+    backups: Option<backup::Options>,
     keys: Option<Pki>,
     host: Option<Host>,
     crds: Vec<Result<Value, String>>,
@@ -79,6 +80,11 @@ impl Builder {
     /// [`Tokens`](crate::join::tokens::Tokens). Needs a data directory. Once the server has joined, the token is not used.
     pub fn join(self, address: impl Into<String>, token: impl Into<String>) -> Self {
         Self { invitation: Some((address.into(), token.into())), ..self }
+    }
+
+    /// Makes [backups](crate::backup), as `kontiki server` does. This has no effect on a server in memory or with an external store.
+    pub fn backups(self, options: backup::Options) -> Self {
+        Self { backups: Some(options), ..self }
     }
 
     /// Names this server. The default is `server-1`, or the machine's host name for a server that joins.
@@ -226,8 +232,9 @@ impl Builder {
         let pki = self.pki(&options, in_memory)?;
         let mut built_in = built_in::plugins(&options, &pki, std::mem::take(&mut self.scheduler_plugins))?;
         built_in.retain(|ours| self.plugins.iter().all(|theirs| theirs.name() != ours.name()));
-        let Self { plugins, host, .. } = self.plugins(built_in);
-        start::start(Plan { options, in_memory, pki, host, peer_listener, crds, plugins, admission }).await
+        let Self { plugins, host, backups, .. } = self.plugins(built_in);
+        start::start(Plan { options, in_memory, pki, host, peer_listener, crds, plugins, admission, backups })
+            .await
     }
 
     /// The options with what the other methods have said.
@@ -277,6 +284,13 @@ impl Builder {
             // Which name is the default depends on whether the server joins.
             options.name.clear();
         }
+        backup::fence::check_marker(&options.data_dir)?;
+        if backup::restore::is_unfinished(&options.data_dir) {
+            let dir = options.data_dir.display();
+            return Err(Error::Options(format!(
+                "a restore into {dir} has not ended: run `kontiki restore` again"
+            )));
+        }
         let mut options = join::server::prepare(options, invitation).await?;
         if options.advertise.is_ipv6() && options.listen.ip().is_unspecified() {
             // A socket of IPv6 takes IPv4 too.
@@ -290,7 +304,13 @@ impl Builder {
             Some(keys) if in_memory => Ok(keys.clone()),
             Some(_) => Err(Error::options("a server with a data directory takes its keys from pkiDir")),
             None if in_memory && options.pki_dir.is_none() => Ok(Pki::create()?),
-            None => Ok(Pki::open(&options.authorities())?),
+            None => {
+                let (store, keys) = (options.data_dir.join("store"), options.authorities());
+                if !in_memory && store.join("member.json").exists() && !keys.join("ca.crt").exists() {
+                    return Err(Error::NoKeys { store, keys });
+                }
+                Ok(Pki::open(&keys)?)
+            }
         }
     }
 }

@@ -39,6 +39,25 @@ pub enum Error {
     /// The address of the machine has changed. The server takes the new one when it is started again.
     #[error(transparent)]
     Address(crate::join::Error),
+    /// A store has data, and the cluster's keys are gone. New ones would lock out all nodes and users, and open no Secret.
+    #[error(
+        "{} holds a cluster, but there are no keys in {}: copy that directory from another server, or use `kontiki restore` with a backup, which has them",
+        store.display(), keys.display()
+    )]
+    NoKeys {
+        /// The directory of the store.
+        store: std::path::PathBuf,
+        /// Where the keys should be.
+        keys: std::path::PathBuf,
+    },
+    /// The cluster was restored without this server.
+    #[error(
+        "the cluster was restored at {by} without this server, whose data is out of date: run `kontiki uninstall --force` here, and join again"
+    )]
+    Superseded {
+        /// The peer URL of a member of the restored cluster.
+        by: String,
+    },
     /// Keys or certificates.
     #[error(transparent)]
     Pki(#[from] pki::Error),

@@ -45,6 +45,7 @@
 pub mod agent;
 #[cfg(feature = "node")]
 mod agent_options;
+pub mod backup;
 mod builder;
 mod built_in;
 mod certificates;

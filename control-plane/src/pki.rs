@@ -8,6 +8,7 @@
 //! | `store-ca.crt`, `store-ca.key` | the CA of the store: who may read and write it past the API |
 //! | `sa.key` | signs service account tokens |
 //! | `encryption.yaml` | what is encrypted in the store, and the keys for it |
+//! | `backup.key` | encrypts backups |
 //!
 //! The two CAs are apart because a certificate for the API, with whatever few rights, must never open the store.
 //!
@@ -48,8 +49,8 @@ pub struct Pki {
 
 impl Pki {
     /// The files that all servers share. The CA's certificate comes last: its presence says that the rest is complete.
-    pub(crate) const FILES: [&str; 6] =
-        ["sa.key", "encryption.yaml", "store-ca.key", "store-ca.crt", "ca.key", "ca.crt"];
+    pub(crate) const FILES: [&str; 7] =
+        ["backup.key", "sa.key", "encryption.yaml", "store-ca.key", "store-ca.crt", "ca.key", "ca.crt"];
 
     /// New keys, not on disk.
     pub fn create() -> Result<Self, Error> {

@@ -147,6 +147,13 @@ pub(crate) async fn forget(registry: &Registry, name: &str) -> Result<(), Status
     }
 }
 
+/// Deletes the Leases of all servers. Those that run make theirs again.
+pub(crate) async fn forget_all(registry: &Registry) -> Result<(), Status> {
+    let scope = Scope { resource: leases(), namespace: NAMESPACE.to_owned() };
+    let options = ListOptions { label_selector: format!("{SERVER_LEASE}=true"), ..ListOptions::default() };
+    registry.delete_collection(&ourselves(), &scope, &options, Value::Null, &write_options()).await.map(drop)
+}
+
 async fn if_listening(connect: Connect, address: SocketAddr) -> Option<SocketAddr> {
     tokio::time::timeout(PROBE, connect(address)).await.ok()?.ok().map(|_| address)
 }
@@ -160,7 +167,7 @@ fn lease_name(server: &str) -> String {
 }
 
 /// The server writes for itself, past authorization: it is the authority.
-fn ourselves() -> Caller {
+pub(crate) fn ourselves() -> Caller {
     Caller {
         user: "system:apiserver".to_owned(),
         groups: vec!["system:masters".to_owned()],
@@ -168,7 +175,7 @@ fn ourselves() -> Caller {
     }
 }
 
-fn write_options() -> WriteOptions {
+pub(crate) fn write_options() -> WriteOptions {
     WriteOptions { field_manager: "kontiki".to_owned(), ..WriteOptions::default() }
 }
 

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::{
-    ControlPlane, Error, Host, Options,
+    ControlPlane, Error, Host, Options, backup,
     certificates::{self, CertificateRole},
     control_plane::as_admin,
     crds,
@@ -42,6 +42,7 @@ pub(crate) struct Plan {
     pub(crate) crds: Vec<Value>,
     pub(crate) plugins: Vec<Arc<dyn Plugin>>,
     pub(crate) admission: registry::admission::Registry,
+    pub(crate) backups: Option<backup::Options>,
 }
 
 #[boxed]
@@ -60,6 +61,18 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         let remote = storage::connect(&plan)?;
         (Arc::new(remote.clone()), None, Some(remote))
     };
+    let on_disk = store.clone().filter(|_| !plan.in_memory && plan.host.is_none());
+    let mut backups = None;
+    if let Some(store) = &on_disk {
+        Box::pin(backup::fence::check(&plan.options, store)).await?;
+        let watching = backup::fence::watch(plan.options.clone(), store.clone(), stop.clone());
+        tasks.spawn("the check for a restored cluster", watching.boxed());
+        if let Some(options) = plan.backups.take() {
+            let service = backup::service::Service::new(options, &plan.options, store.clone(), stop.clone());
+            tasks.spawn("the backups", service.clone().run().map(Ok).boxed());
+            backups = Some(service);
+        }
+    }
     let registry =
         Registry::start_encrypted(kv, registry_options(&plan), storage::encryption(&plan)?, stop.clone());
     let registry = registry.await.map_err(Error::Registry)?;
@@ -70,6 +83,9 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         None => apiserver::Server::bind(api_options, registry.clone()).await?,
     };
     let (address, api) = (server.local_addr(), server.handle());
+    if let Some(backups) = backups {
+        api.add_report(backups);
+    }
     // A server that joins is sent the files of the keys, and one in memory has none.
     if let Some((member, store)) = etcd_api.filter(|_| !in_memory) {
         let members = Members { options: options.clone(), registry: registry.clone(), member, store };
@@ -121,12 +137,16 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     let presence = Presence::new(registry.clone(), &options, pki.ca(), advertised, connect);
     let (dns_address, own_api, done) =
         (ranges::dns_address(options.service_cidr), api.clone(), is_bootstrapped.clone());
+    let data_dir = on_disk.map(|_| options.data_dir.clone());
     let bootstrapping = async move {
         let Some(created) = stop.run_until_cancelled(bootstrap(&registry, dns_address, &own_api, crds)).await
         else {
             return Ok(());
         };
         created?;
+        if let Some(data_dir) = &data_dir {
+            stop.run_until_cancelled(backup::restore::clean_up(data_dir, &registry).boxed()).await;
+        }
         done.cancel();
         presence.run(stop).await;
         Ok::<(), Error>(())

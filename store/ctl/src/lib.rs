@@ -36,4 +36,5 @@ pub mod serve;
 
 pub use commands::{Command, run, run_with, version};
 pub use error::Error;
+pub use go_duration::parse as parse_duration;
 pub use go_flags::parse;

@@ -84,6 +84,21 @@ pub enum Command {
     Downgrade(downgrade::Command),
 }
 
+impl Command {
+    /// The file of a `snapshot save` that names no member. A program that knows of a member on this machine can ask that one.
+    pub fn local_snapshot(&self) -> Option<&std::path::Path> {
+        match self {
+            Self::Snapshot(snapshot::Command::Save { connection, file, etcd: false, data_dir: None })
+                if connection.endpoints == ["http://127.0.0.1:2379"]
+                    && connection.discovery_srv.is_none() =>
+            {
+                Some(file)
+            }
+            _ => None,
+        }
+    }
+}
+
 /// What a program prints for `version`: its own, and that of the API, as `etcdctl version` does.
 pub fn version(program: &str, version: &str) -> String {
     format!("{program} version: {version}\nAPI version: {ETCD_CLUSTER_VERSION}\n")

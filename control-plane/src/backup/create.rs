@@ -1,0 +1,149 @@
+//! Makes one backup: collects the files, writes the archive, reads it back, and prunes. All of it blocks.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use client::error::chain;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::{
+    Entry, Error, Key, Location, Made, Manifest, Source,
+    archive::Cipher,
+    failed,
+    location::{Writer, expired},
+};
+
+/// Bytes of configuration files in one backup. What does not fit is left out, with a warning.
+const FILES_BYTES_MAX: u64 = 16 << 20;
+/// Levels of directories that are searched. This also ends a loop of links.
+const DEPTH_MAX: usize = 8;
+
+/// What a server makes its backups from.
+pub(super) struct Job {
+    pub(super) source: Source,
+    pub(super) pki_dir: PathBuf,
+    pub(super) store: store::Handle,
+    pub(super) stop: CancellationToken,
+}
+
+impl Job {
+    pub(super) fn run(&self) -> Result<Made, Error> {
+        let (options, key) = (&self.source.backups, Key::keep(&self.pki_dir)?);
+        let location = Location::open(&options.location, options)?;
+        let now = jiff::Timestamp::now();
+        let entry = Entry::new(now, &self.source.name, &key, self.store.cluster_id());
+        let bytes = self.write(&location, &entry, &key)?;
+        let verified = location.verify(&entry.name, &key).inspect_err(|_| {
+            if let Err(why) = location.delete(&entry.name) {
+                warn!(error = chain(&why), "a backup that could not be verified remains");
+            }
+        })?;
+        let pruned = location.list().and_then(|all| {
+            expired(all, &entry, options.retention).iter().try_for_each(|old| location.delete(&old.name))
+        });
+        if let Err(why) = pruned {
+            warn!(error = chain(&why), "cannot delete old backups");
+        }
+        let (location, revision) = (location.path_of(&entry.name), verified.snapshot.revision);
+        Ok(Made { location, unix_ms: now.as_millisecond().max(0) as u64, revision, bytes })
+    }
+
+    /// Returns the size of the archive.
+    fn write(&self, location: &Location, entry: &Entry, key: &Key) -> Result<u64, Error> {
+        let (keys, files) = (self.keys()?, self.files());
+        let of_store = |why: store_client::Error| Error::Refused(format!("cannot take a snapshot: {why}"));
+        let mut pieces = self.store.maintenance().image().map_err(of_store)?;
+        let mut next = || match pieces.blocking_recv() {
+            _ if self.stop.is_cancelled() => Err(Error::Refused("the server stops".to_owned())),
+            Some(piece) => piece.map_err(of_store),
+            None => {
+                Err(Error::Refused("the store gave up the snapshot: the location is too slow".to_owned()))
+            }
+        };
+        let (mut piece, mut left) = next()?;
+        // The snapshot is fixed now. It may hold Secrets that only a key opens which a rotation has just added.
+        if self.keys()? != keys {
+            return Err(Error::Refused("the cluster's keys have just changed: try again".to_owned()));
+        }
+        let version = env!("CARGO_PKG_VERSION").to_owned();
+        let manifest = serde_json::to_vec(&Manifest { version, source: self.source.clone(), keys, files });
+        let manifest = manifest.map_err(|why| Error::Refused(format!("cannot write the manifest: {why}")))?;
+        let mut writer = location.create(entry, left + manifest.len() as u64)?;
+        let (mut cipher, header) = Cipher::begin(key)?;
+        writer.write(&header)?;
+        let mut bytes = header.len() as u64 + append(&mut writer, &mut cipher, &manifest)?;
+        loop {
+            if !piece.is_empty() {
+                bytes += append(&mut writer, &mut cipher, &piece)?;
+            }
+            if left == 0 {
+                break;
+            }
+            (piece, left) = next()?;
+        }
+        bytes += append(&mut writer, &mut cipher, &[])?;
+        writer.finish()?;
+        Ok(bytes)
+    }
+
+    /// All files among the shared keys. A backup without one of them is none.
+    fn keys(&self) -> Result<BTreeMap<PathBuf, String>, Error> {
+        let mut keys = BTreeMap::new();
+        let mut paths = files_below(&self.pki_dir, DEPTH_MAX)?;
+        // These are still being written.
+        paths.retain(|path| path.extension().is_none_or(|suffix| suffix != "new"));
+        for path in paths {
+            let content = fs::read(&path).map_err(failed("read", &path))?;
+            keys.insert(
+                path.strip_prefix(&self.pki_dir).unwrap_or(&path).to_owned(),
+                STANDARD.encode(content),
+            );
+        }
+        Ok(keys)
+    }
+
+    /// The configuration, as far as it can be read: the data is worth saving without it.
+    fn files(&self) -> BTreeMap<PathBuf, String> {
+        let (options, mut files, mut room) = (&self.source.backups, BTreeMap::new(), FILES_BYTES_MAX);
+        let left_out =
+            |why: &dyn std::error::Error| warn!(error = chain(why), "a file is left out of the backup");
+        for root in &options.configuration {
+            for path in files_below(root, DEPTH_MAX).inspect_err(|why| left_out(why)).unwrap_or_default() {
+                if fs::metadata(&path).is_ok_and(|file| file.len() > room) {
+                    warn!(path = %path.display(), "a file is left out of the backup: the configuration is too large");
+                } else if let Ok(content) = options.read(&path).inspect_err(|why| left_out(why)) {
+                    room = room.saturating_sub(content.len() as u64);
+                    files.insert(std::path::absolute(&path).unwrap_or(path), STANDARD.encode(content));
+                }
+            }
+        }
+        files
+    }
+}
+
+fn append(writer: &mut Writer, cipher: &mut Cipher, content: &[u8]) -> Result<u64, Error> {
+    let chunk = cipher.seal(content)?;
+    writer.write(&chunk)?;
+    Ok(chunk.len() as u64)
+}
+
+/// The regular files at or below a path. One that cannot be looked at counts as a file, so that reading it says why.
+fn files_below(path: &Path, depth: usize) -> Result<Vec<PathBuf>, Error> {
+    match fs::metadata(path) {
+        Ok(found) if found.is_dir() && depth > 0 => {
+            let mut files = Vec::new();
+            for entry in fs::read_dir(path).map_err(failed("list", path))? {
+                files.extend(files_below(&entry.map_err(failed("list", path))?.path(), depth - 1)?);
+            }
+            Ok(files)
+        }
+        Ok(found) if !found.is_file() => Ok(Vec::new()),
+        Err(why) if why.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        Ok(_) | Err(_) => Ok(vec![path.to_owned()]),
+    }
+}

@@ -1,0 +1,259 @@
+//! Where archives are kept, and how they are named.
+//!
+//! A name is `kontiki-TIME-SERVER-CLUSTER.backup`. CLUSTER is eight digits of the id of the backup key and eight of the id of the store.
+//! The first differ for a cluster that was installed anew at the same addresses, the second for one that was restored from this one.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read},
+    path::{Path, PathBuf},
+    rc::Rc,
+};
+
+use store::backup::file::Draft;
+
+use super::{
+    Error, Key, Options, Verified, archive, failed, hex,
+    s3::{Bucket, Download, Upload},
+};
+use crate::files::make_dir;
+
+const PREFIX: &str = "kontiki-";
+const SUFFIX: &str = ".backup";
+/// A backup leaves this many bytes of a disk free: twice what the store needs to take writes.
+const FREE_BYTES_MIN: u64 = 512 << 20;
+
+/// A directory, or a prefix in an S3 bucket. Its methods block, and must not be called from async code.
+pub struct Location {
+    text: String,
+    kind: Kind,
+}
+
+enum Kind {
+    Directory(PathBuf),
+    /// The prefix is empty or ends with a slash.
+    S3(Rc<Bucket>, String),
+}
+
+/// An archive in a location, as its name describes it. Entries sort by their time.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Entry {
+    /// The name of the file or object.
+    pub name: String,
+    /// The server that made it.
+    pub server: String,
+    /// Tells clusters apart.
+    pub cluster: String,
+    /// Its size.
+    pub bytes: u64,
+}
+
+impl Entry {
+    pub(super) fn new(time: jiff::Timestamp, server: &str, key: &Key, cluster_id: u64) -> Self {
+        let server = server.replace(|c: char| !c.is_ascii_alphanumeric() && !"-.".contains(c), "_");
+        let cluster = format!("{}{:08x}", hex(&key.id()[..4]), cluster_id as u32);
+        let name = format!("{PREFIX}{}-{server}-{cluster}{SUFFIX}", time.strftime("%Y%m%dT%H%M%S.%3fZ"));
+        Self { name, server, cluster, bytes: 0 }
+    }
+
+    fn parse(name: &str, bytes: u64) -> Option<Self> {
+        let (_time, rest) = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.split_once('-')?;
+        let (server, cluster) = rest.rsplit_once('-')?;
+        Some(Self { name: name.to_owned(), server: server.to_owned(), cluster: cluster.to_owned(), bytes })
+    }
+
+    /// Whether its name says that this key opens it.
+    pub fn is_for(&self, key: &Key) -> bool {
+        self.cluster.starts_with(&hex(&key.id()[..4]))
+    }
+
+    fn has_same_origin(&self, other: &Self) -> bool {
+        (&self.server, &self.cluster) == (&other.server, &other.cluster)
+    }
+}
+
+/// What may be deleted now that `new` is good: backups of the same server and cluster, and never `new`, whatever the clock says.
+pub(super) fn expired(sorted: Vec<Entry>, new: &Entry, retention: usize) -> Vec<Entry> {
+    let older = sorted.into_iter().rev().filter(|entry| entry.has_same_origin(new) && entry.name != new.name);
+    older.skip(retention.saturating_sub(1)).collect()
+}
+
+impl Location {
+    /// A directory or `s3://BUCKET/PREFIX`, reached as the options say.
+    pub fn open(text: &str, options: &Options) -> Result<Self, Error> {
+        let kind = match text.strip_prefix("s3://") {
+            None if text.contains("://") => {
+                return Err(Error::Refused(format!("{text} is neither a directory nor s3://BUCKET/PREFIX")));
+            }
+            None => Kind::Directory(text.into()),
+            Some(rest) => {
+                let mut segments = rest.split('/').filter(|segment| !segment.is_empty());
+                let bucket = segments.next().ok_or_else(|| Error::S3(format!("{text} names no bucket")))?;
+                let prefix = segments.map(|segment| format!("{segment}/")).collect();
+                Kind::S3(Rc::new(Bucket::new(bucket, options)?), prefix)
+            }
+        };
+        Ok(Self { text: text.trim_end_matches('/').to_owned(), kind })
+    }
+
+    /// The location of `text`, and the name in it if `text` names one archive.
+    pub fn of_archive(text: &str, options: &Options) -> Result<(Self, Option<String>), Error> {
+        let is_one = if text.contains("://") { text.ends_with(SUFFIX) } else { !Path::new(text).is_dir() };
+        if !is_one {
+            return Ok((Self::open(text, options)?, None));
+        }
+        let (above, name) = text.rsplit_once('/').unwrap_or((".", text));
+        Ok((Self::open(&format!("{above}/"), options)?, Some(name.to_owned())))
+    }
+
+    /// The path or URL of an archive.
+    pub fn path_of(&self, name: &str) -> String {
+        format!("{}/{name}", self.text)
+    }
+
+    /// The archives of all clusters, the oldest first.
+    pub fn list(&self) -> Result<Vec<Entry>, Error> {
+        let found = match &self.kind {
+            Kind::Directory(dir) => files_in(dir)?,
+            Kind::S3(bucket, prefix) => bucket.list(&format!("{prefix}{PREFIX}"))?,
+        };
+        let mut entries: Vec<Entry> =
+            found.iter().filter_map(|(name, bytes)| Entry::parse(name, *bytes)).collect();
+        entries.sort();
+        Ok(entries)
+    }
+
+    /// The name of the newest archive for a key.
+    pub fn newest(&self, key: &Key) -> Result<String, Error> {
+        let entries = self.list()?;
+        let others = entries.len();
+        entries.into_iter().rfind(|entry| entry.is_for(key)).map(|entry| entry.name).ok_or_else(|| {
+            Error::Refused(format!("{} has no backup for this key, and {others} for other keys", self.text))
+        })
+    }
+
+    /// Reads an archive to its end, and checks all of it.
+    pub fn verify(&self, name: &str, key: &Key) -> Result<Verified, Error> {
+        archive::verify(self.read(name)?, key)
+    }
+
+    pub(super) fn read(&self, name: &str) -> Result<Box<dyn Read>, Error> {
+        Ok(match &self.kind {
+            Kind::Directory(dir) => {
+                let path = dir.join(name);
+                Box::new(File::open(&path).map_err(failed("open", &path))?)
+            }
+            Kind::S3(bucket, prefix) => Box::new(Download::new(bucket.clone(), format!("{prefix}{name}"))),
+        })
+    }
+
+    /// Begins an archive of about `bytes`.
+    pub(super) fn create(&self, entry: &Entry, bytes: u64) -> Result<Writer, Error> {
+        match &self.kind {
+            Kind::Directory(dir) => {
+                make_dir(dir)?;
+                // This server may have been killed while it wrote one.
+                for (name, _) in files_in(dir)? {
+                    let draft = name.strip_suffix(".part").and_then(|name| Entry::parse(name, 0));
+                    if draft.is_some_and(|draft| draft.has_same_origin(entry)) {
+                        self.delete(&name)?;
+                    }
+                }
+                check_room(dir, bytes)?;
+                Ok(Writer::File(Draft::create(&dir.join(&entry.name))?, dir.clone()))
+            }
+            Kind::S3(bucket, prefix) => {
+                Ok(Writer::Object(Upload::begin(bucket.clone(), format!("{prefix}{}", entry.name), bytes)?))
+            }
+        }
+    }
+
+    pub(super) fn delete(&self, name: &str) -> Result<(), Error> {
+        match &self.kind {
+            Kind::Directory(dir) => {
+                let path = dir.join(name);
+                Ok(fs::remove_file(&path).map_err(failed("remove", &path))?)
+            }
+            Kind::S3(bucket, prefix) => bucket.delete(&format!("{prefix}{name}")),
+        }
+    }
+}
+
+/// An archive that gets its name when it is complete. Dropping it leaves nothing.
+pub(super) enum Writer {
+    File(Draft, PathBuf),
+    Object(Upload),
+}
+
+impl Writer {
+    pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        match self {
+            Self::File(draft, dir) => {
+                // Something else may be filling the disk meanwhile.
+                check_room(dir, bytes.len() as u64)?;
+                Ok(draft.write(bytes)?)
+            }
+            Self::Object(upload) => upload.write(bytes),
+        }
+    }
+
+    pub(super) fn finish(self) -> Result<(), Error> {
+        match self {
+            Self::File(draft, _) => Ok(draft.finish()?),
+            Self::Object(upload) => upload.finish(),
+        }
+    }
+}
+
+fn check_room(dir: &Path, bytes: u64) -> Result<(), Error> {
+    let disk = rustix::fs::statvfs(dir).map_err(|why| failed("look at the disk of", dir)(why.into()))?;
+    let (free, needed) = (disk.f_bavail.saturating_mul(disk.f_frsize), bytes.saturating_add(FREE_BYTES_MIN));
+    if free >= needed {
+        return Ok(());
+    }
+    let (dir, free, needed) = (dir.display(), free >> 20, needed.div_ceil(1 << 20));
+    Err(Error::Refused(format!(
+        "{dir} has {free} MiB free, and a backup needs {needed} with its margin: make room, or set --backup-location"
+    )))
+}
+
+/// Names and sizes. A directory that does not exist has none.
+fn files_in(dir: &Path) -> Result<Vec<(String, u64)>, Error> {
+    let entries = match fs::read_dir(dir) {
+        Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.map_err(failed("list", dir))?,
+    };
+    let described =
+        |entry: fs::DirEntry| Some((entry.file_name().into_string().ok()?, entry.metadata().ok()?.len()));
+    Ok(entries.flatten().filter_map(described).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(second: i64, server: &str, key: &str, cluster_id: u64) -> Entry {
+        let key: Key = format!("kontiki-backup-{}", key.repeat(64)).parse().unwrap();
+        let entry = Entry::new(jiff::Timestamp::from_second(second).unwrap(), server, &key, cluster_id);
+        assert_eq!(Entry::parse(&entry.name, 0).as_ref(), Some(&entry));
+        entry
+    }
+
+    #[test]
+    fn a_server_prunes_only_its_own_older_backups() {
+        let own = |second| entry(second, "s-1", "a", 7);
+        let others = [entry(1, "s-2", "a", 7), entry(1, "s-1", "b", 7), entry(1, "s-1", "a", 8)];
+        let all: Vec<Entry> = others.into_iter().chain([10, 20, 30].map(own)).collect();
+        for (new, retention, expected) in [
+            (30, 3, vec![]),
+            (30, 2, vec![10]),
+            (30, 0, vec![20, 10]),
+            (10, 2, vec![20]),
+            (10, 1, vec![30, 20]),
+        ] {
+            let expected: Vec<Entry> = expected.into_iter().map(own).collect();
+            assert_eq!(expired(all.clone(), &own(new), retention), expected, "{new} {retention}");
+        }
+    }
+}

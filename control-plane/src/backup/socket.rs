@@ -1,0 +1,136 @@
+//! The Unix socket at which commands reach the server of their machine.
+//!
+//! It is in a directory that only the server's user may enter, who can read the store and the keys anyway. A client sends one byte. The
+//! answer to `b` is the result of a backup as JSON. The answer to `s` is a snapshot of the store, whose checksums show if it breaks off.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use async_recursion::async_recursion as boxed;
+use futures::StreamExt as _;
+use store::backup::{
+    Header,
+    file::{self, Draft},
+};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{UnixListener, UnixStream},
+    time::timeout,
+};
+use tracing::warn;
+
+use super::{Error, Made, STATE, failed, service::Service};
+
+const FILE: &str = "socket";
+const BACK_UP: u8 = b'b';
+const SNAPSHOT: u8 = b's';
+/// Clients that are served at once. Further ones wait.
+const CLIENTS_MAX: usize = 4;
+/// How long the server waits for a client to send its request or to take more of the answer.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a client waits for a backup, or for more of a snapshot.
+const SERVER_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Wait after a connection could not be accepted.
+const ACCEPT_RETRY: Duration = Duration::from_secs(1);
+const ANSWER_BYTES_MAX: u64 = 64 << 10;
+
+/// Has the running server of this directory make a backup, and returns when that is verified.
+#[boxed]
+pub async fn now(data_dir: &Path) -> Result<Made, Error> {
+    let (mut stream, mut answer) = (ask(data_dir, BACK_UP).await?.take(ANSWER_BYTES_MAX), Vec::new());
+    within(SERVER_TIMEOUT, stream.read_to_end(&mut answer)).await.map_err(unreachable(data_dir))?;
+    let made: Result<Made, String> = serde_json::from_slice(&answer)
+        .map_err(|_| Error::Refused("the server stopped before the backup was made".to_owned()))?;
+    made.map_err(Error::Refused)
+}
+
+/// Saves a snapshot of the store of that server, which needs no majority for it. It is not encrypted, and has no keys. Blocks on the disk.
+#[boxed]
+pub async fn save_snapshot(data_dir: &Path, path: &Path) -> Result<Header, Error> {
+    let mut stream = ask(data_dir, SNAPSHOT).await?;
+    let mut received = path.as_os_str().to_owned();
+    received.push(".received");
+    let received = PathBuf::from(received);
+    let (mut draft, mut buffer) = (Draft::create(&received)?, vec![0; 1 << 18]);
+    loop {
+        match within(SERVER_TIMEOUT, stream.read(&mut buffer)).await.map_err(unreachable(data_dir))? {
+            0 => break,
+            count => draft.write(&buffer[..count])?,
+        }
+    }
+    draft.finish()?;
+    let header = file::verify(&received, |_, _| Ok(())).inspect_err(|_| drop(fs::remove_file(&received)))?;
+    file::rename(&received, path)?;
+    Ok(header)
+}
+
+/// Whether a server runs in this directory that [`now`] and [`save_snapshot`] can ask.
+pub fn is_served(data_dir: &Path) -> bool {
+    std::os::unix::net::UnixStream::connect(data_dir.join(STATE).join(FILE)).is_ok()
+}
+
+async fn ask(data_dir: &Path, request: u8) -> Result<UnixStream, Error> {
+    let mut stream =
+        UnixStream::connect(data_dir.join(STATE).join(FILE)).await.map_err(unreachable(data_dir))?;
+    stream.write_u8(request).await.map_err(unreachable(data_dir))?;
+    Ok(stream)
+}
+
+fn unreachable(data_dir: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
+    let dir = data_dir.display().to_string();
+    move |why| {
+        Error::Refused(format!(
+            "cannot reach the server in {dir} ({why}): it must be running, and this needs root"
+        ))
+    }
+}
+
+/// Answers clients. Returns only if there can be no socket.
+pub(super) async fn serve(service: &Arc<Service>) {
+    let path = service.state_dir.join(FILE);
+    // The store's lock says that no other server uses this directory.
+    drop(fs::remove_file(&path));
+    let listener = match UnixListener::bind(&path).map_err(failed("listen at", &path)) {
+        Ok(listener) => listener,
+        Err(why) => {
+            warn!(error = client::error::chain(&why), "`kontiki backup now` will not work");
+            return;
+        }
+    };
+    let mut clients = futures::stream::FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept(), if clients.len() < CLIENTS_MAX => match accepted {
+                Ok((stream, _)) => clients.push(answer(service, stream)),
+                Err(_) => tokio::time::sleep(ACCEPT_RETRY).await,
+            },
+            // A client that has gone needs no answer.
+            Some(_) = clients.next() => {}
+        }
+    }
+}
+
+async fn answer(service: &Arc<Service>, mut stream: UnixStream) -> io::Result<()> {
+    match within(CLIENT_TIMEOUT, stream.read_u8()).await? {
+        BACK_UP => {
+            let made = serde_json::to_vec(&service.back_up().await)?;
+            within(CLIENT_TIMEOUT, stream.write_all(&made)).await
+        }
+        SNAPSHOT => {
+            let mut pieces = service.job.store.maintenance().image().map_err(io::Error::other)?;
+            while let Some(Ok((piece, _))) = pieces.recv().await {
+                within(CLIENT_TIMEOUT, stream.write_all(&piece)).await?;
+            }
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    timeout(limit, work).await?
+}
