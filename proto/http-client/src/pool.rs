@@ -1,7 +1,8 @@
 //! A client that keeps connections open and uses them again.
 
 use std::{
-    io,
+    io::{self, IoSlice},
+    pin::Pin,
     sync::Arc,
     task::{Context, Poll},
     time::Duration,
@@ -9,19 +10,19 @@ use std::{
 
 use futures::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
 use http::{Request, Uri};
+use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
 use hyper_util::{
-    client::legacy::{self, connect::HttpConnector},
+    client::legacy::{self, connect::{Connected, Connection, HttpConnector}},
     rt::{TokioExecutor, TokioIo, TokioTimer},
 };
 use rustls::ClientConfig;
-use tokio::net::TcpStream;
 use tower::Service;
 
-use crate::{Body, BoxError, limits};
+use crate::{Body, BoxError, Stream, limits};
 
-/// Opens the TCP connection for a URL. The server's certificate must still be valid for the URL's host.
-pub type Dial = Arc<dyn Fn(Uri) -> BoxFuture<'static, io::Result<TcpStream>> + Send + Sync>;
+/// Opens the connection for a URL. The server's certificate must still be valid for the URL's host.
+pub type Dial = Arc<dyn Fn(Uri) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> + Send + Sync>;
 
 /// A client with its pool of connections, which its clones share.
 #[derive(Clone)]
@@ -80,18 +81,18 @@ impl Builder {
     }
 }
 
-fn dial_host(uri: Uri) -> BoxFuture<'static, io::Result<TcpStream>> {
+fn dial_host(uri: Uri) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
-    tcp.call(uri).map(|opened| opened.map(TokioIo::into_inner).map_err(io::Error::other)).boxed()
+    tcp.call(uri).map_ok(|opened| Box::new(opened.into_inner()) as Box<dyn Stream>).map_err(io::Error::other).boxed()
 }
 
 #[derive(Clone)]
 struct Tcp(Dial);
 
 impl Service<Uri> for Tcp {
-    type Response = TokioIo<TcpStream>;
+    type Response = Dialled;
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<Self::Response>>;
 
@@ -100,7 +101,44 @@ impl Service<Uri> for Tcp {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        (self.0)(uri).map_ok(TokioIo::new).boxed()
+        (self.0)(uri).map_ok(|stream| Dialled(TokioIo::new(stream))).boxed()
+    }
+}
+
+/// Any stream, as the pool needs it.
+struct Dialled(TokioIo<Box<dyn Stream>>);
+
+impl Connection for Dialled {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
+
+impl Read for Dialled {
+    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(context, into)
+    }
+}
+
+impl Write for Dialled {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(mut self: Pin<&mut Self>, context: &mut Context<'_>, pieces: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write_vectored(context, pieces)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(context)
     }
 }
 
@@ -111,7 +149,7 @@ struct Connector {
 }
 
 impl Service<Uri> for Connector {
-    type Response = MaybeHttpsStream<TokioIo<TcpStream>>;
+    type Response = MaybeHttpsStream<Dialled>;
     type Error = BoxError;
     type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
 
@@ -138,7 +176,7 @@ mod tests {
     use super::*;
     use crate::{full, tls::Trust};
 
-    fn never(_: Uri) -> BoxFuture<'static, io::Result<TcpStream>> {
+    fn never(_: Uri) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         futures::future::pending().boxed()
     }
 
