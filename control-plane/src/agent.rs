@@ -18,7 +18,7 @@ pub use crate::{agent_options::Options, subprocess::run_subprocess};
 use crate::{
     dns_process, image_import, ingress_proxy,
     join::upkeep::{self, Upkeep},
-    peers, ranges, resolver,
+    peers, ranges, resolver, tunnel,
 };
 
 /// Why a node could not start or had to stop.
@@ -190,6 +190,9 @@ impl Agent {
         }
 
         let runtime = cri::Remote::new(&socket).map_err(|why| Error::Cri(why.to_string()))?;
+        let runtime = Arc::new(runtime);
+        let tunnels = Arc::new(tunnel::Tunnels::new(&options, &informers, runtime.clone()));
+        let counted = tunnels.clone();
         let supervisor = Supervisor::new(&options.name, objects.clone()).informers(informers);
         let monitor = supervisor.monitor();
         let isolate: node_agent::Isolate = Arc::new(move |pod, addresses| {
@@ -202,14 +205,20 @@ impl Agent {
             dns_feed.write_metrics(text);
             text.push_str(&ingress_metrics.to_string());
             monitor.write_metrics(text);
+            counted.write_metrics(text);
         });
-        let (of, runtime) = (options.node_agent(socket), Arc::new(runtime));
+        let of = options.node_agent(socket);
         let agent = node_agent::AgentPlugin::new(Box::new(move || {
             let agent = node_agent::Agent::new(of.clone(), objects.clone(), runtime.clone())?;
             let agent = agent.isolated_by(isolate.clone()).with_prober(Arc::new(node_agent::TcpProber));
             Ok(agent.with_health_check(health.clone()).with_metrics(metrics.clone()))
         }))?;
         let handle = agent.handle();
+        let (port, ending) = (handle.server_port(), stop.clone());
+        parts.spawn(async move {
+            ending.run_until_cancelled(tunnels.run(port)).await;
+            ("the tunnels to the servers", Ok(()))
+        });
         let running =
             supervisor.plugin(agent).prepare(stop.clone()).map_err(|why| Error::Options(why.to_string()))?;
         parts.spawn(async move {

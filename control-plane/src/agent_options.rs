@@ -214,7 +214,7 @@ impl Options {
         ranges::check(self.cluster_cidr, self.service_cidr).map_err(|why| Error::Options(why.to_string()))
     }
 
-    fn addresses(&self) -> Vec<IpAddr> {
+    pub(crate) fn addresses(&self) -> Vec<IpAddr> {
         [self.address].into_iter().chain(self.secondary_address).collect()
     }
 

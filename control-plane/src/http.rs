@@ -137,7 +137,10 @@ impl Client {
         Ok((answer.status.as_u16(), answer.body.map_err(|why| failed(&why))?))
     }
 
-    async fn connect(&self, address: &str) -> Result<tokio_rustls::client::TlsStream<TcpStream>, Error> {
+    pub(crate) async fn connect(
+        &self,
+        address: &str,
+    ) -> Result<tokio_rustls::client::TlsStream<TcpStream>, Error> {
         let tcp = TcpStream::connect(address).await.map_err(|why| broken(address, why))?;
         let name = ServerName::try_from("localhost").expect("a constant that is a name");
         self.tls.connect(name, tcp).await.map_err(|why| match why.kind() {

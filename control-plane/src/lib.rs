@@ -89,6 +89,8 @@ mod tasks;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "node")]
+mod tunnel;
 #[cfg(feature = "virtual-ip")]
 mod virtual_ip;
 

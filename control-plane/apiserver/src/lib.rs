@@ -50,6 +50,7 @@ mod authz;
 mod connect;
 mod context;
 mod deadline;
+mod dialer;
 mod discovery;
 pub mod endpoint;
 mod filters;

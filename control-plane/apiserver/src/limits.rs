@@ -185,6 +185,27 @@ pub const WATCH_REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 /// Time to connect to a node agent.
 pub const NODE_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a connection that cannot be made directly waits for the node to open its tunnel: more than an agent's longest back-off.
+pub const TUNNEL_WAIT: Duration = Duration::from_secs(5);
+
+/// Tunnels of one node: by this server's address, by the virtual IP, and two that are being replaced. One more closes the oldest.
+pub const TUNNELS_PER_NODE_MAX: usize = 4;
+
+/// Bytes that a node may send on one stream of its tunnel before they are read: 5 MB/s at a round trip of 50 ms.
+pub const TUNNEL_STREAM_WINDOW_BYTES: u32 = 256 * 1024;
+
+/// The same for all streams. An agent takes 1,024, so streams that nobody reads never hold up another.
+pub const TUNNEL_WINDOW_BYTES: u32 = 1024 * TUNNEL_STREAM_WINDOW_BYTES;
+
+/// Silence after which a tunnel with open streams is pinged. An idle one is pinged only by its agent.
+pub const TUNNEL_PING_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Time an agent has to answer that ping. A busy node must not lose its sessions.
+pub const TUNNEL_PING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Longest life of a tunnel, whatever its certificate says: that of a node's certificate.
+pub const TUNNEL_AGE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+
 /// Bytes of a web page whose links are rewritten when it is read through a proxy; larger ones pass as they are.
 pub const PAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 

@@ -43,6 +43,8 @@ pub struct Metrics {
     pub flow_control: flow_control::Metrics,
     /// Watches that are open.
     pub watches: Gauge,
+    /// Tunnels that nodes keep to this server.
+    pub tunnels: Gauge,
     /// Handlers that panicked.
     pub panics: Counter,
     /// Audit records that were made.
@@ -73,6 +75,12 @@ impl Metrics {
         let flow_control = flow_control::Metrics::new(&mut registry);
         let watches = Gauge::default();
         registry.register("apiserver_longrunning_requests", "Open watches", watches.clone());
+        let tunnels = Gauge::default();
+        registry.register(
+            "kontiki_apiserver_node_tunnels",
+            "Tunnels that nodes keep to this server",
+            tunnels.clone(),
+        );
         let panics = Counter::default();
         registry.register("apiserver_handler_panics", "Handlers that panicked", panics.clone());
         let audit_events = Counter::default();
@@ -80,7 +88,7 @@ impl Metrics {
         let audit_lost = Family::default();
         let help = "Audit records that were lost, by what could not take them";
         registry.register("apiserver_audit_error", help, audit_lost.clone());
-        Self { registry, requests, latency, flow_control, watches, panics, audit_events, audit_lost }
+        Self { registry, requests, latency, flow_control, watches, tunnels, panics, audit_events, audit_lost }
     }
 
     /// Counts the audit records that `plugin` could not take.

@@ -59,6 +59,7 @@ impl Attributes {
     pub fn is_long_running(&self) -> bool {
         self.verb == "watch"
             || self.verb == "proxy"
+            || self.path == crate::dialer::PATH
             || matches!(self.subresource.as_str(), "log" | "exec" | "attach" | "portforward" | "proxy")
     }
 

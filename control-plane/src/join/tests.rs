@@ -234,3 +234,58 @@ async fn a_node_registers_once_with_its_taints_and_can_be_revoked() {
     tokio::time::timeout(std::time::Duration::from_secs(30), refused).await.unwrap();
     cluster.server.stop().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_reaches_a_node_through_its_tunnel_until_its_certificate_is_revoked() {
+    use tokio::io::AsyncReadExt as _;
+    let cluster = Cluster::start().await;
+    let token = cluster.token(Role::Node).await;
+    // Nothing leads to the node's address, 192.0.2.1.
+    let options = cluster.join(1, "n1", &token).await.unwrap();
+    let agent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let status = serde_json::json!({"status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}],
+        "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}}}});
+    let session = super::signing::session(&options).unwrap();
+    session
+        .ask::<serde_json::Value>(http::Method::PATCH, "/api/v1/nodes/n1/status", Some(&status))
+        .await
+        .unwrap();
+    let informers = client::Informers::new(remote(&options), Default::default());
+    let runtime = Arc::new(node_agent::cri::fake::Fake::new(node_agent::sys::Clock::System, &[]));
+    let tunnels = Arc::new(crate::tunnel::Tunnels::new(&options, &informers, runtime));
+    tokio::spawn(tunnels.clone().run(agent.local_addr().unwrap().port()));
+
+    let (pki, address) = (cluster.server.pki(), cluster.server.address());
+    let issued = pki.client("admin", &["system:masters"]).unwrap();
+    let tls = client::grpc::ClientTls {
+        ca: pki.ca().into(),
+        cert: issued.certificate.into(),
+        key: issued.key.into(),
+    };
+    let admin = crate::http::Client::new(&tls).unwrap();
+    assert_eq!(
+        admin.get(address.port(), "/kontiki/tunnel").await.unwrap(),
+        403,
+        "only a node opens a tunnel"
+    );
+    let first_byte = async { agent.accept().await.unwrap().0.read_u8().await.unwrap() };
+    let proxied = Box::pin(admin.get(address.port(), "/api/v1/nodes/n1/proxy/healthz"));
+    let deadline = std::time::Duration::from_secs(30);
+    let (first_byte, _) = tokio::join!(tokio::time::timeout(deadline, first_byte), proxied);
+    assert_eq!(first_byte.unwrap(), 0x16, "the server begins TLS with the agent");
+
+    let revocations = Revocations::of(&cluster.dir.path().join("server"), Some(address.port())).unwrap();
+    revocations
+        .revoke(&Revoked::Certificate(std::fs::read(&options.client_certificate).unwrap()))
+        .await
+        .unwrap();
+    let closed = async {
+        let mut metrics = String::new();
+        while !metrics.contains("kontiki_agent_tunnels 0") {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            tunnels.write_metrics(&mut metrics);
+        }
+    };
+    tokio::time::timeout(deadline, closed).await.unwrap();
+    cluster.server.stop().await.unwrap();
+}

@@ -204,7 +204,7 @@ impl Upkeep {
 }
 
 /// The servers behind the service `default/kubernetes`.
-fn servers(slice: &EndpointSlice) -> Vec<SocketAddr> {
+pub(crate) fn servers(slice: &EndpointSlice) -> Vec<SocketAddr> {
     let port = slice.ports.iter().flatten().find_map(|port| u16::try_from(port.port?).ok());
     let addresses = slice.endpoints.iter().flatten().flat_map(|endpoint| &endpoint.addresses);
     addresses.filter_map(|address| Some(SocketAddr::new(address.parse().ok()?, port?))).collect()

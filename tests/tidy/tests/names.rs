@@ -59,6 +59,8 @@ const RULES: &[Rule] = &[
             "proto/http-client/",
             // A proxy has pools of its own, for HTTP/2 too, and does not box the bodies that pass through.
             "node-agent/ingress/src/upstream/mod.rs",
+            // Opens streams in the tunnels of nodes, which speak HTTP/2.
+            "control-plane/apiserver/src/dialer/tunnels.rs",
             // Opens TCP connections for tonic.
             "store/client/src/remote/tls.rs",
             "tests/",

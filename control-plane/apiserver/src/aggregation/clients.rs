@@ -7,6 +7,7 @@ use rustls::ClientConfig;
 
 use super::{Backend, identity::FrontProxy};
 use crate::{
+    dialer::Dialer,
     limits,
     webhook::{ServiceResolver, connect::dial, recent::Recent},
 };
@@ -14,19 +15,24 @@ use crate::{
 /// The clients of all servers behind.
 pub(super) struct Clients {
     services: Arc<dyn ServiceResolver>,
+    dialer: Arc<Dialer>,
     known: Recent<Backend, Client>,
 }
 
 impl Clients {
-    pub(super) fn new(services: Arc<dyn ServiceResolver>) -> Self {
-        Self { services, known: Recent::new(limits::AGGREGATED_CLIENTS_MAX) }
+    pub(super) fn new(services: Arc<dyn ServiceResolver>, dialer: Arc<Dialer>) -> Self {
+        Self { services, dialer, known: Recent::new(limits::AGGREGATED_CLIENTS_MAX) }
     }
 
     /// The client for a server, which shows `identity` there.
     pub(super) fn of(&self, backend: &Backend, identity: &FrontProxy) -> Result<Client, String> {
         self.known.get(backend, || {
             Ok(Client::builder(tls(backend, identity)?)
-                .dial(dial(Some(backend.service.clone()), Arc::clone(&self.services)))
+                .dial(dial(
+                    Some(backend.service.clone()),
+                    Arc::clone(&self.services),
+                    Arc::clone(&self.dialer),
+                ))
                 .connect_timeout(limits::HANDSHAKE_TIMEOUT)
                 .build())
         })

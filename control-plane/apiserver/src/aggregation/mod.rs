@@ -29,7 +29,10 @@ pub use discovery::{group_versions, resources};
 pub use proxy::{call, get, serve};
 
 use self::{clients::Clients, identity::FrontProxy};
-use crate::webhook::{Endpoints, Service};
+use crate::{
+    dialer::Dialer,
+    webhook::{Endpoints, Service},
+};
 
 /// What is known of aggregated API servers.
 pub struct Aggregator {
@@ -70,10 +73,10 @@ pub struct Backend {
 
 impl Aggregator {
     /// Finds services through the registry.
-    pub fn new(registry: &Registry) -> Self {
+    pub fn new(registry: &Registry, dialer: Arc<Dialer>) -> Self {
         Self {
             registry: registry.clone(),
-            clients: Clients::new(Arc::new(Endpoints::new(registry.downgrade()))),
+            clients: Clients::new(Arc::new(Endpoints::new(registry.downgrade())), dialer),
             identity: ArcSwap::from_pointee(None),
             asked: Mutex::default(),
         }

@@ -29,7 +29,8 @@ pub fn governs(what: &Attributes) -> bool {
 /// Decides for the node `name`.
 pub fn authorize(registry: &Registry, name: &str, what: &Attributes) -> Decision {
     if !what.is_resource() {
-        return Decision::NoOpinion(String::new());
+        let opens_tunnel = what.verb == "get" && what.path == crate::dialer::PATH;
+        return if opens_tunnel { allow() } else { refuse("") };
     }
     match (what.group.as_str(), what.resource.as_str()) {
         ("", "nodes") => own_node(name, what),

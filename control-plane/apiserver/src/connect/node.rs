@@ -14,11 +14,14 @@ use registry::Registry;
 use rustls::{ClientConfig, client::verify_server_name, server::ParsedCertificate};
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::Value;
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_util::task::TaskTracker;
 
-use crate::{limits, reply::Body, webhook::connect::explain};
+use crate::{
+    dialer::{self, Dialer, Placement, explain},
+    limits,
+    reply::Body,
+};
 
 /// TLS towards pods. As upstream, it accepts any certificate: the API knows of no CA for pods.
 static POD_TLS: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
@@ -30,6 +33,7 @@ static POD_TLS: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
 /// Connects to node agents.
 pub struct NodeClient {
     tls: ArcSwapOption<ClientConfig>,
+    dialer: Arc<Dialer>,
     tasks: TaskTracker,
 }
 
@@ -46,8 +50,8 @@ pub struct Address {
 
 impl NodeClient {
     /// Without TLS settings every connection is refused. Connections are driven by `tasks`.
-    pub fn new(tls: Option<Arc<ClientConfig>>, tasks: TaskTracker) -> Self {
-        Self { tls: ArcSwapOption::new(tls), tasks }
+    pub fn new(tls: Option<Arc<ClientConfig>>, dialer: Arc<Dialer>, tasks: TaskTracker) -> Self {
+        Self { tls: ArcSwapOption::new(tls), dialer, tasks }
     }
 
     /// Replaces the TLS settings for connections from now on.
@@ -61,9 +65,11 @@ impl NodeClient {
             .tls
             .load_full()
             .ok_or_else(|| Status::unavailable("this server has no credentials for nodes"))?;
-        let failed = |why: String| unreachable(&address.ip.to_string(), address.port, &why);
+        let placement = Some(Placement { node: address.node.clone(), pod: None });
+        let to = dialer::Target { host: address.ip.to_string(), port: address.port, placement };
+        let failed = |why: String| unreachable(&to, &why);
         let open = async {
-            let stream = tcp(address.ip, address.port).await?;
+            let stream = self.dialer.dial(&to).await?;
             let name = ServerName::IpAddress(address.ip.into());
             TlsConnector::from(tls).connect(name, stream).await
         };
@@ -76,19 +82,20 @@ impl NodeClient {
     }
 
     /// A connection to a pod that speaks TLS, whoever has signed its certificate: the API knows of no CA for pods.
-    pub async fn connect_unverified(&self, ip: IpAddr, port: u16) -> Result<Sender, Status> {
+    pub async fn connect_unverified(&self, to: &dialer::Target) -> Result<Sender, Status> {
         let open = async {
-            let stream = tcp(ip, port).await?;
-            TlsConnector::from(Arc::clone(&*POD_TLS)).connect(ServerName::IpAddress(ip.into()), stream).await
+            let name = ServerName::try_from(to.host.clone()).map_err(std::io::Error::other)?;
+            let stream = self.dialer.dial(to).await?;
+            TlsConnector::from(Arc::clone(&*POD_TLS)).connect(name, stream).await
         };
-        let stream = within(open).await.map_err(|why| unreachable(&ip.to_string(), port, &why))?;
+        let stream = within(open).await.map_err(|why| unreachable(to, &why))?;
         self.handshake(Box::new(stream)).await
     }
 
     /// A plain connection to a pod.
-    pub async fn connect_plain(&self, ip: IpAddr, port: u16) -> Result<Sender, Status> {
-        let stream = within(tcp(ip, port)).await.map_err(|why| unreachable(&ip.to_string(), port, &why))?;
-        self.handshake(Box::new(stream)).await
+    pub async fn connect_plain(&self, to: &dialer::Target) -> Result<Sender, Status> {
+        let stream = self.dialer.dial(to).await.map_err(|why| unreachable(to, &explain(&why)))?;
+        self.handshake(stream).await
     }
 
     async fn handshake(&self, stream: Box<dyn Stream>) -> Result<Sender, Status> {
@@ -115,12 +122,6 @@ fn may_be_of(certificate: &CertificateDer<'_>, node: &str) -> bool {
     ParsedCertificate::try_from(certificate).is_ok_and(|parsed| verify_server_name(&parsed, &of_api).is_err())
 }
 
-async fn tcp(ip: IpAddr, port: u16) -> std::io::Result<TcpStream> {
-    let stream = TcpStream::connect((ip, port)).await?;
-    stream.set_nodelay(true)?;
-    Ok(stream)
-}
-
 async fn within<T>(open: impl Future<Output = std::io::Result<T>>) -> Result<T, String> {
     match tokio::time::timeout(limits::NODE_CONNECT_TIMEOUT, open).await {
         Ok(opened) => opened.map_err(|error| explain(&error)),
@@ -128,8 +129,8 @@ async fn within<T>(open: impl Future<Output = std::io::Result<T>>) -> Result<T, 
     }
 }
 
-fn unreachable(host: &str, port: u16, why: &str) -> Status {
-    Status::internal(format!("error dialing backend: dial tcp {host}:{port}: {why}"))
+fn unreachable(to: &dialer::Target, why: &str) -> Status {
+    Status::internal(format!("error dialing backend: dial tcp {}: {why}", to.authority()))
 }
 
 /// Sends a request and waits for the head of the answer.

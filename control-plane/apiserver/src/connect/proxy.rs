@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     context::Context,
+    dialer::{self, Placement},
     reply::{self, BoxError, Response},
 };
 
@@ -48,12 +49,16 @@ pub async fn pod(
     let named = parse(&context.what.name)?;
     let pod = get(context, "pods", named.name).await?;
     let ip = pod.pointer("/status/podIP").and_then(Value::as_str).unwrap_or_default();
-    let ip = ip.parse().map_err(|_| Status::bad_request(format!("pod {} has no address", named.name)))?;
+    let ip: IpAddr =
+        ip.parse().map_err(|_| Status::bad_request(format!("pod {} has no address", named.name)))?;
     let port = match named.port {
         "" => first_container_port(&pod).unwrap_or(80),
         text => text.parse().map_err(|_| Status::bad_request(format!("invalid port {text:?}")))?,
     };
-    to_pod(nodes, context, request, &named, ip, port).await
+    let node = pod.pointer("/spec/nodeName").and_then(Value::as_str);
+    let pod = Some(format!("{}/{}", context.what.namespace, named.name));
+    let placement = node.map(|node| Placement { node: node.to_owned(), pod });
+    to_pod(nodes, context, request, &named, dialer::Target { host: ip.to_string(), port, placement }).await
 }
 
 fn first_container_port(pod: &Value) -> Option<u16> {
@@ -80,11 +85,11 @@ pub async fn service(
         Status::unavailable(format!("no service port {:?} found for service {:?}", named.port, named.name))
     })?;
     let port_name = wanted.get("name").and_then(Value::as_str).unwrap_or_default();
-    let (ip, port) = endpoint(context, named.name, port_name).await?;
-    to_pod(nodes, context, request, &named, ip, port).await
+    let to = endpoint(context, named.name, port_name).await?;
+    to_pod(nodes, context, request, &named, to).await
 }
 
-async fn endpoint(context: &Context, service: &str, port_name: &str) -> Result<(IpAddr, u16), Status> {
+async fn endpoint(context: &Context, service: &str, port_name: &str) -> Result<dialer::Target, Status> {
     let scope = Scope {
         resource: GroupVersionResource::new("discovery.k8s.io", "v1", "endpointslices"),
         namespace: context.what.namespace.clone(),
@@ -96,14 +101,14 @@ async fn endpoint(context: &Context, service: &str, port_name: &str) -> Result<(
     let listed = context.registry.list(&scope, &options).await?;
     for slice in &listed.items {
         let slice: Value = serde_json::from_slice(&slice.json.bytes()).map_err(Status::internal)?;
-        if let Some(found) = ready_endpoint(&slice, port_name) {
+        if let Some(found) = ready_endpoint(&context.what.namespace, &slice, port_name) {
             return Ok(found);
         }
     }
     Err(Status::unavailable(format!("no endpoints available for service {service:?}")))
 }
 
-fn ready_endpoint(slice: &Value, port_name: &str) -> Option<(IpAddr, u16)> {
+fn ready_endpoint(namespace: &str, slice: &Value, port_name: &str) -> Option<dialer::Target> {
     let port = slice
         .get("ports")?
         .as_array()?
@@ -112,7 +117,12 @@ fn ready_endpoint(slice: &Value, port_name: &str) -> Option<(IpAddr, u16)> {
     let port = u16::try_from(port.get("port")?.as_u64()?).ok()?;
     let ready = |e: &&Value| e.pointer("/conditions/ready").and_then(Value::as_bool).unwrap_or(true);
     let endpoint = slice.get("endpoints")?.as_array()?.iter().find(ready)?;
-    Some((endpoint.pointer("/addresses/0")?.as_str()?.parse().ok()?, port))
+    let ip: IpAddr = endpoint.pointer("/addresses/0")?.as_str()?.parse().ok()?;
+    Some(dialer::Target {
+        host: ip.to_string(),
+        port,
+        placement: Placement::of_endpoint(namespace, endpoint),
+    })
 }
 
 /// Proxies to a node agent.
@@ -138,21 +148,20 @@ async fn to_pod(
     context: &Context,
     request: Request<Incoming>,
     named: &Named<'_>,
-    ip: IpAddr,
-    port: u16,
+    to: dialer::Target,
 ) -> Result<Response, Status> {
-    if is_local(ip) {
+    if to.host.parse().ok().is_none_or(is_local) {
         return Err(Status::failure(Reason::Forbidden, "address not allowed"));
     }
     if let Some(elsewhere) = without_slash(context, &request) {
         return Ok(elsewhere);
     }
     let sender = match named.scheme {
-        "https" => nodes.connect_unverified(ip, port).await,
-        _ => nodes.connect_plain(ip, port).await,
+        "https" => nodes.connect_unverified(&to).await,
+        _ => nodes.connect_plain(&to).await,
     };
     let sender = sender.map_err(unreached)?;
-    forward(context, request, sender, &std::net::SocketAddr::new(ip, port).to_string()).await
+    forward(context, request, sender, &to.authority()).await
 }
 
 /// A failure on the way, in the words that upstream has for proxies.

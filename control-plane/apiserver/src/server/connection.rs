@@ -9,6 +9,7 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     server::conn::auto::Builder,
 };
+use rustls_pki_types::CertificateDer;
 use tokio::{
     io::{AsyncRead, AsyncWrite, Interest},
     net::TcpStream,
@@ -22,6 +23,7 @@ use super::{
 };
 use crate::{
     authn::{Identity, Peer},
+    dialer::NodeCertificate,
     limits,
 };
 
@@ -32,6 +34,8 @@ pub struct Connection {
     pub peer: Peer,
     /// The client certificate, if one was shown.
     pub certificate: Option<Certificate>,
+    /// Set if the certificate is a node's and the connection can be upgraded.
+    pub node: Option<NodeCertificate>,
     /// The other end, if it came by network.
     pub remote: Option<SocketAddr>,
     permit: Option<ConnectionPermit>,
@@ -41,7 +45,14 @@ pub struct Connection {
 impl Connection {
     /// One in memory, with an identity of its own.
     pub fn local(who: Identity) -> Self {
-        Self { peer: Peer::Fixed(who), certificate: None, remote: None, permit: None, close: Notify::new() }
+        Self {
+            peer: Peer::Fixed(who),
+            certificate: None,
+            node: None,
+            remote: None,
+            permit: None,
+            close: Notify::new(),
+        }
     }
 
     /// A request was authenticated.
@@ -100,12 +111,19 @@ pub async fn serve_tls(
         }
         None => std::future::pending().boxed(),
     };
-    let connection =
-        Connection { peer, certificate, remote: Some(remote), permit: Some(permit), close: Notify::new() };
+    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
+    let node = if is_http2 { None } else { node_certificate(&peer, stream.get_ref().1.peer_certificates()) };
+    let connection = Connection {
+        peer,
+        certificate,
+        node,
+        remote: Some(remote),
+        permit: Some(permit),
+        close: Notify::new(),
+    };
     if let Peer::Certificate(who) = &connection.peer {
         connection.belongs_to(who);
     }
-    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
     let stream = Revocable::new(stream, revoked);
     if !is_http2 {
         // An upgrade takes the stream to another task, where nothing would flush a buffer.
@@ -114,6 +132,14 @@ pub async fn serve_tls(
     let (stream, flusher) = gather(stream);
     let mut serving = Box::pin(serve(chain, stream, connection));
     flusher.drive(serving.as_mut()).await;
+}
+
+fn node_certificate(peer: &Peer, chain: Option<&[CertificateDer<'_>]>) -> Option<NodeCertificate> {
+    let Peer::Certificate(who) = peer else { return None };
+    let node = who.node()?.to_owned();
+    let (_, leaf) = x509_parser::parse_x509_certificate(chain?.first()?).ok()?;
+    let not_after = jiff::Timestamp::from_second(leaf.validity().not_after.timestamp());
+    Some(NodeCertificate { node, not_after: not_after.unwrap_or(jiff::Timestamp::MAX) })
 }
 
 /// Waits for the client's first bytes, and says whether it has closed the connection since. A busy server that signed handshakes for

@@ -31,6 +31,7 @@ use crate::{
     authz::{Authorizer, chain, impersonate},
     connect::node::NodeClient,
     context::Context,
+    dialer::{self, Dialer},
     discovery,
     filters::{self, Filters},
     flow_control::{Classification, FlowControl},
@@ -57,6 +58,7 @@ pub(crate) struct HandlerChain {
     authorizer: Authorizer,
     pub(super) auditor: Arc<Auditor>,
     filters: Arc<Filters>,
+    dialer: Arc<Dialer>,
     pub(super) aggregator: Arc<Aggregator>,
     pub(super) rest: rest::Handler,
     pub(super) discovery: discovery::Handler,
@@ -73,10 +75,11 @@ impl HandlerChain {
         let revocations = Revocations::default();
         let authenticator = Arc::new(authenticator(&registry, &revocations, options)?);
         let authorizer = authorizer(&registry, &revocations, options)?;
-        registry
-            .lend(Arc::new(webhook::Caller::new(Arc::new(webhook::Endpoints::new(registry.downgrade())))));
         registry.lend_authorization(Arc::new(authorizer.for_expressions()));
         let (lifecycle, metrics) = (Arc::new(Lifecycle::default()), Arc::new(Metrics::new()));
+        let dialer = Arc::new(Dialer::new(metrics.tunnels.clone()));
+        let services = Arc::new(webhook::Endpoints::new(registry.downgrade()));
+        registry.lend(Arc::new(webhook::Caller::new(services, dialer.clone())));
         let (auditor, audit_webhook) = Auditor::open(&options.audit, &metrics)?;
         if let Some(audit_webhook) = audit_webhook {
             // It ends with the last record, which is after the last task.
@@ -101,8 +104,8 @@ impl HandlerChain {
             shared_port: options.bind_shared.map(|_| AtomicBool::new(false)),
             closing: lifecycle.closing.clone(),
         });
-        let aggregator = Arc::new(Aggregator::new(&registry));
-        let nodes = Arc::new(NodeClient::new(node_tls, lifecycle.tasks.clone()));
+        let aggregator = Arc::new(Aggregator::new(&registry, dialer.clone()));
+        let nodes = Arc::new(NodeClient::new(node_tls, dialer.clone(), lifecycle.tasks.clone()));
         let rest = rest::Handler {
             authenticator: authenticator.clone(),
             authorizer: authorizer.clone(),
@@ -142,6 +145,7 @@ impl HandlerChain {
             authorizer,
             auditor,
             filters,
+            dialer,
             aggregator,
             rest,
             discovery,
@@ -155,6 +159,9 @@ impl HandlerChain {
         // In the request, it reaches the record and the servers behind this one.
         let id = audit::id_of(request.headers());
         request.headers_mut().insert(audit::AUDIT_ID, id.clone());
+        if let Some(node) = &from.node {
+            request.extensions_mut().insert(node.clone());
+        }
         let work = AssertUnwindSafe(self.with_authentication(from, request)).catch_unwind();
         let mut response = work.await.unwrap_or_else(|_| {
             tracing::error!("a request handler panicked");
@@ -276,6 +283,9 @@ impl HandlerChain {
         // A watch has its seat until it begins. Nobody knows when another server lets it begin.
         let seats = seats.filter(|_| !(long && elsewhere.is_some()));
         filters::assert_authorized(entry, &context.who, what);
+        if what.path == dialer::PATH {
+            return self.dialer.tunnels.accept(context, request);
+        }
         let work = async {
             if let Some(backend) = elsewhere {
                 // The server behind has seen what the client likes to read.

@@ -12,7 +12,7 @@ use super::{
     recent::Recent,
     service::ServiceResolver,
 };
-use crate::limits;
+use crate::{dialer::Dialer, limits};
 
 /// A client with its pool of connections.
 pub struct Client {
@@ -32,14 +32,15 @@ struct Key {
 /// All clients.
 pub struct Clients {
     services: Arc<dyn ServiceResolver>,
+    dialer: Arc<Dialer>,
     known: Recent<Key, Arc<Client>>,
     /// Trusts the CAs of the system, which are read when somebody first needs them.
     system: OnceLock<Arc<ClientConfig>>,
 }
 
 impl Clients {
-    pub fn new(services: Arc<dyn ServiceResolver>) -> Self {
-        Self { services, known: Recent::new(limits::WEBHOOK_CLIENTS_MAX), system: OnceLock::new() }
+    pub fn new(services: Arc<dyn ServiceResolver>, dialer: Arc<Dialer>) -> Self {
+        Self { services, dialer, known: Recent::new(limits::WEBHOOK_CLIENTS_MAX), system: OnceLock::new() }
     }
 
     /// The client for a destination, made when there is none.
@@ -55,7 +56,7 @@ impl Clients {
             bundle => Arc::new(Trust::bundle(bundle).map_err(|why| why.to_string())?.anonymous()),
         };
         let http = http_client::Client::builder(tls)
-            .dial(dial(to.service.clone(), Arc::clone(&self.services)))
+            .dial(dial(to.service.clone(), Arc::clone(&self.services), Arc::clone(&self.dialer)))
             .build();
         Ok(Client { http, places: Semaphore::new(limits::WEBHOOK_CALLS_MAX) })
     }

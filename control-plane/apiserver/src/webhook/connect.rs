@@ -1,45 +1,38 @@
-//! TCP connections to webhooks: to an endpoint of a service, or to the host of a URL.
+//! Connections to webhooks: to an endpoint of a service, or to the host of a URL.
 
 use std::{io, sync::Arc};
 
 use futures::FutureExt as _;
 use http::Uri;
-use tokio::net::TcpStream;
+use http_client::Stream;
 
 use super::{destination::Service, service::ServiceResolver};
-use crate::limits;
+use crate::dialer::{Dialer, Target, explain};
 
 /// Opens connections to an endpoint of `service`, or without one to the host of the URL.
-pub fn dial(service: Option<Service>, services: Arc<dyn ServiceResolver>) -> http_client::Dial {
-    Arc::new(move |uri: Uri| open(service.clone(), Arc::clone(&services), uri).boxed())
+pub fn dial(
+    service: Option<Service>,
+    services: Arc<dyn ServiceResolver>,
+    dialer: Arc<Dialer>,
+) -> http_client::Dial {
+    Arc::new(move |uri: Uri| open(service.clone(), Arc::clone(&services), Arc::clone(&dialer), uri).boxed())
 }
 
 /// Errors are in upstream's words.
 async fn open(
     service: Option<Service>,
     services: Arc<dyn ServiceResolver>,
+    dialer: Arc<Dialer>,
     uri: Uri,
-) -> io::Result<TcpStream> {
-    let (host, port) = match &service {
+) -> io::Result<Box<dyn Stream>> {
+    let to = match &service {
         Some(service) => services.resolve(service).await.map_err(io::Error::other)?,
-        None => (uri.host().unwrap_or_default().to_owned(), uri.port_u16().unwrap_or(443)),
+        None => Target {
+            host: uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned(),
+            port: uri.port_u16().unwrap_or(443),
+            placement: None,
+        },
     };
-    let host = host.trim_matches(['[', ']']);
-    let stream = tokio::time::timeout(limits::NODE_CONNECT_TIMEOUT, TcpStream::connect((host, port)));
-    let stream = stream.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-    let stream =
-        stream.map_err(|why| io::Error::other(format!("dial tcp {host}:{port}: {}", explain(&why))))?;
-    _ = stream.set_nodelay(true);
-    Ok(stream)
-}
-
-/// Why there is no connection, as Go says it.
-pub fn explain(why: &io::Error) -> String {
-    match why.kind() {
-        io::ErrorKind::ConnectionRefused => "connect: connection refused".into(),
-        io::ErrorKind::HostUnreachable => "connect: no route to host".into(),
-        io::ErrorKind::NetworkUnreachable => "connect: network is unreachable".into(),
-        io::ErrorKind::TimedOut => "i/o timeout".into(),
-        _ => why.to_string(),
-    }
+    let stream = dialer.dial(&to).await;
+    stream.map_err(|why| io::Error::other(format!("dial tcp {}: {}", to.authority(), explain(&why))))
 }

@@ -29,7 +29,7 @@ pub use destination::Service;
 pub use service::{Endpoints, ServiceResolver};
 
 use self::{clients::Clients, destination::Destination};
-use crate::{limits, reply::JSON};
+use crate::{dialer::Dialer, limits, reply::JSON};
 
 /// Calls webhooks.
 pub struct Caller {
@@ -38,8 +38,8 @@ pub struct Caller {
 
 impl Caller {
     /// Services are looked up by `services`.
-    pub fn new(services: Arc<dyn ServiceResolver>) -> Self {
-        Self { clients: Clients::new(services) }
+    pub fn new(services: Arc<dyn ServiceResolver>, dialer: Arc<Dialer>) -> Self {
+        Self { clients: Clients::new(services, dialer) }
     }
 
     async fn post(&self, destination: &Destination, url: &str, body: Bytes) -> Result<Bytes, CallError> {

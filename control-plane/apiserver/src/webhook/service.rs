@@ -13,15 +13,13 @@ use registry::{ListOptions, WeakRegistry};
 use serde_json::Value;
 
 use super::destination::Service;
-
-/// Host and port.
-pub type Address = (String, u16);
+use crate::dialer::{self, Placement};
 
 /// Finds an address for a service.
 #[async_trait]
 pub trait ServiceResolver: Send + Sync {
     /// One that can be connected to now, or why there is none.
-    async fn resolve(&self, service: &Service) -> Result<Address, String>;
+    async fn resolve(&self, service: &Service) -> Result<dialer::Target, String>;
 }
 
 /// Takes the endpoints of services that are ready, one after the other. They can be reached from every server, which the addresses of services cannot.
@@ -40,7 +38,7 @@ impl Endpoints {
 
 #[async_trait]
 impl ServiceResolver for Endpoints {
-    async fn resolve(&self, service: &Service) -> Result<Address, String> {
+    async fn resolve(&self, service: &Service) -> Result<dialer::Target, String> {
         let registry = self.registry.upgrade().ok_or("the server stops")?;
         let Service { namespace, name, .. } = service;
         let target = Target::new(GroupVersionResource::new("", "v1", "services"), namespace, name);
@@ -69,13 +67,17 @@ impl ServiceResolver for Endpoints {
 }
 
 /// Every address that answers for a port of a service: at least one.
-fn addresses(wanted: &Service, service: &Value, slices: &[Value]) -> Result<Vec<Address>, String> {
-    let Service { name, port, .. } = wanted;
+fn addresses(wanted: &Service, service: &Value, slices: &[Value]) -> Result<Vec<dialer::Target>, String> {
+    let Service { namespace, name, port } = wanted;
     let text = |value: &Value, pointer: &str| -> String {
         value.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned()
     };
     if text(service, "/spec/type") == "ExternalName" {
-        return Ok(vec![(text(service, "/spec/externalName"), *port)]);
+        return Ok(vec![dialer::Target {
+            host: text(service, "/spec/externalName"),
+            port: *port,
+            placement: None,
+        }]);
     }
     let list = |value: &Value, pointer: &str| -> Vec<Value> {
         value.pointer(pointer).and_then(Value::as_array).cloned().unwrap_or_default()
@@ -93,9 +95,9 @@ fn addresses(wanted: &Service, service: &Value, slices: &[Value]) -> Result<Vec<
         let Some(port) = port else { continue };
         for endpoint in list(slice, "/endpoints") {
             if endpoint.pointer("/conditions/ready") != Some(&Value::Bool(false)) {
-                ready.extend(
-                    endpoint.pointer("/addresses/0").and_then(Value::as_str).map(|ip| (ip.to_owned(), port)),
-                );
+                let placement = Placement::of_endpoint(namespace, &endpoint);
+                let ip = endpoint.pointer("/addresses/0").and_then(Value::as_str);
+                ready.extend(ip.map(|ip| dialer::Target { host: ip.to_owned(), port, placement }));
             }
         }
     }
@@ -113,15 +115,21 @@ mod tests {
         let service = json!({"spec": {"ports": [{"name": "a", "port": 80}, {"name": "tls", "port": 443}]}});
         let slice = json!({"ports": [{"name": "tls", "port": 8443}], "endpoints": [
             {"addresses": ["10.0.0.1"], "conditions": {"ready": false}},
-            {"addresses": ["10.0.0.2"], "conditions": {"ready": true}}, {"addresses": ["10.0.0.3"]}]});
+            {"addresses": ["10.0.0.2"], "conditions": {"ready": true}}, 
+            {"addresses": ["10.0.0.3"], "nodeName": "n", "targetRef": {"namespace": "other", "name": "p"}}]});
         let ask = |service: &Value, port: u16| {
             let wanted = Service { namespace: "d".into(), name: "s".into(), port };
             addresses(&wanted, service, std::slice::from_ref(&slice))
         };
-        assert_eq!(ask(&service, 443), Ok(vec![("10.0.0.2".into(), 8443), ("10.0.0.3".into(), 8443)]));
+        let at = |host: &str, port, placement| dialer::Target { host: host.into(), port, placement };
+        let in_own_namespace = Some(Placement { node: "n".into(), pod: Some("d/p".into()) });
+        assert_eq!(
+            ask(&service, 443),
+            Ok(vec![at("10.0.0.2", 8443, None), at("10.0.0.3", 8443, in_own_namespace)])
+        );
         assert_eq!(ask(&service, 80), Err("no endpoints available for service \"s\"".into()));
         assert_eq!(ask(&service, 1), Err("no service port 1 found for service \"s\"".into()));
         let external = json!({"spec": {"type": "ExternalName", "externalName": "h.io"}});
-        assert_eq!(ask(&external, 443), Ok(vec![("h.io".into(), 443)]));
+        assert_eq!(ask(&external, 443), Ok(vec![at("h.io", 443, None)]));
     }
 }

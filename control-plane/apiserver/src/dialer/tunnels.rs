@@ -1,0 +1,226 @@
+//! The server's end of the tunnels that node agents open.
+//!
+//! An agent asks for [`PATH`] with `Upgrade: kontiki-tunnel`. On the upgraded connection the roles are reversed: this server is an
+//! HTTP/2 client, and serves nothing. Each TCP connection is one `CONNECT` stream. The header `kontiki-pod` names the pod; without it
+//! the stream goes to the agent's own port.
+//!
+//! | the agent answers | meaning |
+//! |---|---|
+//! | 200 | connected |
+//! | 502, 503, 504 | the connection was refused, had no route, timed out |
+//! | anything else | declined: it is not a pod of this node, or there are too many streams |
+
+use std::{
+    collections::HashMap,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use api::{Reason, Status};
+use bytes::Bytes;
+use http::{HeaderValue, Request, header};
+use http_body_util::Empty;
+use http_client::Stream;
+use hyper::{
+    body::Incoming,
+    client::conn::http2::{self, SendRequest},
+    upgrade::OnUpgrade,
+};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout_at},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{Placement, Target};
+use crate::{
+    context::Context,
+    limits,
+    reply::{self, Response},
+};
+
+/// Where an agent opens its tunnel.
+pub const PATH: &str = "/kontiki/tunnel";
+const PROTOCOL: &str = "kontiki-tunnel";
+const POD_HEADER: &str = "kontiki-pod";
+
+/// An extension of a request: the client certificate of its connection is that of a node.
+#[derive(Clone, Debug)]
+pub struct NodeCertificate {
+    pub node: String,
+    pub not_after: Timestamp,
+}
+
+/// What came of asking a node for a connection.
+pub enum Outcome {
+    /// Its agent has tried.
+    Answered(io::Result<Box<dyn Stream>>),
+    /// Its agent will not try.
+    Declined,
+    /// It has no tunnel that works.
+    NoTunnel,
+}
+
+/// The tunnels of all nodes. Cheap to clone.
+#[derive(Clone)]
+pub struct Tunnels(Arc<Shared>);
+
+struct Shared {
+    /// Oldest first, and never empty.
+    by_node: Mutex<HashMap<String, Vec<Tunnel>>>,
+    added: Notify,
+    next_id: AtomicU64,
+    open: Gauge,
+}
+
+#[derive(Clone)]
+struct Tunnel {
+    id: u64,
+    sender: SendRequest<Empty<Bytes>>,
+    close: CancellationToken,
+}
+
+/// Runs the tasks of one tunnel, until it is closed or its certificate expires. A revocation breaks the connection below.
+///
+/// They are not among the tasks that a shutdown waits for: requests that are drained still call webhooks.
+#[derive(Clone)]
+struct Lifetime {
+    close: CancellationToken,
+    expires: Instant,
+}
+
+impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Lifetime {
+    fn execute(&self, task: F) {
+        tokio::spawn(timeout_at(self.expires, self.close.clone().run_until_cancelled_owned(Box::pin(task))));
+    }
+}
+
+impl Tunnels {
+    pub(super) fn new(open: Gauge) -> Self {
+        let (by_node, added, next_id) = (Mutex::default(), Notify::new(), AtomicU64::new(0));
+        Self(Arc::new(Shared { by_node, added, next_id, open }))
+    }
+
+    /// Answers an authorized request for [`PATH`]. Only the certificate names the node: a token or impersonation does not.
+    pub fn accept(&self, context: &Context, mut request: Request<Incoming>) -> Result<Response, Status> {
+        let certificate = request.extensions_mut().remove::<NodeCertificate>();
+        let Some(NodeCertificate { node, not_after }) =
+            certificate.filter(|certificate| context.who.node() == Some(certificate.node.as_str()))
+        else {
+            return Err(Status::failure(
+                Reason::Forbidden,
+                "a tunnel needs the client certificate of a node",
+            ));
+        };
+        if request.headers().get(header::UPGRADE).is_none_or(|protocol| protocol != PROTOCOL) {
+            return Err(Status::bad_request(format!("an upgrade to {PROTOCOL} is required")));
+        }
+        let left = Duration::try_from(not_after.duration_since(Timestamp::now())).unwrap_or_default();
+        let lifetime = Lifetime {
+            close: context.lifecycle.closed.child_token(),
+            expires: Instant::now() + left.min(limits::TUNNEL_AGE_MAX),
+        };
+        tokio::spawn(self.clone().keep(node, hyper::upgrade::on(&mut request), lifetime));
+        let mut response = reply::empty(101);
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+        response.headers_mut().insert(header::UPGRADE, HeaderValue::from_static(PROTOCOL));
+        Ok(response)
+    }
+
+    /// Offers a tunnel for as long as it takes new streams.
+    async fn keep(self, node: String, upgrade: OnUpgrade, lifetime: Lifetime) {
+        let (id, close) = (self.0.next_id.fetch_add(1, Ordering::Relaxed), lifetime.close.clone());
+        let (ending, expires) = (close.clone(), lifetime.expires);
+        let work = async {
+            let upgraded = upgrade.await?;
+            let mut builder = http2::Builder::new(lifetime);
+            builder
+                .timer(TokioTimer::new())
+                .initial_stream_window_size(limits::TUNNEL_STREAM_WINDOW_BYTES)
+                .initial_connection_window_size(limits::TUNNEL_WINDOW_BYTES)
+                .max_send_buf_size(limits::TUNNEL_BUFFER_BYTES)
+                .keep_alive_interval(limits::TUNNEL_PING_INTERVAL)
+                .keep_alive_timeout(limits::TUNNEL_PING_TIMEOUT);
+            let (sender, connection) = builder.handshake::<_, Empty<Bytes>>(upgraded).await?;
+            self.add(&node, Tunnel { id, sender, close });
+            connection.await
+        };
+        if let Ok(Some(Err(error))) = timeout_at(expires, ending.run_until_cancelled(Box::pin(work))).await {
+            tracing::debug!(node, %error, "the tunnel of a node broke");
+        }
+        self.remove(&node, id);
+    }
+
+    fn add(&self, node: &str, tunnel: Tunnel) {
+        let mut by_node = self.0.by_node.lock();
+        let tunnels = by_node.entry(node.to_owned()).or_default();
+        tunnels.push(tunnel);
+        if tunnels.len() > limits::TUNNELS_PER_NODE_MAX {
+            tunnels.remove(0).close.cancel();
+        } else {
+            self.0.open.inc();
+        }
+        self.0.added.notify_waiters();
+    }
+
+    fn remove(&self, node: &str, id: u64) {
+        let mut by_node = self.0.by_node.lock();
+        let Some(tunnels) = by_node.get_mut(node) else { return };
+        if let Some(at) = tunnels.iter().position(|tunnel| tunnel.id == id) {
+            tunnels.remove(at);
+            self.0.open.dec();
+        }
+        if tunnels.is_empty() {
+            by_node.remove(node);
+        }
+    }
+
+    /// Asks the node for a connection. Its newest tunnel goes first: an older one may be dead without our knowing.
+    pub(super) async fn open(&self, to: &Target, placement: &Placement) -> Outcome {
+        let tunnels = self.0.by_node.lock().get(&placement.node).cloned().unwrap_or_default();
+        for mut tunnel in tunnels.into_iter().rev() {
+            let mut request = Request::connect(to.authority());
+            if let Some(pod) = &placement.pod {
+                request = request.header(POD_HEADER, pod.as_str());
+            }
+            let Ok(request) = request.body(Empty::new()) else { return Outcome::Declined };
+            let Ok(answer) = tunnel.sender.send_request(request).await else { continue };
+            let failure = match answer.status().as_u16() {
+                200 => match hyper::upgrade::on(answer).await {
+                    Ok(stream) => return Outcome::Answered(Ok(Box::new(TokioIo::new(stream)))),
+                    Err(_) => continue,
+                },
+                502 => io::ErrorKind::ConnectionRefused,
+                503 => io::ErrorKind::HostUnreachable,
+                504 => io::ErrorKind::TimedOut,
+                _ => return Outcome::Declined,
+            };
+            return Outcome::Answered(Err(failure.into()));
+        }
+        Outcome::NoTunnel
+    }
+
+    /// The same, but waits until the node has a tunnel. `None` if its agent declines.
+    pub(super) async fn open_when_connected(
+        &self,
+        to: &Target,
+        placement: &Placement,
+    ) -> Option<io::Result<Box<dyn Stream>>> {
+        loop {
+            let added = self.0.added.notified();
+            match self.open(to, placement).await {
+                Outcome::Answered(result) => return Some(result),
+                Outcome::Declined => return None,
+                Outcome::NoTunnel => added.await,
+            }
+        }
+    }
+}

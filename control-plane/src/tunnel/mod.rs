@@ -1,0 +1,236 @@
+//! Keeps a tunnel from this node to every server. Servers reach the node's agent and pods through it, so they need no route here.
+//!
+//! The servers are the endpoints of the Service `default/kubernetes`. The other addresses that the agent was given, such as the
+//! virtual IP, are used only while one of these cannot be reached. The protocol is described in the API server's `dialer/tunnels.rs`.
+
+mod streams;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use client::{Informer, Informers, backoff::Backoff, error::chain};
+use http::{Request, StatusCode, header};
+use hyper::upgrade::Upgraded;
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use node_agent::cri;
+use parking_lot::Mutex;
+use proto::prometheus::{Format, Kind, Page};
+use tokio::{
+    task::{AbortHandle, JoinSet},
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, info, warn};
+
+use self::streams::Destinations;
+use crate::{agent::Options, join::upkeep};
+
+const PATH: &str = "/kontiki/tunnel";
+const PROTOCOL: &str = "kontiki-tunnel";
+/// How often the list of servers in memory and the client certificate are looked at.
+const CHECK: Duration = Duration::from_secs(1);
+/// Longest wait for TCP and TLS. Short, so that a server is found soon after its machine is back.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest wait for the upgrade. A server that is starting holds a request for up to 20 s.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(25);
+/// A server waits 5 s for a tunnel before it gives a connection up.
+const RETRY: Backoff = Backoff { first: Duration::from_millis(200), max: Duration::from_secs(4) };
+/// After a server has refused, as an older version does. Each attempt costs it a TLS handshake.
+const RETRY_REFUSED: Backoff = Backoff { first: Duration::from_secs(2), max: Duration::from_secs(60) };
+/// Failures in a row after which the log says so: about half a minute, which a restart of a server does not take.
+const FAILURES_BEFORE_WARNING: u32 = 12;
+
+/// The tunnels of one node.
+pub(crate) struct Tunnels {
+    options: Options,
+    slices: Informer<EndpointSlice>,
+    runtime: Arc<dyn cri::Runtime>,
+    state: Mutex<State>,
+}
+
+/// Addresses are `host:port`.
+#[derive(Default)]
+struct State {
+    /// Those that are dialled again when their tunnel ends.
+    wanted: BTreeSet<String>,
+    /// Those whose last attempt failed.
+    failing: BTreeSet<String>,
+    open: u32,
+}
+
+/// Why a tunnel was not opened.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("{0}")]
+    Connection(String),
+    #[error("the server answered {0}")]
+    Refused(StatusCode),
+}
+
+impl Tunnels {
+    pub(crate) fn new(options: &Options, informers: &Informers, runtime: Arc<dyn cri::Runtime>) -> Self {
+        Self { options: options.clone(), slices: informers.get(), runtime, state: Mutex::default() }
+    }
+
+    pub(crate) fn write_metrics(&self, text: &mut String) {
+        let (mut page, open) = (Page::new(Format::Plain), self.state.lock().open);
+        page.family("kontiki_agent_tunnels", Kind::Gauge, "Open tunnels to servers").value(&[], open.into());
+        text.push_str(&page.end());
+    }
+
+    /// Never ends. `port` is that of the agent's own server.
+    pub(crate) async fn run(self: Arc<Self>, port: u16) {
+        let destinations = Arc::new(Destinations::new(&self.options, port, self.runtime.clone()));
+        let given =
+            self.options.servers.iter().map(|url| url.trim_start_matches("https://").trim_end_matches('/'));
+        let given: BTreeSet<String> = given.map(str::to_owned).collect();
+        let (mut tasks, mut certificate) = (JoinSet::new(), None);
+        let mut running: BTreeMap<String, (AbortHandle, CancellationToken)> = BTreeMap::new();
+        let mut listed: BTreeSet<String> = BTreeSet::new();
+        loop {
+            let slice = self.slices.find("default", "kubernetes");
+            let servers = slice.map(|slice| upkeep::servers(&slice)).unwrap_or_default();
+            let servers: BTreeSet<String> = servers.iter().map(ToString::to_string).collect();
+            let wanted = self.state.lock().plan(&servers, &given);
+            // Servers close the connections of a certificate that was replaced, so new tunnels must be there before.
+            let current = std::fs::read(&self.options.client_certificate).ok();
+            let is_renewed = current != certificate;
+            certificate = current;
+            while tasks.try_join_next().is_some() {}
+            // A server that is no longer listed may still be finishing requests, so its tunnel stays until it breaks.
+            listed.retain(|address| running.contains_key(address));
+            listed.extend(servers);
+            running.retain(|address, (task, retire)| {
+                if is_renewed || !wanted.contains(address) && !listed.contains(address) {
+                    retire.cancel();
+                }
+                !task.is_finished() && !retire.is_cancelled()
+            });
+            for address in wanted {
+                running.entry(address.clone()).or_insert_with(|| {
+                    let retire = CancellationToken::new();
+                    (tasks.spawn(self.clone().keep(address, destinations.clone(), retire.clone())), retire)
+                });
+            }
+            sleep(CHECK).await;
+        }
+    }
+
+    /// Keeps one tunnel while its address is wanted. After `retire` it takes no new streams, and ends with its last one.
+    async fn keep(
+        self: Arc<Self>,
+        address: String,
+        destinations: Arc<Destinations>,
+        retire: CancellationToken,
+    ) {
+        let mut failures = 0_u32;
+        while self.is_wanted(&address) {
+            let Some(opened) = retire.run_until_cancelled(Box::pin(self.open(&address))).await else {
+                return;
+            };
+            failures = failures.saturating_add(1);
+            let backoff = match opened {
+                Ok(connection) => {
+                    info!(server = address, "the tunnel to a server is open");
+                    let began = Instant::now();
+                    self.state.lock().opened(&address);
+                    let ended = Box::pin(streams::serve(connection, destinations.clone(), &retire)).await;
+                    self.state.lock().open -= 1;
+                    info!(
+                        server = address,
+                        error = ended.err().map(|why| chain(&why)),
+                        "the tunnel to a server has ended"
+                    );
+                    failures = if began.elapsed() > RETRY.max { 1 } else { failures };
+                    RETRY
+                }
+                Err(why) => {
+                    self.state.lock().failing.insert(address.clone());
+                    if failures == FAILURES_BEFORE_WARNING {
+                        warn!(server = address, %why, "no tunnel to a server: it needs a route to this node and its pods");
+                    } else {
+                        debug!(server = address, %why, "the tunnel to a server was not opened");
+                    }
+                    if matches!(why, Failure::Refused(_)) { RETRY_REFUSED } else { RETRY }
+                }
+            };
+            if retire.run_until_cancelled(sleep(backoff.jittered(failures))).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    fn is_wanted(&self, address: &str) -> bool {
+        self.state.lock().wanted.contains(address)
+    }
+
+    async fn open(&self, address: &str) -> Result<Upgraded, Failure> {
+        let tls = self.options.tls().map_err(broken)?;
+        let client = crate::http::Client::new(&tls).map_err(broken)?;
+        let stream =
+            timeout(CONNECT_TIMEOUT, client.connect(address)).await.map_err(broken)?.map_err(broken)?;
+        // Small frames of interactive sessions must not wait for one another.
+        stream.get_ref().0.set_nodelay(true).map_err(broken)?;
+        let (mut sender, connection) = http_client::handshake(Box::new(stream)).await.map_err(broken)?;
+        let request = Request::get(PATH)
+            .header(header::HOST, "localhost")
+            .header(header::CONNECTION, "Upgrade")
+            .header(header::UPGRADE, PROTOCOL)
+            .body(http_client::full(Bytes::new()))
+            .map_err(broken)?;
+        let upgrade = async {
+            let answer = sender.send_request(request).await.map_err(broken)?;
+            match answer.status() {
+                StatusCode::SWITCHING_PROTOCOLS => hyper::upgrade::on(answer).await.map_err(broken),
+                code @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND) => {
+                    Err(Failure::Refused(code))
+                }
+                code => Err(Failure::Connection(format!("the server answered {code}"))),
+            }
+        };
+        let both = futures::future::try_join(upgrade, async { connection.await.map_err(broken) });
+        let (upgraded, ()) = timeout(UPGRADE_TIMEOUT, both).await.map_err(broken)??;
+        Ok(upgraded)
+    }
+}
+
+impl State {
+    /// Decides which addresses are wanted: the servers' own, and while one of these fails or none is known, the given ones too.
+    fn plan(&mut self, servers: &BTreeSet<String>, given: &BTreeSet<String>) -> BTreeSet<String> {
+        self.failing.retain(|address| servers.contains(address));
+        self.wanted.clone_from(servers);
+        if servers.is_empty() || !self.failing.is_empty() {
+            self.wanted.extend(given.iter().cloned());
+        }
+        self.wanted.clone()
+    }
+
+    fn opened(&mut self, address: &str) {
+        self.failing.remove(address);
+        self.open += 1;
+    }
+}
+
+fn broken(why: impl std::error::Error) -> Failure {
+    Failure::Connection(chain(&why))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_virtual_ip_is_dialled_only_while_a_server_is_not_reached() {
+        let set = |all: &str| -> BTreeSet<String> { all.split_whitespace().map(str::to_owned).collect() };
+        for (servers, failing, wanted) in
+            [("a b", "", "a b"), ("a b", "b", "a b vip"), ("", "", "a vip"), ("a", "b vip", "a")]
+        {
+            let mut state = State { failing: set(failing), ..State::default() };
+            assert_eq!(state.plan(&set(servers), &set("vip a")), set(wanted), "{servers}; {failing}");
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! The streams of a tunnel: each is one TCP connection that a server asks for, to this agent or to a pod of this node.
+
+use std::{
+    convert::Infallible,
+    io::ErrorKind,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::FutureExt as _;
+use http::{Method, Request, Response, StatusCode};
+use hyper::{
+    body::Incoming,
+    server::conn::http2,
+    service::service_fn,
+    upgrade::{OnUpgrade, Upgraded},
+};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use node_agent::cri::{self, labels, v1};
+use tokio::{
+    io::{self, AsyncRead, AsyncWrite, AsyncWriteExt as _},
+    net::TcpStream,
+    sync::Semaphore,
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::agent::Options;
+
+/// `namespace/name` of the pod. A stream without it is for the agent.
+const POD_HEADER: &str = "kontiki-pod";
+/// Streams of one tunnel. One more is declined, and the server dials directly.
+const STREAMS_MAX: u32 = 1024;
+/// Bytes that a server may send on one stream before they are read. The connection's window holds those of all streams, so a slow
+/// one holds up no other.
+const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
+/// Bytes of one stream that wait to be sent.
+const SEND_BUFFER_BYTES: usize = 32 * 1024;
+/// Silence after which the server is pinged. That also keeps the mapping of a NAT, and costs a server of 5,000 nodes 500 pings a second.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// Time the server has to answer. A busy one must not lose the tunnels of all nodes.
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest time to find a pod and connect to it; less than the server waits.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long one direction goes on after the other has ended. A pod that never closes would keep its stream for ever.
+const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What a server may be connected to.
+pub(super) struct Destinations {
+    /// The port of the agent's own server.
+    port: u16,
+    node_addresses: Vec<IpAddr>,
+    runtime: Arc<dyn cri::Runtime>,
+}
+
+impl Destinations {
+    pub(super) fn new(options: &Options, port: u16, runtime: Arc<dyn cri::Runtime>) -> Self {
+        Self { port, node_addresses: options.addresses(), runtime }
+    }
+
+    async fn connect(&self, pod: Option<&str>, asked: Option<SocketAddr>) -> Result<TcpStream, StatusCode> {
+        let to = match (pod, asked) {
+            (None, _) => SocketAddr::from((Ipv4Addr::LOCALHOST, self.port)),
+            (Some(pod), Some(to)) if self.runs(pod, to.ip()).await == Some(true) => to,
+            (Some(_), _) => return Err(StatusCode::FORBIDDEN),
+        };
+        let stream = TcpStream::connect(to).await.map_err(|why| match why.kind() {
+            ErrorKind::ConnectionRefused => StatusCode::BAD_GATEWAY,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        })?;
+        _ = stream.set_nodelay(true);
+        Ok(stream)
+    }
+
+    /// Whether the pod runs here with this address. The runtime is asked, since users can write addresses into the API.
+    async fn runs(&self, pod: &str, address: IpAddr) -> Option<bool> {
+        let (namespace, name) = pod.split_once('/')?;
+        let selector = [(labels::POD_NAMESPACE, namespace), (labels::POD_NAME, name)];
+        let selector =
+            cri::Selector::from(selector.map(|(label, value)| (label.to_owned(), value.to_owned())));
+        for sandbox in self.runtime.list_sandboxes(selector).await.ok()? {
+            let status = self.runtime.sandbox_status(&sandbox.id).await;
+            if status.is_ok_and(|status| has_address(&status, &self.node_addresses, address)) {
+                return Some(true);
+            }
+        }
+        Some(false)
+    }
+}
+
+/// A sandbox in the host's network has the addresses of the node. One that has stopped has none: another pod may have them by now.
+fn has_address(sandbox: &v1::PodSandboxStatus, node_addresses: &[IpAddr], address: IpAddr) -> bool {
+    if sandbox.state != v1::PodSandboxState::SandboxReady as i32 {
+        return false;
+    }
+    let namespaces = sandbox.linux.as_ref().and_then(|linux| linux.namespaces.as_ref()?.options.as_ref());
+    if namespaces.is_some_and(|namespaces| namespaces.network == v1::NamespaceMode::Node as i32) {
+        return node_addresses.contains(&address);
+    }
+    let Some(network) = &sandbox.network else { return false };
+    let mut all = [&network.ip].into_iter().chain(network.additional_ips.iter().map(|more| &more.ip));
+    all.any(|ip| ip.parse::<IpAddr>() == Ok(address))
+}
+
+/// Serves one tunnel until it breaks, or until its last stream has ended after `retire`.
+pub(super) async fn serve(
+    connection: Upgraded,
+    destinations: Arc<Destinations>,
+    retire: &CancellationToken,
+) -> hyper::Result<()> {
+    let places = Arc::new(Semaphore::new(STREAMS_MAX as usize));
+    let service = service_fn(move |request: Request<Incoming>| {
+        let opened = open(destinations.clone(), places.clone(), request);
+        let answer = opened.map(|code| {
+            let mut response = Response::new(String::new());
+            *response.status_mut() = code.err().unwrap_or(StatusCode::OK);
+            Ok::<_, Infallible>(response)
+        });
+        answer.boxed()
+    });
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    builder
+        .timer(TokioTimer::new())
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(STREAM_WINDOW_BYTES * STREAMS_MAX)
+        .max_send_buf_size(SEND_BUFFER_BYTES)
+        // There is room to decline, so that nothing waits at the server.
+        .max_concurrent_streams(2 * STREAMS_MAX)
+        // A server gives up many streams at once when a webhook times out.
+        .max_pending_accept_reset_streams(STREAMS_MAX as usize)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(PING_TIMEOUT);
+    let mut serving = Box::pin(builder.serve_connection(connection, service));
+    tokio::select! {
+        ended = serving.as_mut() => return ended,
+        () = retire.cancelled() => {}
+    }
+    serving.as_mut().graceful_shutdown();
+    serving.await
+}
+
+async fn open(
+    destinations: Arc<Destinations>,
+    places: Arc<Semaphore>,
+    request: Request<Incoming>,
+) -> Result<(), StatusCode> {
+    if request.method() != Method::CONNECT {
+        return Err(StatusCode::METHOD_NOT_ALLOWED);
+    }
+    let place = places.try_acquire_owned().map_err(|_| StatusCode::TOO_MANY_REQUESTS)?;
+    let pod = request.headers().get(POD_HEADER).map(|pod| pod.to_str().unwrap_or_default().to_owned());
+    let asked: Option<SocketAddr> =
+        request.uri().authority().and_then(|authority| authority.as_str().parse().ok());
+    let upgrade = hyper::upgrade::on(request);
+    let connected = timeout(CONNECT_TIMEOUT, destinations.connect(pod.as_deref(), asked)).await;
+    let stream = connected.map_err(|_| StatusCode::GATEWAY_TIMEOUT)??;
+    // It ends with its tunnel at the latest.
+    tokio::spawn(join(upgrade, stream).map(move |()| drop(place)));
+    Ok(())
+}
+
+async fn join(upgrade: OnUpgrade, mut stream: TcpStream) {
+    let Ok(upgraded) = upgrade.await else { return };
+    let (from_server, to_server) = io::split(TokioIo::new(upgraded));
+    let (from_pod, to_pod) = stream.split();
+    let both = futures::future::select(copy(from_server, to_pod).boxed(), copy(from_pod, to_server).boxed());
+    let (first, other) = both.await.factor_first();
+    if first.is_ok() {
+        _ = timeout(HALF_CLOSED_TIMEOUT, other).await;
+    }
+}
+
+async fn copy(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+    io::copy(&mut from, &mut to).await?;
+    to.shutdown().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_addresses_of_a_running_pod_are_connected_to() {
+        use v1::{NamespaceMode as Mode, PodSandboxState as State};
+        for (state, mode, address, expected) in [
+            (State::SandboxReady, Mode::Pod, "10.244.0.5", true),
+            (State::SandboxReady, Mode::Pod, "fd00::5", true),
+            (State::SandboxReady, Mode::Pod, "10.244.0.6", false),
+            (State::SandboxReady, Mode::Pod, "192.0.2.1", false),
+            (State::SandboxReady, Mode::Node, "192.0.2.1", true),
+            (State::SandboxReady, Mode::Node, "127.0.0.1", false),
+            (State::SandboxNotready, Mode::Pod, "10.244.0.5", false),
+        ] {
+            let options = Some(v1::NamespaceOption { network: mode as i32, ..Default::default() });
+            let additional_ips = vec![v1::PodIp { ip: "fd00::5".into() }];
+            let sandbox = v1::PodSandboxStatus {
+                state: state as i32,
+                network: Some(v1::PodSandboxNetworkStatus { ip: "10.244.0.5".into(), additional_ips }),
+                linux: Some(v1::LinuxPodSandboxStatus { namespaces: Some(v1::Namespace { options }) }),
+                ..Default::default()
+            };
+            let found = has_address(&sandbox, &[IpAddr::from([192, 0, 2, 1])], address.parse().unwrap());
+            assert_eq!(found, expected, "{state:?} {mode:?} {address}");
+        }
+    }
+}
