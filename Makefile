@@ -10,16 +10,16 @@ SUDO     := $(if $(filter 0,$(shell id -u)),,$(shell command -v sudo))
 PACKAGES := g++ make libclang-dev nftables iproute2 busybox-static util-linux
 # Other people's clients, for the tests that let them loose on us; without them they say what they leave out. bins/xtask/peers.sh
 # brings those that are no packages.
-PEERS    := etcd-client python3-etcd3 python3-grpcio python3-protobuf protobuf-compiler libprotobuf-dev curl e2fsprogs
+PEERS    := etcd-client python3-etcd3 python3-grpcio python3-protobuf protobuf-compiler libprotobuf-dev curl e2fsprogs mmdebstrap
 # A ready-made storage engine where there is one. `make dist` compiles it in, because its binaries run on other machines.
 ROCKSDB  := . bins/xtask/rocksdb.sh &&
 UNPACKED := $(TARGET)/peers
 export KONTIKI_PEERS := $(UNPACKED)/usr/bin
 
-.PHONY: help up down status test soak docs build dist images deps peers
+.PHONY: help up down status test test-machines soak docs build dist images deps peers
 
 help: ## Show this help
-	@grep -E '^[a-z]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z]+):.*## (.*)/  make \1\t\2/' | expand -t 16
+	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
 
 up: build images ## Install what is missing, build, start a cluster on this machine
 	@$(SUDO) "$(KONTIKI)" up --data-dir "$(DATA_DIR)" --image "$(IMAGES)/hello-1.tar" --image "$(IMAGES)/hello-2.tar"
@@ -34,6 +34,11 @@ status: ## Show that cluster
 
 test: deps peers ## Install what is missing and run every test
 	@$(ROCKSDB) cargo xtask verify
+
+test-machines: build peers ## Run the node's tests and an installation on Debian's kernel, in qemu
+	@$(ROCKSDB) binaries=$$(cargo test --release --no-run --message-format json-render-diagnostics \
+		-p kontiki-runtime -p kontiki-network -p kontiki-node-agent | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p') && \
+		$(SUDO) env CARGO_TARGET_DIR="$(TARGET)" KONTIKI="$(KONTIKI)" KONTIKI_PEERS="$(KONTIKI_PEERS)" tests/machines/emulated.sh $$binaries
 
 soak: deps peers ## Go on testing with other seeds and faults for an hour, or MINUTES=N
 	@$(ROCKSDB) cargo xtask soak $(if $(MINUTES),--minutes $(MINUTES))

@@ -2,7 +2,7 @@
 # Machines for tests: Debian 13 with systemd as process 1, each in its own namespaces and on its own overlay of one cached root.
 # $MACHINES names the directory of a group of machines. Groups do not see each other or the host's network.
 #
-#   machine.sh root                  makes the cached root if it is missing, and prints its path
+#   machine.sh root [PACKAGE,...]    makes the cached root if it is missing, or one with more packages, and prints its path
 #   machine.sh up [SECONDS [PID]]    starts a group, which ends after that time (1800) or with that process
 #   machine.sh start NAME [ADDRESS]  boots a machine: 192.168.50.x is on the LAN, 192.168.60.x behind a masquerading router (x is 2 to 253)
 #   machine.sh run NAME COMMAND...   runs a command on a machine, as root
@@ -40,11 +40,14 @@ await() {
 
 cmd_root() {
 	mkdir -p "$cache"
-	[ -d "$root" ] || flock "$cache/lock" "$self" bootstrap >&2
+	[ $# = 0 ] || root+=-$(cksum <<<"$1" | cut -d' ' -f1)
+	[ -d "$root" ] || flock "$root.lock" "$self" bootstrap "$root" "$packages${1:+,$1}" >&2
 	echo "$root"
 }
 
+# DIRECTORY PACKAGES
 cmd_bootstrap() {
+	local root=$1 packages=$2
 	[ ! -d "$root" ] || return 0
 	local mirror proxy='' part=$root.part
 	mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' 'Label: Debian' | sed -n 1p)
@@ -235,12 +238,13 @@ cmd_boot() {
 		cp -a "$root/var/lib" "$disk/lib"
 		echo "$name" >etc/hostname
 		printf '127.0.0.1 localhost\n127.0.1.1 %s\n' "$name" >etc/hosts
-		[ -z "${KONTIKI_PEERS:-}" ] || ln -s "/host$KONTIKI_PEERS/kubectl" usr/local/bin/kubectl
+		touch usr/local/bin/kubectl
 		ln -s /dev/null etc/systemd/system/systemd-sysctl.service
 	fi
 	# The overlays of containers cannot have their upper directories on an overlay.
 	mount --bind "$disk/lib" var/lib
 	mount --bind "$group/shared" shared
+	[ -z "${KONTIKI_PEERS:-}" ] || mount --bind -o ro "$KONTIKI_PEERS/kubectl" usr/local/bin/kubectl
 	mount --rbind -o ro / host
 	for directory in /sys /proc /dev /run/netns /run "$disk/root"; do
 		while umount --lazy "host$directory" 2>/dev/null; do :; done
