@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::{self, Write as _},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown},
     path::{Component, Path, PathBuf},
 };
 
@@ -25,7 +25,7 @@ pub fn make_dir(path: &Path) -> Result<(), FileError> {
     made.map_err(|source| FileError { action: "make directory", path: path.to_owned(), source })
 }
 
-/// Replaces a file atomically, readable by the owner only.
+/// Replaces a file atomically, readable by the owner only. Written by root, it keeps its owner, or gets that of its directory.
 pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     let failed = |source| FileError { action: "write", path: path.to_owned(), source };
     if let Some(dir) = path.parent() {
@@ -38,8 +38,16 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
         .create(true)
         .truncate(true)
         .mode(0o600)
+        .custom_flags(rustix::fs::OFlags::NOFOLLOW.bits().cast_signed())
         .open(&temporary)
         .map_err(failed)?;
+    // What root writes for a server without root, or for a user, must stay readable for them.
+    // In a directory such as /tmp, anybody may have made the old file.
+    let dir = path.parent().and_then(|dir| fs::metadata(dir).ok()).filter(|dir| dir.mode() & 0o002 == 0);
+    let model = dir.map(|dir| fs::metadata(path).ok().filter(|old| old.uid() != 0).unwrap_or(dir));
+    if let Some(model) = model.filter(|model| model.uid() != 0 && rustix::process::geteuid().is_root()) {
+        fchown(&file, Some(model.uid()), Some(model.gid())).map_err(failed)?;
+    }
     file.write_all(bytes).and_then(|()| file.sync_all()).map_err(failed)?;
     fs::rename(&temporary, path).map_err(failed)
 }
