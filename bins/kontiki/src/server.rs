@@ -181,9 +181,14 @@ impl Server {
 
     fn options(self) -> anyhow::Result<Options> {
         let mut options = Options::default();
-        match &self.config {
-            Some(path) => options = program::read_config(path)?,
-            None => options.listen = SocketAddr::from(([0, 0, 0, 0], 6443)),
+        let mut has_listen = false;
+        if let Some(path) = &self.config {
+            options = program::read_config(path)?;
+            has_listen = program::read_config::<serde_json::Value>(path)?.get("listen").is_some();
+        }
+        // The library's default is a free port on loopback. A server that joins takes the port of its cluster.
+        if !has_listen && (self.config.is_none() || !self.join.is_asked()) {
+            options.listen = SocketAddr::from(([0, 0, 0, 0], 6443));
         }
         options.enabled_controllers = self.controllers.unwrap_or(options.enabled_controllers);
         options.data_dir = self.data_dir.unwrap_or(options.data_dir);
