@@ -2,6 +2,9 @@
 //!
 //! ```text
 //!   program       configuration files, the log, the runtime and signals    (every binary)
+//!   config        /etc/kontiki/config.yaml, whose keys are flags           (`kontiki config`)
+//!   service       the supervisor of a machine's server and agent           (`kontiki run`)
+//!   install       the binary, the configuration and the unit               (`kontiki install`, `uninstall`)
 //!   local         a whole cluster as processes of one machine              (`kontiki up`, `down`, `status`)
 //!   ephemeral     a cluster for tests, in the memory of one process        (`kontiki up --ephemeral`)
 //!   simulated     thousands of simulated nodes in one process              (`kontiki simulate`)
@@ -11,11 +14,17 @@
 //! The single-role binaries use only `program`, and leave out the feature `cluster`.
 
 #[cfg(feature = "cluster")]
+pub mod config;
+#[cfg(feature = "cluster")]
 pub mod disk_reserve;
 #[cfg(feature = "cluster")]
 pub mod ephemeral;
 #[cfg(feature = "cluster")]
+pub mod install;
+#[cfg(feature = "cluster")]
 pub mod local;
 pub mod program;
+#[cfg(feature = "cluster")]
+pub mod service;
 #[cfg(feature = "cluster")]
 pub mod simulated;

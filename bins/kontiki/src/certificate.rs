@@ -1,25 +1,21 @@
 //! `kontiki certificate`
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use commands::{local, program};
+use commands::program;
 use kontiki::join::revocation::{Revocations, Revoked};
 
-use crate::{join::SERVER_DIR, token::LOCAL_DIR};
+use crate::location::Location;
 
 /// Revoke client certificates, and list those that are revoked.
 ///
 /// Run it on a server: it reads the cluster's keys.
 #[derive(Args)]
 pub struct Certificate {
-    /// Directory of a server, or of a cluster that `up` started [default: .kontiki if it exists, or /var/lib/kontiki]
-    #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR", global = true)]
-    data_dir: Option<PathBuf>,
-    /// Port of the API server on this machine [default: that of the cluster, or 6443]
-    #[arg(long, global = true)]
-    port: Option<u16>,
+    #[command(flatten)]
+    location: Location,
     #[command(subcommand)]
     command: Command,
 }
@@ -47,9 +43,8 @@ struct Which {
 
 impl Certificate {
     pub fn run(self) -> anyhow::Result<()> {
-        let usual = if Path::new(LOCAL_DIR).exists() { LOCAL_DIR } else { SERVER_DIR };
-        let dir = self.data_dir.unwrap_or_else(|| usual.into());
-        let revocations = Revocations::of(&dir, local::api_port(&dir, self.port)?)?;
+        let (dir, port) = self.location.find()?;
+        let revocations = Revocations::of(&dir, port)?;
         match self.command {
             Command::Revoke(Which { file, serial, user }) => {
                 let read = |path: PathBuf| {

@@ -11,6 +11,7 @@ const OTHER: &str = "Other";
 fn heading_of(command: &str) -> &'static str {
     match command {
         "up" | "down" | "status" | "image" => LOCAL,
+        "install" | "uninstall" | "config" | "run" => MACHINES,
         "server" | "agent" | "simulate" | "leave" => MACHINES,
         "token" | "certificate" | "kubeconfig" | "encryption" => SECURITY,
         _ if command == "store" || store_ctl::Command::has_subcommand(command) => STORE,

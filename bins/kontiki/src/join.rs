@@ -1,12 +1,8 @@
 //! The flags with which servers and agents join a cluster.
 
 use clap::Args;
+pub use commands::config::{AGENT_DIR, SERVER_DIR};
 use kontiki::{Builder, join::Invitation};
-
-/// Where a server that joins keeps its state, unless it is told otherwise; that of the unit for systemd.
-pub const SERVER_DIR: &str = "/var/lib/kontiki";
-/// The same for an agent.
-pub const AGENT_DIR: &str = "/var/lib/kontiki-agent";
 
 #[derive(Args)]
 pub struct Join {

@@ -4,7 +4,12 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
-use commands::local::state::{Layout, write_private};
+use commands::{
+    config,
+    local::state::{Layout, write_private},
+    program,
+};
+use kontiki::join::tokens::Tokens;
 use kontiki::pki::{self, Pki};
 
 /// Print a kubeconfig for a user of a cluster, or write the certificates of a node.
@@ -12,10 +17,10 @@ use kontiki::pki::{self, Pki};
 /// Run it on a server: it reads the cluster's keys.
 #[derive(Args)]
 pub struct Kubeconfig {
-    /// Directory of a cluster that `up` started, or of a server
-    #[arg(long, value_name = "DIR", default_value = ".kontiki", env = "KONTIKI_DATA_DIR")]
-    data_dir: PathBuf,
-    /// URL of the API server [default: those of the cluster that `up` started]
+    /// Directory of a cluster that `up` started, or of a server [default: .kontiki if it exists, or that of the installed server]
+    #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
+    data_dir: Option<PathBuf>,
+    /// URL of the API server [default: the address that machines join with]
     #[arg(long = "server", value_name = "URL")]
     servers: Vec<String>,
     /// User name in the client certificate
@@ -37,17 +42,21 @@ pub struct Kubeconfig {
 
 impl Kubeconfig {
     pub fn run(self) -> anyhow::Result<()> {
-        let layout = Layout::new(&self.data_dir);
+        let (dir, port) = config::find_server(self.data_dir, None)?;
+        let layout = Layout::new(&dir);
         anyhow::ensure!(
             layout.pki().join("ca.crt").exists(),
             "{} holds no keys of a cluster: start one with `kontiki up`, or name a server's directory",
-            self.data_dir.display()
+            dir.display()
         );
         let pki = Pki::open(&layout.pki())?;
         if let (Some(node), Some(address), Some(out)) = (&self.node, self.address, &self.out) {
             return write_node(&pki, node, address, out);
         }
-        let servers = if self.servers.is_empty() {
+        let servers = if self.servers.is_empty() && !layout.exists() {
+            let address = program::block_on(Tokens::of(&dir, port)?.address())?;
+            vec![address.context("--server says where the API server is")?]
+        } else if self.servers.is_empty() {
             let cluster = layout.read().context("--server says where the API server is")?;
             let own = cluster.servers.iter().map(|server| server.api_url());
             cluster.shared_port.map(|_| cluster.api_url()).into_iter().chain(own).collect()

@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use clap::Args;
-use commands::program;
+use commands::{
+    config::{self, Config, Role},
+    install, program,
+};
 use kontiki::join::{node, server};
 
-use crate::join::{AGENT_DIR, SERVER_DIR};
-
-/// Remove this machine from its cluster.
+/// Remove this machine from its cluster, or a server that is lost; `uninstall` also deletes the files.
 ///
 /// On a node: stops the agent, removes its containers and networks, and deletes the Node. Volumes stay on the disk. To move the pods
 /// away first, run `kubectl drain`.
@@ -20,6 +21,9 @@ pub struct Leave {
     /// Directory of the agent or the server [default: /var/lib/kontiki-agent or /var/lib/kontiki]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// On a machine that is a server too, remove only the node
+    #[arg(long, conflicts_with_all = ["server", "data_dir"])]
+    node: bool,
     /// Remove this other server instead, such as one whose machine is lost
     #[arg(long, value_name = "NAME")]
     server: Option<String>,
@@ -30,27 +34,33 @@ pub struct Leave {
 
 impl Leave {
     pub fn run(self) -> anyhow::Result<()> {
+        let config = if self.data_dir.is_some() { Config::default() } else { Config::load()? };
+        let (server_dir, agent_dir) = (config.data_dir(Role::Server), config.data_dir(Role::Agent));
         let dir = match self.data_dir {
             Some(dir) => dir,
-            None if self.server.is_some() || node::last_options(Path::new(AGENT_DIR))?.is_none() => {
-                SERVER_DIR.into()
-            }
-            None if is_of_server(Path::new(SERVER_DIR)) => {
-                bail!(
-                    "this machine is a node and a server: say with --data-dir {AGENT_DIR} or {SERVER_DIR} which one leaves"
-                )
-            }
-            None => AGENT_DIR.into(),
+            None if self.node => agent_dir,
+            None if self.server.is_some() || node::last_options(&agent_dir)?.is_none() => server_dir,
+            None if is_of_server(&server_dir) => bail!(
+                "this machine is a node and a server: `kontiki uninstall` removes both, `kontiki leave --node` the node, and \
+                 `kontiki leave --data-dir {}` the server",
+                server_dir.display()
+            ),
+            None => agent_dir,
         };
         if dir.join("cluster.json").exists() {
             bail!("{} holds a cluster that `up` started: `kontiki down` ends it", dir.display());
         }
         if self.server.is_some() || is_of_server(&dir) {
             let is_own = self.server.is_none();
-            let name = program::block_on(server::leave(&dir, self.port, self.server))??;
+            let (_, port) = config::find_server(Some(dir.clone()), self.port)?;
+            let name = program::block_on(server::leave(&dir, port, self.server))??;
             println!("the server {name} has left the cluster");
             if is_own {
-                println!("{} still holds the keys and the data of the cluster: delete it", dir.display());
+                kontiki::files::write_private(&dir.join(install::LEFT), b"")?;
+                println!(
+                    "{} still holds the keys and the data of the cluster: delete it, or run `kontiki uninstall`",
+                    dir.display()
+                );
             }
             return Ok(());
         }

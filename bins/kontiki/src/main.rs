@@ -9,14 +9,19 @@ use crate::help::Grouped as _;
 
 mod agent;
 mod certificate;
+mod config;
 mod down;
 mod encryption;
 mod help;
 mod image;
+mod install;
 mod join;
 mod kubeconfig;
 mod leave;
+mod location;
+mod run;
 mod server;
+mod settings;
 mod simulate;
 mod status;
 mod store;
@@ -44,6 +49,11 @@ enum Command {
     Up(up::Up),
     Down(down::Down),
     Status(status::Status),
+    Install(install::Install),
+    Uninstall(install::Uninstall),
+    #[command(subcommand)]
+    Config(config::Config),
+    Run(run::Run),
     Server(Box<server::Server>),
     Agent(Box<agent::Agent>),
     Simulate(simulate::Simulate),
@@ -70,7 +80,11 @@ fn main() -> ExitCode {
     if let Some(code) = kontiki::agent::run_subprocess(commands::program::start_log) {
         return code;
     }
-    match run(store_ctl::parse::<Cli>().command) {
+    let outcome = match run::supervised_role() {
+        Some(role) => run::supervised(role),
+        None => run(store_ctl::parse::<Cli>().command),
+    };
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             ::store::stderr::say(&format!("kontiki: {error:#}\n"));
@@ -86,6 +100,10 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Up(up) => up.run(),
         Command::Down(down) => down.run(),
         Command::Status(status) => status.run(),
+        Command::Install(install) => install.run(),
+        Command::Uninstall(uninstall) => uninstall.run(),
+        Command::Config(config) => config.run(),
+        Command::Run(service) => service.run(),
         Command::Server(server) => server.run(),
         Command::Agent(agent) => agent.run(),
         Command::Simulate(simulate) => simulate.run(),

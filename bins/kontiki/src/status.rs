@@ -1,10 +1,10 @@
 //! `kontiki status`
 
-use std::path::PathBuf;
-
 use clap::{Args, ValueEnum};
 use commands::{local, program};
 use kontiki::join::server;
+
+use crate::location::Location;
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Output {
@@ -15,12 +15,8 @@ enum Output {
 /// Show the servers and agents of a cluster, and which servers answer.
 #[derive(Args)]
 pub struct Status {
-    /// Directory of the cluster, or of the server
-    #[arg(long, value_name = "DIR", default_value = ".kontiki", env = "KONTIKI_DATA_DIR")]
-    data_dir: PathBuf,
-    /// Port of the API server on this machine [default: 6443]
-    #[arg(long)]
-    port: Option<u16>,
+    #[command(flatten)]
+    location: Location,
     /// Output format
     #[arg(long, short, value_enum, default_value = "table")]
     output: Output,
@@ -28,15 +24,16 @@ pub struct Status {
 
 impl Status {
     pub fn run(self) -> anyhow::Result<()> {
-        if self.data_dir.join("store").exists() {
-            let servers = program::block_on(server::list(&self.data_dir, self.port))??;
+        let (dir, port) = self.location.find()?;
+        if dir.join("store").exists() {
+            let servers = program::block_on(server::list(&dir, port))??;
             match self.output {
                 Output::Json => println!("{}", serde_json::to_string_pretty(&servers)?),
                 Output::Table => table_of_servers(&servers),
             }
             return Ok(());
         }
-        let status = program::block_on(local::status(&self.data_dir))??;
+        let status = program::block_on(local::status(&dir))??;
         match self.output {
             Output::Json => println!("{}", serde_json::to_string_pretty(&status)?),
             Output::Table => table(&status),

@@ -1,27 +1,18 @@
 //! `kontiki token`
 
-use std::path::{Path, PathBuf};
-
 use clap::{Args, Subcommand};
-use commands::{local, program};
+use commands::program;
 use kontiki::join::tokens::{Listed, Role, SignedDuration, Timestamp, Tokens};
 
-use crate::join::SERVER_DIR;
-
-/// Directory of a cluster that `up` started, unless it was given another.
-pub const LOCAL_DIR: &str = ".kontiki";
+use crate::location::Location;
 
 /// Create, list and revoke the bootstrap tokens with which machines join a cluster.
 ///
 /// Run it on a server: it reads the cluster's keys.
 #[derive(Args)]
 pub struct Token {
-    /// Directory of a server, or of a cluster that `up` started [default: .kontiki if it exists, or /var/lib/kontiki]
-    #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR", global = true)]
-    data_dir: Option<PathBuf>,
-    /// Port of the API server on this machine [default: that of the cluster, or 6443]
-    #[arg(long, global = true)]
-    port: Option<u16>,
+    #[command(flatten)]
+    location: Location,
     #[command(subcommand)]
     command: Command,
 }
@@ -59,23 +50,35 @@ fn parse_ttl(text: &str) -> Result<SignedDuration, String> {
 
 impl Token {
     pub fn run(self) -> anyhow::Result<()> {
-        let usual = if Path::new(LOCAL_DIR).exists() { LOCAL_DIR } else { SERVER_DIR };
-        let dir = self.data_dir.unwrap_or_else(|| usual.into());
-        let tokens = Tokens::of(&dir, local::api_port(&dir, self.port)?)?;
+        let (dir, port) = self.location.find()?;
+        let tokens = Tokens::of(&dir, port)?;
         match self.command {
             Command::Create { server, ttl, description, print_join_command } => {
-                let (role, hours, command) =
-                    if server { (Role::Server, 1, "server") } else { (Role::Node, 24, "agent") };
+                let (role, hours) = if server { (Role::Server, 1) } else { (Role::Node, 24) };
                 let lifetime =
                     Some(ttl.unwrap_or(SignedDuration::from_hours(hours))).filter(|ttl| !ttl.is_zero());
-                let address = print_join_command
+                // Only the server of an installed machine has a copy of the configuration.
+                let is_installed = dir.join("config.yaml").exists();
+                let address = (print_join_command || is_installed)
                     .then(|| program::block_on(tokens.address()))
                     .transpose()?
                     .transpose()?;
                 let token = program::block_on(tokens.create(role, lifetime, &description))??;
-                match address {
-                    Some(address) => println!("kontiki {command} --join {address} --token {token}"),
-                    None => println!("{token}"),
+                let flags = format!("--join {} --token {token}", address.unwrap_or_default());
+                let command = match (is_installed, server) {
+                    (true, true) => format!("sudo kontiki install {flags} --server"),
+                    (true, false) => format!("sudo kontiki install {flags}"),
+                    (false, true) => format!("kontiki server {flags}"),
+                    (false, false) => format!("kontiki agent {flags}"),
+                };
+                if print_join_command {
+                    println!("{command}");
+                } else {
+                    println!("{token}");
+                    if is_installed {
+                        // Not on standard output, where scripts read the token.
+                        eprintln!("\nOn the new machine, run:\n  {command}");
+                    }
                 }
             }
             Command::List => table(&program::block_on(tokens.list())??),

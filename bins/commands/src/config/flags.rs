@@ -1,0 +1,214 @@
+//! The keys of the configuration are the flags of `kontiki server` and `kontiki agent`, as clap knows them.
+
+use std::collections::BTreeMap;
+
+use clap::{Arg, ArgAction, Command, error::ErrorKind};
+use serde_json::Value;
+
+use super::{Config, Error, Role, items, scalar};
+
+/// Keys that are no flag: they say which roles the machine has.
+const ROLE_KEYS: [&str; 2] = ["server", "no-node"];
+
+/// The flags of both roles.
+pub struct Flags {
+    server: Command,
+    agent: Command,
+}
+
+/// One key.
+pub struct Key<'a> {
+    /// Its flag; the server's, if both roles have it.
+    pub flag: &'a Arg,
+    /// The roles that get it.
+    pub roles: Vec<Role>,
+}
+
+impl Flags {
+    /// Takes the definitions of the two subcommands.
+    pub fn new(server: Command, agent: Command) -> Self {
+        Self { server, agent }
+    }
+
+    /// All keys that are flags, by name.
+    pub fn keys(&self) -> BTreeMap<String, Key<'_>> {
+        let mut keys = BTreeMap::new();
+        for role in Role::ALL {
+            for (name, flag) in self.of(role) {
+                keys.entry(name).or_insert_with(|| Key { flag, roles: Vec::new() }).roles.push(role);
+            }
+        }
+        keys
+    }
+
+    /// Finds unknown keys, keys of a role that the machine does not have, and values that their flag refuses.
+    pub fn check(&self, config: &Config) -> Result<(), Error> {
+        let keys = self.keys();
+        let mut faults = Vec::new();
+        for (name, value) in config.iter() {
+            if let Err(why) = self.check_key(&keys, config, name, value) {
+                let file = config.origin(name).map(|file| format!("{}: ", file.display()));
+                faults.push(format!("{}{name}: {why}", file.unwrap_or_default()));
+            }
+        }
+        if config.roles().is_empty() {
+            faults.push("no-node: a machine that joins and is no node needs `server: true`".to_owned());
+        }
+        if !faults.is_empty() {
+            return Err(Error::Invalid(faults.join("\n")));
+        }
+        for role in config.roles() {
+            self.parse(role, self.arguments(config, role)).map_err(|why| Error::Invalid(sentence(&why)))?;
+        }
+        Ok(())
+    }
+
+    /// The flags of one role, for a configuration that has been checked.
+    pub fn arguments(&self, config: &Config, role: Role) -> Vec<String> {
+        self.of(role).filter_map(|(name, flag)| words(flag, config.get(&name)?).ok()).flatten().collect()
+    }
+
+    fn check_key(
+        &self,
+        keys: &BTreeMap<String, Key<'_>>,
+        config: &Config,
+        name: &str,
+        value: &Value,
+    ) -> Result<(), String> {
+        if ROLE_KEYS.contains(&name) {
+            return switch(value).map(drop);
+        }
+        let Some(key) = keys.get(name) else {
+            let known = keys.keys().map(String::as_str).chain(ROLE_KEYS);
+            return Err(format!("unknown key; the nearest is `{}`", nearest(name, known)));
+        };
+        let Some(role) = key.roles.iter().copied().find(|role| config.has(*role)) else {
+            let mut why = if config.has(Role::Agent) {
+                "this key is for servers, and this machine is only a node".to_owned()
+            } else {
+                "this key is for nodes, and this machine is only a server".to_owned()
+            };
+            if keys.contains_key(&format!("agent-{name}")) {
+                why += &format!("; the agent's is `agent-{name}`");
+            }
+            return Err(why);
+        };
+        let is_directory = matches!(name, "data-dir" | "agent-data-dir");
+        if is_directory && !value.as_str().is_some_and(|path| path.starts_with('/')) {
+            return Err("expected an absolute path".to_owned());
+        }
+        match self.parse(role, words(key.flag, value)?) {
+            // What one flag needs of others is checked when all are there.
+            Err(why) if why.kind() != ErrorKind::MissingRequiredArgument => Err(sentence(&why)),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    fn parse(&self, role: Role, words: Vec<String>) -> Result<(), clap::Error> {
+        self.command(role).clone().no_binary_name(true).try_get_matches_from(words).map(drop)
+    }
+
+    fn command(&self, role: Role) -> &Command {
+        match role {
+            Role::Server => &self.server,
+            Role::Agent => &self.agent,
+        }
+    }
+
+    fn of(&self, role: Role) -> impl Iterator<Item = (String, &Arg)> {
+        self.command(role).get_arguments().filter_map(move |flag| Some((key(role, flag.get_long()?)?, flag)))
+    }
+}
+
+/// The key of a flag. Where the two roles cannot share a value, the agent's key has a prefix.
+fn key(role: Role, flag: &str) -> Option<String> {
+    match (role, flag) {
+        (_, "help" | "version" | "clean-up") => None,
+        (Role::Agent, "data-dir" | "config" | "pki-dir" | "server") => Some(format!("agent-{flag}")),
+        (Role::Server | Role::Agent, _) => Some(flag.to_owned()),
+    }
+}
+
+/// A flag with a value as words of a command line.
+fn words(flag: &Arg, value: &Value) -> Result<Vec<String>, String> {
+    let long = flag.get_long().unwrap_or_default();
+    if matches!(flag.get_action(), ArgAction::SetTrue) {
+        return Ok(switch(value)?.then(|| format!("--{long}")).into_iter().collect());
+    }
+    let values: Option<Vec<String>> = items(value).iter().map(scalar).collect();
+    let mut values = values.ok_or("expected a value, a list of values or a map of values")?;
+    if values.len() > 1 && !matches!(flag.get_action(), ArgAction::Append) {
+        // Such as the CIDRs of two address families.
+        values = vec![values.join(",")];
+    }
+    Ok(values.iter().map(|value| format!("--{long}={value}")).collect())
+}
+
+fn switch(value: &Value) -> Result<bool, String> {
+    value.as_bool().ok_or_else(|| "expected true or false".to_owned())
+}
+
+/// The first paragraph of clap's message; the others are about command lines.
+fn sentence(error: &clap::Error) -> String {
+    let text = error.to_string();
+    let lines: Vec<&str> = text.lines().map(str::trim).take_while(|line| !line.is_empty()).collect();
+    lines.join(" ").trim_start_matches("error: ").to_owned()
+}
+
+fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> &'a str {
+    let likeness = |key: &str| strsim::jaro_winkler(&name.to_lowercase(), key);
+    known.max_by(|a, b| likeness(a).total_cmp(&likeness(b))).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{net::SocketAddr, path::Path};
+
+    use super::*;
+
+    fn flags() -> Flags {
+        let flag = |name: &'static str| Arg::new(name).long(name);
+        let both = || [flag("name"), flag("data-dir"), flag("join"), flag("token").requires("join")];
+        let listen = flag("listen").value_parser(clap::value_parser!(SocketAddr));
+        let agent = [flag("node-label").action(ArgAction::Append), flag("quiet").action(ArgAction::SetTrue)];
+        Flags::new(
+            Command::new("server").args(both()).args([listen, flag("cluster-cidr")]),
+            Command::new("agent").args(both()).args(agent),
+        )
+    }
+
+    fn parse(yaml: &str) -> Config {
+        Config::parse(yaml, Path::new("c.yaml")).unwrap()
+    }
+
+    #[test]
+    fn each_role_gets_its_own_flags() {
+        let config = parse(
+            "name: a\ndata-dir: /s\nagent-data-dir: /n\ncluster-cidr: [x, z]\nnode-label: {b: 1, c: d}\nquiet: true",
+        );
+        flags().check(&config).unwrap();
+        let arguments = |role| flags().arguments(&config, role).join(" ");
+        assert_eq!(arguments(Role::Server), "--name=a --data-dir=/s --cluster-cidr=x,z");
+        assert_eq!(
+            arguments(Role::Agent),
+            "--name=a --data-dir=/n --node-label=b=1 --node-label=c=d --quiet"
+        );
+    }
+
+    #[test]
+    fn a_fault_names_its_file_and_its_key() {
+        for (yaml, fault) in [
+            ("clusterCidr: x", "c.yaml: clusterCidr: unknown key; the nearest is `cluster-cidr`"),
+            ("node-lables: x", "the nearest is `node-label`"),
+            ("listen: 6443", "c.yaml: listen: invalid value '6443'"),
+            ("quiet: 1", "c.yaml: quiet: expected true or false"),
+            ("data-dir: here", "expected an absolute path"),
+            ("join: a\ndata-dir: /d", "only a node; the agent's is `agent-data-dir`"),
+            ("join: a\nno-node: true", "needs `server: true`"),
+            ("token: t", "--join"),
+        ] {
+            let said = flags().check(&parse(yaml)).unwrap_err().to_string();
+            assert!(said.contains(fault), "{yaml}: {said}");
+        }
+    }
+}

@@ -1,0 +1,375 @@
+//! The configuration of an installed machine: `/etc/kontiki/config.yaml`, and the additions in `config.yaml.d`.
+//!
+//! A key is a flag of `kontiki server` or `kontiki agent`. This module reads and merges the files, and knows only the few keys that say
+//! what the machine is; [`Flags`] knows all.
+
+mod flags;
+
+use std::{
+    collections::BTreeMap,
+    fmt, fs, io,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
+
+pub use flags::{Flags, Key};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// Directory of the configuration.
+pub const DIR: &str = "/etc/kontiki";
+/// The main file. Only root may read it, as it may hold a token.
+pub const FILE: &str = "/etc/kontiki/config.yaml";
+/// Directory of the additions, which are read after the main file in the order of their names.
+pub const ADDITIONS: &str = "/etc/kontiki/config.yaml.d";
+/// The administrator's kubeconfig on a server.
+pub const KUBECONFIG: &str = "/etc/kontiki/kubeconfig";
+/// Default data directory of a server.
+pub const SERVER_DIR: &str = "/var/lib/kontiki";
+/// Default data directory of an agent.
+pub const AGENT_DIR: &str = "/var/lib/kontiki-agent";
+/// Default directory of a cluster that `up` starts.
+pub const LOCAL_DIR: &str = ".kontiki";
+/// User and group of an installed server: the number after those of the ingress proxy and of cluster DNS.
+pub const SERVER_USER: u32 = 60_582;
+
+/// Largest file that is read, in bytes.
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// Why the configuration cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A file could not be read.
+    #[error("cannot read {path}", path = path.display())]
+    Read {
+        /// Which.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+    /// Only root may read the configuration and the keys.
+    #[error("only root can read {FILE}: run this with sudo")]
+    NotRoot,
+    /// What is wrong, and where: one fault in each line.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+/// One of the two processes that a machine may run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    /// `kontiki server`
+    Server,
+    /// `kontiki agent`
+    Agent,
+}
+
+impl Role {
+    /// Both, in the order in which they start.
+    pub const ALL: [Self; 2] = [Self::Server, Self::Agent];
+
+    /// Its subcommand.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Server => "server",
+            Self::Agent => "agent",
+        }
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.pad(self.as_str())
+    }
+}
+
+/// Keys with their values.
+#[derive(Clone, Debug, Default)]
+pub struct Config {
+    settings: BTreeMap<String, Setting>,
+}
+
+#[derive(Clone, Debug)]
+struct Setting {
+    value: Value,
+    /// The file that set it last, for error messages.
+    origin: Option<PathBuf>,
+}
+
+impl Config {
+    /// The main file with its additions; empty if there are none.
+    pub fn load() -> Result<Self, Error> {
+        Self::load_file(Path::new(FILE))
+    }
+
+    /// The same, or `None` on a machine without the main file.
+    pub fn installed() -> Result<Option<Self>, Error> {
+        Path::new(FILE).exists().then(Self::load).transpose()
+    }
+
+    /// Any main file, with the additions in the directory of its name and `.d`.
+    pub fn load_file(file: &Path) -> Result<Self, Error> {
+        Self::parse(&read(file)?, file)?.with_additions(file)
+    }
+
+    /// Takes this for the contents of the main file `file`, and applies the additions.
+    pub(crate) fn with_additions(mut self, file: &Path) -> Result<Self, Error> {
+        let mut dir = file.as_os_str().to_owned();
+        dir.push(".d");
+        let entries = match fs::read_dir(&dir) {
+            Ok(entries) => entries,
+            Err(why) if why.kind() == io::ErrorKind::NotFound => return Ok(self),
+            Err(source) => return Err(Error::Read { path: dir.into(), source }),
+        };
+        let mut paths: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+        paths.retain(|path| path.extension().is_some_and(|suffix| suffix == "yaml" || suffix == "yml"));
+        paths.sort();
+        for path in paths {
+            self.add(&read(&path)?, &path)?;
+        }
+        Ok(self)
+    }
+
+    /// The text of one file. Errors name `origin`.
+    pub fn parse(yaml: &str, origin: &Path) -> Result<Self, Error> {
+        let mut config = Self::default();
+        config.add(yaml, origin)?;
+        Ok(config)
+    }
+
+    /// A key replaces what earlier files have, `key+` appends to it, and a key without a value removes it.
+    fn add(&mut self, yaml: &str, origin: &Path) -> Result<(), Error> {
+        // So that `off` and `no` stay words.
+        let options = serde_saphyr::options! { strict_booleans: true };
+        let parsed: Option<BTreeMap<String, Value>> =
+            serde_saphyr::from_slice_with_options(yaml.as_bytes(), options).map_err(|why| {
+                // The further lines quote the file, which may hold a token.
+                let why = why.to_string();
+                Error::Invalid(format!("{}: {}", origin.display(), why.lines().next().unwrap_or_default()))
+            })?;
+        for (key, value) in parsed.unwrap_or_default() {
+            let (key, value) = match key.strip_suffix('+') {
+                Some(key) => (key, self.get(key).into_iter().chain([&value]).flat_map(items).collect()),
+                None => (key.as_str(), value),
+            };
+            if value.is_null() {
+                self.remove(key);
+            } else {
+                self.settings.insert(key.to_owned(), Setting { value, origin: Some(origin.to_owned()) });
+            }
+        }
+        Ok(())
+    }
+
+    /// One line for each key.
+    pub fn to_yaml(&self) -> String {
+        self.iter().map(|(key, value)| line(key, value)).collect()
+    }
+
+    /// All keys with their values, in alphabetical order.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &Value)> {
+        self.settings.iter().map(|(key, setting)| (key.as_str(), &setting.value))
+    }
+
+    /// The value of a key.
+    pub fn get(&self, key: &str) -> Option<&Value> {
+        self.settings.get(key).map(|setting| &setting.value)
+    }
+
+    /// The value of a key that is a single word or number.
+    pub fn text(&self, key: &str) -> Option<String> {
+        self.get(key).and_then(scalar)
+    }
+
+    /// Sets a key.
+    pub fn set(&mut self, key: &str, value: impl Into<Value>) {
+        self.settings.insert(key.to_owned(), Setting { value: value.into(), origin: None });
+    }
+
+    /// Removes a key.
+    pub fn remove(&mut self, key: &str) {
+        self.settings.remove(key);
+    }
+
+    /// The file that a key is from.
+    pub fn origin(&self, key: &str) -> Option<&Path> {
+        self.settings.get(key)?.origin.as_deref()
+    }
+
+    /// What this machine runs, the server first.
+    pub fn roles(&self) -> Vec<Role> {
+        Role::ALL.into_iter().filter(|role| self.has(*role)).collect()
+    }
+
+    /// Whether this machine runs that role. One that joins no cluster is the first server of its own.
+    pub fn has(&self, role: Role) -> bool {
+        let is_on = |key: &str| self.get(key) == Some(&Value::Bool(true));
+        match role {
+            Role::Server => is_on("server") || self.get("join").or(self.get("agent-server")).is_none(),
+            Role::Agent => !is_on("no-node"),
+        }
+    }
+
+    /// The data directory of a role.
+    pub fn data_dir(&self, role: Role) -> PathBuf {
+        let (key, default) = match role {
+            Role::Server => ("data-dir", SERVER_DIR),
+            Role::Agent => ("agent-data-dir", AGENT_DIR),
+        };
+        self.text(key).map_or_else(|| default.into(), PathBuf::from)
+    }
+
+    /// The port of this machine's API server.
+    pub fn api_port(&self) -> u16 {
+        let listen = self.text("listen").and_then(|text| text.parse::<SocketAddr>().ok());
+        listen.map_or(kontiki::join::SERVER_PORT, |address| address.port())
+    }
+
+    /// The name of this machine's server and node.
+    pub fn name(&self) -> String {
+        self.text("name").unwrap_or_else(kontiki::join::hostname)
+    }
+}
+
+/// The data directory and the API port for a command that talks to a server of this machine: those that are given, else those of a cluster
+/// that `up` started in the working directory, else those of the installed server.
+pub fn find_server(data_dir: Option<PathBuf>, port: Option<u16>) -> Result<(PathBuf, Option<u16>), Error> {
+    let Some(dir) = data_dir.or_else(|| Path::new(LOCAL_DIR).exists().then(|| LOCAL_DIR.into())) else {
+        return match Config::installed()? {
+            Some(config) if config.has(Role::Server) => {
+                Ok((config.data_dir(Role::Server), port.or(Some(config.api_port()))))
+            }
+            Some(_) => Err(Error::Invalid("this machine is only a node: run this on a server".to_owned())),
+            None if Path::new(SERVER_DIR).exists() => Ok((SERVER_DIR.into(), port)),
+            None => Ok((LOCAL_DIR.into(), port)),
+        };
+    };
+    let port =
+        crate::local::api_port(&dir, port).map_err(|why| Error::Invalid(client::error::chain(&why)))?;
+    let installed = Config::installed().ok().flatten().filter(|config| config.data_dir(Role::Server) == dir);
+    Ok((dir, port.or(installed.map(|config| config.api_port()))))
+}
+
+/// The text of a file; empty if there is none.
+pub(crate) fn read(path: &Path) -> Result<String, Error> {
+    if fs::metadata(path).is_ok_and(|file| file.len() > FILE_BYTES_MAX) {
+        return Err(Error::Invalid(format!("{} is larger than {FILE_BYTES_MAX} bytes", path.display())));
+    }
+    match fs::read_to_string(path) {
+        Ok(text) => Ok(text),
+        Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        Err(why) if why.kind() == io::ErrorKind::PermissionDenied && path == Path::new(FILE) => {
+            Err(Error::NotRoot)
+        }
+        Err(source) => Err(Error::Read { path: path.to_owned(), source }),
+    }
+}
+
+/// The text of a file with these keys set, or removed where their value is null. Comments and other keys stay as they are, unless the
+/// file is written in a style that cannot be edited line by line.
+pub(crate) fn edit(text: &str, settings: &Config, origin: &Path) -> Result<String, Error> {
+    let mut wanted = Config::parse(text, origin)?;
+    let mut edited: String = text.lines().flat_map(|line| [line, "\n"]).collect();
+    for (key, value) in settings.iter() {
+        if wanted.get(key).unwrap_or(&Value::Null) == value {
+            continue;
+        }
+        let mut is_inside = false;
+        let lines = edited.split_inclusive('\n').filter(|line| {
+            let begins = line.strip_prefix(key).is_some_and(|rest| rest.starts_with(':'));
+            is_inside = begins || is_inside && line.starts_with([' ', '-']);
+            !is_inside
+        });
+        edited = lines.collect();
+        wanted.remove(key);
+        if !value.is_null() {
+            wanted.set(key, value.clone());
+            edited += &line(key, value);
+        }
+    }
+    let is_right = Config::parse(&edited, origin).is_ok_and(|parsed| parsed.iter().eq(wanted.iter()));
+    Ok(if is_right { edited } else { wanted.to_yaml() })
+}
+
+/// Without quotes where that means the same; else as JSON, which is YAML.
+fn line(key: &str, value: &Value) -> String {
+    let plain = value.as_str().map(|text| format!("{key}: {text}\n"));
+    let is_same =
+        |line: &String| Config::parse(line, Path::new("")).is_ok_and(|of| of.get(key) == Some(value));
+    plain.filter(is_same).unwrap_or_else(|| format!("{key}: {value}\n"))
+}
+
+fn scalar(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
+        Value::Null | Value::Array(_) | Value::Object(_) => None,
+    }
+}
+
+/// A value as a list. The entries of a map become `key=value`.
+fn items(value: &Value) -> Vec<Value> {
+    let pair = |(key, value): (&String, &Value)| match value {
+        Value::Null => Value::from(format!("{key}=")),
+        _ => scalar(value).map_or_else(|| value.clone(), |text| format!("{key}={text}").into()),
+    };
+    match value {
+        Value::Null => Vec::new(),
+        Value::Array(items) => items.clone(),
+        Value::Object(map) => map.iter().map(pair).collect(),
+        _ => vec![value.clone()],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(yaml: &str) -> Config {
+        Config::parse(yaml, Path::new("config.yaml")).unwrap()
+    }
+
+    #[test]
+    fn additions_replace_append_and_remove_in_the_order_of_their_names() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("config.yaml.d")).unwrap();
+        for (name, text) in [
+            ("config.yaml", "name: a\ntls-san: one\nvirtual-ip: 10.0.0.9\nschedule: off"),
+            ("config.yaml.d/20.yaml", "name: c\ntls-san+: [three]"),
+            ("config.yaml.d/10.yaml", "name: b\ntls-san+: two\nvirtual-ip:"),
+            ("config.yaml.d/15.yaml", "# Nothing yet.\n"),
+            ("config.yaml.d/30.yaml.bak", "name: d"),
+        ] {
+            fs::write(dir.path().join(name), text).unwrap();
+        }
+        let config = Config::load_file(&dir.path().join("config.yaml")).unwrap();
+        assert_eq!(config.to_yaml(), "name: c\nschedule: off\ntls-san: [\"one\",\"two\",\"three\"]\n");
+        assert!(config.origin("name").unwrap().ends_with("20.yaml"));
+    }
+
+    #[test]
+    fn a_machine_that_joins_is_a_node_unless_it_says_otherwise() {
+        for (yaml, roles) in [
+            ("", &Role::ALL[..]),
+            ("no-node: true", &[Role::Server][..]),
+            ("join: a", &[Role::Agent][..]),
+            ("join: a\nserver: true", &Role::ALL[..]),
+        ] {
+            assert_eq!(parse(yaml).roles(), roles, "{yaml}");
+        }
+    }
+
+    #[test]
+    fn an_edit_keeps_comments_and_other_keys() {
+        let mut settings = parse("tls-san: c\nname: '1'");
+        settings.set("token", Value::Null);
+        let edit = |text| edit(text, &settings, Path::new("")).unwrap();
+        assert_eq!(
+            edit("# Mine.\ntls-san:\n- a\n- b\ntoken: t\njoin: x # The first."),
+            "# Mine.\njoin: x # The first.\nname: \"1\"\ntls-san: c\n"
+        );
+        assert_eq!(edit("{name: a, join: x}"), "join: x\nname: \"1\"\ntls-san: c\n");
+    }
+}

@@ -1,0 +1,94 @@
+//! The administrator's kubeconfig on a server. It belongs to the user who ran `sudo kontiki install`.
+
+use std::{
+    fs,
+    os::unix::fs::{lchown, symlink},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use async_recursion::async_recursion as boxed;
+use client::error::chain;
+use kontiki::{files::write_private, pki::Pki};
+use nix::unistd::{Uid, User};
+use tracing::warn;
+
+use super::{Error, removed};
+use crate::{
+    config::{Config, KUBECONFIG, Role},
+    service::failed,
+};
+
+/// Its certificate is issued anew at this age, long before it expires.
+const AGE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
+/// How often its age is looked at.
+const AGE_CHECK: Duration = Duration::from_secs(3600);
+
+/// Writes the kubeconfig, and links `~/.kube/config` to it unless the user has one. Returns the file, and the link if there is one.
+#[boxed]
+pub async fn write_kubeconfig(config: &Config) -> Result<Vec<PathBuf>, Error> {
+    issue(config)?;
+    let mut paths = vec![PathBuf::from(KUBECONFIG)];
+    let Some(user) = user() else { return Ok(paths) };
+    let give = |path: &Path| lchown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw()));
+    if !user.uid.is_root() {
+        give(Path::new(KUBECONFIG)).map_err(failed("change the owner of", KUBECONFIG))?;
+    }
+    // The link is a convenience: a home directory may be missing, or closed to root.
+    let (dir, link) = (user.dir.join(".kube"), user.dir.join(".kube/config"));
+    let _ = fs::create_dir(&dir).and_then(|()| give(&dir));
+    let _ = symlink(KUBECONFIG, &link).and_then(|()| give(&link));
+    paths.extend(is_ours(&link).then_some(link));
+    Ok(paths)
+}
+
+/// Keeps the kubeconfig from expiring. Never returns.
+#[boxed]
+pub async fn renew_kubeconfig(config: Config) {
+    loop {
+        let written = fs::metadata(KUBECONFIG).and_then(|file| file.modified());
+        if written.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > AGE_MAX))
+            && let Err(why) = issue(&config)
+        {
+            warn!(error = chain(&why), "cannot renew {KUBECONFIG}");
+        }
+        tokio::time::sleep(AGE_CHECK).await;
+    }
+}
+
+/// Removes the links of root, of the user of sudo, and of the file's owner.
+pub(super) fn remove_links() -> Result<(), Error> {
+    use std::os::unix::fs::MetadataExt as _;
+    let owner = fs::metadata(KUBECONFIG).ok().and_then(|file| by_id(file.uid()));
+    for user in [user(), by_id(0), owner].into_iter().flatten() {
+        let link = user.dir.join(".kube/config");
+        if is_ours(&link) {
+            removed(&link, fs::remove_file(&link))?;
+            // Only if it is empty.
+            let _ = fs::remove_dir(user.dir.join(".kube"));
+        }
+    }
+    Ok(())
+}
+
+/// It names the loopback address, which stays right when the machine's changes.
+fn issue(config: &Config) -> Result<(), Error> {
+    let server = ("kontiki".to_owned(), format!("https://127.0.0.1:{}", config.api_port()));
+    let text =
+        Pki::load(&config.data_dir(Role::Server).join("pki")).and_then(|pki| pki.admin_kubeconfig(&[server]));
+    let text = text.map_err(|why| Error::Refused(chain(&why)))?;
+    Ok(write_private(Path::new(KUBECONFIG), text.as_bytes())?)
+}
+
+fn is_ours(link: &Path) -> bool {
+    fs::read_link(link).is_ok_and(|target| target == Path::new(KUBECONFIG))
+}
+
+/// Who has run sudo, or else root.
+fn user() -> Option<User> {
+    by_id(std::env::var("SUDO_UID").ok().and_then(|id| id.parse().ok()).unwrap_or(0))
+}
+
+fn by_id(id: u32) -> Option<User> {
+    User::from_uid(Uid::from_raw(id)).ok().flatten()
+}

@@ -1,0 +1,115 @@
+//! What a machine must have before anything is installed on it.
+
+use std::{
+    fs,
+    net::{Ipv4Addr, SocketAddr, TcpListener},
+    path::Path,
+};
+
+use super::{Error, systemctl};
+use crate::{
+    config::{Config, Role, SERVER_DIR},
+    service::{self, STORE_ADDRESS, failed},
+};
+
+/// The services of earlier versions.
+const OLD_UNITS: [&str; 2] = ["kontiki-server", "kontiki-agent"];
+/// Where systemd looks for binaries, which is not where the user's shell does.
+const SERVICE_PATH: [&str; 6] =
+    ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+/// What a node runs, and the packages that have it.
+const NODE_BINARIES: [(&str, &str); 2] =
+    [("nft", "nftables"), ("ip", "iproute2 (iproute on Fedora and RHEL)")];
+
+/// Refuses anybody but root.
+pub fn require_root() -> Result<(), Error> {
+    if rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    Err(Error::Refused("this needs root: run it with sudo".to_owned()))
+}
+
+/// Says all that keeps this machine from running with this configuration.
+pub fn check(config: &Config) -> Result<(), Error> {
+    require_root()?;
+    if !Path::new("/run/systemd/system").exists() {
+        return Err(Error::Refused(
+            "this machine does not run systemd: write /etc/kontiki/config.yaml, copy the binary to /usr/local/bin, and have your \
+             service manager start `kontiki run`"
+                .to_owned(),
+        ));
+    }
+    refuse_old_units()?;
+    let mut faults = Vec::new();
+    if config.has(Role::Agent) {
+        for (binary, package) in NODE_BINARIES {
+            if !SERVICE_PATH.iter().any(|dir| Path::new(dir).join(binary).exists()) {
+                faults.push(format!("a node needs `{binary}`: install the package {package}"));
+            }
+        }
+    }
+    for role in config.roles().into_iter().filter(|role| service::pid(*role).is_none()) {
+        for (address, what) in listeners(config, role) {
+            if TcpListener::bind(address).is_err_and(|why| why.kind() == std::io::ErrorKind::AddrInUse) {
+                let port = address.port();
+                faults.push(format!(
+                    "port {port}, for {what}, is in use: `ss -tlnp sport = {port}` shows by whom"
+                ));
+            }
+        }
+    }
+    if faults.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "this machine is not ready, and nothing was changed:\n  {}",
+        faults.join("\n  ")
+    )))
+}
+
+fn listeners(config: &Config, role: Role) -> Vec<(SocketAddr, &'static str)> {
+    let any = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+    let given = |key| config.text(key).and_then(|text| text.parse::<SocketAddr>().ok());
+    let store = given("listen-etcd").or(STORE_ADDRESS.parse().ok());
+    match role {
+        Role::Agent => vec![(any(kontiki::agent::Options::default().port), "the node agent")],
+        Role::Server => [
+            (given("listen").unwrap_or(any(config.api_port())), "the API (--listen)"),
+            (given("listen-peer").unwrap_or(any(2380)), "the other servers (--listen-peer)"),
+        ]
+        .into_iter()
+        .chain(store.map(|address| (address, "the etcd API (--listen-etcd)")))
+        .collect(),
+    }
+}
+
+fn refuse_old_units() -> Result<(), Error> {
+    let is_used =
+        |unit: &&str| ["is-enabled", "is-active"].iter().any(|verb| systemctl(&[*verb, *unit]).is_ok());
+    let used: Vec<&str> = OLD_UNITS.into_iter().filter(is_used).collect();
+    if used.is_empty() {
+        return Ok(());
+    }
+    let flags = if used.contains(&OLD_UNITS[0]) { "--server " } else { "" };
+    let no_node = if used.contains(&OLD_UNITS[1]) { "" } else { "--no-node " };
+    Err(Error::Refused(format!(
+        "this machine runs the services of an earlier version. To move it, with its data and without stopping a container:\n  \
+         systemctl disable --now {}\n  kontiki install {flags}{no_node}FLAGS\nFLAGS are those in /etc/default/{}.",
+        used.join(" "),
+        used[0]
+    )))
+}
+
+/// The earlier unit had systemd keep the server's data behind a link, in a directory that only root can enter.
+pub(super) fn move_private_directory() -> Result<(), Error> {
+    let (private, public) = (Path::new("/var/lib/private/kontiki"), Path::new(SERVER_DIR));
+    let is_linked =
+        public.is_symlink() && kontiki::files::resolve(public) == kontiki::files::resolve(private);
+    if is_linked {
+        fs::remove_file(public).map_err(failed("remove the link", public))?;
+    }
+    if private.exists() && !public.exists() {
+        fs::rename(private, public).map_err(failed("move", private))?;
+    }
+    Ok(())
+}

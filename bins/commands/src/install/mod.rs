@@ -1,0 +1,301 @@
+//! `kontiki install` and `uninstall`: the binary, the configuration and the unit of a machine with systemd.
+//!
+//! Every step can be repeated, so a command that was interrupted is simply run again.
+
+mod kubeconfig;
+mod machine;
+mod uninstall;
+
+use std::{
+    fs, io,
+    os::unix::fs::PermissionsExt as _,
+    path::Path,
+    process::{Command, Stdio},
+    time::{Duration, Instant},
+};
+
+use async_recursion::async_recursion as boxed;
+use kontiki::files::write_private;
+pub use kubeconfig::{renew_kubeconfig, write_kubeconfig};
+pub use machine::{check, require_root};
+pub use uninstall::{Consent, LEFT, uninstall};
+
+use crate::{
+    config::{self, Config, Role},
+    service::{self, BINARY, UNIT, failed},
+};
+
+const UNIT_DIR: &str = "/etc/systemd/system";
+const UNIT_TEXT: &str = include_str!("kontiki.service");
+/// The first lines of a new configuration file.
+const CONFIG_HEADER: &str = "# Each key is a flag of `kontiki server` or `kontiki agent`.\n\
+    # After a change: kontiki config check && systemctl restart kontiki\n";
+/// Longest wait for one role. A server that joins has to fetch all data first.
+const READY_TIMEOUT: Duration = Duration::from_secs(300);
+/// How often it is probed meanwhile: more often than a child that has ended is started again.
+const READY_POLL: Duration = Duration::from_millis(200);
+/// How often the wait is explained.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
+/// A role that has ended this often is not waited for any longer.
+const EXITS_MAX: u32 = 2;
+/// Lines of the log in an error.
+const LOG_LINES: &str = "15";
+
+/// Why a machine cannot be installed or uninstalled.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The configuration.
+    #[error(transparent)]
+    Config(#[from] config::Error),
+    /// A file of this machine.
+    #[error(transparent)]
+    File(#[from] kontiki::FileError),
+    /// The cluster.
+    #[error(transparent)]
+    Cluster(#[from] kontiki::join::Error),
+    /// What is in the way, and what to do about it.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// The configuration that [`write`](write()) would leave. Changes nothing.
+pub fn preview(settings: &Config) -> Result<Config, Error> {
+    let file = Path::new(config::FILE);
+    let config = Config::parse(&edited(settings)?, file)?.with_additions(file)?;
+    let overridden = settings.iter().find(|(key, value)| {
+        config.origin(key).is_some_and(|origin| origin != file) && config.get(key) != Some(*value)
+    });
+    if let Some((key, _)) = overridden {
+        let addition = config.origin(key).unwrap_or(file).display();
+        return Err(Error::Refused(format!("{addition} sets `{key}` too, and would win: change it there")));
+    }
+    Ok(config)
+}
+
+/// Adds what a new machine gets without being told, and refuses flags that would take an installed one out of its cluster.
+pub fn complete(mut settings: Config) -> Result<Config, Error> {
+    let (before, after) = (Config::load()?, preview(&settings)?);
+    let (server_dir, agent_dir) = (before.data_dir(Role::Server), before.data_dir(Role::Agent));
+    let (is_server, is_node) = (server_dir.join("store").exists(), agent_dir.join("joined.json").exists());
+    let refuse = |why: &str| Err(Error::Refused(why.to_owned()));
+    let is_founder = is_server && !server_dir.join("joined.json").exists();
+    if is_founder && settings.get("token").is_some() {
+        return refuse(
+            "this machine is the first server of a cluster; to join another, run `kontiki uninstall` first",
+        );
+    }
+    if is_server && !after.has(Role::Server) {
+        return refuse("this machine is a server: add --server, or run `kontiki uninstall` first");
+    }
+    if is_node && !after.has(Role::Agent) {
+        return refuse("this machine is a node: `kontiki leave --node` removes it before --no-node");
+    }
+    if is_node && !is_server && after.get("join").is_none() {
+        return refuse("this machine is a node of a cluster: name one of its servers with --join");
+    }
+    if !is_server && !is_node && after.get("join").is_some() && after.get("token").is_none() {
+        return refuse("--join needs --token; `kontiki token create` on a server prints the whole command");
+    }
+    for (role, has_data) in [(Role::Server, is_server), (Role::Agent, is_node)] {
+        if has_data && after.data_dir(role) != before.data_dir(role) {
+            let dir = before.data_dir(role);
+            return refuse(&format!(
+                "the {role} has its data in {}, which would be left behind",
+                dir.display()
+            ));
+        }
+    }
+    let is_new = !Role::ALL
+        .iter()
+        .any(|role| ["store", "joined.json"].iter().any(|name| after.data_dir(*role).join(name).exists()));
+    if !is_new
+        && settings.get("name").is_some()
+        && before.get("name").is_some_and(|name| Some(name) != after.get("name"))
+    {
+        return refuse(&format!(
+            "this machine is known as {}: to rename it, run `kontiki uninstall` first",
+            before.name()
+        ));
+    }
+    if is_new && after.get("name").is_none() {
+        // The host name may change.
+        settings.set("name", after.name());
+    }
+    if after.has(Role::Server) && after.get("server").is_none() {
+        // It then stays one when `join` is added.
+        settings.set("server", true);
+    }
+    Ok(settings)
+}
+
+/// Installs the binary and the unit, and sets these keys in the main file. Other keys stay, and null removes one. Returns the
+/// configuration with its additions.
+///
+/// The binary of a service that runs is not replaced: that is an upgrade.
+pub fn write(settings: &Config) -> Result<Config, Error> {
+    let config = preview(settings)?;
+    if !is_running() || !Path::new(BINARY).exists() {
+        place_binary(Path::new("/proc/self/exe"))?;
+    }
+    machine::move_private_directory()?;
+    // The server's user reads the files there that the configuration names.
+    for dir in [config::DIR, UNIT_DIR].into_iter().filter(|dir| !Path::new(dir).exists()) {
+        make_public_dir(Path::new(dir))?;
+    }
+    let manifests = Path::new(config::DIR).join("manifests");
+    if config.has(Role::Server) && !manifests.exists() {
+        make_public_dir(&manifests)?;
+    }
+    let (file, text) = (Path::new(config::FILE), edited(settings)?);
+    if config::read(file)? != text {
+        write_private(file, text.as_bytes())?;
+    }
+    let unit = Path::new(UNIT_DIR).join(UNIT);
+    write_private(&unit, UNIT_TEXT.as_bytes())?;
+    set_mode(&unit, 0o644)?;
+    systemctl(&["daemon-reload"])?;
+    Ok(config)
+}
+
+/// Replaces the installed binary atomically: it may be running.
+pub fn place_binary(from: &Path) -> Result<(), Error> {
+    let (to, new) = (Path::new(BINARY), format!("{BINARY}.new"));
+    if is_same_file(from, to) {
+        return Ok(());
+    }
+    if let Some(dir) = to.parent().filter(|dir| !dir.exists()) {
+        make_public_dir(dir)?;
+    }
+    let copied = fs::copy(from, &new).and_then(|_| fs::File::open(&new)?.sync_all());
+    if copied.is_err() {
+        // The disk may be full, and should not stay so.
+        let _ = fs::remove_file(&new);
+    }
+    copied.map_err(failed("copy the binary to", &new))?;
+    set_mode(Path::new(&new), 0o755)?;
+    Ok(fs::rename(&new, to).map_err(failed("replace", to))?)
+}
+
+/// Whether the running binary has the same contents as the installed one.
+pub fn is_installed_binary() -> bool {
+    let own = Path::new("/proc/self/exe");
+    is_same_file(own, Path::new(BINARY))
+        || Command::new("cmp")
+            .args(["-s", &format!("/proc/{}/exe", std::process::id()), BINARY])
+            .status()
+            .is_ok_and(|status| status.success())
+}
+
+/// Whether the service runs or is starting.
+pub fn is_running() -> bool {
+    let state = systemctl(&["show", "--property=ActiveState", "--value", UNIT]).unwrap_or_default();
+    matches!(state.trim(), "active" | "activating" | "reloading")
+}
+
+/// Whether the service is enabled, and has been started since the configuration last changed.
+pub fn is_current() -> bool {
+    let additions = fs::read_dir(config::ADDITIONS).into_iter().flatten().flatten().map(|entry| entry.path());
+    let files = additions.chain([config::FILE.into(), config::ADDITIONS.into()]);
+    let changed = files.filter_map(|path| fs::metadata(path).and_then(|file| file.modified()).ok()).max();
+    is_running() && service::started("run") > changed && systemctl(&["is-enabled", UNIT]).is_ok()
+}
+
+/// Enables the service, starts or restarts it, and waits until every role is healthy.
+#[boxed]
+pub async fn start(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
+    stop()?;
+    service::forget_errors();
+    systemctl(&["enable", UNIT])?;
+    // Without waiting, so that the cause of a failure can be shown when it happens.
+    systemctl(&["start", "--no-block", UNIT])?;
+    wait(config, progress).await
+}
+
+/// Waits until every role of the running service is healthy.
+#[boxed]
+pub async fn wait(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
+    for role in config.roles() {
+        progress(&format!("waiting for the {role}"));
+        let began = Instant::now();
+        let (mut explained, mut exits, mut had_ended) = (began, 0, false);
+        while let Err(why) = service::health(config, role).await {
+            let has_ended = service::last_error(role).is_some();
+            exits += u32::from(has_ended && !had_ended);
+            had_ended = has_ended;
+            if exits >= EXITS_MAX || began.elapsed() > READY_TIMEOUT {
+                let log =
+                    if has_ended { String::new() } else { format!("\n\nThe log ends with:\n{}", log_tail()) };
+                return Err(Error::Refused(format!(
+                    "{why}{log}\n\nThe service keeps trying; `journalctl -u kontiki` shows its log. Run `kontiki install` again with \
+                     the flags that you want to change, or `kontiki uninstall`."
+                )));
+            }
+            if explained.elapsed() > PROGRESS_INTERVAL {
+                explained = Instant::now();
+                progress(&why);
+            }
+            tokio::time::sleep(READY_POLL).await;
+        }
+    }
+    Ok(())
+}
+
+/// Stops the service, if there is one. Containers go on.
+pub fn stop() -> Result<(), Error> {
+    if Path::new(UNIT_DIR).join(UNIT).exists() {
+        systemctl(&["stop", UNIT])?;
+    }
+    // A supervisor that was killed has left its children.
+    service::kill_children();
+    Ok(())
+}
+
+fn edited(settings: &Config) -> Result<String, Error> {
+    let file = Path::new(config::FILE);
+    let text = if file.exists() { config::read(file)? } else { CONFIG_HEADER.to_owned() };
+    Ok(config::edit(&text, settings, file)?)
+}
+
+fn log_tail() -> String {
+    let arguments = ["--unit", UNIT, "--lines", LOG_LINES, "--output=cat", "--no-pager"];
+    output("journalctl", &arguments).unwrap_or_else(|why| why.to_string())
+}
+
+fn systemctl(arguments: &[&str]) -> Result<String, Error> {
+    output("systemctl", arguments)
+}
+
+fn output(binary: &str, arguments: &[&str]) -> Result<String, Error> {
+    let refused = |why: &str| Error::Refused(format!("{binary} {} failed: {why}", arguments.join(" ")));
+    let ended = Command::new(binary).args(arguments).stdin(Stdio::null()).output();
+    let ended = ended.map_err(|why| refused(&why.to_string()))?;
+    if !ended.status.success() {
+        return Err(refused(String::from_utf8_lossy(&ended.stderr).trim()));
+    }
+    Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
+}
+
+fn is_same_file(a: &Path, b: &Path) -> bool {
+    use std::os::unix::fs::MetadataExt as _;
+    let identity = |path: &Path| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
+    identity(a).is_some() && identity(a) == identity(b)
+}
+
+/// Whatever the umask is.
+fn make_public_dir(dir: &Path) -> Result<(), Error> {
+    fs::create_dir_all(dir).map_err(failed("make directory", dir))?;
+    set_mode(dir, 0o755)
+}
+
+fn set_mode(path: &Path, mode: u32) -> Result<(), Error> {
+    Ok(fs::set_permissions(path, fs::Permissions::from_mode(mode))
+        .map_err(failed("change the mode of", path))?)
+}
+
+/// Success, also if there was nothing to remove.
+fn removed(path: &Path, outcome: io::Result<()>) -> Result<(), Error> {
+    match outcome {
+        Err(why) if why.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(why).into()),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}

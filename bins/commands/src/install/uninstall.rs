@@ -1,0 +1,265 @@
+//! Takes a machine out of its cluster, and removes all that `install` and the service have made.
+//!
+//! All refusals come before the first change. The configuration and the binary go last, so that a second run finds what is left.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use async_recursion::async_recursion as boxed;
+use client::error::chain;
+use futures::future::join_all;
+use kontiki::{
+    agent, files,
+    join::{node, server},
+};
+
+use super::{Error, UNIT_DIR, kubeconfig, removed, require_root, stop, systemctl};
+use crate::{
+    config::{self, Config, Role},
+    service::{self, BINARY, RUN_DIR, UNIT, failed},
+};
+
+/// In a server's data directory: it is no member any more.
+pub const LEFT: &str = "left";
+/// In an agent's data directory: the local persistent volumes.
+const VOLUMES: &str = "agent/volumes";
+/// Where `kontiki upgrade` keeps binaries.
+const UPGRADE_DIR: &str = "/var/lib/kontiki-upgrade";
+/// Longest wait for this machine's server to list the members, and for a connection to another.
+const ASK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The losses that the operator accepts.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Consent {
+    /// The last server may go, with all data of the cluster.
+    pub delete_cluster: bool,
+    /// The local persistent volumes of this node may go.
+    pub delete_volumes: bool,
+    /// The machine may go without the cluster's knowledge, if that cannot be reached.
+    pub force: bool,
+}
+
+/// What becomes of this machine's server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Departure {
+    /// There is no member.
+    None,
+    /// It is removed from the store's members.
+    Leave,
+    /// It is the last one.
+    DeleteCluster,
+    /// It cannot be asked, and stays a member.
+    Abandon,
+}
+
+/// The members of the store, as far as they matter here.
+#[derive(Clone, Copy, Debug)]
+struct Quorum {
+    /// Voting members besides this one.
+    others: usize,
+    /// Those of them that take connections.
+    reachable: usize,
+}
+
+/// Removes this machine from its cluster, and Kontiki from this machine.
+#[boxed]
+pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
+    require_root()?;
+    let Some(config) = Config::installed()? else {
+        return Err(Error::Refused(format!("nothing is installed: there is no {}", config::FILE)));
+    };
+    let (server_dir, agent_dir) = (config.data_dir(Role::Server), config.data_dir(Role::Agent));
+    let departure = if server_dir.join("store").exists() && !server_dir.join(LEFT).exists() {
+        decide(quorum(&config).await, consent).map_err(Error::Refused)?
+    } else {
+        Departure::None
+    };
+    let volumes = agent_dir.join(VOLUMES);
+    let has_volumes = fs::read_dir(&volumes).is_ok_and(|mut entries| entries.next().is_some());
+    if has_volumes && !consent.delete_volumes && departure != Departure::DeleteCluster {
+        return Err(Error::Refused(format!(
+            "{} holds local persistent volumes, of which there is no other copy. To delete them, add --delete-volumes",
+            volumes.display()
+        )));
+    }
+
+    if let Some(options) = node::last_options(&agent_dir)? {
+        let name = options.name.clone();
+        if matches!(departure, Departure::None | Departure::Leave) {
+            match node::leave(options, progress).await {
+                Err(why) if !consent.force => {
+                    let why = chain(&why);
+                    return Err(Error::Refused(format!("{why}\nIf the cluster is gone, add --force.")));
+                }
+                Err(_) => {
+                    progress(&format!("the cluster may still have the node: kubectl delete node {name}"))
+                }
+                Ok(()) => {}
+            }
+        }
+    }
+    match departure {
+        Departure::Leave => {
+            let name = server::leave(&server_dir, Some(config.api_port()), None).await?;
+            files::write_private(&server_dir.join(LEFT), b"")?;
+            progress(&format!("the server {name} has left the cluster"));
+        }
+        Departure::Abandon => progress(&format!(
+            "if the cluster goes on, run on another server: kontiki leave --server {}",
+            config.name()
+        )),
+        Departure::None | Departure::DeleteCluster => {}
+    }
+    progress("stopping the service");
+    stop()?;
+    let unit = Path::new(UNIT_DIR).join(UNIT);
+    if unit.exists() {
+        systemctl(&["disable", UNIT])?;
+    }
+    if let Some(options) = remaining_node(&config)? {
+        progress("removing containers and networks");
+        agent::clean_up(options).await.map_err(|why| Error::Refused(chain(&why)))?;
+    }
+    progress("deleting data, configuration and binary");
+    remove_files(&config, &unit, progress)
+}
+
+/// The options of a node that may have left something in the kernel.
+fn remaining_node(config: &Config) -> Result<Option<agent::Options>, Error> {
+    let data_dir = config.data_dir(Role::Agent);
+    if config.get("agent-server").is_none() || !data_dir.join("runtime").exists() {
+        return Ok(node::last_options(&data_dir)?);
+    }
+    // One that was given certificates has not joined, and has kept no options. Nothing is sent to the server.
+    let servers = vec![format!("https://127.0.0.1:{}", config.api_port())];
+    let mut options = agent::Options { name: config.name(), data_dir, servers, ..agent::Options::default() };
+    let cidrs = |key| config.text(key).and_then(|text| text.parse().ok());
+    options.cluster_cidr = cidrs("cluster-cidr").unwrap_or(options.cluster_cidr);
+    options.service_cidr = cidrs("service-cidr").unwrap_or(options.service_cidr);
+    Ok(Some(options))
+}
+
+async fn quorum(config: &Config) -> Result<Quorum, String> {
+    let dir = config.data_dir(Role::Server);
+    let listed = tokio::time::timeout(ASK_TIMEOUT, server::list(&dir, Some(config.api_port()))).await;
+    let listed = listed.map_err(|_| "it does not answer".to_owned())?.map_err(|why| chain(&why))?;
+    // Without a name in the configuration, one that has joined has the host's, and the first has the default.
+    let is_founder = config.get("name").is_none() && !dir.join("joined.json").exists();
+    let own = if is_founder { kontiki::Options::default().name } else { config.name() };
+    if !listed.servers.iter().any(|server| server.name == own) {
+        return Err(format!("the cluster has no server {own}"));
+    }
+    let others = listed.servers.iter().filter(|server| server.votes && server.name != own);
+    let addresses: Vec<String> = others.map(|server| server.peer_url.replace("https://", "")).collect();
+    let reached = join_all(addresses.into_iter().map(takes_connections)).await;
+    Ok(Quorum { others: reached.len(), reachable: reached.iter().filter(|reached| **reached).count() })
+}
+
+async fn takes_connections(address: String) -> bool {
+    matches!(tokio::time::timeout(ASK_TIMEOUT, tokio::net::TcpStream::connect(address)).await, Ok(Ok(_)))
+}
+
+fn decide(quorum: Result<Quorum, String>, consent: Consent) -> Result<Departure, String> {
+    match quorum {
+        Ok(Quorum { others: 0, .. }) if consent.delete_cluster => Ok(Departure::DeleteCluster),
+        Ok(Quorum { others: 0, .. }) => Err(
+            "this is the last server: all data of the cluster would be lost, with the backups in its data directory. To delete the \
+             cluster, add --delete-cluster"
+                .to_owned(),
+        ),
+        Ok(Quorum { others, reachable }) if reachable > others / 2 => Ok(Departure::Leave),
+        Ok(Quorum { others, reachable }) => Err(format!(
+            "only {reachable} of the {others} other servers can be reached, which is no majority: the cluster would stop. Start the \
+             others, or remove those that are lost with `kontiki leave --server NAME`"
+        )),
+        Err(_) if consent.force => Ok(Departure::Abandon),
+        Err(why) => Err(format!(
+            "this machine's server cannot leave the cluster: {why}\nStart it with `systemctl start kontiki`. To delete its data anyway, \
+             which may be the last copy, add --force"
+        )),
+    }
+}
+
+fn remove_files(config: &Config, unit: &Path, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
+    for role in Role::ALL {
+        let dir = config.data_dir(role);
+        // A directory that the operator has named may have been the wrong one.
+        let is_ours = dir == Config::default().data_dir(role)
+            || match role {
+                Role::Server => service::is_of_server(&dir),
+                Role::Agent => holds_only_an_agent(&dir),
+            };
+        if is_ours {
+            remove_tree(&dir)?;
+        } else if dir.exists() {
+            progress(&format!("{} holds other files too, and is left as it is", dir.display()));
+        }
+    }
+    kubeconfig::remove_links()?;
+    removed(unit, fs::remove_file(unit))?;
+    let drop_ins = Path::new(UNIT_DIR).join(format!("{UNIT}.d"));
+    for dir in [drop_ins.as_path(), Path::new(UPGRADE_DIR), Path::new(RUN_DIR), Path::new(config::DIR)] {
+        remove_tree(dir)?;
+    }
+    systemctl(&["daemon-reload"])?;
+    // Fails unless the unit had.
+    let _ = systemctl(&["reset-failed", UNIT]);
+    removed(Path::new(BINARY), fs::remove_file(BINARY))
+}
+
+/// The agent takes any directory, so one that has directories of other names is shared.
+fn holds_only_an_agent(dir: &Path) -> bool {
+    const KNOWN: [&str; 9] =
+        ["agent", "cdi", "dns", "images", "ingress", "lost+found", "pki", "run", "runtime"];
+    let is_known =
+        |entry: fs::DirEntry| !entry.path().is_dir() || KNOWN.iter().any(|name| entry.file_name() == *name);
+    dir.join("runtime").exists() && fs::read_dir(dir).is_ok_and(|entries| entries.flatten().all(is_known))
+}
+
+/// Never reaches into a mount, which may be somebody's network volume. A directory that is a mount point itself is emptied.
+fn remove_tree(dir: &Path) -> Result<(), Error> {
+    let real = files::resolve(dir);
+    let table = fs::read_to_string("/proc/self/mountinfo").map_err(failed("read", "/proc/self/mountinfo"))?;
+    if let Some(mount) = mount_points(&table).find(|mount| mount.starts_with(&real) && *mount != real) {
+        let mount = mount.display();
+        return Err(Error::Refused(format!("{mount} is still mounted: unmount it, and run this again")));
+    }
+    match fs::remove_dir_all(&real) {
+        Err(why) if why.kind() == std::io::ErrorKind::ResourceBusy => Ok(()),
+        outcome => removed(&real, outcome),
+    }?;
+    if dir.is_symlink() { removed(dir, fs::remove_file(dir)) } else { Ok(()) }
+}
+
+fn mount_points(mountinfo: &str) -> impl Iterator<Item = PathBuf> {
+    mountinfo.lines().filter_map(|line| line.split(' ').nth(4)).map(|path| path.replace("\\040", " ").into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_goes_only_if_the_cluster_survives_or_is_given_up() {
+        let none = Consent::default();
+        let (delete, force) = (Consent { delete_cluster: true, ..none }, Consent { force: true, ..none });
+        for (members, consent, departure) in [
+            (Some((0, 0)), none, None),
+            (Some((0, 0)), force, None),
+            (Some((0, 0)), delete, Some(Departure::DeleteCluster)),
+            (Some((1, 1)), none, Some(Departure::Leave)),
+            (Some((2, 2)), delete, Some(Departure::Leave)),
+            (Some((2, 1)), none, None),
+            (Some((2, 1)), force, None),
+            (Some((4, 3)), none, Some(Departure::Leave)),
+            (None, delete, None),
+            (None, force, Some(Departure::Abandon)),
+        ] {
+            let quorum = members.map(|(others, reachable)| Quorum { others, reachable }).ok_or(String::new());
+            assert_eq!(decide(quorum, consent).ok(), departure, "{members:?} {consent:?}");
+        }
+    }
+}

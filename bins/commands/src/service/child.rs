@@ -1,0 +1,208 @@
+//! What a supervised server or agent does before it runs as if it had been given flags.
+
+use std::{
+    fs, io,
+    os::unix::fs::{MetadataExt as _, lchown, symlink},
+    path::Path,
+    time::Duration,
+};
+
+use client::error::chain;
+use kontiki::{
+    files,
+    join::tokens::{self, SignedDuration, Tokens},
+};
+use nix::unistd::{self, Gid, Uid};
+use rustix::thread::{self, CapabilitySet, CapabilitySets};
+use serde_json::Value;
+
+use super::{Error, failed, health};
+use crate::{
+    config::{self, Config, Flags, Role, SERVER_USER},
+    program,
+};
+
+/// Where an installed server offers the etcd API to `kontiki snapshot` and its like, unless `listen-etcd` is set.
+pub const STORE_ADDRESS: &str = "127.0.0.1:2379";
+/// Lifetime of the token that a server's own node joins with.
+const TOKEN_LIFETIME: SignedDuration = SignedDuration::from_mins(5);
+/// How often that node looks whether the server is ready.
+const SERVER_POLL: Duration = Duration::from_millis(250);
+/// A client certificate is renewed after eight months. One of this age may have expired while the machine was off, and needs a token.
+const CERTIFICATE_AGE_MAX: Duration = Duration::from_secs(350 * 24 * 3600);
+
+/// Reads the configuration and returns the flags of a role. A server also gives up root, so this comes before any runtime starts.
+pub fn prepare_child(role: Role, flags: &Flags) -> Result<Vec<String>, Error> {
+    let mut config = Config::load()?;
+    flags.check(&config)?;
+    match role {
+        Role::Server => prepare_server(&mut config)?,
+        Role::Agent => prepare_agent(&mut config)?,
+    }
+    Ok(flags.arguments(&config, role))
+}
+
+fn prepare_server(config: &mut Config) -> Result<(), Error> {
+    let dir = config.data_dir(Role::Server);
+    claim(&dir)?;
+    // For backups: the server cannot read the file itself.
+    let mut copy = config.clone();
+    copy.remove("token");
+    let (path, text) = (dir.join("config.yaml"), copy.to_yaml());
+    if fs::read_to_string(&path).ok().as_ref() != Some(&text)
+        && let Err(why) = files::write_private(&path, text.as_bytes())
+    {
+        // A server starts on a full disk too.
+        program::complain(&format!("backups will have an old configuration: {}\n", chain(&why)));
+    }
+    if let Some(keys) = config.text("pki-dir").filter(|_| !dir.join("pki").exists()) {
+        // Commands look for the keys there.
+        symlink(keys, dir.join("pki")).map_err(failed("make the link", dir.join("pki")))?;
+    }
+    give_to_server(&files::resolve(&dir)).map_err(failed("change the owner of", &dir))?;
+
+    config.set("data-dir", dir.display().to_string());
+    set_default(config, "listen-etcd", STORE_ADDRESS);
+    set_default(config, "manifests-dir", &format!("{}/manifests", config::DIR));
+    if config.get("join").is_none() && !dir.join("joined.json").exists() {
+        let is_ipv6 = config.text("service-cidr").is_some_and(|cidrs| is_ipv6_first(&cidrs));
+        let auto = if is_ipv6 { "auto6" } else { "auto" };
+        let address = config.text("address").unwrap_or_else(|| auto.to_owned());
+        set_default(config, "advertise", &address);
+    }
+    let joined = fs::read(dir.join("joined.json")).ok().and_then(|text| serde_json::from_slice(&text).ok());
+    become_server(capabilities(config, joined.as_ref())).map_err(Error::User)
+}
+
+fn is_ipv6_first(cidrs: &str) -> bool {
+    cidrs.split(',').next().is_some_and(|first| first.contains(':'))
+}
+
+/// Makes the data directory. One with other files is refused, as all in it changes its owner, and is deleted by `uninstall`.
+fn claim(dir: &Path) -> Result<(), Error> {
+    if let Some(parent) = dir.parent() {
+        // Unlike the directory itself, these must let the server's user through.
+        fs::create_dir_all(parent).map_err(failed("make directory", parent))?;
+    }
+    files::make_dir(dir)?;
+    let mut entries = fs::read_dir(dir).map_err(failed("read", dir))?.flatten();
+    if !is_of_server(dir) && entries.any(|entry| entry.file_name() != "lost+found") {
+        let dir = dir.display();
+        return Err(Error::Refused(format!(
+            "{dir} holds other files: the server needs a directory of its own"
+        )));
+    }
+    let user = Some(SERVER_USER);
+    Ok(lchown(files::resolve(dir), user, user).map_err(failed("change the owner of", dir))?)
+}
+
+/// Whether a server has used this directory, or a backup was restored to it.
+pub(crate) fn is_of_server(dir: &Path) -> bool {
+    fs::metadata(dir).is_ok_and(|dir| dir.uid() == SERVER_USER)
+        || dir.join("pki/ca.key").exists()
+        || dir.join("store").is_dir() && dir.join("audit").is_dir()
+}
+
+/// Files that root has put there, such as a restored backup, become the server's. Links are not followed.
+fn give_to_server(path: &Path) -> io::Result<()> {
+    let file = fs::symlink_metadata(path)?;
+    if file.uid() != SERVER_USER {
+        lchown(path, Some(SERVER_USER), Some(SERVER_USER))?;
+    }
+    if file.is_dir() {
+        for entry in fs::read_dir(path)? {
+            give_to_server(&entry?.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// A server that joins inherits the virtual IP, so until it has joined it may need what that takes.
+fn capabilities(config: &Config, joined: Option<&Value>) -> CapabilitySet {
+    let inherits = joined.map_or(config.get("join").is_some(), |of| !of["cluster"]["virtualIp"].is_null());
+    let mut set = CapabilitySet::empty();
+    set.set(
+        CapabilitySet::NET_ADMIN | CapabilitySet::NET_RAW,
+        inherits || config.get("virtual-ip").is_some(),
+    );
+    set.set(CapabilitySet::NET_BIND_SERVICE, config.api_port() < 1024);
+    set
+}
+
+fn become_server(kept: CapabilitySet) -> io::Result<()> {
+    let (user, group) = (Uid::from_raw(SERVER_USER), Gid::from_raw(SERVER_USER));
+    thread::set_no_new_privs(true)?;
+    thread::set_keep_capabilities(true)?;
+    // Through the C library, which changes the allocator's threads too.
+    unistd::setgroups(&[])?;
+    unistd::setresgid(group, group, group)?;
+    unistd::setresuid(user, user, user)?;
+    let sets = CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() };
+    thread::set_capabilities(None, sets)?;
+    Ok(thread::set_keep_capabilities(false)?)
+}
+
+fn prepare_agent(config: &mut Config) -> Result<(), Error> {
+    let dir = config.data_dir(Role::Agent);
+    config.set("agent-data-dir", dir.display().to_string());
+    if !config.has(Role::Server) || config.get("agent-server").is_some() {
+        return Ok(());
+    }
+    config.set("join", format!("127.0.0.1:{}", config.api_port()));
+    config.remove("token");
+    if let Some(address) = config.text("advertise").filter(|address| !address.starts_with("auto")) {
+        set_default(config, "address", &address);
+    }
+    let has_joined = dir.join("joined.json").exists();
+    if has_joined {
+        // It has a name, which may not be the server's if the machine had two services before.
+        config.remove("name");
+    }
+    let issued = fs::metadata(dir.join("pki/client.crt")).and_then(|file| file.modified());
+    let is_old = issued.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > CERTIFICATE_AGE_MAX));
+    if (!has_joined || is_old) && !dir.join("left").exists() {
+        let token = program::block_on(own_token(config)).map_err(|why| Error::Refused(chain(&why)))?;
+        config.set("token", token.map_err(|why| Error::Refused(chain(&why)))?);
+    }
+    Ok(())
+}
+
+/// Only a token for servers lets a node have a server's address.
+async fn own_token(config: &Config) -> Result<String, kontiki::join::Error> {
+    while health(config, Role::Server).await.is_err() {
+        tokio::time::sleep(SERVER_POLL).await;
+    }
+    let tokens = Tokens::of(&config.data_dir(Role::Server), Some(config.api_port()))?;
+    let description = format!("for the node of the server {}", config.name());
+    Ok(tokens.create(tokens::Role::Server, Some(TOKEN_LIFETIME), &description).await?.to_string())
+}
+
+fn set_default(config: &mut Config, key: &str, value: &str) {
+    if config.get(key).is_none() {
+        config.set(key, value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_server_keeps_only_the_capabilities_that_it_needs() {
+        let network = CapabilitySet::NET_ADMIN | CapabilitySet::NET_RAW;
+        let joined = |address: Option<&str>| Some(json!({"cluster": {"virtualIp": address}}));
+        for (yaml, joined, kept) in [
+            ("", None, CapabilitySet::empty()),
+            ("virtual-ip: 10.0.0.9", None, network),
+            ("listen: 0.0.0.0:443", None, CapabilitySet::NET_BIND_SERVICE),
+            ("join: a", None, network),
+            ("join: a", joined(Some("10.0.0.9")), network),
+            ("join: a", joined(None), CapabilitySet::empty()),
+        ] {
+            let config = Config::parse(yaml, Path::new("")).unwrap();
+            assert_eq!(capabilities(&config, joined.as_ref()), kept, "{yaml}");
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! `kontiki run`: the one service of a machine. It supervises a server and an agent.
+//!
+//! ```text
+//!   systemd --> kontiki run --+--> kontiki server --supervised    reads the configuration, then gives up root
+//!                             +--> kontiki agent --supervised     reads the configuration; starts shims, DNS and ingress
+//! ```
+//!
+//! The children read the configuration themselves. So no token is in a command line, and a supervisor can run a binary that has newer keys.
+//!
+//! Each child holds a [`Lock`] for its role. A second child of that role ends at once, and a supervisor finds the children of one that was
+//! killed or has executed another binary, and adopts them. The argument and the lock must stay the same between versions.
+
+mod child;
+mod health;
+mod lock;
+mod supervisor;
+mod systemd;
+
+use std::{io, path::PathBuf, time::Duration};
+
+use async_recursion::async_recursion as boxed;
+pub(crate) use child::is_of_server;
+pub use child::{STORE_ADDRESS, prepare_child};
+use futures::future::BoxFuture;
+pub use health::{health, node_client};
+pub use lock::{Lock, last_error, pid};
+pub(crate) use lock::{forget_errors, kill_children, started};
+pub use supervisor::{Child, Supervisor};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tracing::info;
+
+use crate::config::{self, Config};
+
+/// The binary of the service.
+pub const BINARY: &str = "/usr/local/bin/kontiki";
+/// Its unit.
+pub const UNIT: &str = "kontiki.service";
+/// Directory of the children's locks.
+pub const RUN_DIR: &str = "/run/kontiki";
+/// The only argument of a child after its subcommand.
+pub const SUPERVISED: &str = "--supervised";
+
+/// How often the children are probed until they are ready for the first time.
+const READY_POLL: Duration = Duration::from_millis(500);
+
+/// A task that runs beside the children, as root. It starts before they are ready, and is dropped when the service stops.
+pub type Hook = Box<dyn FnOnce(Supervisor, CancellationToken) -> BoxFuture<'static, ()> + Send>;
+
+/// Why the service or one of its children cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The configuration.
+    #[error(transparent)]
+    Config(#[from] config::Error),
+    /// A file or a binary.
+    #[error(transparent)]
+    File(#[from] kontiki::FileError),
+    /// The server cannot give up root.
+    #[error("cannot change to the server's user")]
+    User(#[source] io::Error),
+    /// What was asked for contradicts what is there.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// Runs the roles of this machine until `stop`, and then stops them. Containers go on.
+#[boxed]
+pub async fn run(hooks: Vec<Hook>, stop: CancellationToken) -> Result<(), Error> {
+    let config = Config::installed()?.ok_or_else(|| {
+        Error::Refused(format!("there is no {}: `kontiki install` writes it", config::FILE))
+    })?;
+    let _lock = Lock::take("run")?;
+    let supervisor = Supervisor::new(config);
+    supervisor.tend();
+    let mut tasks = JoinSet::new();
+    for hook in hooks {
+        tasks.spawn(hook(supervisor.clone(), stop.clone()));
+    }
+    tasks.spawn(report_readiness(supervisor.clone()));
+    stop.run_until_cancelled(supervisor.supervise()).await;
+    systemd::notify("STOPPING=1");
+    tasks.shutdown().await;
+    supervisor.stop().await;
+    Ok(())
+}
+
+/// Shows in `systemctl status` what the service waits for, until every role has been healthy.
+async fn report_readiness(supervisor: Supervisor) {
+    for role in supervisor.config().roles() {
+        while let Err(why) = supervisor.health(role).await {
+            systemd::notify(&format!("STATUS={}", why.replace('\n', "; ")));
+            tokio::time::sleep(READY_POLL).await;
+        }
+    }
+    info!("this machine is ready");
+    systemd::notify("READY=1\nSTATUS=");
+}
+
+/// Makes the error of an action on a file.
+pub(crate) fn failed(
+    action: &'static str,
+    path: impl Into<PathBuf>,
+) -> impl FnOnce(io::Error) -> kontiki::FileError {
+    let path = path.into();
+    move |source| kontiki::FileError { action, path, source }
+}

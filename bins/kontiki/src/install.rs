@@ -1,0 +1,112 @@
+//! `kontiki install` and `kontiki uninstall`
+
+use clap::Args;
+use commands::{
+    config::{self, Config, Role},
+    install::{self, Consent},
+    program,
+    service::BINARY,
+};
+use kontiki::join::Token;
+
+use crate::settings::Settings;
+
+/// Make this machine the first server of a cluster, or join one, as a service of systemd.
+///
+/// A server is a node too. For further machines, `kontiki token create` prints the whole command.
+///
+/// Each flag becomes a key in /etc/kontiki/config.yaml. On an installed machine only the keys that you give are changed, and an empty
+/// value removes one.
+#[derive(Args)]
+pub struct Install {
+    /// Write the configuration and the unit, and start nothing
+    #[arg(long)]
+    no_start: bool,
+    #[command(flatten)]
+    settings: Settings,
+}
+
+impl Install {
+    pub fn run(self) -> anyhow::Result<()> {
+        install::require_root()?;
+        if let Some(token) = self.settings.0.text("token") {
+            token.parse::<Token>()?;
+        }
+        let settings = install::complete(self.settings.0)?;
+        let config = install::preview(&settings)?;
+        crate::config::flags().check(&config)?;
+        install::check(&config)?;
+        if install::is_running() && !install::is_installed_binary() {
+            println!("the service keeps its binary, {BINARY}; `kontiki upgrade` changes that");
+        }
+        install::write(&settings)?;
+        println!("the configuration is in {}", config::FILE);
+        if self.no_start {
+            println!("to start: systemctl enable --now kontiki");
+            return Ok(());
+        }
+        let progress = |step: &str| println!("{step}");
+        program::block_on(async {
+            if install::is_current() {
+                install::wait(&config, &progress).await
+            } else {
+                install::start(&config, &progress).await
+            }
+        })??;
+        report(&config)
+    }
+}
+
+/// Says that the machine is ready, and what to type next.
+pub fn report(config: &Config) -> anyhow::Result<()> {
+    let what = match (config.has(Role::Server), config.has(Role::Agent)) {
+        (true, true) => "a server and a node",
+        (true, false) => "a server",
+        (false, _) => "a node",
+    };
+    println!("\n{} is ready as {what}.", config.name());
+    if !config.has(Role::Server) {
+        return Ok(());
+    }
+    let paths = program::block_on(install::write_kubeconfig(config))??;
+    println!("\nTo use the cluster:");
+    if paths.len() == 1 {
+        println!("  export KUBECONFIG={}", config::KUBECONFIG);
+    }
+    println!("  kubectl get nodes");
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    if !std::env::split_paths(&path).any(|dir| dir.join("kubectl").exists()) {
+        println!("kubectl is not part of Kontiki: https://kubernetes.io/docs/tasks/tools/");
+    }
+    println!("\nThese print the command that adds a machine:");
+    println!("  sudo kontiki token create            # a node");
+    println!("  sudo kontiki token create --server   # a server; three survive the loss of one");
+    Ok(())
+}
+
+/// Remove this machine from its cluster, and Kontiki from this machine.
+///
+/// Deletes its Node, removes its server from the store's members, ends its containers, and deletes data, configuration, unit and binary.
+/// To move the pods away first, run `kubectl drain`.
+#[derive(Args)]
+pub struct Uninstall {
+    /// Allow this on the last server, which deletes the cluster with its volumes and the backups in the data directory
+    #[arg(long)]
+    delete_cluster: bool,
+    /// Allow the deletion of this node's local persistent volumes
+    #[arg(long)]
+    delete_volumes: bool,
+    /// Go on if the cluster cannot be reached; it then keeps this machine as a Node and as a member
+    #[arg(long)]
+    force: bool,
+}
+
+impl Uninstall {
+    pub fn run(self) -> anyhow::Result<()> {
+        let Self { delete_cluster, delete_volumes, force } = self;
+        let consent = Consent { delete_cluster, delete_volumes, force };
+        program::block_on(install::uninstall(consent, &|step| println!("{step}")))??;
+        println!("Kontiki is uninstalled");
+        Ok(())
+    }
+}

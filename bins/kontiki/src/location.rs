@@ -1,0 +1,23 @@
+//! The flags with which a command finds a server of this machine.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use commands::config;
+
+#[derive(Args, Clone)]
+pub struct Location {
+    /// Directory of a server, or of a cluster that `up` started [default: .kontiki if it exists, or that of the installed server]
+    #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR", global = true)]
+    data_dir: Option<PathBuf>,
+    /// Port of the API server on this machine [default: that of the cluster, or 6443]
+    #[arg(long, global = true)]
+    port: Option<u16>,
+}
+
+impl Location {
+    /// The data directory, and the port of the API unless it is the usual one.
+    pub fn find(&self) -> anyhow::Result<(PathBuf, Option<u16>)> {
+        Ok(config::find_server(self.data_dir.clone(), self.port)?)
+    }
+}

@@ -1,0 +1,117 @@
+//! Every key of the configuration as a flag, for the commands that write the file.
+
+use std::sync::LazyLock;
+
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use commands::config::{Config, Role};
+use serde_json::Value;
+
+/// The keys that say what a machine is, which the help shows first.
+const FIRST: [&str; 2] = ["join", "token"];
+
+/// Clap wants names that live for ever.
+static KEYS: LazyLock<Vec<Key>> = LazyLock::new(keys);
+
+/// The keys that were given as flags. Their values are not checked yet.
+#[derive(Clone, Default)]
+pub struct Settings(pub Config);
+
+struct Key {
+    name: String,
+    /// The flag of the server or the agent.
+    original: Arg,
+    value_name: String,
+    heading: Option<&'static str>,
+}
+
+fn keys() -> Vec<Key> {
+    let switch = |name: &'static str, help: &'static str| Key {
+        name: name.to_owned(),
+        original: Arg::new(name).help(help).action(ArgAction::SetTrue),
+        value_name: String::new(),
+        heading: None,
+    };
+    let mut keys = vec![
+        switch("server", "With --join: be a server too, and not only a node"),
+        switch("no-node", "Be only a server, and run no pods"),
+    ];
+    let flags = crate::config::flags();
+    for (name, key) in flags.keys() {
+        let heading = match key.roles.as_slice() {
+            _ if FIRST.contains(&name.as_str()) => None,
+            [Role::Server] => Some("Server"),
+            [Role::Agent] => Some("Node"),
+            _ => Some("Server and node"),
+        };
+        let value_name = key.flag.get_value_names().and_then(|names| names.first());
+        let value_name = value_name.map_or_else(|| "VALUE".to_owned(), ToString::to_string);
+        keys.push(Key { name, original: key.flag.clone(), value_name, heading });
+    }
+    keys
+}
+
+impl Key {
+    fn is_switch(&self) -> bool {
+        matches!(self.original.get_action(), ArgAction::SetTrue)
+    }
+
+    fn flag(&'static self) -> Arg {
+        let name = self.name.as_str();
+        let mut flag = Arg::new(name).long(name).help_heading(self.heading);
+        flag = flag.help(self.original.get_help().cloned().unwrap_or_default());
+        flag = flag.action(self.original.get_action().clone()).hide(self.original.is_hide_set());
+        if let Some(variable) = self.original.get_env() {
+            flag = flag.env(variable).hide_env_values(true);
+        }
+        if self.is_switch() {
+            return flag;
+        }
+        flag.value_name(self.value_name.as_str())
+            .allow_hyphen_values(self.original.is_allow_hyphen_values_set())
+    }
+
+    fn value(&self, matches: &ArgMatches) -> Option<Value> {
+        if self.is_switch() {
+            return matches.get_flag(&self.name).then_some(Value::Bool(true));
+        }
+        // The service has another working directory.
+        let is_path = matches!(self.value_name.as_str(), "FILE" | "DIR" | "SOCKET");
+        let absolute = |text: &String| match std::path::absolute(text) {
+            Ok(path) if is_path && text != "-" => path.display().to_string(),
+            _ => text.clone(),
+        };
+        let values: Vec<String> = matches.get_many::<String>(&self.name)?.map(absolute).collect();
+        Some(match values.as_slice() {
+            [empty] if empty.is_empty() => Value::Null,
+            [one] => one.as_str().into(),
+            _ => values.clone().into(),
+        })
+    }
+}
+
+impl Args for Settings {
+    fn augment_args(command: Command) -> Command {
+        command.args(LazyLock::force(&KEYS).iter().map(Key::flag))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for Settings {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut settings = Self::default();
+        settings.update_from_arg_matches(matches)?;
+        Ok(settings)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        for key in KEYS.iter() {
+            if let Some(value) = key.value(matches) {
+                self.0.set(&key.name, value);
+            }
+        }
+        Ok(())
+    }
+}
