@@ -99,6 +99,18 @@ impl Client {
         path: &str,
         body: Option<&Value>,
     ) -> Result<T, Error> {
+        let answer = self.ask_bytes(method, address, path, body).await?;
+        serde_json::from_slice(&answer).map_err(|why| Error::Refused { code: 200, message: why.to_string() })
+    }
+
+    /// The same for an answer that is not JSON.
+    pub(crate) async fn ask_bytes(
+        &self,
+        method: http::Method,
+        address: &str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Bytes, Error> {
         let answer = timeout(ANSWER_TIMEOUT, Box::pin(self.send(method, address, path, body))).await;
         let (code, body) = answer.map_err(|why| broken(address, why))??;
         if !(200..300).contains(&code) {
@@ -107,7 +119,7 @@ impl Client {
                 status.map_or_else(|_| String::from_utf8_lossy(&body).into_owned(), |status| status.message);
             return Err(Error::Refused { code, message });
         }
-        serde_json::from_slice(&body).map_err(|why| Error::Refused { code, message: why.to_string() })
+        Ok(body)
     }
 
     async fn send(

@@ -91,6 +91,7 @@ pub mod testing;
 mod tests;
 #[cfg(feature = "node")]
 mod tunnel;
+pub mod upgrade;
 #[cfg(feature = "virtual-ip")]
 mod virtual_ip;
 

@@ -78,6 +78,9 @@ pub struct Options {
     pub authorization_config: Option<PathBuf>,
     /// Concurrency limit of API Priority and Fairness on this server, in seats. 600 by default.
     pub concurrency_limit: usize,
+    /// Whether this server takes part in [upgrades](crate::upgrade). Off by default; `kontiki run` turns it on for its server.
+    #[serde(skip)]
+    pub upgrades: bool,
     /// Audit policy and backends. By default the log is `audit/audit.log` in the data directory.
     pub audit: apiserver::AuditOptions,
     /// Whether this server takes part in the scheduler's leader election.
@@ -138,6 +141,7 @@ impl Default for Options {
             authorization_config: None,
             concurrency_limit: apiserver::Options::default().concurrency_limit,
             audit: apiserver::AuditOptions::default(),
+            upgrades: false,
             scheduler: true,
             scheduler_config: None,
             controllers: true,

@@ -29,6 +29,7 @@ use crate::{
     presence::Presence,
     ranges, storage,
     tasks::Tasks,
+    upgrade,
 };
 
 /// All that a [`Builder`](crate::Builder) has decided.
@@ -77,7 +78,7 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         Registry::start_encrypted(kv, registry_options(&plan), storage::encryption(&plan)?, stop.clone());
     let registry = registry.await.map_err(Error::Registry)?;
     let api_options = api_options(&plan)?;
-    let Plan { options, in_memory, pki, host, crds, plugins, .. } = plan;
+    let Plan { options, in_memory, pki, host, crds, mut plugins, .. } = plan;
     let server = match host {
         Some(_) => apiserver::Server::without_listener(api_options, registry.clone())?,
         None => apiserver::Server::bind(api_options, registry.clone()).await?,
@@ -90,6 +91,11 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     if let Some((member, store)) = etcd_api.filter(|_| !in_memory) {
         let members = Members { options: options.clone(), registry: registry.clone(), member, store };
         server.serve_membership(Box::new(members.clone()));
+        if options.upgrades {
+            let endpoint = upgrade::Endpoint { server: options.name.clone(), registry: registry.clone() };
+            server.serve_endpoint(upgrade::PATH, Box::new(endpoint));
+            plugins.push(Arc::new(upgrade::Controller { members: Box::new(members.clone()) }));
+        }
         if host.is_none() {
             let maintaining = join::peer_url::maintain(members, address.port());
             let maintaining = stop.clone().run_until_cancelled_owned(maintaining.boxed());

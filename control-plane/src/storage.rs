@@ -56,6 +56,7 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
         store::Tls::from_files(store::TlsFiles { cert, key, ca, crl: None })?
     };
     store.in_memory = *in_memory;
+    store.upgrade_hold_file = options.upgrades.then(crate::upgrade::pending_file);
     store.cluster_token = options.cluster_token.clone();
     store.listen_peer = options.listen_peer.into_iter().collect();
     store.listen_client = options.listen_etcd.into_iter().collect();

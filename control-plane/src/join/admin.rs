@@ -43,6 +43,12 @@ impl Admin {
         Ok(Self { http, address, ca: pki.ca().to_owned() })
     }
 
+    /// Its client, which any server of the cluster accepts.
+    #[cfg(feature = "node")]
+    pub(crate) fn into_client(self) -> crate::http::Client {
+        self.http
+    }
+
     /// What the server answers with success.
     pub async fn ask<T: DeserializeOwned>(
         &self,

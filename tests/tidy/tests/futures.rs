@@ -30,6 +30,7 @@ const ENTRANCES: &[&str] = &[
     "control-plane/src/roles.rs",
     "control-plane/src/testing/builder.rs",
     "control-plane/src/testing/mod.rs",
+    "control-plane/src/upgrade/connection.rs",
     "bins/commands/src/local/mod.rs",
     "bins/commands/src/local/down.rs",
     "bins/commands/src/local/images.rs",

@@ -1,0 +1,334 @@
+//! The next step of an upgrade, as a function of its object and the cluster.
+
+use std::time::Duration;
+
+use super::{Cluster, Goal, Machine, Phase, Progress, State, Upgrade};
+
+/// Time that a machine has to say anything at all. It asks for its instruction every few seconds.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Time that all machines have to fetch the binary.
+const PREPARATION_MAX: Duration = Duration::from_secs(30 * 60);
+/// What a machine's turn may take beyond its trial and the wait for the old binary: two stops and the polls.
+const TURN_MARGIN: Duration = Duration::from_secs(120);
+/// One in so many nodes restarts its agent at a time, and at least one.
+const NODE_BATCH_DIVISOR: usize = 10;
+/// Machines that a message names.
+const NAMED_MAX: usize = 5;
+
+/// What the status becomes. `waited` is the time since the phase or the switched machines last changed.
+pub(super) fn next(upgrade: &Upgrade, cluster: &Cluster, waited: Duration) -> Progress {
+    let mut plan = Plan { upgrade, cluster, waited, status: upgrade.status.clone() };
+    match (upgrade.status.phase, upgrade.spec.goal) {
+        (Phase::RolledBack | Phase::Finalized, _) => {}
+        (Phase::Finalizing, _) => plan.finalize(),
+        (Phase::RollingBack, _) => plan.roll_back(),
+        (_, Goal::Rollback) => plan.give_up("an administrator asked for it".to_owned()),
+        (Phase::Preparing, _) => plan.prepare(),
+        (Phase::Upgrading, _) => plan.switch(),
+        (Phase::Upgraded, _) => plan.hold(),
+    }
+    plan.status
+}
+
+/// Whether [`next`] would change nothing, whatever the cluster looks like.
+pub(super) fn is_at_rest(upgrade: &Upgrade) -> bool {
+    let has_failed = |machine| upgrade.state_of(machine) == Some(State::Failed);
+    let mut servers = upgrade.spec.machines.iter().filter(|machine| machine.server_name().is_some());
+    let is_held = upgrade.status.phase == Phase::Upgraded && upgrade.spec.goal == Goal::Upgrade;
+    upgrade.status.phase.is_over() || is_held && !servers.any(has_failed)
+}
+
+/// The order in which servers restart: the leader is last, so that leadership moves only once.
+pub fn servers_in_order(cluster: &Cluster) -> Vec<&Machine> {
+    let mut servers: Vec<_> = cluster.servers.iter().collect();
+    servers.sort_by_key(|(_, server)| server.leads);
+    servers.into_iter().map(|(machine, _)| machine).collect()
+}
+
+/// Why an upgrade in the phase `Upgraded` cannot be finalized.
+pub fn obstacle_to_finalizing(upgrade: &Upgrade, cluster: &Cluster) -> Option<String> {
+    let machines = &upgrade.spec.machines;
+    if let Some(late) = cluster.servers.keys().find(|server| !machines.contains(*server)) {
+        return Some(format!("{late} joined after the upgrade began: roll back, and upgrade again"));
+    }
+    let is_behind = |machine: &&Machine| cluster.has(machine) && upgrade.state_of(machine) != Some(State::Upgraded);
+    let behind: Vec<&Machine> = machines.iter().filter(is_behind).collect();
+    (!behind.is_empty()).then(|| format!("the new binary does not run on {}: roll back, or use --skip", names(&behind)))
+}
+
+struct Plan<'a> {
+    upgrade: &'a Upgrade,
+    cluster: &'a Cluster,
+    waited: Duration,
+    status: Progress,
+}
+
+impl<'a> Plan<'a> {
+    fn prepare(&mut self) {
+        let silent = self.machines(|_, state| state.is_none());
+        let busy = self.machines(|_, state| state != Some(State::Prepared));
+        if let Some(failure) = self.failure(|_| true) {
+            self.give_up(failure);
+        } else if !silent.is_empty() && self.waited > SILENCE_MAX {
+            self.give_up(format!(
+                "no answer from {}: only machines that were set up with `kontiki install` take part; leave out other nodes with --skip",
+                names(&silent)
+            ));
+        } else if busy.is_empty() {
+            self.enter(Phase::Upgrading);
+        } else if self.waited > PREPARATION_MAX {
+            self.give_up(format!("the binary did not reach {} in time", names(&busy)));
+        } else {
+            self.status.message = format!("sending the binary to {}", names(&busy));
+        }
+    }
+
+    fn switch(&mut self) {
+        let switched = &self.upgrade.status.switched;
+        let busy = self.machines(|machine, state| switched.contains(machine) && state != Some(State::Upgraded));
+        let remaining = self.machines(|machine, _| !switched.contains(machine));
+        if let Some(failure) = self.failure(|machine| switched.contains(machine)) {
+            self.give_up(failure);
+        } else if !busy.is_empty() && self.is_late() {
+            self.status.switched.retain(|machine| !busy.contains(&machine));
+            self.give_up(format!("no report from {} in time", names(&busy)));
+        } else if !busy.is_empty() {
+            self.status.message = format!("upgrading {}", names(&busy));
+        } else if let Some(server) = self.first_server(&remaining) {
+            if self.may_restart(server) {
+                self.status.switched.insert(server.clone());
+                self.status.message = format!("upgrading {server}");
+            }
+        } else if remaining.is_empty() {
+            self.enter(Phase::Upgraded);
+        } else {
+            let batch = self.node_batch(&remaining);
+            self.status.message = format!("upgrading {}", names(&batch));
+            self.status.switched.extend(batch.into_iter().cloned());
+        }
+    }
+
+    /// A node that falls back now stays behind alone: it must not be able to restart the servers at a time of its choice.
+    fn hold(&mut self) {
+        if let Some(failure) = self.failure(|machine| machine.server_name().is_some()) {
+            self.give_up(failure);
+        } else if self.upgrade.spec.goal == Goal::Finalize {
+            match obstacle_to_finalizing(self.upgrade, self.cluster) {
+                Some(obstacle) => self.status.message = obstacle,
+                None => self.enter(Phase::Finalizing),
+            }
+        }
+    }
+
+    /// Nodes go back first, so that none is newer than a server.
+    fn roll_back(&mut self) {
+        let switched = &self.upgrade.status.switched;
+        let is_down = |machine: &Machine| self.cluster.nodes.get(machine).is_some_and(|node| !node.is_ready);
+        let busy = self.machines(|machine, state| match switched.contains(machine) {
+            true => matches!(state, Some(State::Prepared | State::Trying)) && !is_down(machine),
+            false => state == Some(State::Upgraded) && !is_down(machine),
+        });
+        let remaining = self.machines(|machine, state| switched.contains(machine) && state != Some(State::Failed));
+        let nodes = self.node_batch(&remaining);
+        if !busy.is_empty() && !self.is_late() {
+            self.status.message = format!("rolling back {}", names(&busy));
+        } else if !nodes.is_empty() {
+            self.status.switched.retain(|machine| !nodes.contains(&machine));
+            self.status.message = format!("rolling back {}", names(&nodes));
+        } else if let Some(first) = self.first_server(&remaining) {
+            // A server that is down may be so because of the new binary, and the quorum loses nothing by it.
+            let is_dead = |machine: &&Machine| self.cluster.servers.get(*machine).is_some_and(|server| !server.is_live);
+            let server = remaining.iter().copied().find(is_dead).unwrap_or(first);
+            if self.may_restart(server) {
+                self.status.switched.remove(server);
+                self.status.message = format!("rolling back {server}");
+            }
+        } else {
+            let absent = self.machines(|_, state| matches!(state, Some(State::Trying | State::Upgraded)));
+            self.status.switched.clear();
+            self.enter(Phase::RolledBack);
+            if !absent.is_empty() {
+                self.status.message = format!("not reached, and rolled back as soon as they are: {}", names(&absent));
+            }
+        }
+    }
+
+    /// There is no time limit: a machine that could still go back would meet data that it cannot read.
+    fn finalize(&mut self) {
+        let busy = self.machines(|_, state| state != Some(State::Committed));
+        if busy.is_empty() {
+            self.enter(Phase::Finalized);
+        } else {
+            self.status.message = format!("replacing the old binary on {}", names(&busy));
+        }
+    }
+
+    fn enter(&mut self, phase: Phase) {
+        self.status.phase = phase;
+        self.status.message.clear();
+    }
+
+    fn give_up(&mut self, reason: String) {
+        self.enter(Phase::RollingBack);
+        self.status.reason = reason;
+    }
+
+    /// Says in the status why not.
+    fn may_restart(&mut self, server: &Machine) -> bool {
+        let may = self.cluster.can_spare(server);
+        if !may {
+            let down = self.cluster.servers.iter().filter(|(_, server)| !server.is_live);
+            let down: Vec<&Machine> = down.map(|(machine, _)| machine).collect();
+            self.status.message = format!("waiting for {}: the quorum cannot spare {server}", names(&down));
+        }
+        may
+    }
+
+    /// Of the machines that take part and are still in the cluster, those that match.
+    fn machines(&self, matches: impl Fn(&Machine, Option<State>) -> bool) -> Vec<&'a Machine> {
+        let upgrade = self.upgrade;
+        let present = upgrade.spec.machines.iter().filter(|machine| self.cluster.has(machine));
+        present.filter(|machine| matches(machine, upgrade.state_of(machine))).collect()
+    }
+
+    fn failure(&self, counts: impl Fn(&Machine) -> bool) -> Option<String> {
+        let machine = *self.machines(|machine, state| counts(machine) && state == Some(State::Failed)).first()?;
+        Some(format!("{machine}: {}", self.upgrade.status.reports.get(machine)?.message))
+    }
+
+    fn first_server(&self, among: &[&Machine]) -> Option<&'a Machine> {
+        servers_in_order(self.cluster).into_iter().find(|server| among.contains(server))
+    }
+
+    fn node_batch(&self, among: &[&'a Machine]) -> Vec<&'a Machine> {
+        let size = (self.cluster.nodes.len() / NODE_BATCH_DIVISOR).max(1);
+        among.iter().copied().filter(|machine| machine.server_name().is_none()).take(size).collect()
+    }
+
+    fn is_late(&self) -> bool {
+        let trial = Duration::from_secs(self.upgrade.spec.timeout_seconds);
+        self.waited > trial.saturating_mul(2).saturating_add(TURN_MARGIN)
+    }
+}
+
+fn names(machines: &[&Machine]) -> String {
+    let named: Vec<String> = machines.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+    match machines.len() - named.len() {
+        0 => named.join(", "),
+        more => format!("{} and {more} more", named.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{Node, Report, Server},
+        *,
+    };
+
+    /// Machines are words like `a:Upgraded+`. Those from `m` on are nodes. The marks are `+` for switched, `*` for the leader, `!`
+    /// for down, `?` for one that has left the cluster, and `~` for one that takes no part. Answers the phase and who is switched.
+    fn step(phase: Phase, goal: Goal, machines: &str, waited_s: u64) -> String {
+        let (mut upgrade, mut cluster) = (Upgrade::default(), Cluster::default());
+        (upgrade.status.phase, upgrade.spec.goal, upgrade.spec.timeout_seconds) = (phase, goal, 120);
+        for word in machines.split(' ') {
+            let (name, state) = word.trim_end_matches(['+', '*', '!', '?', '~']).split_once(':').unwrap();
+            let machine = if name < "m" { Machine::server(name) } else { Machine::node(name) };
+            let is_up = !word.contains('!');
+            if name < "m" && !word.contains('?') {
+                let server = Server { votes: true, leads: word.contains('*'), is_live: is_up };
+                cluster.servers.insert(machine.clone(), server);
+            } else if !word.contains('?') {
+                cluster.nodes.insert(machine.clone(), Node { is_ready: is_up, architecture: String::new() });
+            }
+            if let Ok(state) = serde_json::from_value(state.into()) {
+                upgrade.status.reports.insert(machine.clone(), Report { state, message: String::new() });
+            }
+            upgrade.status.switched.extend(word.contains('+').then(|| machine.clone()));
+            upgrade.spec.machines.extend((!word.contains('~')).then_some(machine));
+        }
+        let status = next(&upgrade, &cluster, Duration::from_secs(waited_s));
+        assert!(!is_at_rest(&upgrade) || status == upgrade.status);
+        let mut switched: Vec<char> = status.switched.iter().filter_map(|machine| machine.to_string().pop()).collect();
+        switched.sort_unstable();
+        format!("{:?} {}", status.phase, String::from_iter(switched)).trim().to_owned()
+    }
+
+    fn check(phase: Phase, goal: Goal, cases: &[(&str, u64, &str)]) {
+        for (machines, waited_s, expected) in cases {
+            assert_eq!(step(phase, goal, machines, *waited_s), *expected, "{machines} after {waited_s} s");
+        }
+    }
+
+    #[test]
+    fn nothing_restarts_until_every_machine_has_the_binary() {
+        check(Phase::Preparing, Goal::Upgrade, &[
+            ("a:Prepared m:Fetching", 100, "Preparing"),
+            ("a:Prepared m:Fetching", 2000, "RollingBack"),
+            ("a:Prepared m:", 50, "Preparing"),
+            ("a:Prepared m:", 70, "RollingBack"),
+            ("a:Prepared m:Failed", 0, "RollingBack"),
+            ("a:Prepared m:Prepared n:? o:~", 0, "Upgrading"),
+        ]);
+    }
+
+    #[test]
+    fn servers_go_one_by_one_while_the_quorum_can_spare_one_and_then_nodes() {
+        check(Phase::Upgrading, Goal::Upgrade, &[
+            ("a:Prepared* b:Prepared c:Prepared m:Prepared", 0, "Upgrading b"),
+            ("a:Prepared* b:Trying+ c:Prepared m:Prepared", 0, "Upgrading b"),
+            ("a:Prepared* b:Upgraded+ c:Prepared m:Prepared", 0, "Upgrading bc"),
+            ("a:Prepared* b:Upgraded+! c:Prepared m:Prepared", 9999, "Upgrading b"),
+            ("a:Prepared* b:Upgraded+! c:Prepared d:Prepared e:Prepared", 0, "Upgrading bc"),
+            ("a:Prepared* b:Upgraded+ c:Upgraded+ m:Prepared", 0, "Upgrading abc"),
+            ("a:Prepared* m:Prepared", 0, "Upgrading a"),
+            ("a:Upgraded+* m:Prepared n:Prepared", 0, "Upgrading am"),
+            ("a:Upgraded+* m:Upgraded+", 0, "Upgraded am"),
+            ("a:Prepared* b:Upgraded+ c:Failed+", 0, "RollingBack bc"),
+            ("a:Prepared* b:Upgraded+ c:Trying+!", 400, "RollingBack b"),
+        ]);
+    }
+
+    #[test]
+    fn a_node_moves_no_other_machine_out_of_its_turn() {
+        check(Phase::Upgrading, Goal::Upgrade, &[
+            ("a:Trying+ b:Prepared m:Failed", 0, "Upgrading a"),
+            ("a:Trying+ b:Prepared m:Committed", 0, "Upgrading a"),
+        ]);
+        check(Phase::Upgraded, Goal::Upgrade, &[
+            ("a:Upgraded+ m:Failed+", 0, "Upgraded am"),
+            ("a:Failed+ m:Upgraded+", 0, "RollingBack am"),
+        ]);
+    }
+
+    #[test]
+    fn a_rollback_takes_nodes_first_and_is_not_held_up_by_dead_ones() {
+        check(Phase::Upgraded, Goal::Rollback, &[("a:Upgraded+", 0, "RollingBack a")]);
+        check(Phase::RollingBack, Goal::Upgrade, &[
+            ("a:Upgraded+ m:Upgraded+", 0, "RollingBack a"),
+            ("a:Upgraded+ m:Upgraded", 0, "RollingBack a"),
+            ("a:Upgraded+ m:Upgraded", 400, "RollingBack"),
+            ("a:Upgraded+ m:Upgraded!", 0, "RollingBack"),
+            ("a:Upgraded+* b:Upgraded+ c:Trying+", 0, "RollingBack abc"),
+            ("a:Upgraded+* b:Upgraded+ c:Failed+", 0, "RollingBack ac"),
+            ("a:Upgraded+* b:Upgraded+ c:Failed+!", 9999, "RollingBack abc"),
+            ("a:Upgraded+* b:Upgraded+ c:Upgraded+!", 0, "RollingBack ab"),
+            ("a:Upgraded+* b:Upgraded! c:Returned", 0, "RollingBack a"),
+            ("a:Returned b:Failed+ m:Prepared", 0, "RolledBack"),
+        ]);
+    }
+
+    #[test]
+    fn an_upgrade_is_finalized_only_when_no_machine_can_go_back() {
+        check(Phase::Upgraded, Goal::Finalize, &[
+            ("a:Upgraded+ m:Upgraded+", 0, "Finalizing am"),
+            ("a:Upgraded+ m:Failed+", 0, "Upgraded am"),
+            ("a:Upgraded+ b:~", 0, "Upgraded a"),
+        ]);
+        check(Phase::Finalizing, Goal::Rollback, &[
+            ("a:Committed+ m:Upgraded+!", 99_999, "Finalizing am"),
+            ("a:Committed+ m:Upgraded+?", 0, "Finalized am"),
+            ("a:Committed+ m:Committed+", 0, "Finalized am"),
+        ]);
+    }
+}
