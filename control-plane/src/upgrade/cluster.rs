@@ -51,8 +51,10 @@ impl Cluster {
         });
         let nodes = nodes.iter().map(|node| {
             let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-            let is_ready = conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
-            let architecture = node["status"]["nodeInfo"]["architecture"].as_str().unwrap_or_default().to_owned();
+            let is_ready =
+                conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
+            let architecture =
+                node["status"]["nodeInfo"]["architecture"].as_str().unwrap_or_default().to_owned();
             (Machine::node(api::meta::name(node)), Node { is_ready, architecture })
         });
         Self { servers: servers.collect(), nodes: nodes.collect() }
@@ -87,5 +89,9 @@ pub(super) fn live_addresses(cluster_info: &Value) -> Vec<String> {
 
 /// Where that ConfigMap is.
 pub(super) fn cluster_info() -> api::objects::Target {
-    api::objects::Target::new(api::GroupVersionResource::new("", "v1", "configmaps"), "kube-public", "cluster-info")
+    api::objects::Target::new(
+        api::GroupVersionResource::new("", "v1", "configmaps"),
+        "kube-public",
+        "cluster-info",
+    )
 }

@@ -55,7 +55,8 @@ impl Connection {
     #[boxed]
     pub async fn instruction(&mut self) -> Result<Option<Instruction>, Error> {
         let answer = self.ask(Method::GET, Query::default(), ANSWER_TIMEOUT).await?;
-        serde_json::from_slice(&answer).map_err(|why| Error::Refused(format!("cannot understand the instruction: {why}")))
+        serde_json::from_slice(&answer)
+            .map_err(|why| Error::Refused(format!("cannot understand the instruction: {why}")))
     }
 
     /// Reports on the upgrade with this id.
@@ -83,7 +84,8 @@ impl Connection {
         let path = format!("{PATH}?{}", query.encode());
         let mut last = Error::Refused("no server answers".to_owned());
         for _ in 0..self.addresses.len() {
-            let answer = timeout(limit, self.http.ask_bytes(method.clone(), &self.addresses[0], &path, None)).await;
+            let answer =
+                timeout(limit, self.http.ask_bytes(method.clone(), &self.addresses[0], &path, None)).await;
             match answer {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(why)) => last = why.into(),

@@ -79,7 +79,9 @@ impl Controller {
         let Progress { phase, message, reason, switched, .. } = status;
         let fields = json!({"phase": phase, "message": message, "reason": reason, "switched": switched});
         let patch = upgrade.patch("status", &fields).to_string();
-        objects.patch(&Upgrade::location(), PatchType::Merge, patch.into(), context.client.write_options()).await?;
+        objects
+            .patch(&Upgrade::location(), PatchType::Merge, patch.into(), context.client.write_options())
+            .await?;
         info!(?phase, step = message, reason, "upgrade");
         Ok(())
     }

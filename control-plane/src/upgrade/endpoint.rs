@@ -40,7 +40,9 @@ impl endpoint::Endpoint for Endpoint {
         let Request { caller, verb, query, .. } = request;
         let machine = machine_of(caller, query.get("server").unwrap_or(&self.server))?;
         let upgrade: Upgrade = match self.registry.get(&Upgrade::location(), "").await {
-            Err(status) if status.is(Reason::NotFound) && query.get("offset").is_none() => return Ok("null".into()),
+            Err(status) if status.is(Reason::NotFound) && query.get("offset").is_none() => {
+                return Ok("null".into());
+            }
             read => serde_json::from_slice(&read?).map_err(Status::internal)?,
         };
         match (verb, query.get("offset")) {
@@ -89,7 +91,10 @@ fn machine_of(caller: &Caller, server: &str) -> Result<Machine, Status> {
 }
 
 fn accept(upgrade: &Upgrade, machine: &Machine, query: &Query) -> Result<Report, Status> {
-    if query.text("id") != upgrade.spec.id || !upgrade.spec.machines.contains(machine) || upgrade.status.phase.is_over() {
+    if query.text("id") != upgrade.spec.id
+        || !upgrade.spec.machines.contains(machine)
+        || upgrade.status.phase.is_over()
+    {
         return Err(Status::failure(Reason::Conflict, format!("{machine} takes no part in such an upgrade")));
     }
     let state = serde_json::from_value(query.text("state").into());
@@ -105,9 +110,13 @@ async fn read_part(spec: &Spec, offset: &str) -> Result<Bytes, Status> {
         return Err(Status::bad_request("the binary has no such part"));
     };
     let mut part = vec![0; PART_BYTES_MAX.min(spec.size_bytes - offset) as usize];
-    let read = tokio::task::spawn_blocking(move || File::open(path)?.read_exact_at(&mut part, offset).map(|()| part));
+    let read = tokio::task::spawn_blocking(move || {
+        File::open(path)?.read_exact_at(&mut part, offset).map(|()| part)
+    });
     let part = read.await.map_err(Status::internal)?;
-    Ok(part.map_err(|why| Status::unavailable(format!("this server does not have the binary: {why}")))?.into())
+    Ok(part
+        .map_err(|why| Status::unavailable(format!("this server does not have the binary: {why}")))?
+        .into())
 }
 
 #[cfg(test)]
@@ -117,7 +126,8 @@ mod tests {
     #[test]
     fn a_node_is_only_itself_and_other_users_are_no_machine() {
         let check = |user: &str, group: &str| {
-            let caller = Caller { user: user.to_owned(), groups: vec![group.to_owned()], ..Caller::default() };
+            let caller =
+                Caller { user: user.to_owned(), groups: vec![group.to_owned()], ..Caller::default() };
             machine_of(&caller, "a").ok()
         };
         assert_eq!(check("system:node:n", "system:nodes"), Some(Machine::node("n")));

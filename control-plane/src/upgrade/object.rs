@@ -251,7 +251,11 @@ impl Upgrade {
             Phase::Finalizing if takes_part => Target::Commit,
             _ if self.status.switched.contains(machine) => Target::New,
             Phase::Preparing | Phase::Upgrading if takes_part => Target::Prepare,
-            Phase::Preparing | Phase::Upgrading | Phase::Upgraded | Phase::RollingBack | Phase::Finalizing => Target::Old,
+            Phase::Preparing
+            | Phase::Upgrading
+            | Phase::Upgraded
+            | Phase::RollingBack
+            | Phase::Finalizing => Target::Old,
         }
     }
 }

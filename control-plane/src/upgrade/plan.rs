@@ -51,9 +51,11 @@ pub fn obstacle_to_finalizing(upgrade: &Upgrade, cluster: &Cluster) -> Option<St
     if let Some(late) = cluster.servers.keys().find(|server| !machines.contains(*server)) {
         return Some(format!("{late} joined after the upgrade began: roll back, and upgrade again"));
     }
-    let is_behind = |machine: &&Machine| cluster.has(machine) && upgrade.state_of(machine) != Some(State::Upgraded);
+    let is_behind =
+        |machine: &&Machine| cluster.has(machine) && upgrade.state_of(machine) != Some(State::Upgraded);
     let behind: Vec<&Machine> = machines.iter().filter(is_behind).collect();
-    (!behind.is_empty()).then(|| format!("the new binary does not run on {}: roll back, or use --skip", names(&behind)))
+    (!behind.is_empty())
+        .then(|| format!("the new binary does not run on {}: roll back, or use --skip", names(&behind)))
 }
 
 struct Plan<'a> {
@@ -85,7 +87,8 @@ impl<'a> Plan<'a> {
 
     fn switch(&mut self) {
         let switched = &self.upgrade.status.switched;
-        let busy = self.machines(|machine, state| switched.contains(machine) && state != Some(State::Upgraded));
+        let busy =
+            self.machines(|machine, state| switched.contains(machine) && state != Some(State::Upgraded));
         let remaining = self.machines(|machine, _| !switched.contains(machine));
         if let Some(failure) = self.failure(|machine| switched.contains(machine)) {
             self.give_up(failure);
@@ -128,7 +131,8 @@ impl<'a> Plan<'a> {
             true => matches!(state, Some(State::Prepared | State::Trying)) && !is_down(machine),
             false => state == Some(State::Upgraded) && !is_down(machine),
         });
-        let remaining = self.machines(|machine, state| switched.contains(machine) && state != Some(State::Failed));
+        let remaining =
+            self.machines(|machine, state| switched.contains(machine) && state != Some(State::Failed));
         let nodes = self.node_batch(&remaining);
         if !busy.is_empty() && !self.is_late() {
             self.status.message = format!("rolling back {}", names(&busy));
@@ -137,7 +141,8 @@ impl<'a> Plan<'a> {
             self.status.message = format!("rolling back {}", names(&nodes));
         } else if let Some(first) = self.first_server(&remaining) {
             // A server that is down may be so because of the new binary, and the quorum loses nothing by it.
-            let is_dead = |machine: &&Machine| self.cluster.servers.get(*machine).is_some_and(|server| !server.is_live);
+            let is_dead =
+                |machine: &&Machine| self.cluster.servers.get(*machine).is_some_and(|server| !server.is_live);
             let server = remaining.iter().copied().find(is_dead).unwrap_or(first);
             if self.may_restart(server) {
                 self.status.switched.remove(server);
@@ -148,7 +153,8 @@ impl<'a> Plan<'a> {
             self.status.switched.clear();
             self.enter(Phase::RolledBack);
             if !absent.is_empty() {
-                self.status.message = format!("not reached, and rolled back as soon as they are: {}", names(&absent));
+                self.status.message =
+                    format!("not reached, and rolled back as soon as they are: {}", names(&absent));
             }
         }
     }
@@ -192,7 +198,8 @@ impl<'a> Plan<'a> {
     }
 
     fn failure(&self, counts: impl Fn(&Machine) -> bool) -> Option<String> {
-        let machine = *self.machines(|machine, state| counts(machine) && state == Some(State::Failed)).first()?;
+        let machine =
+            *self.machines(|machine, state| counts(machine) && state == Some(State::Failed)).first()?;
         Some(format!("{machine}: {}", self.upgrade.status.reports.get(machine)?.message))
     }
 
@@ -249,7 +256,8 @@ mod tests {
         }
         let status = next(&upgrade, &cluster, Duration::from_secs(waited_s));
         assert!(!is_at_rest(&upgrade) || status == upgrade.status);
-        let mut switched: Vec<char> = status.switched.iter().filter_map(|machine| machine.to_string().pop()).collect();
+        let mut switched: Vec<char> =
+            status.switched.iter().filter_map(|machine| machine.to_string().pop()).collect();
         switched.sort_unstable();
         format!("{:?} {}", status.phase, String::from_iter(switched)).trim().to_owned()
     }
@@ -262,73 +270,98 @@ mod tests {
 
     #[test]
     fn nothing_restarts_until_every_machine_has_the_binary() {
-        check(Phase::Preparing, Goal::Upgrade, &[
-            ("a:Prepared m:Fetching", 100, "Preparing"),
-            ("a:Prepared m:Fetching", 2000, "RollingBack"),
-            ("a:Prepared m:", 50, "Preparing"),
-            ("a:Prepared m:", 70, "RollingBack"),
-            ("a:Prepared m:Failed", 0, "RollingBack"),
-            ("a:Prepared m:Prepared n:? o:~", 0, "Upgrading"),
-        ]);
+        check(
+            Phase::Preparing,
+            Goal::Upgrade,
+            &[
+                ("a:Prepared m:Fetching", 100, "Preparing"),
+                ("a:Prepared m:Fetching", 2000, "RollingBack"),
+                ("a:Prepared m:", 50, "Preparing"),
+                ("a:Prepared m:", 70, "RollingBack"),
+                ("a:Prepared m:Failed", 0, "RollingBack"),
+                ("a:Prepared m:Prepared n:? o:~", 0, "Upgrading"),
+            ],
+        );
     }
 
     #[test]
     fn servers_go_one_by_one_while_the_quorum_can_spare_one_and_then_nodes() {
-        check(Phase::Upgrading, Goal::Upgrade, &[
-            ("a:Prepared* b:Prepared c:Prepared m:Prepared", 0, "Upgrading b"),
-            ("a:Prepared* b:Trying+ c:Prepared m:Prepared", 0, "Upgrading b"),
-            ("a:Prepared* b:Upgraded+ c:Prepared m:Prepared", 0, "Upgrading bc"),
-            ("a:Prepared* b:Upgraded+! c:Prepared m:Prepared", 9999, "Upgrading b"),
-            ("a:Prepared* b:Upgraded+! c:Prepared d:Prepared e:Prepared", 0, "Upgrading bc"),
-            ("a:Prepared* b:Upgraded+ c:Upgraded+ m:Prepared", 0, "Upgrading abc"),
-            ("a:Prepared* m:Prepared", 0, "Upgrading a"),
-            ("a:Upgraded+* m:Prepared n:Prepared", 0, "Upgrading am"),
-            ("a:Upgraded+* m:Upgraded+", 0, "Upgraded am"),
-            ("a:Prepared* b:Upgraded+ c:Failed+", 0, "RollingBack bc"),
-            ("a:Prepared* b:Upgraded+ c:Trying+!", 400, "RollingBack b"),
-        ]);
+        check(
+            Phase::Upgrading,
+            Goal::Upgrade,
+            &[
+                ("a:Prepared* b:Prepared c:Prepared m:Prepared", 0, "Upgrading b"),
+                ("a:Prepared* b:Trying+ c:Prepared m:Prepared", 0, "Upgrading b"),
+                ("a:Prepared* b:Upgraded+ c:Prepared m:Prepared", 0, "Upgrading bc"),
+                ("a:Prepared* b:Upgraded+! c:Prepared m:Prepared", 9999, "Upgrading b"),
+                ("a:Prepared* b:Upgraded+! c:Prepared d:Prepared e:Prepared", 0, "Upgrading bc"),
+                ("a:Prepared* b:Upgraded+ c:Upgraded+ m:Prepared", 0, "Upgrading abc"),
+                ("a:Prepared* m:Prepared", 0, "Upgrading a"),
+                ("a:Upgraded+* m:Prepared n:Prepared", 0, "Upgrading am"),
+                ("a:Upgraded+* m:Upgraded+", 0, "Upgraded am"),
+                ("a:Prepared* b:Upgraded+ c:Failed+", 0, "RollingBack bc"),
+                ("a:Prepared* b:Upgraded+ c:Trying+!", 400, "RollingBack b"),
+            ],
+        );
     }
 
     #[test]
     fn a_node_moves_no_other_machine_out_of_its_turn() {
-        check(Phase::Upgrading, Goal::Upgrade, &[
-            ("a:Trying+ b:Prepared m:Failed", 0, "Upgrading a"),
-            ("a:Trying+ b:Prepared m:Committed", 0, "Upgrading a"),
-        ]);
-        check(Phase::Upgraded, Goal::Upgrade, &[
-            ("a:Upgraded+ m:Failed+", 0, "Upgraded am"),
-            ("a:Failed+ m:Upgraded+", 0, "RollingBack am"),
-        ]);
+        check(
+            Phase::Upgrading,
+            Goal::Upgrade,
+            &[
+                ("a:Trying+ b:Prepared m:Failed", 0, "Upgrading a"),
+                ("a:Trying+ b:Prepared m:Committed", 0, "Upgrading a"),
+            ],
+        );
+        check(
+            Phase::Upgraded,
+            Goal::Upgrade,
+            &[("a:Upgraded+ m:Failed+", 0, "Upgraded am"), ("a:Failed+ m:Upgraded+", 0, "RollingBack am")],
+        );
     }
 
     #[test]
     fn a_rollback_takes_nodes_first_and_is_not_held_up_by_dead_ones() {
         check(Phase::Upgraded, Goal::Rollback, &[("a:Upgraded+", 0, "RollingBack a")]);
-        check(Phase::RollingBack, Goal::Upgrade, &[
-            ("a:Upgraded+ m:Upgraded+", 0, "RollingBack a"),
-            ("a:Upgraded+ m:Upgraded", 0, "RollingBack a"),
-            ("a:Upgraded+ m:Upgraded", 400, "RollingBack"),
-            ("a:Upgraded+ m:Upgraded!", 0, "RollingBack"),
-            ("a:Upgraded+* b:Upgraded+ c:Trying+", 0, "RollingBack abc"),
-            ("a:Upgraded+* b:Upgraded+ c:Failed+", 0, "RollingBack ac"),
-            ("a:Upgraded+* b:Upgraded+ c:Failed+!", 9999, "RollingBack abc"),
-            ("a:Upgraded+* b:Upgraded+ c:Upgraded+!", 0, "RollingBack ab"),
-            ("a:Upgraded+* b:Upgraded! c:Returned", 0, "RollingBack a"),
-            ("a:Returned b:Failed+ m:Prepared", 0, "RolledBack"),
-        ]);
+        check(
+            Phase::RollingBack,
+            Goal::Upgrade,
+            &[
+                ("a:Upgraded+ m:Upgraded+", 0, "RollingBack a"),
+                ("a:Upgraded+ m:Upgraded", 0, "RollingBack a"),
+                ("a:Upgraded+ m:Upgraded", 400, "RollingBack"),
+                ("a:Upgraded+ m:Upgraded!", 0, "RollingBack"),
+                ("a:Upgraded+* b:Upgraded+ c:Trying+", 0, "RollingBack abc"),
+                ("a:Upgraded+* b:Upgraded+ c:Failed+", 0, "RollingBack ac"),
+                ("a:Upgraded+* b:Upgraded+ c:Failed+!", 9999, "RollingBack abc"),
+                ("a:Upgraded+* b:Upgraded+ c:Upgraded+!", 0, "RollingBack ab"),
+                ("a:Upgraded+* b:Upgraded! c:Returned", 0, "RollingBack a"),
+                ("a:Returned b:Failed+ m:Prepared", 0, "RolledBack"),
+            ],
+        );
     }
 
     #[test]
     fn an_upgrade_is_finalized_only_when_no_machine_can_go_back() {
-        check(Phase::Upgraded, Goal::Finalize, &[
-            ("a:Upgraded+ m:Upgraded+", 0, "Finalizing am"),
-            ("a:Upgraded+ m:Failed+", 0, "Upgraded am"),
-            ("a:Upgraded+ b:~", 0, "Upgraded a"),
-        ]);
-        check(Phase::Finalizing, Goal::Rollback, &[
-            ("a:Committed+ m:Upgraded+!", 99_999, "Finalizing am"),
-            ("a:Committed+ m:Upgraded+?", 0, "Finalized am"),
-            ("a:Committed+ m:Committed+", 0, "Finalized am"),
-        ]);
+        check(
+            Phase::Upgraded,
+            Goal::Finalize,
+            &[
+                ("a:Upgraded+ m:Upgraded+", 0, "Finalizing am"),
+                ("a:Upgraded+ m:Failed+", 0, "Upgraded am"),
+                ("a:Upgraded+ b:~", 0, "Upgraded a"),
+            ],
+        );
+        check(
+            Phase::Finalizing,
+            Goal::Rollback,
+            &[
+                ("a:Committed+ m:Upgraded+!", 99_999, "Finalizing am"),
+                ("a:Committed+ m:Upgraded+?", 0, "Finalized am"),
+                ("a:Committed+ m:Committed+", 0, "Finalized am"),
+            ],
+        );
     }
 }

@@ -40,7 +40,11 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Open requests have so long to end after shutdown began.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Wait before a port that is taken is tried again. Clients are refused for so long when the proxy is replaced.
+/// How long a connection stays open after shutdown began. A request that is on its way would fail if it closed at once; this way
+/// the answer tells a busy client to reconnect.
+pub const CLOSE_DELAY: Duration = Duration::from_secs(1);
+
+/// Wait before a port that is taken is tried again. UDP is not served for so long when the proxy is replaced.
 pub const LISTEN_RETRY: Duration = Duration::from_millis(100);
 
 /// Wait after a socket failed, so that a lack of file descriptors does not spin a core.

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, SocketAddr, TcpListener},
     sync::Arc,
 };
 
@@ -49,6 +49,8 @@ pub struct Worker {
     tasks: TaskTracker,
     tcp: Open,
     udp: Open,
+    /// The sockets of the proxy before, until the first snapshot says which are still wanted.
+    inherited: Vec<TcpListener>,
     materials: HashMap<Source, Arc<Material>>,
     patterns: pattern::Cache,
     _sweeper: AbortOnDropHandle<()>,
@@ -72,10 +74,16 @@ impl Worker {
             tasks: TaskTracker::new(),
             tcp: Open::new(),
             udp: Open::new(),
+            inherited: Vec::new(),
             materials: HashMap::new(),
             patterns: pattern::Cache::default(),
             _sweeper: sweeper,
         })
+    }
+
+    /// Has it use these sockets instead of binding their addresses.
+    pub fn inherit(&mut self, listeners: Vec<TcpListener>) {
+        self.inherited = listeners;
     }
 
     /// Takes the snapshots of one agent until it goes away.
@@ -108,7 +116,11 @@ impl Worker {
         self.proxy.destinations.set(snapshot.topology);
         self.proxy.counters.retain(&plan);
         let (mut tcp, mut udp) = (std::mem::take(&mut self.tcp), std::mem::take(&mut self.udp));
-        self.serve(plan.ports, &mut tcp, |socket| drop(self.tasks.spawn(socket.run_tcp())));
+        let mut inherited = std::mem::take(&mut self.inherited);
+        self.serve(plan.ports, &mut tcp, |socket| {
+            let at = inherited.iter().position(|one| one.local_addr().is_ok_and(|own| own == socket.address));
+            self.tasks.spawn(socket.run_tcp(at.map(|at| inherited.swap_remove(at))));
+        });
         self.serve(plan.udp_ports, &mut udp, |socket| drop(self.tasks.spawn(socket.run_udp())));
         (self.tcp, self.udp) = (tcp, udp);
     }
@@ -133,7 +145,7 @@ impl Worker {
     }
 
     /// Opens what is wanted, closes what is not, and tells every port what it does now.
-    fn serve(&self, wanted: BTreeMap<u16, Port>, open: &mut Open, start: impl Fn(Socket)) {
+    fn serve(&self, wanted: BTreeMap<u16, Port>, open: &mut Open, mut start: impl FnMut(Socket)) {
         open.retain(|number, _| wanted.contains_key(number));
         for (number, port) in wanted {
             if let Some((known, _)) = open.get(&number) {

@@ -33,9 +33,9 @@ pub struct Socket {
 }
 
 impl Socket {
-    /// Takes connections until it is stopped.
-    pub async fn run_tcp(self) {
-        self.stop.run_until_cancelled(self.accept()).await;
+    /// Takes connections until it is stopped, on the socket of the proxy before if there is one.
+    pub async fn run_tcp(self, inherited: Option<std::net::TcpListener>) {
+        self.stop.run_until_cancelled(self.accept(inherited)).await;
     }
 
     /// Passes datagrams on until it is stopped.

@@ -9,6 +9,7 @@ use std::{
     },
 };
 
+use http::{HeaderValue, StatusCode, Version, header};
 use hyper::service::service_fn;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -41,8 +42,12 @@ enum Next {
 }
 
 impl Socket {
-    pub(super) async fn accept(&self) {
-        let listener = self.bind("TCP", TcpListener::bind).await;
+    pub(super) async fn accept(&self, inherited: Option<std::net::TcpListener>) {
+        let inherited = inherited.filter(|listener| listener.set_nonblocking(true).is_ok());
+        let listener = match inherited.and_then(|listener| TcpListener::from_std(listener).ok()) {
+            Some(listener) => listener,
+            None => self.bind("TCP", TcpListener::bind).await,
+        };
         loop {
             match listener.accept().await {
                 Ok((stream, from)) => {
@@ -166,10 +171,17 @@ impl Socket {
             .max_header_list_size(limits::HEAD_BYTES_MAX)
             .keep_alive_interval(limits::PING_INTERVAL);
         let (client, has_asked) = (Arc::new(client), AtomicBool::new(false));
-        let answer = service_fn(|request| {
+        let answer = service_fn(|request: http::Request<hyper::body::Incoming>| {
             has_asked.store(true, Ordering::Relaxed);
             let (port, proxy, client) = (self.port.load_full(), Arc::clone(&self.proxy), Arc::clone(&client));
-            async move { Ok::<_, Infallible>(proxy.answer(&port, &client, request).await) }
+            let is_last = request.version() < Version::HTTP_2 && self.stop.is_cancelled();
+            async move {
+                let mut response = proxy.answer(&port, &client, request).await;
+                if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                }
+                Ok::<_, Infallible>(response)
+            }
         });
         let mut connection = Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(stream), answer));
         // Until the version of HTTP is known, no timeout of the library runs.
@@ -179,11 +191,15 @@ impl Socket {
                 std::future::pending::<()>().await;
             }
         };
+        let stopped = async {
+            self.stop.cancelled().await;
+            tokio::time::sleep(limits::CLOSE_DELAY).await;
+        };
         tokio::select! {
             biased;
             ended = connection.as_mut() => return ended,
             () = silence => return Err("no request came".into()),
-            () = self.stop.cancelled() => connection.as_mut().graceful_shutdown(),
+            () = stopped => connection.as_mut().graceful_shutdown(),
         }
         connection.await
     }

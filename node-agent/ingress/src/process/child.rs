@@ -4,7 +4,11 @@ use std::{
     ffi::OsString,
     fs::{self, Permissions},
     io,
-    os::unix::{fs::PermissionsExt, net::UnixListener},
+    net::TcpListener,
+    os::{
+        fd::AsFd,
+        unix::{fs::PermissionsExt, net::UnixListener},
+    },
 };
 
 use async_recursion::async_recursion as boxed;
@@ -15,7 +19,7 @@ use rustix::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{SOCKET, USER};
+use super::{SOCKET, USER, handover};
 use crate::{
     limits,
     worker::{Settings, Worker},
@@ -25,6 +29,7 @@ use crate::{
 pub struct Child {
     settings: Settings,
     listener: UnixListener,
+    inherited: Vec<TcpListener>,
 }
 
 impl Child {
@@ -42,7 +47,7 @@ impl Child {
         let maximum = getrlimit(Resource::Nofile).maximum;
         setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
         drop_privileges()?;
-        Ok(Self { settings, listener })
+        Ok(Self { settings, listener, inherited: handover::receive(io::stdin().as_fd()) })
     }
 
     /// Serves until shutdown, then lets open requests end for [`limits::DRAIN_TIMEOUT`].
@@ -50,6 +55,7 @@ impl Child {
     pub async fn run(self, shutdown: CancellationToken) -> io::Result<()> {
         let listener = tokio::net::UnixListener::from_std(self.listener)?;
         let mut worker = Worker::new(&self.settings)?;
+        worker.inherit(self.inherited);
         shutdown.run_until_cancelled(follow_agents(&listener, &mut worker)).await;
         worker.drain().await;
         Ok(())

@@ -4,6 +4,7 @@
 //! reads a byte. An agent finds it by its socket, whose other end the kernel names.
 
 mod child;
+mod handover;
 mod supervisor;
 
 use std::{fmt, path::PathBuf, sync::Arc};

@@ -3,8 +3,9 @@
 use std::{
     fs::{self, File},
     io,
+    net::TcpListener,
     os::{
-        fd::{AsRawFd, OwnedFd},
+        fd::{AsFd, AsRawFd, OwnedFd},
         unix::fs::MetadataExt,
     },
     path::Path,
@@ -23,7 +24,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use super::{ARGUMENT, Options, SOCKET};
+use super::{ARGUMENT, Options, SOCKET, handover};
 use crate::{
     Metrics, channel, limits,
     worker::{Settings, Worker},
@@ -95,10 +96,11 @@ async fn serve_in_child(
                 pid = old.pid,
                 "the ingress proxy is of another binary or has other settings, and is replaced"
             );
+            let listeners = old.listeners();
             old.retire(directory);
-            Running::start(directory, &settings).await?
+            Running::start(directory, &settings, listeners).await?
         }
-        Err(_) => Running::start(directory, &settings).await?,
+        Err(_) => Running::start(directory, &settings, Vec::new()).await?,
     };
     if let Err(why) = (options.confine)(running.pid) {
         warn!(why, "the ingress proxy runs without a memory limit");
@@ -151,7 +153,7 @@ impl Running {
         Ok(Self { stream, pid: pid.as_raw_nonzero().get().unsigned_abs(), pidfd })
     }
 
-    async fn start(directory: &Path, settings: &str) -> io::Result<Self> {
+    async fn start(directory: &Path, settings: &str, listeners: Vec<TcpListener>) -> io::Result<Self> {
         remove_socket(directory)?;
         let environment = ENVIRONMENT.iter().filter_map(|name| Some((name, std::env::var_os(name)?)));
         // It writes to the agent's log. When `child` is dropped the process goes on, and tokio collects it at its end.
@@ -161,7 +163,7 @@ impl Running {
             .current_dir(directory)
             .env_clear()
             .envs(environment)
-            .stdin(Stdio::null())
+            .stdin(handover::send(listeners)?)
             .stdout(Stdio::null())
             .spawn()?;
         let listening = async {
@@ -181,11 +183,21 @@ impl Running {
 
     /// Whether it is what this agent would start.
     fn is_current(&self, settings: &str) -> bool {
-        let inode = |path: String| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
-        let is_same =
-            |name: &str| inode(format!("/proc/{}/{name}", self.pid)) == inode(format!("/proc/self/{name}"));
         let arguments = fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
-        is_same("exe") && is_same("ns/net") && arguments.ends_with(format!("\0{settings}\0").as_bytes())
+        self.shares("exe")
+            && self.shares("ns/net")
+            && arguments.ends_with(format!("\0{settings}\0").as_bytes())
+    }
+
+    /// Whether this entry of `/proc` is the same for it and for the agent.
+    fn shares(&self, name: &str) -> bool {
+        let inode = |path: String| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
+        inode(format!("/proc/{}/{name}", self.pid)) == inode(format!("/proc/self/{name}"))
+    }
+
+    /// Its listening sockets, if a successor can use them.
+    fn listeners(&self) -> Vec<TcpListener> {
+        if self.shares("ns/net") { handover::copy(self.pid, self.pidfd.as_fd()) } else { Vec::new() }
     }
 
     /// Has it close its ports at once, and end when its open requests have.
