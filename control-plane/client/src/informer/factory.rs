@@ -9,9 +9,9 @@ use std::{
 };
 
 use api::{
-    GroupVersionResource,
+    GroupVersionResource, Status,
     known_bugs::{self, Bug},
-    objects::{Objects, Scope},
+    objects::{ListOptions, Objects, Scope},
 };
 use async_recursion::async_recursion as boxed;
 use parking_lot::Mutex;
@@ -165,6 +165,27 @@ impl Informers {
         all.iter().for_each(|informer| informer.drop_handlers(false));
     }
 
+    /// Makes those that were handed out count as synced again only when they show all that is written by now.
+    pub(crate) async fn catch_up(&self) -> Result<(), Status> {
+        let handed_out = self.handed_out.lock().clone();
+        let mut running = self.shared.running.lock().clone();
+        running.retain(|_, informer| handed_out.iter().any(|one| Arc::ptr_eq(one, informer)));
+        let mut running: Vec<_> = running.into_iter().collect();
+        // In an order that a seeded simulation can repeat.
+        running.sort_by_key(|(_, informer)| handed_out.iter().position(|one| Arc::ptr_eq(one, informer)));
+        for ((_, resource, selection), informer) in running {
+            let Selection { namespace, labels: label_selector, fields: field_selector } = selection;
+            let options = ListOptions { label_selector, field_selector, limit: 1, ..ListOptions::default() };
+            match self.shared.objects.list(&Scope { resource, namespace }, &options).await {
+                Ok(page) => informer.await_revision(page.resource_version.parse().unwrap_or(0)),
+                // What is absent or forbidden stays so, and must not keep a plugin from running.
+                Err(status) if status.code < 429 => {}
+                Err(status) => return Err(status),
+            }
+        }
+        Ok(())
+    }
+
     /// All objects of a type.
     pub fn get<K: Object>(&self) -> Informer<K> {
         self.select(Selection::default())
@@ -217,7 +238,7 @@ impl Informers {
         handed_out.retain(|known| !known.stop.is_cancelled() && !Arc::ptr_eq(known, &informer));
         handed_out.push(informer.clone());
         if let Some(term) = &self.term {
-            informer.begin(term);
+            informer.await_revision(term.revision);
         }
         informer
     }

@@ -3,7 +3,7 @@
 //! A new leader must not act on a cache that lacks writes of the former one: it would create the same pods again. All those writes
 //! precede the revision at which the election was won, so the leader waits until each informer has reached that revision. The
 //! informer of a quiet resource learns this from a bookmark. The server sends one as soon as a resumed watch has caught up, so the
-//! informer resumes its watch, and lists nothing.
+//! informer resumes its watch, and lists nothing. A plugin that is restarted within its term waits at the same barrier.
 
 use std::sync::Arc;
 
@@ -71,13 +71,13 @@ impl Shared {
         self.listeners.lock().retain(|listener: &Listener| !all && listener.is_alive());
     }
 
-    /// A term begins, in which the informer has to reach the revision of the election.
-    pub(super) fn begin(&self, term: &Term) {
+    /// The informer has to reach a revision, such as that of an election, before it counts as synced.
+    pub(super) fn await_revision(&self, revision: u64) {
         let Self { store, barrier, .. } = self;
         let raise = |awaited: &mut u64| {
-            let is_behind = store.read().revision().max(*awaited) < term.revision;
+            let is_behind = store.read().revision().max(*awaited) < revision;
             if is_behind {
-                *awaited = term.revision;
+                *awaited = revision;
             }
             is_behind
         };

@@ -403,7 +403,9 @@ impl Member {
         let mut failures = 0u32;
         while !term.shutdown.is_cancelled() {
             let began = Instant::now();
-            let Some(failure) = self.run_once(&term).await else { break };
+            let context = self.context(&term);
+            let informers = context.informers.clone();
+            let Some(failure) = self.run_once(&term, context).await else { break };
             failures = if began.elapsed() > limits::RESTART_MAX { 1 } else { failures.saturating_add(1) };
             let pause = backoff.jittered(failures);
             error!(
@@ -415,13 +417,22 @@ impl Member {
             self.state.restarts.inc();
             term.informers.drop_ended_handlers();
             term.shutdown.run_until_cancelled(tokio::time::sleep(pause)).await;
+            // The next run knows nothing of this one's writes. On a cache that lacks them it would create the same pods again.
+            let catch_up = async {
+                while let Err(error) = informers.catch_up().await {
+                    warn!(plugin = self.plugin.name(), %error, "cannot restart a plugin until the API answers");
+                    tokio::time::sleep(pause).await;
+                }
+            };
+            if self.is_elected {
+                term.shutdown.run_until_cancelled(catch_up).await;
+            }
             *self.state.failure.lock() = None;
         }
     }
 
     /// Returns why the run failed, or nothing if the term has ended.
-    async fn run_once(&self, term: &Context) -> Option<String> {
-        let context = self.context(term);
+    async fn run_once(&self, term: &Context, context: Context) -> Option<String> {
         assert_eq!(context.fence().is_some(), self.is_elected, "C4: an elected plugin writes under a fence");
         let (run, shutdown) = (context.run.clone(), context.shutdown.clone());
         let _abort = (shutdown.clone().drop_guard(), run.aborted.clone().drop_guard());

@@ -114,6 +114,25 @@ async fn a_plugin_that_fails_is_restarted_alone_and_leaves_nothing_behind() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restarted_plugin_waits_until_its_cache_shows_its_earlier_writes() {
+    let (objects, probe) = (fake::Objects::new(), Probe::new("probe", Leadership::Elected));
+    let (_, _shutdown) = start(&objects, &[&probe]);
+    sleep(MINUTE).await;
+    objects.refuse_watches(true);
+    objects.break_watches();
+    let first = probe.runs.lock()[0].clone();
+    let written = json!({"metadata": {"name": "one", "namespace": "ns"}});
+    first.client.create(&serde_json::from_value::<ConfigMap>(written).unwrap()).await.unwrap();
+    first.spawn(async { panic!("a bug in a task") });
+    sleep(MINUTE).await;
+    let second = probe.runs.lock()[1].clone();
+    assert!(tokio::time::timeout(MINUTE, second.informers.wait_synced()).await.is_err());
+    objects.refuse_watches(false);
+    second.informers.wait_synced().await;
+    assert_eq!(second.informers.get::<ConfigMap>().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_standby_is_not_run_until_it_leads_and_the_former_leader_cannot_write() {
     let objects = fake::Objects::new();
     let (first, second) = (Probe::new("one", Leadership::Elected), Probe::new("one", Leadership::Elected));
