@@ -328,7 +328,7 @@ impl<'a> Request<'a> {
     }
 
     /// The `authorizer` of CEL expressions: it answers what the user may do.
-    pub fn authorizer(&self) -> impl expressions::Authorizer + Send + Sync {
+    pub fn authorizer(&self) -> impl expressions::Authorizer + Send {
         CallersRights { caller: self.caller, by: self.authorizer }
     }
 }
