@@ -230,11 +230,26 @@ impl Builder {
             admission.register(plugin).map_err(Error::options)?;
         }
         let pki = self.pki(&options, in_memory)?;
-        let mut built_in = built_in::plugins(&options, &pki, std::mem::take(&mut self.scheduler_plugins))?;
+        let can_rotate = !in_memory && self.host.is_none() && options.etcd_servers.is_empty();
+        let ca = can_rotate.then(|| tokio::sync::watch::Sender::new(pki.cluster_ca()));
+        let rotating_ca = ca.as_ref().map(tokio::sync::watch::Sender::subscribe);
+        let mut built_in =
+            built_in::plugins(&options, &pki, rotating_ca, std::mem::take(&mut self.scheduler_plugins))?;
         built_in.retain(|ours| self.plugins.iter().all(|theirs| theirs.name() != ours.name()));
         let Self { plugins, host, backups, .. } = self.plugins(built_in);
-        start::start(Plan { options, in_memory, pki, host, peer_listener, crds, plugins, admission, backups })
-            .await
+        start::start(Plan {
+            options,
+            in_memory,
+            pki,
+            ca,
+            host,
+            peer_listener,
+            crds,
+            plugins,
+            admission,
+            backups,
+        })
+        .await
     }
 
     /// The options with what the other methods have said.

@@ -6,6 +6,7 @@ use api::Cidrs;
 use client::Plugin;
 use registry::Apis;
 use scheduler::SchedulerPlugin;
+use tokio::sync::watch;
 
 use crate::{Error, Options, pki::Pki};
 
@@ -13,6 +14,7 @@ use crate::{Error, Options, pki::Pki};
 pub(crate) fn plugins(
     options: &Options,
     pki: &Pki,
+    rotating_ca: Option<watch::Receiver<controllers::ClusterCa>>,
     scheduler_plugins: Vec<Arc<dyn SchedulerPlugin>>,
 ) -> Result<Vec<Arc<dyn Plugin>>, Error> {
     let is_generic = options.apis == Apis::Generic;
@@ -30,6 +32,7 @@ pub(crate) fn plugins(
     if options.controllers {
         let settings = controllers::Options {
             signing_key: controllers::Secret(pki.ca_key().to_owned()),
+            rotating_ca,
             external_cloud_provider: options.cloud_provider.is_some(),
             node_eviction: options.node_eviction,
             ..controller_options(options.cluster_cidr, options.node_grace_s, pki.ca().to_owned())
@@ -85,7 +88,7 @@ mod tests {
         let names = |list: &str| {
             let enabled_controllers = list.split(',').map(str::to_owned).collect();
             let options = Options { scheduler: false, enabled_controllers, ..Options::default() };
-            let selected = plugins(&options, &pki, Vec::new());
+            let selected = plugins(&options, &pki, None, Vec::new());
             selected.map(|all| all.iter().map(|plugin| plugin.name().to_owned()).collect::<Vec<_>>())
         };
         let mut all = names("*").unwrap();

@@ -67,6 +67,9 @@ impl CertificateRole {
         Ok(match self {
             Self::Clients => {
                 let mut issued = pki.server(&options.name, &api_addresses(options), &options.domain)?;
+                // For clients that trust only an earlier CA: most pods read `ca.crt` once.
+                issued.certificate =
+                    pki::with_cross_certificates(&issued.certificate, pki.cross_certificates());
                 // A machine that joins knows only the hash of the CA, and finds it here.
                 issued.certificate.push_str(pki.ca());
                 issued

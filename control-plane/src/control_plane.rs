@@ -53,7 +53,7 @@ impl ControlPlane {
         &self.name
     }
 
-    /// The cluster's keys, which issue certificates for further users.
+    /// The cluster's keys as they were when the server started, which issue certificates for further users.
     pub fn pki(&self) -> &Pki {
         &self.pki
     }

@@ -79,6 +79,8 @@ pub mod ranges;
 #[cfg(feature = "node")]
 mod resolver;
 pub mod roles;
+#[doc(hidden)]
+pub mod rotation;
 mod scheduling;
 mod start;
 mod storage;

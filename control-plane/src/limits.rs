@@ -12,3 +12,6 @@ pub(crate) const CRD_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) const RENEWAL_CHECK: Duration = Duration::from_secs(6 * 3600);
 /// Most servers of a cluster in one process. More members of a Raft group only make it slower.
 pub(crate) const CLUSTER_SERVERS_MAX: usize = 9;
+/// Cross certificates that servers present: a pod that has read `ca.crt` once survives so many rotations of the CA. rustls follows
+/// chains of six at most.
+pub(crate) const CROSS_CERTIFICATES_MAX: usize = 4;

@@ -8,7 +8,11 @@
 //! | `store-ca.crt`, `store-ca.key` | the CA of the store: who may read and write it past the API |
 //! | `sa.key` | signs service account tokens |
 //! | `encryption.yaml` | what is encrypted in the store, and the keys for it |
-//! | `backup.key` | encrypts backups |
+//! | `ca-cross.crt` | after a rotation: each CA signed by the one before, newest first, for clients that trust an earlier one |
+//! | `sa-accepted.key` | during a rotation: the keys whose tokens are accepted |
+//! | `generation` | after a rotation: how many phases of rotations the directory has taken |
+//!
+//! During a rotation `ca.crt` and `store-ca.crt` hold two certificates, and the key says which of them signs.
 //!
 //! The two CAs are apart because a certificate for the API, with whatever few rights, must never open the store.
 //!
@@ -25,7 +29,10 @@ use apiserver::{
     pki::{self, Authority, Issued},
 };
 
-use crate::files::{FileError, write_private};
+use crate::{
+    files::{FileError, write_private},
+    limits::CROSS_CERTIFICATES_MAX,
+};
 
 /// Why keys cannot be made or read.
 #[derive(Debug, thiserror::Error)]
@@ -45,19 +52,38 @@ pub struct Pki {
     authority: Arc<Authority>,
     store: Arc<Authority>,
     signing_key: String,
+    trusted: String,
+    store_trusted: String,
+    cross: String,
+    accepted_keys: String,
 }
 
 impl Pki {
     /// The files that all servers share. The CA's certificate comes last: its presence says that the rest is complete.
-    pub(crate) const FILES: [&str; 7] =
-        ["backup.key", "sa.key", "encryption.yaml", "store-ca.key", "store-ca.crt", "ca.key", "ca.crt"];
+    pub(crate) const FILES: [&str; 10] = [
+        "generation",
+        "ca-cross.crt",
+        "sa-accepted.key",
+        "backup.key",
+        "sa.key",
+        "encryption.yaml",
+        "store-ca.key",
+        "store-ca.crt",
+        "ca.key",
+        "ca.crt",
+    ];
 
     /// New keys, not on disk.
     pub fn create() -> Result<Self, Error> {
+        let (authority, store) = (Authority::create("kontiki")?, Authority::create("kontiki-store")?);
         Ok(Self {
-            authority: Arc::new(Authority::create("kontiki")?),
-            store: Arc::new(Authority::create("kontiki-store")?),
+            trusted: authority.certificate().to_owned(),
+            store_trusted: store.certificate().to_owned(),
+            authority: Arc::new(authority),
+            store: Arc::new(store),
             signing_key: pki::signing_key()?,
+            cross: String::new(),
+            accepted_keys: String::new(),
         })
     }
 
@@ -85,12 +111,37 @@ impl Pki {
             authority: Arc::new(Authority::load(&dir.join("ca.crt"), &dir.join("ca.key"))?),
             store: Arc::new(Authority::load(&Self::store_ca_path(dir), &dir.join("store-ca.key"))?),
             signing_key,
+            trusted: read_optional(&dir.join("ca.crt"))?,
+            store_trusted: read_optional(&Self::store_ca_path(dir))?,
+            cross: read_optional(&dir.join("ca-cross.crt"))?,
+            accepted_keys: read_optional(&dir.join("sa-accepted.key"))?,
         })
     }
 
-    /// The CA's certificate, as PEM.
+    /// The CA's certificate, as PEM. During a rotation, those of the old and the new CA.
     pub fn ca(&self) -> &str {
+        &self.trusted
+    }
+
+    /// The certificate of the one CA that issues certificates, as PEM.
+    pub fn signer(&self) -> &str {
         self.authority.certificate()
+    }
+
+    pub(crate) fn cross_certificates(&self) -> &str {
+        &self.cross
+    }
+
+    /// What the controllers publish and sign with.
+    pub(crate) fn cluster_ca(&self) -> controllers::ClusterCa {
+        let key = controllers::Secret(self.ca_key().to_owned());
+        controllers::ClusterCa { certificates: self.trusted.clone(), key }
+    }
+
+    /// The keys whose service account tokens are accepted, as PEM. The first one signs.
+    pub(crate) fn service_account_keys(&self) -> Vec<String> {
+        let others = pki::blocks(&self.accepted_keys).filter(|key| !self.signing_key.contains(key.trim()));
+        std::iter::once(self.signing_key.as_str()).chain(others).map(str::to_owned).collect()
     }
 
     /// The CA's private key, as PEM: for who signs requests for certificates.
@@ -105,7 +156,7 @@ impl Pki {
 
     /// The certificate of the store's CA, as PEM.
     pub fn store_ca(&self) -> &str {
-        self.store.certificate()
+        &self.store_trusted
     }
 
     /// Where that certificate is among the files of a directory.
@@ -155,6 +206,27 @@ impl Pki {
     pub fn admin_kubeconfig(&self, servers: &[(String, String)]) -> Result<String, Error> {
         let admin = self.client("kubernetes-admin", &["system:masters"])?;
         Ok(kubeconfig(self.ca(), &admin, servers))
+    }
+}
+
+/// The first certificate of `leaf`, followed by those of `cross` that lead from it to earlier CAs.
+pub(crate) fn with_cross_certificates(leaf: &str, cross: &str) -> String {
+    let mut last = pki::blocks(leaf).next().unwrap_or(leaf);
+    let mut chain = last.to_owned();
+    for certificate in pki::blocks(cross).take(CROSS_CERTIFICATES_MAX) {
+        if pki::is_issued_by(last, certificate) {
+            chain.push_str(certificate);
+            last = certificate;
+        }
+    }
+    chain
+}
+
+/// The text of a file; empty if there is none.
+pub(crate) fn read_optional(path: &Path) -> Result<String, FileError> {
+    match std::fs::read_to_string(path) {
+        Err(why) if why.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
+        read => read.map_err(|source| FileError { action: "read", path: path.to_owned(), source }),
     }
 }
 

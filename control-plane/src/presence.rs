@@ -12,12 +12,15 @@ use api::{
     GroupVersionResource, Reason, Status,
     objects::{Scope, Target},
 };
-use controllers::joining::{CERTIFIED_ADDRESSES, SERVER_LEASE};
+use controllers::{
+    ClusterCa,
+    joining::{CERTIFIED_ADDRESSES, SERVER_LEASE},
+};
 use futures::future::join_all;
 use jiff::Timestamp;
 use registry::{Caller, ListOptions, PatchBody, Registry, WriteOptions};
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -39,6 +42,7 @@ pub(crate) struct Presence {
     address: SocketAddr,
     annotations: Value,
     settings: Settings,
+    rotating_ca: Option<watch::Receiver<ClusterCa>>,
     connect: Connect,
     renewed: Option<Instant>,
     renewals: Renewals,
@@ -64,10 +68,16 @@ impl Presence {
             annotations: json!({"kontiki.dev/address": address.to_string(), CERTIFIED_ADDRESSES: certified.join(",")}),
             settings: Settings::new(options, ca, address),
             connect,
+            rotating_ca: None,
             renewed: None,
             renewals: Renewals::default(),
             is_published: false,
         }
+    }
+
+    /// Publishes the cluster CA anew when it is rotated.
+    pub(crate) fn following(self, rotating_ca: Option<watch::Receiver<ClusterCa>>) -> Self {
+        Self { rotating_ca, ..self }
     }
 
     /// Keeps our Lease and the published addresses up to date until shutdown.
@@ -91,6 +101,10 @@ impl Presence {
             self.renewed = Some(Instant::now());
         }
         let live = self.live().await?;
+        if let Some(ca) = self.rotating_ca.as_mut().filter(|ca| ca.has_changed().unwrap_or(false)) {
+            self.settings.ca.clone_from(&ca.borrow_and_update().certificates);
+            self.is_published = false;
+        }
         if !self.is_published || live != self.settings.servers {
             match registry::bootstrap::publish_servers(&self.registry, &live).await {
                 // Loopback cannot be the endpoint of a Service, and trying again would not change that.

@@ -37,6 +37,8 @@ pub(crate) struct Plan {
     pub(crate) options: Options,
     pub(crate) in_memory: bool,
     pub(crate) pki: Pki,
+    /// The cluster CA as it is rotated; `None` in a server that takes no part in rotations.
+    pub(crate) ca: Option<tokio::sync::watch::Sender<controllers::ClusterCa>>,
     pub(crate) host: Option<Host>,
     /// The socket of `listen_peer`, if it had to be bound before the other servers could be told its port.
     pub(crate) peer_listener: Option<TcpListener>,
@@ -78,7 +80,7 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         Registry::start_encrypted(kv, registry_options(&plan), storage::encryption(&plan)?, stop.clone());
     let registry = registry.await.map_err(Error::Registry)?;
     let api_options = api_options(&plan)?;
-    let Plan { options, in_memory, pki, host, crds, mut plugins, .. } = plan;
+    let Plan { options, in_memory, pki, ca, host, crds, mut plugins, .. } = plan;
     let server = match host {
         Some(_) => apiserver::Server::without_listener(api_options, registry.clone())?,
         None => apiserver::Server::bind(api_options, registry.clone()).await?,
@@ -86,6 +88,12 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     let (address, api) = (server.local_addr(), server.handle());
     if let Some(backups) = backups {
         api.add_report(backups);
+    }
+    let rotating_ca = ca.as_ref().map(tokio::sync::watch::Sender::subscribe);
+    if let (Some(ca), Some((member, etcd))) = (ca, etcd_api.clone()) {
+        let (options, registry, api) = (options.clone(), registry.clone(), api.clone());
+        let rotator = crate::rotation::Rotator { options, registry, api, member, etcd, ca }.serve(&server);
+        tasks.spawn("key rotation", rotator.follow(stop.clone()).map(Ok).boxed());
     }
     // A server that joins is sent the files of the keys, and one in memory has none.
     if let Some((member, store)) = etcd_api.filter(|_| !in_memory) {
@@ -140,7 +148,8 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     tasks.spawn("the plugins", plugins.map(Ok).boxed());
 
     let advertised = SocketAddr::new(options.advertise, options.listen_shared.unwrap_or(address).port());
-    let presence = Presence::new(registry.clone(), &options, pki.ca(), advertised, connect);
+    let presence =
+        Presence::new(registry.clone(), &options, pki.ca(), advertised, connect).following(rotating_ca);
     let (dns_address, own_api, done) =
         (ranges::dns_address(options.service_cidr), api.clone(), is_bootstrapped.clone());
     let data_dir = on_disk.map(|_| options.data_dir.clone());
@@ -235,8 +244,11 @@ fn api_options(plan: &Plan) -> Result<apiserver::Options, Error> {
     api_options.bind_shared = options.listen_shared;
     api_options.certificate = server.0;
     api_options.key = server.1;
-    api_options.client_ca = Pem::Inline(pki.ca().to_owned());
-    api_options.service_account_keys = vec![pki.signing_key()];
+    api_options.client_ca = match plan.ca {
+        Some(_) => Pem::Path(options.authorities().join("ca.crt")),
+        None => Pem::Inline(pki.ca().to_owned()),
+    };
+    api_options.service_account_keys = pki.service_account_keys().into_iter().map(Pem::Inline).collect();
     api_options.service_account_issuer = format!("https://kubernetes.default.svc.{}", options.domain);
     api_options.node_client =
         Some(apiserver::ClientCertificate { certificate: node_client.0, key: node_client.1 });

@@ -8,6 +8,7 @@
 //!   local         a whole cluster as processes of one machine              (`kontiki up`, `down`, `status`)
 //!   ephemeral     a cluster for tests, in the memory of one process        (`kontiki up --ephemeral`)
 //!   simulated     thousands of simulated nodes in one process              (`kontiki simulate`)
+//!   rotate        new keys for a running cluster                           (`kontiki rotate`)
 //!   disk_reserve  space that a server gives back when its disk is full     (`kontiki server`)
 //! ```
 //!
@@ -24,6 +25,8 @@ pub mod install;
 #[cfg(feature = "cluster")]
 pub mod local;
 pub mod program;
+#[cfg(feature = "cluster")]
+pub mod rotate;
 #[cfg(feature = "cluster")]
 pub mod service;
 #[cfg(feature = "cluster")]

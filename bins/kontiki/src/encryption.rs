@@ -1,27 +1,19 @@
 //! `kontiki encryption`
 
-use std::path::PathBuf;
-
 use clap::{Args, Subcommand};
-use commands::{
-    local::encryption::{self, KeyChange},
-    program,
-};
+use commands::{local::encryption, program};
 
-/// Show and rotate the keys that encrypt Secrets at rest.
+use crate::location::Location;
+
+/// Show the keys that encrypt Secrets at rest, and re-encrypt stored objects.
 ///
 /// Run it on a server: it reads the cluster's keys.
 ///
-/// To change the key of a cluster that `up` started: `rotate`, then `rewrite`. With servers on several machines: `add-key`, copy the file to
-/// all of them, `use-key`, copy it again, then `rewrite`. After that, old keys can be deleted from the file.
+/// `kontiki rotate encryption-key` changes the key.
 #[derive(Args)]
 pub struct Encryption {
-    /// Directory of a cluster that `up` started, or of a server
-    #[arg(long, value_name = "DIR", default_value = ".kontiki", env = "KONTIKI_DATA_DIR", global = true)]
-    data_dir: PathBuf,
-    /// Port of the API server on this machine [default: that of the cluster, or 6443]
-    #[arg(long, global = true)]
-    port: Option<u16>,
+    #[command(flatten)]
+    location: Location,
     #[command(subcommand)]
     command: Command,
 }
@@ -32,12 +24,6 @@ enum Command {
     Status,
     /// Re-encrypt all objects that are not encrypted with the current write key
     Rewrite,
-    /// Generate a key and make it the write key
-    Rotate,
-    /// Generate a key that is used only for decryption
-    AddKey,
-    /// Make the newest key the write key
-    UseKey,
 }
 
 impl Encryption {
@@ -45,24 +31,17 @@ impl Encryption {
         match self.command {
             Command::Status => self.status(),
             Command::Rewrite => {
-                let written = program::block_on(encryption::encrypt_anew(&self.data_dir, self.port))??;
+                let (dir, port) = self.location.find()?;
+                let written = program::block_on(encryption::encrypt_anew(&dir, port))??;
                 println!("{written} objects were encrypted anew");
                 Ok(())
             }
-            Command::Rotate => self.change(KeyChange::Replace),
-            Command::AddKey => self.change(KeyChange::Add),
-            Command::UseKey => self.change(KeyChange::Use),
         }
     }
 
-    fn change(&self, change: KeyChange) -> anyhow::Result<()> {
-        let path = encryption::change_keys(&self.data_dir, change)?;
-        println!("changed {}", path.display());
-        Ok(())
-    }
-
     fn status(&self) -> anyhow::Result<()> {
-        let overview = program::block_on(encryption::overview(&self.data_dir, self.port))??;
+        let (dir, port) = self.location.find()?;
+        let overview = program::block_on(encryption::overview(&dir, port))??;
         println!("{:<40}WRITES", "KEY");
         for key in &overview.keys {
             println!("{:<40}{}", key.key, key.writes.join(", "));

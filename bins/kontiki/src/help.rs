@@ -13,7 +13,7 @@ fn heading_of(command: &str) -> &'static str {
         "up" | "down" | "status" | "image" => LOCAL,
         "install" | "uninstall" | "config" | "run" => MACHINES,
         "server" | "agent" | "simulate" | "leave" => MACHINES,
-        "token" | "certificate" | "kubeconfig" | "encryption" => SECURITY,
+        "token" | "certificate" | "kubeconfig" | "encryption" | "rotate" => SECURITY,
         _ if command == "store" || store_ctl::Command::has_subcommand(command) => STORE,
         _ => OTHER,
     }

@@ -19,6 +19,7 @@ mod join;
 mod kubeconfig;
 mod leave;
 mod location;
+mod rotate;
 mod run;
 mod server;
 mod settings;
@@ -65,6 +66,7 @@ enum Command {
     Ask(Box<store_ctl::Command>),
     Kubeconfig(kubeconfig::Kubeconfig),
     Encryption(encryption::Encryption),
+    Rotate(rotate::Rotate),
     #[command(subcommand)]
     Image(image::Image),
     /// Print a shell completion script
@@ -114,6 +116,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Ask(ask) => store::ask(*ask),
         Command::Kubeconfig(kubeconfig) => kubeconfig.run(),
         Command::Encryption(encryption) => encryption.run(),
+        Command::Rotate(rotate) => rotate.run(),
         Command::Image(image) => image.run(),
         Command::Completion { shell } => {
             let mut script = Vec::new();

@@ -40,7 +40,7 @@ impl Admin {
             key: admin.key.into_bytes(),
         };
         let http = crate::http::Client::new(&tls)?;
-        Ok(Self { http, address, ca: pki.ca().to_owned() })
+        Ok(Self { http, address, ca: pki.signer().to_owned() })
     }
 
     /// Its client, which any server of the cluster accepts.

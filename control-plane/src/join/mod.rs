@@ -13,6 +13,7 @@
 
 pub mod address;
 mod admin;
+pub(crate) mod cluster_ca;
 pub(crate) mod cluster_info;
 mod invitation;
 pub(crate) mod membership;

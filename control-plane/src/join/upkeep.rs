@@ -2,10 +2,10 @@
 
 use std::{fs::File, net::SocketAddr, sync::Arc, time::Duration};
 
-use client::{Informers, error::chain, grpc::Remote};
+use client::{Informers, error::chain, grpc::Remote, informer::Selection};
 use http::Method;
 use jiff::Timestamp;
-use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::{core::v1::ConfigMap, discovery::v1::EndpointSlice};
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
@@ -13,6 +13,7 @@ use tracing::{info, warn};
 
 use super::{
     Error,
+    cluster_ca::{self, Announcement},
     invitation::{Session, host_and_port},
     node::{self, Joined},
     signing::{self, Usage},
@@ -21,6 +22,8 @@ use crate::agent::Options;
 
 /// How often certificates are looked at. One that is due has four months left, so a failure can wait as long.
 const RENEWAL_CHECK: Duration = Duration::from_secs(3600);
+/// Wait after a new CA could not be taken into use. Each attempt may leave a CertificateSigningRequest for an hour.
+const CA_RETRY: Duration = Duration::from_secs(15);
 /// How often the list of servers in memory, and whether the node is to leave, are looked at.
 const FOLLOW_CHECK: Duration = Duration::from_millis(500);
 /// How often a node checks that a server takes connections.
@@ -75,6 +78,7 @@ impl Upkeep {
         tokio::select! {
             () = stop.cancelled() => Ok(()),
             () = renewing => Ok(()),
+            () = Box::pin(self.follow_ca(&informers)) => Ok(()),
             () = Box::pin(self.rediscover()) => Ok(()),
             () = Box::pin(self.certify_address()) => Ok(()),
             left = self.follow(&informers) => Err(left),
@@ -92,6 +96,31 @@ impl Upkeep {
             }
         }
         Ok(())
+    }
+
+    /// Takes each phase of a rotation of the cluster CA into use. Never ends.
+    async fn follow_ca(&self, informers: &Informers) {
+        let (namespace, name) = (cluster_ca::NAMESPACE, apiserver::pki::CA_CONFIG_MAP);
+        let selection = Selection {
+            namespace: namespace.to_owned(),
+            ..Selection::of_fields(&format!("metadata.name={name}"))
+        };
+        // Servers of earlier versions do not let nodes read it, and nothing else must wait for that.
+        let config_maps = informers.separate().select::<ConfigMap>(selection);
+        let mut changes = config_maps.changes();
+        loop {
+            changes.next().await;
+            while let Some(data) = config_maps.find(namespace, name).and_then(|found| found.data.clone()) {
+                let (announcement, options) = (Announcement::of(&data), self.options.lock().clone());
+                let reconnect = || self.reconnect();
+                let Err(why) = Box::pin(announcement.adopt(&options, &reconnect)).await else {
+                    info!(generation = announcement.generation, "the node uses the announced cluster CA");
+                    break;
+                };
+                warn!(error = chain(&why), "the node cannot take the announced cluster CA into use");
+                tokio::time::sleep(CA_RETRY).await;
+            }
+        }
     }
 
     /// Returns only when the node is to leave.

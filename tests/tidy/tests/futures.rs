@@ -35,6 +35,7 @@ const ENTRANCES: &[&str] = &[
     "bins/commands/src/local/down.rs",
     "bins/commands/src/local/images.rs",
     "bins/commands/src/local/up.rs",
+    "bins/commands/src/rotate.rs",
     "node-agent/src/agent.rs",
     "node-agent/dns/src/server.rs",
     "node-agent/network/src/address.rs",

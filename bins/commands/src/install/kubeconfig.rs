@@ -21,8 +21,10 @@ use crate::{
 
 /// Its certificate is issued anew at this age, long before it expires.
 const AGE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
-/// How often its age is looked at.
-const AGE_CHECK: Duration = Duration::from_secs(3600);
+/// How often it is looked at. A phase of a rotation of the CA takes eleven seconds where there are several servers.
+const CHECK: Duration = Duration::from_secs(5);
+/// Wait after it could not be written.
+const RETRY: Duration = Duration::from_secs(600);
 
 /// Writes the kubeconfig, and links `~/.kube/config` to it unless the user has one. Returns the file, and the link if there is one.
 #[boxed]
@@ -42,17 +44,22 @@ pub async fn write_kubeconfig(config: &Config) -> Result<Vec<PathBuf>, Error> {
     Ok(paths)
 }
 
-/// Keeps the kubeconfig from expiring. Never returns.
+/// Keeps the kubeconfig from expiring, and follows rotations of the CA. Never returns.
 #[boxed]
 pub async fn renew_kubeconfig(config: Config) {
+    let modified = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
+    let keys = config.data_dir(Role::Server).join("pki");
+    let ca = [keys.join("ca.crt"), keys.join("ca.key")];
     loop {
-        let written = fs::metadata(KUBECONFIG).and_then(|file| file.modified());
-        if written.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > AGE_MAX))
-            && let Err(why) = issue(&config)
-        {
+        let is_due = modified(Path::new(KUBECONFIG)).is_some_and(|written| {
+            written.elapsed().is_ok_and(|age| age > AGE_MAX)
+                || ca.iter().any(|file| modified(file) > Some(written))
+        });
+        if is_due && let Err(why) = issue(&config) {
             warn!(error = chain(&why), "cannot renew {KUBECONFIG}");
+            tokio::time::sleep(RETRY).await;
         }
-        tokio::time::sleep(AGE_CHECK).await;
+        tokio::time::sleep(CHECK).await;
     }
 }
 
@@ -72,7 +79,10 @@ pub(super) fn remove_links() -> Result<(), Error> {
 }
 
 /// It names the loopback address, which stays right when the machine's changes.
-fn issue(config: &Config) -> Result<(), Error> {
+pub(crate) fn issue(config: &Config) -> Result<(), Error> {
+    // The service and `kontiki rotate` may both write it.
+    let _lock =
+        fs::File::open(Path::new(KUBECONFIG).with_file_name("")).and_then(|dir| dir.lock().map(|()| dir));
     let server = ("kontiki".to_owned(), format!("https://127.0.0.1:{}", config.api_port()));
     let text =
         Pki::load(&config.data_dir(Role::Server).join("pki")).and_then(|pki| pki.admin_kubeconfig(&[server]));

@@ -16,6 +16,7 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use kontiki::files::write_private;
+pub(crate) use kubeconfig::issue as issue_kubeconfig;
 pub use kubeconfig::{renew_kubeconfig, write_kubeconfig};
 pub use machine::{check, require_root};
 pub use uninstall::{Consent, LEFT, uninstall};

@@ -1,36 +1,19 @@
-//! Keys for what is encrypted in the store: changed in their file, and looked at and renewed through a server of this machine.
+//! Keys for what is encrypted in the store: looked at and applied to stored objects through a server of this machine.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use async_recursion::async_recursion as boxed;
-use kontiki::{join::Admin, pki::Pki};
-pub use registry::encryption::{KeyChange, Overview};
-use registry::encryption::{Rewritten, new_configuration, with_keys_changed};
+use kontiki::join::Admin;
+pub use registry::encryption::Overview;
+use registry::encryption::Rewritten;
 use serde::de::DeserializeOwned;
 
-use super::{
-    Error,
-    state::{Layout, write_private},
-};
+use super::Error;
 
 /// Where a server answers, below its address.
 const PATH: &str = "/kontiki/encryption";
 /// The user for those requests.
 const USER: &str = "kontiki-encryption";
-
-/// Changes the keys in the file of a cluster, or makes the file if the cluster is from before encryption. Returns where it is. Servers that
-/// share the file take it into use within seconds.
-pub fn change_keys(data_dir: &Path, change: KeyChange) -> Result<PathBuf, Error> {
-    let path = Pki::encryption_path(&Layout::new(data_dir).pki());
-    let text = match std::fs::read_to_string(&path) {
-        Ok(text) => with_keys_changed(&text, change)
-            .map_err(|why| Error::State { path: path.clone(), why: why.to_string() })?,
-        Err(why) if why.kind() == std::io::ErrorKind::NotFound => new_configuration(),
-        Err(source) => return Err(Error::File { action: "read", path, source }),
-    };
-    write_private(&path, text.as_bytes())?;
-    Ok(path)
-}
 
 /// Says what is encrypted with which key.
 #[boxed]

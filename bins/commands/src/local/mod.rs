@@ -37,6 +37,7 @@ mod ready;
 mod up;
 
 pub use down::{Down, down};
+pub(crate) use up::renew_credentials;
 pub use up::{Request, Started, up};
 
 /// Why a local cluster could not be started, stopped or looked at.

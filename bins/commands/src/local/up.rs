@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use apiserver::pki::Issued;
+use apiserver::pki::is_issued_by;
 use async_recursion::async_recursion as boxed;
 use kontiki::{Peer, agent, pki::Pki};
 
@@ -234,13 +234,7 @@ fn write_kubeconfig(
     cluster: &Cluster,
     pki: &Pki,
 ) -> Result<PathBuf, Error> {
-    let mut servers = vec![("kontiki".to_owned(), cluster.api_url())];
-    if cluster.servers.len() > 1 {
-        servers.extend(
-            cluster.servers.iter().map(|server| (format!("kontiki-{}", server.name), server.api_url())),
-        );
-    }
-    let text = pki.admin_kubeconfig(&servers).map_err(pki_failed)?;
+    let text = admin_kubeconfig(cluster, pki)?;
     state::write_private(&layout.kubeconfig(), text.as_bytes())?;
     match &request.kubeconfig {
         Some(path) => {
@@ -250,6 +244,44 @@ fn write_kubeconfig(
         }
         None => Ok(layout.kubeconfig()),
     }
+}
+
+fn admin_kubeconfig(cluster: &Cluster, pki: &Pki) -> Result<String, Error> {
+    let mut servers = vec![("kontiki".to_owned(), cluster.api_url())];
+    if cluster.servers.len() > 1 {
+        servers.extend(
+            cluster.servers.iter().map(|server| (format!("kontiki-{}", server.name), server.api_url())),
+        );
+    }
+    pki.admin_kubeconfig(&servers).map_err(pki_failed)
+}
+
+/// Follows a rotation of the CA with the kubeconfig and the agents' certificates. An agent cannot ask for its own: its address may
+/// be that of the servers.
+pub(crate) fn renew_credentials(layout: &Layout, pki: &Pki) -> Result<(), Error> {
+    let cluster = layout.read()?;
+    state::write_private(&layout.kubeconfig(), admin_kubeconfig(&cluster, pki)?.as_bytes())?;
+    for agent in &cluster.agents {
+        let keys = layout.agent(&agent.name).join("pki");
+        let is_current = |name: &str| {
+            std::fs::read_to_string(keys.join(name)).is_ok_and(|text| is_issued_by(&text, pki.signer()))
+        };
+        if !is_current("client.crt") || !is_current("server.crt") {
+            write_agent_keys(&keys, agent, cluster.addresses(agent.address)[0], pki)?;
+        }
+    }
+    Ok(())
+}
+
+fn write_agent_keys(keys: &Path, agent: &Agent, address: IpAddr, pki: &Pki) -> Result<(), Error> {
+    let client = pki.client(&api::identity::node_user(&agent.name), &["system:nodes"]).map_err(pki_failed)?;
+    let server = pki.node_server(&agent.name, address).map_err(pki_failed)?;
+    state::write_private(&keys.join("ca.crt"), pki.ca().as_bytes())?;
+    for (name, issued) in [("client", client), ("server", server)] {
+        state::write_private(&keys.join(format!("{name}.key")), issued.key.as_bytes())?;
+        state::write_private(&keys.join(format!("{name}.crt")), issued.certificate.as_bytes())?;
+    }
+    Ok(())
 }
 
 fn copy_images(layout: &Layout, images: &[PathBuf]) -> Result<(), Error> {
@@ -334,19 +366,8 @@ fn start_agent(
     }
     let address = cluster.segment.as_ref().map_or(std::net::Ipv4Addr::LOCALHOST, plan::Segment::gateway);
     let (address, own) = (cluster.addresses(address)[0], cluster.addresses(agent.address));
-    let user = api::identity::node_user(&agent.name);
-    let client = pki.client(&user, &["system:nodes"]).map_err(pki_failed)?;
-    let server = pki.node_server(&agent.name, own[0]).map_err(pki_failed)?;
     let keys = dir.join("pki");
-    state::write_private(&keys.join("ca.crt"), pki.ca().as_bytes())?;
-    let save = |issued: &Issued, name: &str| -> Result<(PathBuf, PathBuf), Error> {
-        let (certificate, key) = (keys.join(format!("{name}.crt")), keys.join(format!("{name}.key")));
-        state::write_private(&certificate, issued.certificate.as_bytes())?;
-        state::write_private(&key, issued.key.as_bytes())?;
-        Ok((certificate, key))
-    };
-    let (client_certificate, client_key) = save(&client, "client")?;
-    let (server_certificate, server_key) = save(&server, "server")?;
+    write_agent_keys(&keys, agent, own[0], pki)?;
     let options = agent::Options {
         name: agent.name.clone(),
         address: own[0],
@@ -360,10 +381,10 @@ fn start_agent(
             .map(|server| format!("https://{}", SocketAddr::new(address, server.api_port)))
             .collect(),
         ca: keys.join("ca.crt"),
-        client_certificate,
-        client_key,
-        server_certificate,
-        server_key,
+        client_certificate: keys.join("client.crt"),
+        client_key: keys.join("client.key"),
+        server_certificate: keys.join("server.crt"),
+        server_key: keys.join("server.key"),
         network_namespace: agent.namespace.as_ref().map(|name| Path::new("/run/netns").join(name)),
         image_dirs: vec![layout.images()],
         private_registry: Some(layout.registries()),

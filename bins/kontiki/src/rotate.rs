@@ -1,0 +1,100 @@
+//! `kontiki rotate`
+
+use std::io::Write as _;
+
+use clap::{Args, Subcommand};
+use commands::{
+    program,
+    rotate::{self, Key, Request},
+};
+
+use crate::location::Location;
+
+/// Replace the cluster CA, the service account key or the encryption key while the cluster runs.
+///
+/// Run it on any server. It goes through phases, and begins each when all have confirmed the one before. It can be interrupted at any
+/// time; run it again, on any server, to go on.
+#[derive(Args)]
+pub struct Rotate {
+    #[command(flatten)]
+    location: Location,
+    /// Print what would be done, and change nothing
+    #[arg(long, global = true)]
+    dry_run: bool,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Replace the cluster CA and the store's CA, and the certificates of all servers and nodes
+    Ca {
+        /// Do not wait for this node. It must join again afterwards
+        #[arg(long, value_name = "NAME", value_delimiter = ',')]
+        skip_node: Vec<String>,
+    },
+    /// Replace the key that signs service account tokens
+    ServiceAccountKey {
+        /// Retire the old key without waiting for pods to renew their tokens. They are refused until they have
+        #[arg(long)]
+        now: bool,
+    },
+    /// Replace the key that encrypts Secrets at rest, and re-encrypt them
+    EncryptionKey,
+}
+
+impl Rotate {
+    pub fn run(self) -> anyhow::Result<()> {
+        let (dir, port) = self.location.find()?;
+        let (key, skipped_nodes, is_urgent) = match self.command {
+            Command::Ca { skip_node } => (Key::Ca, skip_node, false),
+            Command::ServiceAccountKey { now } => (Key::ServiceAccountKey, Vec::new(), now),
+            Command::EncryptionKey => (Key::EncryptionKey, Vec::new(), false),
+        };
+        let request = Request { key, may_begin: true, skipped_nodes, is_urgent };
+        let overview = program::block_on(rotate::overview(&dir, port, &request))??;
+        println!("servers: {}", overview.servers.join(", "));
+        if key == Key::Ca {
+            println!("nodes: {}", overview.nodes);
+        }
+        for node in overview.nodes_not_ready.iter().filter(|node| !request.skipped_nodes.contains(node)) {
+            println!(
+                "the node {node} is not ready, and will hold up the rotation unless you add --skip-node {node}"
+            );
+        }
+        if let Some(phase) = overview.phase {
+            println!("a rotation is under way, in phase {}", phase + 1);
+        }
+        if self.dry_run {
+            for (number, phase) in key.phases().iter().enumerate().skip(overview.phase.unwrap_or(0)) {
+                println!("phase {} of {}: {phase}", number + 1, key.phases().len());
+            }
+            println!("afterwards:\n{}\ndry run: nothing was changed", consequences(key));
+            return Ok(());
+        }
+        // A closed pipe must not end the rotation.
+        let say = |line: &str| drop(writeln!(std::io::stdout(), "{line}"));
+        for path in program::block_on(rotate::run(&dir, port, request, &say))?? {
+            say(&format!("rewrote {}", path.display()));
+        }
+        say(&format!("the rotation is complete. From now on:\n{}", consequences(key)));
+        Ok(())
+    }
+}
+
+fn consequences(key: Key) -> &'static str {
+    match key {
+        Key::Ca => {
+            "  - client certificates of the old CA are refused: copies of the admin kubeconfig, and all that `kontiki kubeconfig` has made\n  \
+             - earlier join tokens are refused: `kontiki token create` makes new ones\n  \
+             - earlier backups hold the old CA, which the nodes do not trust: make a new one with `kontiki backup now`"
+        }
+        Key::ServiceAccountKey => {
+            "  - tokens of the old key are refused: those of `kubectl create token`, and copies of the tokens in Secrets\n  \
+             - earlier backups hold the old key: make a new one with `kontiki backup now`"
+        }
+        Key::EncryptionKey => {
+            "  - all objects are encrypted with the new key; the old one stays in pki/encryption.yaml, to read the store's history"
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! The phases of a rotation, as files of the pki directory.
+//!
+//! No phase changes a key together with its certificates. So a directory can be used whichever of a phase's files were written
+//! before a crash.
+
+use std::{collections::BTreeMap, fs::File, path::Path};
+
+use api::Status;
+use apiserver::pki::{self, Authority, blocks};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use registry::encryption::{KeyChange, new_configuration, with_keys_changed};
+use sha2::{Digest as _, Sha256};
+
+use super::{Key, internal};
+use crate::{
+    files::{FileError, write_private},
+    limits::CROSS_CERTIFICATES_MAX,
+    pki::{Pki, read_optional},
+};
+
+/// The new text of files, by their names.
+pub(super) type Phase = BTreeMap<String, String>;
+
+/// Makes the new keys. Writes nothing.
+pub(super) fn phases(key: Key, dir: &Path) -> Result<Vec<Phase>, Status> {
+    let read = |name: &str| read_optional(&dir.join(name)).map_err(internal);
+    let phase = |files: &[(&str, &str)]| -> Phase {
+        files.iter().map(|&(name, text)| (name.to_owned(), text.to_owned())).collect()
+    };
+    let joined = |old: &str, new: &str| format!("{}\n{new}", old.trim_end());
+    Ok(match key {
+        Key::Ca => {
+            let (trusted, store_trusted, earlier) =
+                (read("ca.crt")?, read("store-ca.crt")?, read("ca-cross.crt")?);
+            let suffix = format!("{:08x}", rand::random::<u32>());
+            let old = Authority::from_pem(&trusted, &read("ca.key")?).map_err(internal)?;
+            let (new, mut cross) = old.successor(&format!("kontiki-{suffix}")).map_err(internal)?;
+            cross.extend(blocks(&earlier).take(CROSS_CERTIFICATES_MAX - 1));
+            let store = Authority::create(&format!("kontiki-store-{suffix}")).map_err(internal)?;
+            let (both, store_both) =
+                (joined(&trusted, new.certificate()), joined(&store_trusted, store.certificate()));
+            vec![
+                phase(&[
+                    ("ca.crt", both.as_str()),
+                    ("ca-cross.crt", cross.as_str()),
+                    ("store-ca.crt", store_both.as_str()),
+                ]),
+                phase(&[("ca.key", new.key()), ("store-ca.key", store.key())]),
+                phase(&[("ca.crt", new.certificate()), ("store-ca.crt", store.certificate())]),
+            ]
+        }
+        Key::ServiceAccountKey => {
+            let new = pki::signing_key().map_err(internal)?;
+            let both = joined(&read("sa.key")?, &new);
+            vec![
+                phase(&[("sa-accepted.key", both.as_str())]),
+                phase(&[("sa.key", new.as_str())]),
+                phase(&[("sa-accepted.key", "")]),
+            ]
+        }
+        Key::EncryptionKey => {
+            let (added, used) = encryption(&read("encryption.yaml")?)?;
+            vec![phase(&[("encryption.yaml", added.as_str())]), phase(&[("encryption.yaml", used.as_str())])]
+        }
+    })
+}
+
+/// The configuration with a new key that only decrypts, and with that key encrypting.
+fn encryption(current: &str) -> Result<(String, String), Status> {
+    if current.is_empty() {
+        // A cluster from before encryption writes plain values until all servers have the key.
+        let used = new_configuration();
+        return Ok((used.replacen("providers:\n", "providers:\n  - identity: {}\n", 1), used));
+    }
+    let refused = |why| Status::bad_request(format!("encryption.yaml cannot be rotated: {why}"));
+    let added = with_keys_changed(current, KeyChange::Add).map_err(refused)?;
+    let used = with_keys_changed(&added, KeyChange::Use).map_err(refused)?;
+    Ok((added, used))
+}
+
+/// How many phases of all rotations a directory has taken.
+pub(super) fn generation(dir: &Path) -> Result<u64, Status> {
+    Ok(read_optional(&dir.join("generation")).map_err(internal)?.trim().parse().unwrap_or(0))
+}
+
+/// Writes the phases that the directory lacks. The first of them is generation `base + 1`. Blocks.
+pub(super) fn write(dir: &Path, base: u64, phases: &[Phase]) -> Result<(), Status> {
+    let failed = |action, source| internal(FileError { action, path: dir.to_owned(), source });
+    // The servers of `kontiki up` share one directory.
+    let directory = File::open(dir).map_err(|source| failed("open", source))?;
+    directory.lock().map_err(|source| failed("lock", source))?;
+    let current = generation(dir)?;
+    for (number, phase) in (base + 1..).zip(phases).filter(|(number, _)| *number > current) {
+        for (name, text) in phase.iter().filter(|(name, _)| Pki::FILES.contains(&name.as_str())) {
+            write_private(&dir.join(name), text.as_bytes()).map_err(internal)?;
+        }
+        // After a power cut the generation must not claim files that were lost.
+        directory.sync_all().map_err(|source| failed("sync", source))?;
+        write_private(&dir.join("generation"), format!("{number}\n").as_bytes()).map_err(internal)?;
+    }
+    directory.sync_all().map_err(|source| failed("sync", source))
+}
+
+/// Encrypts phases for the store, whose snapshots and history must not reveal keys. Returns nonce and ciphertext in Base64.
+pub(super) fn seal(key: Key, dir: &Path, phases: &[Phase]) -> Result<String, Status> {
+    let (nonce, mut bytes) =
+        (rand::random::<[u8; NONCE_LEN]>(), serde_json::to_vec(phases).map_err(internal)?);
+    let sealed = cipher(key, dir)?.seal_in_place_append_tag(
+        Nonce::assume_unique_for_key(nonce),
+        Aad::empty(),
+        &mut bytes,
+    );
+    sealed.map_err(|_| Status::internal("the new keys cannot be encrypted"))?;
+    Ok(STANDARD.encode([nonce.as_slice(), bytes.as_slice()].concat()))
+}
+
+/// The reverse of [`seal`].
+pub(super) fn open(key: Key, dir: &Path, sealed: &str) -> Result<Vec<Phase>, Status> {
+    let foreign =
+        || Status::internal(format!("{} differs from the pki directory of the other servers", dir.display()));
+    let mut bytes = STANDARD.decode(sealed).map_err(internal)?;
+    let (nonce, rest) = bytes.split_first_chunk_mut::<NONCE_LEN>().ok_or_else(foreign)?;
+    let plain = cipher(key, dir)?.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), rest);
+    serde_json::from_slice(plain.map_err(|_| foreign())?).map_err(|_| foreign())
+}
+
+/// Derived from a key that all servers have and that this rotation leaves as it is.
+fn cipher(key: Key, dir: &Path) -> Result<LessSafeKey, Status> {
+    let unchanged = match key {
+        Key::Ca => "sa.key",
+        Key::ServiceAccountKey | Key::EncryptionKey => "store-ca.key",
+    };
+    let path = dir.join(unchanged);
+    let secret =
+        std::fs::read(&path).map_err(|source| internal(FileError { action: "read", path, source }))?;
+    let derived = Sha256::new().chain_update("kontiki rotation\0").chain_update(secret).finalize();
+    Ok(LessSafeKey::new(
+        UnboundKey::new(&AES_256_GCM, &derived).expect("a SHA-256 is as long as a key of AES-256"),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_can_be_used_after_every_file_of_every_phase() {
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, other) = (&dir.path().join("ours"), &dir.path().join("theirs"));
+        Pki::open(dir).unwrap();
+        Pki::open(other).unwrap();
+        for key in [Key::Ca, Key::ServiceAccountKey, Key::EncryptionKey, Key::Ca] {
+            let made = phases(key, dir).unwrap();
+            assert_eq!(made.len(), key.phases().len());
+            let sealed = seal(key, dir, &made).unwrap();
+            assert!(open(key, other, &sealed).is_err());
+            for (name, text) in made.iter().flatten() {
+                write_private(&dir.join(name), text.as_bytes()).unwrap();
+                let pki = Pki::load(dir).unwrap();
+                assert!(pki::is_issued_by(&pki.client("ann", &[]).unwrap().certificate, pki.ca()));
+                assert!(pki::is_issued_by(&pki.store_client("ann").unwrap().certificate, pki.store_ca()));
+                assert_eq!(open(key, dir, &sealed).unwrap(), made);
+            }
+        }
+    }
+
+    #[test]
+    fn a_cluster_from_before_encryption_gets_the_key_before_it_uses_it() {
+        let (added, used) = encryption("").unwrap();
+        assert!(added.find("identity") < added.find("aesgcm") && used.find("aesgcm") < used.find("identity"));
+        with_keys_changed(&added, KeyChange::Use).unwrap();
+    }
+}

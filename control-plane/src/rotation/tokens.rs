@@ -1,0 +1,119 @@
+//! The tokens that the old service account key has signed: those in Secrets are reissued, and those of pods are waited for.
+
+use api::{
+    Status,
+    identity::{ACCOUNT_NAME, LEGACY_TOKEN, TOKEN_SECRET_TYPE},
+    objects::{ListOptions, Scope, Target},
+};
+use client::{Client, refs, typed};
+use k8s_openapi::{
+    ByteString,
+    api::core::v1::{Pod, Secret, ServiceAccount},
+};
+use serde_json::{Value, json};
+use tracing::warn;
+
+use super::internal;
+
+/// Secrets that one request rewrites.
+const SECRETS_MAX: usize = 100;
+/// Nodes renew a token after four fifths of its life, and after this many seconds at the latest.
+const TOKEN_AGE_S_MAX: i64 = 24 * 3600;
+/// Life of a projected token that names none, in seconds.
+const TOKEN_LIFE_S: i64 = 3600;
+/// Seconds for a node to write a renewed token, and for the pod to read it. client-go does that every minute.
+const REREAD_S: i64 = 300;
+
+/// Gives Secrets of the type `kubernetes.io/service-account-token` a token of the key that signs now. Says whether all have one.
+pub(super) async fn reissue_in_secrets(client: &Client, api: &apiserver::Handle) -> Result<bool, Status> {
+    let scope = Scope { resource: typed::resource_of::<Secret>(), namespace: String::new() };
+    let options =
+        ListOptions { field_selector: format!("type={TOKEN_SECRET_TYPE}"), ..ListOptions::default() };
+    let mut reissued = 0;
+    for item in typed::list_all(&**client.objects(), &scope, &options).await?.0 {
+        let secret: Secret = typed::decode(&item).map_err(internal)?;
+        let token =
+            secret.data.as_ref().and_then(|data| data.get("token")).filter(|token| !token.0.is_empty());
+        if token.is_none_or(|token| api.names_signing_key(&String::from_utf8_lossy(&token.0))) {
+            continue;
+        }
+        if reissued == SECRETS_MAX {
+            return Ok(false);
+        }
+        match reissue(client, &secret).await {
+            Ok(()) => reissued += 1,
+            Err(why) if why.code == 409 || why.code == 429 || why.code >= 500 => {
+                return Err(Status::unavailable(why.message));
+            }
+            // An immutable Secret, or one whose account is gone, must not keep the old key alive.
+            Err(why) => {
+                let (namespace, name) = (refs::namespace(&secret), refs::name(&secret));
+                warn!(namespace, name, %why, "the token of a Secret cannot be reissued, and will stop working");
+            }
+        }
+    }
+    Ok(true)
+}
+
+async fn reissue(client: &Client, secret: &Secret) -> Result<(), Status> {
+    let account =
+        secret.metadata.annotations.as_ref().and_then(|all| all.get(ACCOUNT_NAME)).map_or("", String::as_str);
+    let target = Target::new(typed::resource_of::<ServiceAccount>(), refs::namespace(secret), account)
+        .subresource("token");
+    let bound =
+        json!({"apiVersion": "v1", "kind": "Secret", "name": refs::name(secret), "uid": refs::uid(secret)});
+    let request = json!({
+        "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
+        "metadata": {"annotations": {LEGACY_TOKEN: ""}}, "spec": {"boundObjectRef": bound},
+    });
+    let answer = client.objects().create(&target, request.to_string().into(), client.write_options()).await?;
+    let answer: Value = serde_json::from_slice(&answer).map_err(internal)?;
+    let token =
+        answer["status"]["token"].as_str().ok_or_else(|| Status::internal("the answer has no token"))?;
+    let mut secret = secret.clone();
+    secret.data.get_or_insert_default().insert("token".to_owned(), ByteString(token.as_bytes().to_vec()));
+    let body = typed::encode(&secret).map_err(internal)?;
+    client.objects().update(&typed::target_of(&secret), body, client.write_options()).await.map(drop)
+}
+
+/// Seconds until every pod that runs now uses a renewed token.
+pub(super) async fn renewal_time_s(client: &Client) -> Result<i64, Status> {
+    let pods = client.list::<Pod>("", "").await.map_err(internal)?;
+    Ok(pods.iter().filter_map(renewal_time_of).max().unwrap_or(0))
+}
+
+fn renewal_time_of(pod: &Pod) -> Option<i64> {
+    let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+    let spec = pod
+        .spec
+        .as_ref()
+        .filter(|spec| spec.node_name.is_some() && !matches!(phase, Some("Succeeded" | "Failed")))?;
+    let sources = spec
+        .volumes
+        .iter()
+        .flatten()
+        .filter_map(|volume| volume.projected.as_ref()?.sources.as_ref())
+        .flatten();
+    let tokens = sources.filter_map(|source| source.service_account_token.as_ref());
+    let life_s = tokens.map(|token| token.expiration_seconds.unwrap_or(TOKEN_LIFE_S)).max()?;
+    Some((life_s / 5 * 4).min(TOKEN_AGE_S_MAX) + REREAD_S)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_tokens_of_running_pods_are_waited_for() {
+        for (phase, life_s, expected) in [
+            ("Running", 3600, Some(2880 + REREAD_S)),
+            ("Pending", 365 * 86_400, Some(86_400 + REREAD_S)),
+            ("Succeeded", 3600, None),
+        ] {
+            let sources = json!([{"serviceAccountToken": {"path": "token", "expirationSeconds": life_s}}]);
+            let spec = json!({"nodeName": "n1", "containers": [], "volumes": [{"name": "v", "projected": {"sources": sources}}]});
+            let pod = serde_json::from_value(json!({"spec": spec, "status": {"phase": phase}})).unwrap();
+            assert_eq!(renewal_time_of(&pod), expected, "{phase}");
+        }
+    }
+}
