@@ -9,6 +9,7 @@
 //!   ephemeral     a cluster for tests, in the memory of one process        (`kontiki up --ephemeral`)
 //!   simulated     thousands of simulated nodes in one process              (`kontiki simulate`)
 //!   rotate        new keys for a running cluster                           (`kontiki rotate`)
+//!   restore       a cluster from a backup, or from its last server         (`kontiki restore`)
 //!   disk_reserve  space that a server gives back when its disk is full     (`kontiki server`)
 //! ```
 //!
@@ -25,6 +26,8 @@ pub mod install;
 #[cfg(feature = "cluster")]
 pub mod local;
 pub mod program;
+#[cfg(feature = "cluster")]
+pub mod restore;
 #[cfg(feature = "cluster")]
 pub mod rotate;
 #[cfg(feature = "cluster")]

@@ -34,6 +34,8 @@ impl Install {
         }
         let settings = install::complete(self.settings.0)?;
         let config = install::preview(&settings)?;
+        let server_dir = config.data_dir(Role::Server);
+        let is_new_cluster = config.get("join").is_none() && !server_dir.join("store").exists();
         crate::config::flags().check(&config)?;
         install::check(&config)?;
         if install::is_running() && !install::is_installed_binary() {
@@ -53,7 +55,14 @@ impl Install {
                 install::start(&config, &progress).await
             }
         })??;
-        report(&config)
+        report(&config)?;
+        if is_new_cluster && config.has(Role::Server) {
+            println!(
+                "\nBackups are encrypted with this key. Keep a copy away from the cluster: a restore needs it."
+            );
+            println!("  {}", crate::backup::key_of(&server_dir)?);
+        }
+        Ok(())
     }
 }
 

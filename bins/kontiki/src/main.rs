@@ -8,6 +8,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use crate::help::Grouped as _;
 
 mod agent;
+mod backup;
 mod certificate;
 mod config;
 mod down;
@@ -19,6 +20,7 @@ mod join;
 mod kubeconfig;
 mod leave;
 mod location;
+mod restore;
 mod rotate;
 mod run;
 mod server;
@@ -55,6 +57,8 @@ enum Command {
     #[command(subcommand)]
     Config(config::Config),
     Run(run::Run),
+    Backup(backup::Backup),
+    Restore(restore::Restore),
     Server(Box<server::Server>),
     Agent(Box<agent::Agent>),
     Simulate(simulate::Simulate),
@@ -106,6 +110,8 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Uninstall(uninstall) => uninstall.run(),
         Command::Config(config) => config.run(),
         Command::Run(service) => service.run(),
+        Command::Backup(backup) => backup.run(),
+        Command::Restore(restore) => restore.run(),
         Command::Server(server) => server.run(),
         Command::Agent(agent) => agent.run(),
         Command::Simulate(simulate) => simulate.run(),

@@ -78,6 +78,8 @@ pub struct Server {
     access: Access,
     #[command(flatten)]
     audit: Audit,
+    #[command(flatten)]
+    backups: crate::backup::Schedule,
 }
 
 /// Authentication, authorization and concurrency. The names are those of kube-apiserver, but for the last.
@@ -166,7 +168,10 @@ impl Server {
         if let Some(name) = &self.name {
             builder = builder.name(name);
         }
+        let mut backups = self.backups.options();
         let options = self.options()?;
+        backups.configuration.push(options.data_dir.join(commands::restore::CONFIG_COPY));
+        builder = builder.backups(backups);
         let data_dir = options.data_dir.clone();
         disk_reserve::release_if_full(&data_dir);
         program::block_on(async move {

@@ -25,5 +25,17 @@ impl Store {
 
 /// `kontiki kv`, `lease`, `member`, `endpoint` and `snapshot`
 pub fn ask(ask: store_ctl::Command) -> anyhow::Result<()> {
+    if let Some(file) = ask.local_snapshot()
+        && let Ok((dir, _)) = commands::config::find_server(None, None)
+        && kontiki::backup::is_served(&dir)
+    {
+        let revision = program::block_on(kontiki::backup::save_snapshot(&dir, file))??.revision;
+        println!(
+            "Snapshot saved at {}: revision {revision} of the server in {}",
+            file.display(),
+            dir.display()
+        );
+        return Ok(());
+    }
     program::block_on(async move { Ok(store_ctl::run(ask, &mut std::io::stdout()).await?) })?
 }

@@ -16,6 +16,7 @@ use super::{
     archive::Cipher,
     failed,
     location::{Writer, expired},
+    read,
 };
 
 /// Bytes of configuration files in one backup. What does not fit is left out, with a warning.
@@ -98,7 +99,7 @@ impl Job {
         // These are still being written.
         paths.retain(|path| path.extension().is_none_or(|suffix| suffix != "new"));
         for path in paths {
-            let content = fs::read(&path).map_err(failed("read", &path))?;
+            let content = read(&path)?;
             keys.insert(
                 path.strip_prefix(&self.pki_dir).unwrap_or(&path).to_owned(),
                 STANDARD.encode(content),
@@ -116,7 +117,7 @@ impl Job {
             for path in files_below(root, DEPTH_MAX).inspect_err(|why| left_out(why)).unwrap_or_default() {
                 if fs::metadata(&path).is_ok_and(|file| file.len() > room) {
                     warn!(path = %path.display(), "a file is left out of the backup: the configuration is too large");
-                } else if let Ok(content) = options.read(&path).inspect_err(|why| left_out(why)) {
+                } else if let Ok(content) = read(&path).inspect_err(|why| left_out(why)) {
                     room = room.saturating_sub(content.len() as u64);
                     files.insert(std::path::absolute(&path).unwrap_or(path), STANDARD.encode(content));
                 }

@@ -32,7 +32,6 @@ mod socket;
 mod tests;
 
 use std::{
-    collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
     time::Duration,
@@ -69,9 +68,6 @@ pub struct Options {
     pub s3_ca_file: Option<PathBuf>,
     /// File with `aws_access_key_id` and `aws_secret_access_key`. The environment has them when not set.
     pub s3_credentials_file: Option<PathBuf>,
-    /// The content of the files for S3, for a server that may no longer read them.
-    #[serde(skip)]
-    preloaded: BTreeMap<PathBuf, Vec<u8>>,
     /// Further files and directories to put into each backup.
     pub configuration: Vec<PathBuf>,
 }
@@ -86,23 +82,8 @@ impl Default for Options {
             s3_region: None,
             s3_ca_file: None,
             s3_credentials_file: None,
-            preloaded: BTreeMap::new(),
             configuration: Vec::new(),
         }
-    }
-}
-
-impl Options {
-    /// Reads the files for S3 now, for a process that is about to give up its privileges. A missing file fails the backups, not the server.
-    pub fn preload(&mut self) {
-        for path in self.s3_ca_file.iter().chain(&self.s3_credentials_file) {
-            self.preloaded.extend(fs::read(path).ok().map(|content| (path.clone(), content)));
-        }
-    }
-
-    fn read(&self, path: &Path) -> Result<Vec<u8>, FileError> {
-        let content = fs::read(path).or_else(|why| self.preloaded.get(path).cloned().ok_or(why));
-        content.map_err(failed("read", path))
     }
 }
 
@@ -194,6 +175,10 @@ pub fn source(data_dir: &Path) -> Result<Source, Error> {
         let dir = data_dir.display();
         Error::Refused(format!("no server of this version has run in {dir}: start it, or check --data-dir"))
     })
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, FileError> {
+    fs::read(path).map_err(failed("read", path))
 }
 
 fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {

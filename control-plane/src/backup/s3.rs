@@ -18,7 +18,7 @@ use http_client::{BoxError, Client, tls::Trust};
 use tracing::warn;
 
 use super::{
-    Error, Options,
+    Error, Options, read,
     signature::{Credentials, Request, encode, sign},
 };
 
@@ -58,14 +58,14 @@ impl Bucket {
             return Err(Error::S3(format!("the endpoint {endpoint:?} is not like https://HOST:PORT")));
         };
         let credentials = match &options.s3_credentials_file {
-            Some(path) => Credentials::from_file(&String::from_utf8_lossy(&options.read(path)?)),
+            Some(path) => Credentials::from_file(&String::from_utf8_lossy(&read(path)?)),
             None => Credentials::from_variables(&|name| std::env::var(name.to_uppercase()).ok()),
         };
         let missing =
             "no credentials: --backup-s3-credentials-file needs aws_access_key_id and aws_secret_access_key";
         let credentials = credentials.ok_or_else(|| Error::S3(missing.to_owned()))?;
         let trust = match &options.s3_ca_file {
-            Some(path) => Trust::bundle(&options.read(path)?).map_err(|why| Error::S3(chain(&why)))?,
+            Some(path) => Trust::bundle(&read(path)?).map_err(|why| Error::S3(chain(&why)))?,
             None => Trust::system(),
         };
         let client = Client::builder(Arc::new(trust.anonymous())).connect_timeout(CONNECT_TIMEOUT).build();

@@ -204,12 +204,17 @@ pub fn is_current() -> bool {
 /// Enables the service, starts or restarts it, and waits until every role is healthy.
 #[boxed]
 pub async fn start(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
+    // Without waiting, so that the cause of a failure can be shown when it happens.
+    start_in_background()?;
+    wait(config, progress).await
+}
+
+/// Enables the service, and starts or restarts it.
+pub fn start_in_background() -> Result<(), Error> {
     stop()?;
     service::forget_errors();
     systemctl(&["enable", UNIT])?;
-    // Without waiting, so that the cause of a failure can be shown when it happens.
-    systemctl(&["start", "--no-block", UNIT])?;
-    wait(config, progress).await
+    systemctl(&["start", "--no-block", UNIT]).map(drop)
 }
 
 /// Waits until every role of the running service is healthy.

@@ -19,7 +19,7 @@ use serde_json::Value;
 use super::{Error, failed, health};
 use crate::{
     config::{self, Config, Flags, Role, SERVER_USER},
-    program,
+    program, restore,
 };
 
 /// Where an installed server offers the etcd API to `kontiki snapshot` and its like, unless `listen-etcd` is set.
@@ -48,7 +48,7 @@ fn prepare_server(config: &mut Config) -> Result<(), Error> {
     // For backups: the server cannot read the file itself.
     let mut copy = config.clone();
     copy.remove("token");
-    let (path, text) = (dir.join("config.yaml"), copy.to_yaml());
+    let (path, text) = (dir.join(restore::CONFIG_COPY), copy.to_yaml());
     if fs::read_to_string(&path).ok().as_ref() != Some(&text)
         && let Err(why) = files::write_private(&path, text.as_bytes())
     {
@@ -58,6 +58,9 @@ fn prepare_server(config: &mut Config) -> Result<(), Error> {
     if let Some(keys) = config.text("pki-dir").filter(|_| !dir.join("pki").exists()) {
         // Commands look for the keys there.
         symlink(keys, dir.join("pki")).map_err(failed("make the link", dir.join("pki")))?;
+    }
+    if let Err(why) = prepare_backups(config, &dir) {
+        program::complain(&format!("backups may fail: {}\n", chain(&why)));
     }
     give_to_server(&files::resolve(&dir)).map_err(failed("change the owner of", &dir))?;
 
@@ -72,6 +75,24 @@ fn prepare_server(config: &mut Config) -> Result<(), Error> {
     }
     let joined = fs::read(dir.join("joined.json")).ok().and_then(|text| serde_json::from_slice(&text).ok());
     become_server(capabilities(config, joined.as_ref())).map_err(Error::User)
+}
+
+/// Gives the server a copy of the S3 credentials, and makes a directory for backups that is missing.
+fn prepare_backups(config: &mut Config, dir: &Path) -> Result<(), kontiki::FileError> {
+    if let Some(original) = config.text(restore::CREDENTIALS_KEY) {
+        let (content, copy) =
+            (fs::read(&original).map_err(failed("read", original))?, dir.join(restore::CREDENTIALS_COPY));
+        config.set(restore::CREDENTIALS_KEY, copy.display().to_string());
+        files::write_private(&copy, &content)?;
+    }
+    if let Some(location) =
+        config.text("backup-location").filter(|path| path.starts_with('/') && !Path::new(path).exists())
+    {
+        let made = fs::create_dir_all(&location)
+            .and_then(|()| lchown(&location, Some(SERVER_USER), Some(SERVER_USER)));
+        made.map_err(failed("make directory", location))?;
+    }
+    Ok(())
 }
 
 fn is_ipv6_first(cidrs: &str) -> bool {

@@ -1,0 +1,312 @@
+//! `kontiki restore`: installs an empty machine as the one server of a cluster from a backup, or recovers from a lost majority.
+//!
+//! The data is the business of [`kontiki::backup::restore`]. This module decides the new machine's configuration, and handles its service.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    net::{IpAddr, SocketAddr, TcpStream},
+    os::unix::fs::{PermissionsExt as _, chown},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use client::error::chain;
+use kontiki::{
+    backup::{
+        self, Key, Location, Source,
+        restore::{self, Archive, Member},
+    },
+    files::write_private,
+    join::address,
+};
+use serde_json::{Map, Value};
+
+use crate::{
+    config::{self, Config, Flags, Role, SERVER_USER},
+    install,
+    service::failed,
+};
+
+/// The copy of the configuration in an installed server's data directory.
+pub const CONFIG_COPY: &str = "config.yaml";
+/// The copy of the S3 credentials there.
+pub const CREDENTIALS_COPY: &str = "s3-credentials";
+/// The key that names the original of that copy.
+pub const CREDENTIALS_KEY: &str = "backup-s3-credentials-file";
+
+/// Keys that describe the old machine, and not its cluster. So do all that begin with `agent-`.
+const MACHINE_KEYS: [&str; 13] = [
+    "join",
+    "token",
+    "server",
+    "name",
+    "advertise",
+    "address",
+    "peer",
+    "listen",
+    "listen-peer",
+    "listen-etcd",
+    "data-dir",
+    "pki-dir",
+    "config",
+];
+/// The same among the options of a JSON configuration.
+const MACHINE_OPTIONS: [&str; 12] = [
+    "name",
+    "dataDir",
+    "pkiDir",
+    "advertise",
+    "peers",
+    "hasJoined",
+    "joinAddress",
+    "listen",
+    "listenPeer",
+    "listenEtcd",
+    "listenShared",
+    "virtualIp",
+];
+/// Options that a server which has joined has from its cluster, and not from its configuration; with their keys.
+const CLUSTER_KEYS: [(&str, &str); 3] =
+    [("clusterCidr", "cluster-cidr"), ("serviceCidr", "service-cidr"), ("virtualIp", "virtual-ip")];
+/// More of these, which have no key.
+const CLUSTER_OPTIONS: [&str; 3] = ["domain", "apis", "clusterToken"];
+/// Where the options go that the old server did not have from keys.
+const OPTIONS_FILE: &str = "/etc/kontiki/server.json";
+const PEER_PORT: u16 = 2380;
+/// How long a server that still holds the virtual IP has to take a connection.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why a cluster cannot be restored.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The backup or the data directory.
+    #[error(transparent)]
+    Backup(#[from] backup::Error),
+    /// The machine or its service.
+    #[error(transparent)]
+    Install(#[from] install::Error),
+    /// The configuration.
+    #[error(transparent)]
+    Config(#[from] config::Error),
+    /// A file of this machine.
+    #[error(transparent)]
+    File(#[from] kontiki::FileError),
+    /// What is in the way, and what to do about it.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// Puts the data of a backup in place and installs the service, without starting it. `source` is an archive, or a location whose newest
+/// archive is taken. The keys in `given` win over those of this machine, and these over those of the backup. Blocks.
+pub fn from_backup(
+    source: &str,
+    key: &Key,
+    given: &Config,
+    flags: &Flags,
+    progress: &dyn Fn(&str),
+) -> Result<Config, Error> {
+    let mut own = Config::load()?;
+    for (name, value) in given.iter() {
+        own.set(name, value.clone());
+    }
+    restore::check_empty(&own.data_dir(Role::Server))?;
+    let (location, name) = Location::of_archive(source, &s3_options(&own))?;
+    let name = name.map_or_else(|| location.newest(key), Ok)?;
+    let archive = Archive::open(&location, &name, key)?;
+    progress(&format!("restoring {}", location.path_of(&name)));
+    let (mut settings, files) = plan(&archive.manifest.source, archive.manifest.files()?, &own)?;
+    for (name, value) in given.iter() {
+        settings.set(name, value.clone());
+    }
+    let config = install::preview(&settings)?;
+    flags.check(&config)?;
+    install::check(&config)?;
+    check_addresses(&config)?;
+    let pending = archive.restore(&config.data_dir(Role::Server), member(&config)?)?;
+    for (path, content) in &files {
+        put_back(path, content, progress)?;
+    }
+    install::write(&settings)?;
+    pending.finish()?;
+    Ok(config)
+}
+
+/// Makes a cluster of one of the server in `data_dir`. With `stops_service`, that is stopped once the majority is known to be lost, and the
+/// caller starts it again, also after a failure. Blocks.
+pub fn from_survivor(data_dir: &Path, stops_service: bool, progress: &dyn Fn(&str)) -> Result<(), Error> {
+    progress("asking the servers whether they have a majority");
+    restore::check_quorum_is_lost(data_dir)?;
+    if stops_service {
+        install::stop()?;
+    }
+    let (snapshot, kept) = restore::from_survivor(data_dir)?;
+    progress(&format!(
+        "this server is now a cluster of its own, with the data of revision {}",
+        snapshot.revision
+    ));
+    progress(&format!("the old store is kept in {}; delete it when all is well", kept.display()));
+    Ok(())
+}
+
+/// How the keys of a configuration say that S3 is reached.
+fn s3_options(config: &Config) -> backup::Options {
+    let mut options = backup::Options::default();
+    options.s3_endpoint = config.text("backup-s3-endpoint");
+    options.s3_region = config.text("backup-s3-region");
+    options.s3_ca_file = config.text("backup-s3-ca-file").map(PathBuf::from);
+    options.s3_credentials_file = config.text(CREDENTIALS_KEY).map(PathBuf::from);
+    options
+}
+
+type Files = BTreeMap<PathBuf, Vec<u8>>;
+
+/// The keys to set and the files to write on a machine that has the keys `own`, for a backup of the server `old`.
+fn plan(old: &Source, mut files: Files, own: &Config) -> Result<(Config, Files), Error> {
+    let old_dir = Path::new(old.options["dataDir"].as_str().unwrap_or_default());
+    let copy = files.remove(&old_dir.join(CONFIG_COPY));
+    let text = String::from_utf8_lossy(copy.as_deref().unwrap_or_default());
+    let old_config = Config::parse(&text, Path::new("the backup's configuration"))?;
+    let mut settings = Config::default();
+    for (key, value) in
+        old_config.iter().filter(|(key, _)| !MACHINE_KEYS.contains(key) && !key.starts_with("agent-"))
+    {
+        settings.set(key, value.clone());
+    }
+    if let (Some(content), Some(path)) =
+        (files.remove(&old_dir.join(CREDENTIALS_COPY)), settings.text(CREDENTIALS_KEY))
+        && own.get(CREDENTIALS_KEY).is_none()
+    {
+        files.insert(path.into(), content);
+    }
+    for (option, key) in CLUSTER_KEYS.into_iter().filter(|(option, _)| !old.options[*option].is_null()) {
+        settings.set(key, old.options[option].clone());
+    }
+    let listen = old.options["listen"].as_str().and_then(|text| text.parse::<SocketAddr>().ok());
+    if let Some(port) =
+        listen.map(|listen| listen.port()).filter(|port| ![0, kontiki::join::SERVER_PORT].contains(port))
+    {
+        settings.set("listen", format!("0.0.0.0:{port}"));
+    }
+    let had_only_keys = copy.is_some() && old_config.get("config").is_none();
+    let defaults = serde_json::to_value(kontiki::Options::default()).unwrap_or_default();
+    let mut options: Map<String, Value> = old.options.as_object().cloned().unwrap_or_default();
+    options.retain(|name, value| {
+        let is_needed = !had_only_keys || CLUSTER_OPTIONS.contains(&name.as_str());
+        is_needed && !MACHINE_OPTIONS.contains(&name.as_str()) && *value != defaults[name.as_str()]
+    });
+    if !options.is_empty() {
+        files.insert(OPTIONS_FILE.into(), format!("{:#}\n", Value::Object(options)).into_bytes());
+        settings.set("config", OPTIONS_FILE);
+    }
+    // The host name may change.
+    settings.set("name", own.name());
+    for (key, _) in own.iter() {
+        settings.remove(key);
+    }
+    settings.set("server", true);
+    for key in ["join", "token"] {
+        settings.set(key, Value::Null);
+    }
+    Ok((settings, files))
+}
+
+/// Refuses what would keep the server from starting, or would take nodes away from a cluster that still works.
+fn check_addresses(config: &Config) -> Result<(), Error> {
+    if let Some(key) = ["join", "peer", "pki-dir"].into_iter().find(|key| config.get(key).is_some()) {
+        return Err(Error::Refused(format!(
+            "a restored server is alone, with its keys in its data directory: remove `{key}`"
+        )));
+    }
+    let Some(ip) = config.text("virtual-ip").and_then(|text| text.parse::<IpAddr>().ok()) else {
+        return Ok(());
+    };
+    let why = match network::announce::check(ip) {
+        Err(why) => format!("the cluster's virtual IP cannot be used here: {}", chain(&why)),
+        Ok(())
+            if TcpStream::connect_timeout(&SocketAddr::new(ip, config.api_port()), PROBE_TIMEOUT).is_ok() =>
+        {
+            format!("a server still answers at the cluster's virtual IP {ip}: stop the old servers")
+        }
+        Ok(()) => return Ok(()),
+    };
+    Err(Error::Refused(format!("{why}. To restore without that address, add --virtual-ip ''")))
+}
+
+/// The member that the server will be. If it comes up at another address, it corrects its peer URL by itself.
+fn member(config: &Config) -> Result<Member, Error> {
+    let listen = config.text("listen-peer").and_then(|text| text.parse::<SocketAddr>().ok());
+    let advertise = config.text("advertise").or(config.text("address")).unwrap_or_default();
+    let ranges = config.text("service-cidr").unwrap_or_default();
+    let is_ipv6 = advertise == "auto6" || ranges.split(',').next().is_some_and(|first| first.contains(':'));
+    let ip = listen.map(|listen| listen.ip()).filter(|ip| !ip.is_unspecified());
+    let ip = ip.or(advertise.parse().ok()).or_else(|| address::detect(is_ipv6));
+    let ip = ip.ok_or_else(|| {
+        Error::Refused("this machine has no default route: give its address with --advertise".to_owned())
+    })?;
+    let address = SocketAddr::new(ip, listen.map_or(PEER_PORT, |listen| listen.port()));
+    Ok(Member { name: config.name(), peer_url: format!("https://{address}") })
+}
+
+/// Writes a file of the configuration so that the server's user can read it, unless this machine has one.
+fn put_back(path: &Path, content: &[u8], progress: &dyn Fn(&str)) -> Result<(), Error> {
+    if let Ok(found) = fs::read(path) {
+        if found != content {
+            progress(&format!("{} differs from the backup's, and stays as it is", path.display()));
+        }
+        return Ok(());
+    }
+    let missing: Vec<&Path> = path.ancestors().skip(1).take_while(|dir| !dir.exists()).collect();
+    write_private(path, content)?;
+    chown(path, None, Some(SERVER_USER)).map_err(failed("change the group of", path))?;
+    for (path, mode) in missing.into_iter().map(|dir| (dir, 0o755)).chain([(path, 0o640)]) {
+        fs::set_permissions(path, fs::Permissions::from_mode(mode))
+            .map_err(failed("change the mode of", path))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn planned(options: Value, files: &[(&str, &str)], own: &str) -> (String, Files) {
+        let old = json!({"name": "s2", "clusterToken": "kontiki", "options": options, "backups": {}});
+        let files =
+            files.iter().map(|(path, text)| (PathBuf::from(path), text.as_bytes().to_vec())).collect();
+        let own = Config::parse(own, Path::new("")).unwrap();
+        let (settings, files) = plan(&serde_json::from_value(old).unwrap(), files, &own).unwrap();
+        (settings.to_yaml().replace('\n', ", "), files)
+    }
+
+    #[test]
+    fn a_server_that_had_joined_gives_its_cluster_and_not_its_machine() {
+        let options = json!({
+            "dataDir": "/d", "listen": "10.0.0.2:443", "virtualIp": "10.0.0.9", "domain": "cluster.local", "scheduler": false,
+        });
+        let old = "join: s1\nname: s2\nagent-config: /a\ntls-san: old\nno-node: true\nbackup-s3-credentials-file: /c";
+        let (settings, files) = planned(
+            options,
+            &[("/d/config.yaml", old), ("/d/s3-credentials", "secret")],
+            "name: new\ntls-san: new",
+        );
+        assert_eq!(
+            settings.replace('"', ""),
+            "backup-s3-credentials-file: /c, join: null, listen: 0.0.0.0:443, no-node: true, server: true, token: null, \
+             virtual-ip: 10.0.0.9, "
+        );
+        assert_eq!(files, Files::from([("/c".into(), b"secret".to_vec())]));
+    }
+
+    #[test]
+    fn a_server_that_ran_by_flags_gives_its_options() {
+        let options =
+            json!({"dataDir": "/d", "advertise": "10.0.0.2", "tokenAuthFile": "/t", "scheduler": true});
+        let (settings, files) = planned(options, &[("/t", "token")], "");
+        assert!(settings.contains(OPTIONS_FILE), "{settings}");
+        let written: Value = serde_json::from_slice(&files[Path::new(OPTIONS_FILE)]).unwrap();
+        assert_eq!((written, files.len()), (json!({"tokenAuthFile": "/t"}), 2));
+    }
+}

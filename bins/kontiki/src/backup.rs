@@ -1,0 +1,201 @@
+//! `kontiki backup`, and the flags of a server for its backups.
+
+use std::{
+    io::{self, IsTerminal as _},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context as _, ensure};
+use clap::{Args, Subcommand};
+use commands::program;
+use kontiki::backup::{self, Key, Location, Options};
+
+/// Make, list and verify the backups of a server.
+///
+/// A backup is one encrypted file with the store, the cluster's keys and the configuration. `kontiki restore` makes a cluster of it.
+#[derive(Args)]
+pub struct Backup {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    server: crate::location::Location,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Make a backup, and wait until it is verified
+    Now,
+    /// List the backups in a location, the oldest first
+    List {
+        /// A directory or s3://BUCKET/PREFIX [default: that of this machine's server]
+        location: Option<String>,
+        #[command(flatten)]
+        s3: S3,
+    },
+    /// Read backups to their end, and check that they are whole
+    Verify {
+        /// One backup, or a location with all backups for the key [default: that of this machine's server]
+        source: Option<String>,
+        #[command(flatten)]
+        key: KeyFlag,
+        #[command(flatten)]
+        s3: S3,
+    },
+    /// Print the backup key. Keep a copy away from the servers: no backup can be restored without it
+    Key,
+}
+
+/// The flags of `kontiki server`.
+#[derive(Args)]
+pub struct Schedule {
+    /// Where backups go: a directory, or s3://BUCKET/PREFIX [default: DATA_DIR/backups]
+    #[arg(long, value_name = "LOCATION")]
+    backup_location: Option<String>,
+    /// Time between two backups; 0 for none but those of `kontiki backup now` [default: 6h]
+    #[arg(long, value_name = "DURATION", value_parser = store_ctl::parse_duration)]
+    backup_interval: Option<Duration>,
+    /// Number of backups that each server keeps [default: 8]
+    #[arg(long, value_name = "NUMBER")]
+    backup_retention: Option<std::num::NonZeroUsize>,
+    #[command(flatten)]
+    s3: S3,
+}
+
+#[derive(Args)]
+struct S3 {
+    /// URL of the S3 server [default: that of AWS for the region]
+    #[arg(long = "backup-s3-endpoint", value_name = "URL")]
+    s3_endpoint: Option<String>,
+    /// Region of the S3 bucket [default: us-east-1]
+    #[arg(long = "backup-s3-region", value_name = "REGION")]
+    s3_region: Option<String>,
+    /// CA certificate of the S3 server [default: the system's trust store]
+    #[arg(long = "backup-s3-ca-file", value_name = "FILE")]
+    s3_ca_file: Option<PathBuf>,
+    /// File with aws_access_key_id and aws_secret_access_key [default: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY]
+    #[arg(long = "backup-s3-credentials-file", value_name = "FILE")]
+    s3_credentials_file: Option<PathBuf>,
+}
+
+#[derive(Args)]
+pub struct KeyFlag {
+    /// File with the backup key, as `kontiki backup key` printed it [default: KONTIKI_BACKUP_KEY, or it is asked for]
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+}
+
+impl Backup {
+    pub fn run(self) -> anyhow::Result<()> {
+        kontiki::install_crypto();
+        let data_dir = || self.server.find().map(|(dir, _)| dir);
+        // A machine without a server can read backups too, if it is told where they are.
+        let options = |s3: &S3, is_needed: bool| -> anyhow::Result<Options> {
+            let own = data_dir().and_then(|dir| Ok(backup::source(&dir)?.backups));
+            Ok(s3.apply(if is_needed { own? } else { own.unwrap_or_default() }))
+        };
+        match &self.command {
+            Command::Now => {
+                let made = program::block_on(backup::now(&data_dir()?))??;
+                println!("{}: revision {}, {} bytes, verified", made.location, made.revision, made.bytes);
+            }
+            Command::List { location, s3 } => {
+                let options = options(s3, location.is_none())?;
+                let location = Location::open(location.as_ref().unwrap_or(&options.location), &options)?;
+                for entry in location.list()? {
+                    println!("{}  {} bytes", location.path_of(&entry.name), entry.bytes);
+                }
+            }
+            Command::Verify { source, key, s3 } => {
+                let options = options(s3, source.is_none())?;
+                let key = match (key.given()?, data_dir().and_then(|dir| key_of(&dir))) {
+                    (Some(key), _) | (None, Ok(key)) => key,
+                    (None, Err(_)) => key.given_or_typed()?,
+                };
+                verify(source.as_ref().unwrap_or(&options.location), &options, &key)?;
+            }
+            Command::Key => println!("{}", key_of(&data_dir()?)?),
+        }
+        Ok(())
+    }
+}
+
+fn verify(source: &str, options: &Options, key: &Key) -> anyhow::Result<()> {
+    let (location, name) = Location::of_archive(source, options)?;
+    let names: Vec<String> = match name {
+        Some(name) => vec![name],
+        None => {
+            location.list()?.into_iter().filter(|entry| entry.is_for(key)).map(|entry| entry.name).collect()
+        }
+    };
+    ensure!(!names.is_empty(), "{source} has no backup for this key");
+    let mut failures = 0;
+    for name in &names {
+        let outcome = location.verify(name, key).map(|whole| whole.snapshot).map_err(anyhow::Error::from);
+        failures += usize::from(outcome.is_err());
+        match outcome {
+            Ok(snapshot) => {
+                println!(
+                    "{}: whole, revision {}, {} keys",
+                    location.path_of(name),
+                    snapshot.revision,
+                    snapshot.keys
+                );
+            }
+            Err(why) => println!("{}: {why:#}", location.path_of(name)),
+        }
+    }
+    ensure!(failures == 0, "{failures} of {} backups cannot be restored", names.len());
+    Ok(())
+}
+
+/// The backup key of the server in this directory.
+pub fn key_of(data_dir: &Path) -> anyhow::Result<Key> {
+    let named =
+        backup::source(data_dir).ok().and_then(|source| source.options["pkiDir"].as_str().map(PathBuf::from));
+    Ok(Key::of_cluster(&named.unwrap_or_else(|| data_dir.join("pki")))?)
+}
+
+impl Schedule {
+    pub fn options(&self) -> Options {
+        let mut options = self.s3.apply(Options::default());
+        options.location = self.backup_location.clone().unwrap_or_default();
+        options.interval = self.backup_interval.unwrap_or(options.interval);
+        options.retention = self.backup_retention.map_or(options.retention, |number| number.get());
+        options
+    }
+}
+
+impl S3 {
+    fn apply(&self, mut options: Options) -> Options {
+        options.s3_endpoint = self.s3_endpoint.clone().or(options.s3_endpoint);
+        options.s3_region = self.s3_region.clone().or(options.s3_region);
+        options.s3_ca_file = self.s3_ca_file.clone().or(options.s3_ca_file);
+        options.s3_credentials_file = self.s3_credentials_file.clone().or(options.s3_credentials_file);
+        options
+    }
+}
+
+impl KeyFlag {
+    /// The key of the flag or the environment, or else a line of standard input.
+    pub fn given_or_typed(&self) -> anyhow::Result<Key> {
+        if let Some(key) = self.given()? {
+            return Ok(key);
+        }
+        ensure!(io::stdin().is_terminal(), "the backup key is needed: name its file with --key-file");
+        eprint!("backup key: ");
+        let mut line = String::new();
+        io::stdin().read_line(&mut line)?;
+        Ok(line.parse()?)
+    }
+
+    fn given(&self) -> anyhow::Result<Option<Key>> {
+        let text = match &self.key_file {
+            Some(path) => Some(
+                std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?,
+            ),
+            None => std::env::var("KONTIKI_BACKUP_KEY").ok(),
+        };
+        Ok(text.map(|text| text.parse::<Key>()).transpose()?)
+    }
+}

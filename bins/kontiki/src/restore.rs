@@ -1,0 +1,87 @@
+//! `kontiki restore`
+
+use anyhow::ensure;
+use clap::Args;
+use commands::{
+    config::{Config, Role},
+    install, program, restore,
+};
+
+use crate::{backup::KeyFlag, settings::Settings};
+
+/// Restore a cluster from a backup on an empty machine, or from the survivor of a lost majority.
+///
+/// The machine is installed as the cluster's only server, with the backup's configuration and the flags that you give. Nodes come back
+/// with their containers running, and further servers join as usual.
+#[derive(Args)]
+pub struct Restore {
+    /// A backup, as a file or an s3:// URL; or a directory or s3://BUCKET/PREFIX, whose newest backup is taken
+    #[arg(required_unless_present = "from_survivor")]
+    source: Option<String>,
+    #[command(flatten)]
+    key: KeyFlag,
+    /// Make a cluster of one of this machine's server, after most servers are lost for good
+    #[arg(long, conflicts_with_all = ["source", "key_file"])]
+    from_survivor: bool,
+    /// Do not start the service
+    #[arg(long)]
+    no_start: bool,
+    #[command(flatten)]
+    settings: Settings,
+}
+
+impl Restore {
+    pub fn run(self) -> anyhow::Result<()> {
+        kontiki::install_crypto();
+        let Some(source) = &self.source else { return self.recover() };
+        install::require_root()?;
+        let key = self.key.given_or_typed()?;
+        let config = restore::from_backup(source, &key, &self.settings.0, &crate::config::flags(), &say)?;
+        self.start(&config)?;
+        if config.get("virtual-ip").is_none() {
+            println!("\nIf the nodes know this server by no address or name yet, run on each of them:");
+            println!("  sudo kontiki install --join ADDRESS");
+        }
+        println!(
+            "\n`kubectl delete node NAME` removes the nodes that are lost, such as those of the old servers."
+        );
+        Ok(())
+    }
+
+    fn recover(&self) -> anyhow::Result<()> {
+        let given = &self.settings.0;
+        ensure!(
+            given.iter().all(|(key, _)| key == "data-dir"),
+            "--from-survivor changes no settings: it takes only --data-dir"
+        );
+        let installed = Config::installed()?.filter(|config| config.has(Role::Server));
+        let is_named = given.get("data-dir").is_some();
+        let installed = installed
+            .filter(|config| !is_named || config.data_dir(Role::Server) == given.data_dir(Role::Server));
+        let Some(config) = installed else {
+            restore::from_survivor(&given.data_dir(Role::Server), false, &say)?;
+            println!("start the server as before");
+            return Ok(());
+        };
+        let was_running = install::is_running();
+        let recovered = restore::from_survivor(&config.data_dir(Role::Server), true, &say);
+        if recovered.is_err() && was_running && !install::is_running() {
+            install::start_in_background()?;
+        }
+        recovered?;
+        self.start(&config)
+    }
+
+    fn start(&self, config: &Config) -> anyhow::Result<()> {
+        if self.no_start {
+            println!("to start: systemctl enable kontiki && systemctl restart kontiki");
+            return Ok(());
+        }
+        program::block_on(install::start(config, &say))??;
+        crate::install::report(config)
+    }
+}
+
+fn say(step: &str) {
+    println!("{step}");
+}
