@@ -10,6 +10,7 @@
 //!   simulated     thousands of simulated nodes in one process              (`kontiki simulate`)
 //!   rotate        new keys for a running cluster                           (`kontiki rotate`)
 //!   restore       a cluster from a backup, or from its last server         (`kontiki restore`)
+//!   upgrade       another binary for the whole cluster, and the way back   (`kontiki upgrade`)
 //!   disk_reserve  space that a server gives back when its disk is full     (`kontiki server`)
 //! ```
 //!
@@ -34,3 +35,5 @@ pub mod rotate;
 pub mod service;
 #[cfg(feature = "cluster")]
 pub mod simulated;
+#[cfg(feature = "cluster")]
+pub mod upgrade;

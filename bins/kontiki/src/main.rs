@@ -30,6 +30,7 @@ mod status;
 mod store;
 mod token;
 mod up;
+mod upgrade;
 
 #[cfg(feature = "jemalloc")]
 #[global_allocator]
@@ -59,6 +60,7 @@ enum Command {
     Run(run::Run),
     Backup(backup::Backup),
     Restore(restore::Restore),
+    Upgrade(upgrade::Upgrade),
     Server(Box<server::Server>),
     Agent(Box<agent::Agent>),
     Simulate(simulate::Simulate),
@@ -112,6 +114,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Run(service) => service.run(),
         Command::Backup(backup) => backup.run(),
         Command::Restore(restore) => restore.run(),
+        Command::Upgrade(upgrade) => upgrade.run(),
         Command::Server(server) => server.run(),
         Command::Agent(agent) => agent.run(),
         Command::Simulate(simulate) => simulate.run(),

@@ -20,7 +20,8 @@ impl Run {
         install::require_root()?;
         program::start_log();
         let renew: Hook = Box::new(|supervisor, _| install::renew_kubeconfig(supervisor.config().clone()));
-        let hooks = vec![renew];
+        let upgrade: Hook = Box::new(|supervisor, _| commands::upgrade::participate(supervisor));
+        let hooks = vec![renew, upgrade];
         program::block_on(async move { Ok(service::run(hooks, program::until_asked_to_stop()?).await?) })?
     }
 }

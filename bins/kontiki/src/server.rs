@@ -169,7 +169,8 @@ impl Server {
             builder = builder.name(name);
         }
         let mut backups = self.backups.options();
-        let options = self.options()?;
+        let mut options = self.options()?;
+        options.upgrades = crate::run::supervised_role().is_some();
         backups.configuration.push(options.data_dir.join(commands::restore::CONFIG_COPY));
         builder = builder.backups(backups);
         let data_dir = options.data_dir.clone();

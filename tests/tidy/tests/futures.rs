@@ -35,6 +35,8 @@ const ENTRANCES: &[&str] = &[
     "bins/commands/src/local/down.rs",
     "bins/commands/src/local/images.rs",
     "bins/commands/src/local/up.rs",
+    "bins/commands/src/upgrade/administrator.rs",
+    "bins/commands/src/upgrade/participant.rs",
     "bins/commands/src/rotate.rs",
     "node-agent/src/agent.rs",
     "node-agent/dns/src/server.rs",

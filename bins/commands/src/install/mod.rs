@@ -174,7 +174,9 @@ pub fn place_binary(from: &Path) -> Result<(), Error> {
     }
     copied.map_err(failed("copy the binary to", &new))?;
     set_mode(Path::new(&new), 0o755)?;
-    Ok(fs::rename(&new, to).map_err(failed("replace", to))?)
+    // After a power cut a finalized upgrade must not find the old binary.
+    let synced = |()| to.parent().map_or(Ok(()), |dir| fs::File::open(dir)?.sync_all());
+    Ok(fs::rename(&new, to).and_then(synced).map_err(failed("replace", to))?)
 }
 
 /// Whether the running binary has the same contents as the installed one.

@@ -1,0 +1,304 @@
+//! What `kontiki upgrade` does. It only writes the object: the servers do the rest, whether or not the command still runs.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use async_recursion::async_recursion as boxed;
+use client::error::chain;
+use http::Method;
+use kontiki::{
+    http::Error::{Connection, Refused},
+    join::{Admin, server},
+    upgrade::{Cluster, Goal, Machine, Phase, Spec, Upgrade, obstacle_to_finalizing, servers_in_order},
+};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    Error,
+    binary::{self, Partial},
+};
+use crate::service::failed;
+
+/// The reports of more machines would not fit into one object.
+const MACHINES_MAX: usize = 2000;
+/// Time between two looks at the object.
+const POLL: Duration = Duration::from_millis(500);
+/// How long a write is tried again, while the object changes or its new resource is not served yet.
+const WRITE_PATIENCE: Duration = Duration::from_secs(30);
+/// How long this machine's server may be silent while an upgrade is followed, beyond its trial.
+const SILENCE_MAX: Duration = Duration::from_secs(300);
+
+/// The cluster of a server of this machine.
+pub struct Administrator {
+    data_dir: PathBuf,
+    port: Option<u16>,
+    admin: Admin,
+}
+
+/// An upgrade that has passed its checks and has not begun.
+pub struct Proposal {
+    /// What would be asked for.
+    pub spec: Spec,
+    /// The servers in their order, and then the nodes.
+    pub order: Vec<Machine>,
+    /// Whether the API pauses while a server restarts, because there are fewer than three.
+    pub interrupts_api: bool,
+    copy: Partial,
+    last: Option<Upgrade>,
+}
+
+impl Administrator {
+    /// For the server that runs from this directory.
+    pub fn new(data_dir: &Path, port: Option<u16>) -> Result<Self, Error> {
+        Ok(Self { data_dir: data_dir.to_owned(), port, admin: Admin::of(data_dir, port, "kontiki-upgrade")? })
+    }
+
+    /// The current or last upgrade.
+    #[boxed]
+    pub async fn status(&self) -> Result<Option<Upgrade>, Error> {
+        match self.admin.ask(Method::GET, Upgrade::PATH, None).await {
+            Err(Refused { code: 404, .. }) => Ok(None),
+            answer => Ok(Some(answer?)),
+        }
+    }
+
+    /// Checks the cluster and a binary. The nodes in `skip` take no part.
+    #[boxed]
+    pub async fn propose(
+        &self,
+        file: &Path,
+        skip: &[String],
+        timeout_seconds: u64,
+    ) -> Result<Proposal, Error> {
+        let last = self.status().await?;
+        if let Some(phase) = last.as_ref().map(|last| last.status.phase).filter(|phase| !phase.is_over()) {
+            return refuse(format!(
+                "the last upgrade is in the phase {phase:?}: see --status, --finalize and --rollback"
+            ));
+        }
+        if let Err(Refused { code: 404, .. }) =
+            self.admin.ask::<Value>(Method::GET, "/kontiki/upgrade", None).await
+        {
+            return refuse(
+                "this server was not set up with `kontiki install`: upgrade its cluster by hand".to_owned(),
+            );
+        }
+        let cluster = self.cluster().await?;
+        let order = order(&cluster, skip).map_err(Error::Refused)?;
+        let size_bytes = fs::metadata(file).map_err(failed("read", file))?.len();
+        if size_bytes > binary::BYTES_MAX {
+            return refuse(format!("{} is too large to be kontiki", file.display()));
+        }
+        binary::make_directory()?;
+        binary::check_space(size_bytes, 2)?;
+        // The copy is checked, so that the file cannot change in between.
+        let copy = Partial::new(&format!("upload-{}", std::process::id()));
+        let size_bytes = fs::copy(file, &copy.0).map_err(failed("copy", file))?;
+        copy.make_executable()?;
+        let version = binary::preflight(&copy.0).await?;
+        let running = env!("CARGO_PKG_VERSION");
+        if is_older(&version, running) {
+            return refuse(format!(
+                "{version} is older than {running}, and may not understand what the cluster has stored"
+            ));
+        }
+        let spec = Spec {
+            id: uuid::Uuid::new_v4().to_string(),
+            version,
+            sha256: binary::sha256(&copy.0).await?,
+            size_bytes,
+            timeout_seconds,
+            machines: order.iter().cloned().collect(),
+            ..Spec::default()
+        };
+        Ok(Proposal { spec, order, interrupts_api: cluster.voters() < 3, copy, last })
+    }
+
+    /// Takes a backup, and begins the upgrade.
+    #[boxed]
+    pub async fn begin(&self, proposal: Proposal) -> Result<Spec, Error> {
+        let Proposal { mut spec, copy, last, .. } = proposal;
+        let backup = kontiki::backup::now(&self.data_dir).await;
+        let backup =
+            backup.map_err(|why| Error::Refused(format!("no backup, so no upgrade: {}", chain(&why))))?;
+        spec.backup = backup.location;
+        // A binary that runs keeps its file.
+        if !binary::is_present(&spec).await? {
+            copy.keep(&spec).await?;
+        }
+        let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+        match self.admin.ask::<Value>(Method::POST, definitions, Some(&Upgrade::definition())).await {
+            Ok(_) | Err(Refused { code: 409, .. }) => {}
+            Err(why) => return Err(why.into()),
+        }
+        let (method, path) =
+            if last.is_some() { (Method::PUT, Upgrade::PATH) } else { (Method::POST, Upgrade::COLLECTION) };
+        let (object, started) = (Upgrade::manifest(&spec, last.as_ref()), Instant::now());
+        loop {
+            match self.admin.ask::<Value>(method.clone(), path, Some(&object)).await {
+                Ok(_) => return Ok(spec),
+                Err(Refused { code: 404 | 405 | 503, .. }) if started.elapsed() < WRITE_PATIENCE => {
+                    sleep(POLL).await
+                }
+                Err(Refused { code: 409, .. }) => {
+                    return refuse("another upgrade has begun meanwhile".to_owned());
+                }
+                Err(why) => return Err(why.into()),
+            }
+        }
+    }
+
+    /// Asks for a rollback or for finalizing, from now on without the nodes in `skip`.
+    #[boxed]
+    pub async fn set_goal(&self, goal: Goal, skip: &[String]) -> Result<Spec, Error> {
+        let started = Instant::now();
+        loop {
+            let Some(mut upgrade) = self.status().await? else {
+                return refuse("there has been no upgrade".to_owned());
+            };
+            upgrade.spec.machines.retain(|machine| skip.iter().all(|node| *machine != Machine::node(node)));
+            if let Some(why) = objection(&upgrade, &self.cluster().await?, goal) {
+                return refuse(why);
+            }
+            let patch = upgrade.patch("spec", &json!({"goal": goal, "machines": upgrade.spec.machines}));
+            match self.admin.ask::<Upgrade>(Method::PATCH, Upgrade::PATH, Some(&patch)).await {
+                Err(Refused { code: 409, .. }) if started.elapsed() < WRITE_PATIENCE => sleep(POLL).await,
+                patched => return Ok(patched?.spec),
+            }
+        }
+    }
+
+    /// Tells each step until the upgrade has reached its goal or is over, and returns it as it is then.
+    #[boxed]
+    pub async fn follow(&self, spec: &Spec, progress: &(dyn Fn(&str) + Sync)) -> Result<Upgrade, Error> {
+        let silence_max = SILENCE_MAX.saturating_add(Duration::from_secs(spec.timeout_seconds));
+        let (mut said, mut answered) = (String::new(), Instant::now());
+        loop {
+            match self.status().await {
+                Ok(Some(upgrade)) if upgrade.spec.id == spec.id => {
+                    let (phase, message) = (upgrade.status.phase, &upgrade.status.message);
+                    if phase.is_over() || phase == Phase::Upgraded && upgrade.spec.goal == Goal::Upgrade {
+                        return Ok(upgrade);
+                    }
+                    if !message.is_empty() && *message != said {
+                        progress(message);
+                        said.clone_from(message);
+                    }
+                    answered = Instant::now();
+                }
+                Ok(Some(_)) => return refuse("another upgrade has begun meanwhile".to_owned()),
+                // This machine's server restarts too.
+                Ok(None) | Err(Error::Server(Connection { .. } | Refused { code: 429 | 500.., .. }))
+                    if answered.elapsed() < silence_max => {}
+                Ok(None) => return refuse("the upgrade's object was deleted".to_owned()),
+                Err(why) => return Err(why),
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    async fn cluster(&self) -> Result<Cluster, Error> {
+        let members = server::list(&self.data_dir, self.port).await?;
+        let get = |path: &'static str| self.admin.ask::<Value>(Method::GET, path, None);
+        let leases = get("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases").await?;
+        let cluster_info = get("/api/v1/namespaces/kube-public/configmaps/cluster-info").await?;
+        let nodes = get("/api/v1/nodes").await?;
+        Ok(Cluster::new(&members, items(&leases), &cluster_info, items(&nodes)))
+    }
+}
+
+fn items(list: &Value) -> &[Value] {
+    list["items"].as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+fn refuse<T>(why: String) -> Result<T, Error> {
+    Err(Error::Refused(why))
+}
+
+/// The machines that take part in their order, or why an upgrade cannot begin.
+fn order(cluster: &Cluster, skip: &[String]) -> Result<Vec<Machine>, String> {
+    let skipped: Vec<Machine> = skip.iter().map(|name| Machine::node(name)).collect();
+    if let Some(unknown) = skipped.iter().find(|node| !cluster.has(node)) {
+        return Err(format!("--skip: there is no {unknown}"));
+    }
+    if let Some((server, _)) = cluster.servers.iter().find(|(_, server)| !server.is_live) {
+        return Err(format!("{server} is down: start it, or remove it with `kontiki leave --server`"));
+    }
+    let mut order: Vec<Machine> = servers_in_order(cluster).into_iter().cloned().collect();
+    for (machine, node) in cluster.nodes.iter().filter(|(machine, _)| !skipped.contains(machine)) {
+        if !node.is_ready {
+            return Err(format!("{machine} is not ready: repair it, or leave it out with --skip"));
+        }
+        if node.architecture != binary::own_architecture() {
+            return Err(format!(
+                "{machine} has another architecture than this server: leave it out with --skip"
+            ));
+        }
+        order.push(machine.clone());
+    }
+    if order.len() > MACHINES_MAX {
+        return Err(format!("one upgrade takes at most {MACHINES_MAX} machines"));
+    }
+    Ok(order)
+}
+
+/// Why an upgrade cannot be given this goal.
+fn objection(upgrade: &Upgrade, cluster: &Cluster, goal: Goal) -> Option<String> {
+    match (goal, upgrade.status.phase) {
+        (Goal::Rollback, Phase::Finalizing | Phase::Finalized) => Some(format!(
+            "the upgrade was finalized; the only way back is to restore {}",
+            upgrade.spec.backup
+        )),
+        (Goal::Rollback, _) | (Goal::Finalize, Phase::Finalizing | Phase::Finalized) => None,
+        (Goal::Finalize, Phase::Upgraded) => obstacle_to_finalizing(upgrade, cluster),
+        (Goal::Finalize | Goal::Upgrade, phase) => Some(format!("the upgrade is in the phase {phase:?}")),
+    }
+}
+
+fn is_older(version: &str, than: &str) -> bool {
+    let numbers = |text: &str| {
+        text.split(['.', '-', '+']).take(3).map(|part| part.parse().ok()).collect::<Vec<Option<u64>>>()
+    };
+    numbers(version) < numbers(than)
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki::upgrade::{Node, Server};
+
+    use super::*;
+
+    #[test]
+    fn an_upgrade_begins_only_when_all_its_machines_work() {
+        let check = |is_live, is_ready, architecture: &str, skip: &[&str]| {
+            let server = |leads| Server { votes: true, leads, is_live };
+            let cluster = Cluster {
+                servers: [(Machine::server("a"), server(true)), (Machine::server("b"), server(false))].into(),
+                nodes: [(Machine::node("n"), Node { is_ready, architecture: architecture.to_owned() })]
+                    .into(),
+            };
+            let skip: Vec<String> = skip.iter().map(ToString::to_string).collect();
+            order(&cluster, &skip)
+                .ok()
+                .map(|order| order.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))
+        };
+        let own = binary::own_architecture();
+        assert_eq!(check(true, true, own, &[]).as_deref(), Some("server/b server/a node/n"));
+        assert_eq!(check(true, false, "other", &["n"]).as_deref(), Some("server/b server/a"));
+        assert_eq!(check(false, true, own, &[]), None);
+        assert_eq!(check(true, false, own, &[]), None);
+        assert_eq!(check(true, true, "other", &[]), None);
+        assert_eq!(check(true, true, own, &["a"]), None);
+    }
+
+    #[test]
+    fn versions_are_compared_by_their_numbers() {
+        assert!(is_older("0.9.0", "0.10.0"));
+        assert!(!is_older("0.10.0-rc.1", "0.10.0"));
+        assert!(!is_older("1.0.0", "0.10.3"));
+    }
+}

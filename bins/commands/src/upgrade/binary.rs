@@ -1,0 +1,219 @@
+//! The new binary as a file.
+
+use std::{
+    fs::{self, File, Permissions},
+    io::{self, Read as _, Write as _},
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+
+use kontiki::upgrade::{Connection, DIRECTORY, Spec, binary_file};
+use sha2::{Digest as _, Sha256};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Error;
+use crate::service::{BINARY, failed};
+
+/// Largest binary that is accepted.
+pub(super) const BYTES_MAX: u64 = 2 << 30;
+/// What must stay free on a disk beside it.
+const FREE_BYTES_MIN: u64 = 64 << 20;
+/// Time that the binary has for each preflight check.
+const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a download goes on while no server sends anything, and the pause between tries.
+const STALL_MAX: Duration = Duration::from_secs(120);
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Where the binary of an upgrade is kept.
+pub(super) fn path(spec: &Spec) -> Result<PathBuf, Error> {
+    binary_file(&spec.sha256).ok_or_else(|| Error::Refused(format!("{:?} is no SHA-256", spec.sha256)))
+}
+
+/// Makes the directory. The server, which is not root, reads from it.
+pub(super) fn make_directory() -> Result<(), Error> {
+    let made = fs::create_dir_all(DIRECTORY)
+        .and_then(|()| fs::set_permissions(DIRECTORY, Permissions::from_mode(0o755)));
+    Ok(made.map_err(failed("make directory", DIRECTORY))?)
+}
+
+/// Makes the directory's entries survive a power cut.
+pub(super) fn sync_directory() -> Result<(), Error> {
+    Ok(File::open(DIRECTORY).and_then(|directory| directory.sync_all()).map_err(failed("sync", DIRECTORY))?)
+}
+
+/// The SHA-256 of a file. It is computed on another thread, because the supervisor must go on meanwhile.
+pub(super) async fn sha256(path: &Path) -> Result<String, Error> {
+    let file = path.to_owned();
+    let summed = tokio::task::spawn_blocking(move || {
+        let mut sum = Sha256::new();
+        io::copy(&mut File::open(file)?, &mut sum).map(|_| format!("{:x}", sum.finalize()))
+    });
+    Ok(summed.await.unwrap_or_else(|why| Err(why.into())).map_err(failed("read", path))?)
+}
+
+/// Whether the right binary is in its place.
+pub(super) async fn is_present(spec: &Spec) -> Result<bool, Error> {
+    Ok(sha256(&path(spec)?).await.is_ok_and(|sum| sum == spec.sha256))
+}
+
+/// Checks that there is room for the binary, and later for the copy that replaces the installed one.
+pub(super) fn check_space(size_bytes: u64, copies: u64) -> Result<(), Error> {
+    let installed = Path::new(BINARY).parent().unwrap_or(Path::new("/"));
+    for (directory, copies) in [(Path::new(DIRECTORY), copies), (installed, 1)] {
+        let disk = rustix::fs::statvfs(directory).map_err(|why| failed("examine", directory)(why.into()))?;
+        let (free, needed) =
+            (disk.f_bavail.saturating_mul(disk.f_frsize), size_bytes * copies + FREE_BYTES_MIN);
+        if free < needed {
+            let (directory, free, needed) = (directory.display(), free >> 20, needed >> 20);
+            return Err(Error::Refused(format!("{directory} has {free} MiB free, and needs {needed} MiB")));
+        }
+    }
+    Ok(())
+}
+
+/// Downloads the binary, unless it is there.
+pub(super) async fn fetch(spec: &Spec, connection: &mut Connection) -> Result<(), Error> {
+    if spec.size_bytes > BYTES_MAX {
+        return Err(Error::Refused(format!("the binary is larger than {BYTES_MAX} bytes")));
+    }
+    if is_present(spec).await? {
+        return check_space(spec.size_bytes, 1);
+    }
+    check_space(spec.size_bytes, 2)?;
+    let partial = Partial::new("download");
+    let mut file = File::create(&partial.0).map_err(failed("write", &partial.0))?;
+    let (mut offset, mut progressed) = (0, Instant::now());
+    while offset < spec.size_bytes {
+        match connection.part(offset).await {
+            Ok(part) if !part.is_empty() => {
+                file.write_all(&part).map_err(failed("write", &partial.0))?;
+                (offset, progressed) = (offset + part.len() as u64, Instant::now());
+            }
+            Ok(_) => return Err(Error::Refused("a server sent an empty part of the binary".to_owned())),
+            Err(why) if progressed.elapsed() > STALL_MAX => return Err(why.into()),
+            Err(_) => sleep(RETRY).await,
+        }
+    }
+    drop(file);
+    partial.keep(spec).await
+}
+
+/// A file in the directory that is not the binary yet. It is removed when dropped.
+pub(super) struct Partial(pub(super) PathBuf);
+
+impl Partial {
+    pub(super) fn new(name: &str) -> Self {
+        Self(Path::new(DIRECTORY).join(name))
+    }
+
+    /// Lets everybody read and execute it.
+    pub(super) fn make_executable(&self) -> Result<(), Error> {
+        Ok(fs::set_permissions(&self.0, Permissions::from_mode(0o755))
+            .map_err(failed("change the mode of", &self.0))?)
+    }
+
+    /// Puts it into its place if it has the right sum.
+    pub(super) async fn keep(&self, spec: &Spec) -> Result<(), Error> {
+        let sum = sha256(&self.0).await?;
+        if sum != spec.sha256 {
+            return Err(Error::Refused(format!(
+                "the binary has the SHA-256 {sum} instead of {}",
+                spec.sha256
+            )));
+        }
+        self.make_executable()?;
+        File::open(&self.0).and_then(|file| file.sync_all()).map_err(failed("sync", &self.0))?;
+        let path = path(spec)?;
+        fs::rename(&self.0, &path).map_err(failed("write", &path))?;
+        sync_directory()
+    }
+}
+
+impl Drop for Partial {
+    fn drop(&mut self) {
+        // It is gone if it was kept.
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+/// Removes the binaries of earlier upgrades. One that still runs is kept, because an agent starts its own file again for new pods.
+pub(super) fn remove_except(kept: &[PathBuf]) {
+    for entry in fs::read_dir(DIRECTORY).into_iter().flatten().flatten() {
+        if let Some(path) =
+            entry.file_name().to_str().and_then(binary_file).filter(|path| !kept.contains(path))
+        {
+            // What stays only takes space, which is checked next.
+            let _ = fs::remove_file(path);
+        }
+    }
+}
+
+/// Checks that the binary runs on this machine and accepts its configuration. Returns its version.
+pub(super) async fn preflight(path: &Path) -> Result<String, Error> {
+    let mut header = Vec::new();
+    File::open(path).and_then(|file| file.take(20).read_to_end(&mut header)).map_err(failed("read", path))?;
+    if let Some(other) = architecture(&header).filter(|other| *other != own_architecture()) {
+        return Err(Error::Refused(format!(
+            "the binary is for {other}, and this machine is {}",
+            own_architecture()
+        )));
+    }
+    let said = output(path, &["version"]).await?;
+    let version = said.strip_prefix("kontiki ").and_then(|rest| rest.split_whitespace().next());
+    let version = version.ok_or_else(|| Error::Refused("the binary is not kontiki".to_owned()))?;
+    output(path, &["config", "check"]).await?;
+    Ok(version.to_owned())
+}
+
+async fn output(path: &Path, arguments: &[&str]) -> Result<String, Error> {
+    let mut command = tokio::process::Command::new(path);
+    command.args(arguments).env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).kill_on_drop(true);
+    let refuse =
+        |why: String| Error::Refused(format!("`kontiki {}` of the new binary {why}", arguments.join(" ")));
+    let ended = timeout(PREFLIGHT_TIMEOUT, command.output()).await.map_err(|_| refuse("hangs".to_owned()))?;
+    let ended = ended.map_err(|why| refuse(format!("does not start: {why}")))?;
+    if !ended.status.success() {
+        return Err(refuse(format!(
+            "ends with {}: {}",
+            ended.status,
+            String::from_utf8_lossy(&ended.stderr).trim()
+        )));
+    }
+    Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
+}
+
+/// This machine's architecture, as Kubernetes spells it.
+pub(super) fn own_architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
+/// The architecture in an ELF header. Of other files, only running them tells.
+fn architecture(header: &[u8]) -> Option<&'static str> {
+    match header.strip_prefix(b"\x7fELF")?.get(14..16)? {
+        [62, 0] => Some("amd64"),
+        [183, 0] => Some("arm64"),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_architecture_is_read_from_the_elf_header() {
+        let mut header = [0; 20];
+        File::open("/proc/self/exe").unwrap().read_exact(&mut header).unwrap();
+        assert_eq!(architecture(&header), Some(own_architecture()));
+        header[18] = 183;
+        assert_eq!(architecture(&header), Some("arm64"));
+        assert_eq!(architecture(&header[..10]), None);
+        assert_eq!(architecture(b"#!/bin/sh\nexec something else"), None);
+    }
+}

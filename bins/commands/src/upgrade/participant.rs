@@ -1,0 +1,312 @@
+//! This machine's part in upgrades. It runs in the supervisor, which stays the old binary until an upgrade is finalized, so the way
+//! back needs nothing of the new binary, and nothing of the API.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use async_recursion::async_recursion as boxed;
+use client::error::chain;
+use kontiki::{
+    files::write_private,
+    upgrade::{Connection, Instruction, Report, State, Target, is_finalized, pending_file},
+};
+use tokio::time::{Instant, sleep};
+use tracing::{debug, error, info, warn};
+
+use super::{
+    Error, binary,
+    record::{self, Record, Step},
+};
+use crate::{
+    config::Role,
+    install,
+    service::{self, BINARY, Supervisor},
+};
+
+/// Time between two requests for instructions: while this machine awaits its turn, and otherwise.
+const BUSY_POLL: Duration = Duration::from_secs(1);
+const IDLE_POLL: Duration = Duration::from_secs(3);
+/// Time between two probes of a binary on trial, and how long it must pass them all.
+const PROBE: Duration = Duration::from_millis(500);
+const STABLE: Duration = Duration::from_secs(5);
+/// After its trial, a binary is given up when it ends this often without being healthy in between,
+const CRASHES_MAX: u32 = 3;
+/// or when a server is unhealthy for this long while no server answers, so that nobody could order a rollback.
+const OUTAGE_MAX: Duration = Duration::from_secs(600);
+
+/// Follows the cluster's upgrades. Never returns.
+#[boxed]
+pub async fn participate(supervisor: Supervisor) {
+    let roles = supervisor.config().roles();
+    let mut participants: Vec<Participant> =
+        roles.into_iter().map(|role| Participant::new(&supervisor, role)).collect();
+    loop {
+        // For all roles before any request: those may take long, and need this machine's server.
+        for participant in &mut participants {
+            participant.guard().await;
+        }
+        let mut is_over = true;
+        for participant in &mut participants {
+            let followed = Box::pin(participant.follow()).await;
+            if let Err(why) = &followed {
+                match why {
+                    Error::Server(_) | Error::Cluster(_) => {
+                        debug!(why = chain(why), "no instruction for upgrades")
+                    }
+                    _ => {
+                        warn!(role = %participant.role, why = chain(why), "a step of the upgrade is tried again")
+                    }
+                }
+            }
+            is_over &= followed.unwrap_or(false);
+        }
+        if is_over && let Err(why) = record::remove(&pending_file()) {
+            warn!(why = chain(&why), "new formats stay switched off");
+        }
+        if participants.iter().any(|one| one.has_finalized)
+            && participants.iter().all(|one| one.record.is_none())
+        {
+            let why = supervisor.reexecute(Path::new(BINARY));
+            error!(why = chain(&why), "the supervisor stays the old binary until the service restarts");
+            participants.iter_mut().for_each(|one| one.has_finalized = false);
+        }
+        let is_busy =
+            participants.iter().any(|one| one.state().is_some_and(|state| state != State::Upgraded));
+        sleep(if is_busy { BUSY_POLL } else { IDLE_POLL }).await;
+    }
+}
+
+/// One role of this machine.
+struct Participant {
+    supervisor: Supervisor,
+    role: Role,
+    record: Option<Record>,
+    /// The child's exits when it was last healthy.
+    exits_when_healthy: u32,
+    /// When it was last healthy, or a server last answered.
+    last_contact: Instant,
+    /// Whether the installed binary has become newer than this process.
+    has_finalized: bool,
+}
+
+impl Participant {
+    fn new(supervisor: &Supervisor, role: Role) -> Self {
+        let (supervisor, record) = (supervisor.clone(), Record::read(role));
+        Self {
+            supervisor,
+            role,
+            record,
+            exits_when_healthy: 0,
+            last_contact: Instant::now(),
+            has_finalized: false,
+        }
+    }
+
+    /// Makes the right binary run, without asking anybody.
+    async fn guard(&mut self) {
+        let Some(Record { instruction, report }) = self.record.clone() else { return };
+        let Ok(new) = binary::path(&instruction.spec) else { return };
+        let runs_new = self.supervisor.child(self.role).binary == new;
+        let failure = match report.state {
+            State::Trying => Some("the machine or its service restarted during the trial".to_owned()),
+            State::Upgraded if runs_new => self.watch().await.err(),
+            // A supervisor begins with the installed binary.
+            State::Upgraded => self.restart(&new).await.err(),
+            State::Failed | State::Returned if runs_new => {
+                self.run_old(&instruction).await;
+                None
+            }
+            State::Fetching | State::Prepared | State::Failed | State::Returned | State::Committed => None,
+        };
+        if let Some(why) = failure {
+            self.give_up(&instruction, why).await;
+        }
+    }
+
+    /// Fails if a binary that has passed its trial has stopped working.
+    async fn watch(&mut self) -> Result<(), String> {
+        let exits = self.supervisor.child(self.role).exits;
+        let is_silent = self.role == Role::Server && self.last_contact.elapsed() > OUTAGE_MAX;
+        if exits == self.exits_when_healthy && !is_silent {
+            return Ok(());
+        }
+        match self.supervisor.health(self.role).await {
+            Ok(()) => (self.exits_when_healthy, self.last_contact) = (exits, Instant::now()),
+            Err(why) if is_silent => return Err(format!("no server has answered for {OUTAGE_MAX:?}: {why}")),
+            Err(why) if exits.saturating_sub(self.exits_when_healthy) >= CRASHES_MAX => {
+                return Err(format!("the new binary keeps crashing: {why}"));
+            }
+            Err(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Asks for the instruction, takes one step and reports. Returns whether no upgrade is under way.
+    async fn follow(&mut self) -> Result<bool, Error> {
+        let (config, role) = (self.supervisor.config(), self.role);
+        let mut connection = match role {
+            Role::Server => Connection::of_server(&config.data_dir(role), config.api_port())?,
+            Role::Agent => Connection::of_node(&config.data_dir(role))?,
+        };
+        if let Some(record) = &self.record {
+            connection.learn(&record.instruction);
+        }
+        let instruction = connection.instruction().await?;
+        self.last_contact = Instant::now();
+        // Without the object, as after a restore, this machine goes on with what it runs.
+        let Some(instruction) = instruction else {
+            return Ok(!matches!(self.state(), Some(State::Upgraded | State::Committed)));
+        };
+        connection.learn(&instruction);
+        let is_over = matches!(instruction.target, Target::Finalized | Target::RolledBack);
+        if !is_over && is_finalized() {
+            binary::make_directory()?;
+            write_private(&pending_file(), b"")?;
+            binary::sync_directory()?;
+        }
+        let state = self.report_on(&instruction).map(|report| report.state);
+        match record::next(state, instruction.target) {
+            Some(Step::Prepare) => self.prepare(&instruction, &mut connection).await?,
+            Some(Step::Try) => self.try_new(&instruction).await?,
+            Some(Step::Return) => {
+                self.remember(&instruction, State::Returned, String::new());
+                self.run_old(&instruction).await;
+            }
+            Some(Step::Commit) => self.commit(&instruction).await?,
+            Some(Step::Forget) => {
+                Record::remove(role)?;
+                self.has_finalized |= self.state() == Some(State::Committed);
+                self.record = None;
+            }
+            None => {}
+        }
+        if let Some(report) = self.report_on(&instruction)
+            && !is_over
+            && instruction.report.as_ref() != Some(report)
+        {
+            connection.report(&instruction.spec.id, report).await?;
+        }
+        Ok(is_over && self.record.is_none())
+    }
+
+    async fn prepare(&mut self, instruction: &Instruction, connection: &mut Connection) -> Result<(), Error> {
+        let (spec, fetching) = (&instruction.spec, Report { state: State::Fetching, message: String::new() });
+        // If this is lost among the reports of others, the next poll begins again.
+        connection.report(&spec.id, &fetching).await?;
+        let prepared = async {
+            let new = binary::path(spec)?;
+            let running = Role::ALL.map(|role| self.supervisor.child(role).binary);
+            let kept: Vec<PathBuf> = running.into_iter().chain([new.clone()]).collect();
+            binary::make_directory()?;
+            binary::remove_except(&kept);
+            binary::fetch(spec, connection).await?;
+            binary::preflight(&new).await
+        };
+        let prepared: Result<String, Error> = prepared.await;
+        match prepared {
+            Ok(_) => self.remember(instruction, State::Prepared, String::new()),
+            Err(why) => self.remember(instruction, State::Failed, chain(&why)),
+        }
+        Ok(())
+    }
+
+    async fn try_new(&mut self, instruction: &Instruction) -> Result<(), Error> {
+        let new = binary::path(&instruction.spec)?;
+        // Unlike the other states, this one must be on disk.
+        let report = Report { state: State::Trying, message: String::new() };
+        Record { instruction: instruction.clone(), report }.write(self.role)?;
+        info!(role = %self.role, version = instruction.spec.version, "trying the new binary");
+        let tried = match self.restart(&new).await {
+            Ok(()) => self.prove(instruction).await,
+            Err(why) => Err(why),
+        };
+        match tried {
+            Ok(()) => self.remember(instruction, State::Upgraded, String::new()),
+            Err(why) => self.give_up(instruction, why).await,
+        }
+        Ok(())
+    }
+
+    async fn give_up(&mut self, instruction: &Instruction, why: String) {
+        self.remember(instruction, State::Failed, why);
+        self.run_old(instruction).await;
+    }
+
+    /// Returns when the old binary is healthy or has had its time, so that the next server does not restart earlier.
+    async fn run_old(&mut self, instruction: &Instruction) {
+        let mut returned = self.restart(Path::new(BINARY)).await;
+        if returned.is_ok() {
+            returned = self.prove(instruction).await;
+        }
+        if let Err(why) = returned {
+            warn!(role = %self.role, why, "the old binary is not healthy either");
+        }
+    }
+
+    async fn commit(&mut self, instruction: &Instruction) -> Result<(), Error> {
+        if !binary::is_present(&instruction.spec).await? {
+            // It is fetched and tried again.
+            self.record = None;
+            return Record::remove(self.role);
+        }
+        install::place_binary(&binary::path(&instruction.spec)?)?;
+        if self.state() != Some(State::Upgraded) {
+            self.restart(Path::new(BINARY)).await.map_err(Error::Refused)?;
+        }
+        self.remember(instruction, State::Committed, String::new());
+        Ok(())
+    }
+
+    /// A server that leads hands its leadership over as it stops.
+    async fn restart(&mut self, binary: &Path) -> Result<(), String> {
+        (self.exits_when_healthy, self.last_contact) = (0, Instant::now());
+        self.supervisor.restart(self.role, binary).await.map_err(|why| chain(&why))
+    }
+
+    /// Waits until the process that was just started has been healthy for a while.
+    async fn prove(&self, instruction: &Instruction) -> Result<(), String> {
+        let (started, limit) = (Instant::now(), Duration::from_secs(instruction.spec.timeout_seconds));
+        let mut healthy_since = None;
+        loop {
+            sleep(PROBE).await;
+            let health = self.supervisor.health(self.role).await;
+            if self.supervisor.child(self.role).exits > 0 {
+                let said =
+                    service::last_error(self.role).map(|error| format!(": {error}")).unwrap_or_default();
+                return Err(format!("the {} crashed{said}", self.role));
+            }
+            match health {
+                Ok(()) if healthy_since.get_or_insert_with(Instant::now).elapsed() >= STABLE => return Ok(()),
+                Ok(()) => {}
+                Err(why) if started.elapsed() > limit => {
+                    return Err(format!("not healthy after {limit:?}: {why}"));
+                }
+                Err(_) => healthy_since = None,
+            }
+        }
+    }
+
+    /// A full disk must not stop a return. What stays on disk then leads to the old binary, or to an instruction that repeats the step.
+    fn remember(&mut self, instruction: &Instruction, state: State, message: String) {
+        info!(role = %self.role, ?state, why = message, "upgrade");
+        let record = Record { instruction: instruction.clone(), report: Report { state, message } };
+        if let Err(why) = record.write(self.role) {
+            warn!(why = chain(&why), "cannot record the state of the upgrade");
+        }
+        self.record = Some(record);
+    }
+
+    fn state(&self) -> Option<State> {
+        self.record.as_ref().map(|record| record.report.state)
+    }
+
+    /// A record of an earlier upgrade says nothing about this one.
+    fn report_on(&self, instruction: &Instruction) -> Option<&Report> {
+        self.record
+            .as_ref()
+            .filter(|record| record.instruction.spec.id == instruction.spec.id)
+            .map(|record| &record.report)
+    }
+}

@@ -1,0 +1,111 @@
+//! What a machine remembers of an upgrade for each of its roles, and what it does next.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use kontiki::{
+    files::write_private,
+    upgrade::{DIRECTORY, Instruction, Report, State, Target},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Error, binary};
+use crate::{config::Role, service::failed};
+
+/// It is on disk before the step that it describes, so that a power cut leaves no doubt which binary is to run.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Record {
+    /// The instruction at the last step.
+    pub(super) instruction: Instruction,
+    pub(super) report: Report,
+}
+
+impl Record {
+    /// One that cannot be read is as good as none: the machine then runs the old binary, and begins again.
+    pub(super) fn read(role: Role) -> Option<Self> {
+        serde_json::from_slice(&fs::read(path(role)).ok()?).ok()
+    }
+
+    pub(super) fn write(&self, role: Role) -> Result<(), Error> {
+        binary::make_directory()?;
+        write_private(&path(role), serde_json::json!(self).to_string().as_bytes())?;
+        binary::sync_directory()
+    }
+
+    pub(super) fn remove(role: Role) -> Result<(), Error> {
+        remove(&path(role))
+    }
+}
+
+/// Removes a file. That it is not there is success.
+pub(super) fn remove(path: &Path) -> Result<(), Error> {
+    match fs::remove_file(path) {
+        Err(why) if why.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(why).into()),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+fn path(role: Role) -> PathBuf {
+    Path::new(DIRECTORY).join(format!("{role}.json"))
+}
+
+/// A step of one role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Fetch and check the binary.
+    Prepare,
+    /// Run it, and return if it does not become healthy.
+    Try,
+    /// Run the old one.
+    Return,
+    /// Replace the old one.
+    Commit,
+    /// Remove the record.
+    Forget,
+}
+
+/// The step of a role that is in this state of the upgrade that it is told of.
+pub(super) fn next(state: Option<State>, target: Target) -> Option<Step> {
+    use State::{Committed, Failed, Fetching, Prepared, Returned, Upgraded};
+    match (state, target) {
+        (None | Some(Fetching), Target::Prepare | Target::New | Target::Commit) => Some(Step::Prepare),
+        (Some(Prepared), Target::New | Target::Commit) => Some(Step::Try),
+        (Some(Upgraded), Target::Prepare | Target::Old | Target::RolledBack) => Some(Step::Return),
+        (Some(Upgraded), Target::Commit | Target::Finalized) => Some(Step::Commit),
+        // It fell back just as the others gave up the old binary, and they wait for it.
+        (Some(Failed | Returned), Target::Commit) => Some(Step::Commit),
+        (
+            None | Some(Fetching | Prepared | Failed | Returned | Committed),
+            Target::Finalized | Target::RolledBack,
+        ) => Some(Step::Forget),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_binary_is_tried_once_and_only_in_the_machines_turn() {
+        for (state, target, step) in [
+            (None, Target::New, Some(Step::Prepare)),
+            (None, Target::Old, None),
+            (Some(State::Fetching), Target::Prepare, Some(Step::Prepare)),
+            (Some(State::Prepared), Target::Prepare, None),
+            (Some(State::Prepared), Target::New, Some(Step::Try)),
+            (Some(State::Failed), Target::New, None),
+            (Some(State::Failed), Target::Finalized, Some(Step::Forget)),
+            (Some(State::Upgraded), Target::New, None),
+            (Some(State::Upgraded), Target::Old, Some(Step::Return)),
+            (Some(State::Upgraded), Target::RolledBack, Some(Step::Return)),
+            (Some(State::Upgraded), Target::Finalized, Some(Step::Commit)),
+            (Some(State::Committed), Target::Old, None),
+            (Some(State::Committed), Target::Finalized, Some(Step::Forget)),
+        ] {
+            assert_eq!(next(state, target), step, "{state:?} {target:?}");
+        }
+    }
+}

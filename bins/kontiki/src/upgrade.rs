@@ -1,0 +1,129 @@
+//! `kontiki upgrade`
+
+use std::path::PathBuf;
+
+use anyhow::bail;
+use clap::{ArgGroup, Args};
+use commands::{
+    program,
+    upgrade::{Administrator, Proposal},
+};
+use kontiki::upgrade::{Goal, Phase, Progress};
+
+use crate::location::Location;
+
+/// Upgrade the whole cluster to another binary, with a way back.
+///
+/// Run it as root on a server. It checks the cluster and the binary, takes a backup, and sends the binary to all machines. Servers
+/// restart one by one, the leader last, and then the nodes' agents; containers keep running. If the binary does not become healthy on
+/// one machine, all return to the old one. The upgrade goes on if this command is interrupted.
+#[derive(Args)]
+#[command(group = ArgGroup::new("action").required(true))]
+pub struct Upgrade {
+    /// The new binary
+    #[arg(group = "action")]
+    file: Option<PathBuf>,
+    /// Show the current or last upgrade
+    #[arg(long, group = "action")]
+    status: bool,
+    /// Return all machines to the old binary; works until --finalize
+    #[arg(long, group = "action")]
+    rollback: bool,
+    /// Replace the old binary everywhere, and allow new data formats; there is no rollback afterwards
+    #[arg(long, group = "action")]
+    finalize: bool,
+    /// Only check, and print the plan
+    #[arg(long, conflicts_with_all = ["status", "rollback", "finalize"])]
+    dry_run: bool,
+    /// Leave out these nodes
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    skip: Vec<String>,
+    /// Time that the binary has on each machine to become healthy
+    #[arg(long, value_name = "SECONDS", default_value_t = 120, value_parser = clap::value_parser!(u64).range(10..=3600))]
+    timeout: u64,
+    /// Return at once instead of following the progress
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    location: Location,
+}
+
+impl Upgrade {
+    pub fn run(self) -> anyhow::Result<()> {
+        let Self { file, status, rollback, finalize, dry_run, skip, timeout, no_wait, location } = self;
+        let (data_dir, port) = location.find()?;
+        program::block_on(async move {
+            let cluster = Administrator::new(&data_dir, port)?;
+            let spec = if status {
+                print_status(cluster.status().await?);
+                return Ok(());
+            } else if let Some(file) = file {
+                let proposal = cluster.propose(&file, &skip, timeout).await?;
+                print_plan(&proposal);
+                if dry_run {
+                    return Ok(());
+                }
+                let spec = cluster.begin(proposal).await?;
+                println!("backed up to {}", spec.backup);
+                spec
+            } else {
+                cluster.set_goal(if finalize { Goal::Finalize } else { Goal::Rollback }, &skip).await?
+            };
+            if no_wait {
+                println!("`kontiki upgrade --status` shows the progress");
+                return Ok(());
+            }
+            conclude(&cluster.follow(&spec, &|step| println!("{step}")).await?.status, rollback)
+        })?
+    }
+}
+
+fn print_plan(proposal: &Proposal) {
+    println!(
+        "Upgrade to kontiki {} (SHA-256 {}), in this order:",
+        proposal.spec.version, proposal.spec.sha256
+    );
+    for machine in &proposal.order {
+        println!("  {machine}");
+    }
+    if proposal.interrupts_api {
+        println!("With fewer than three servers the API pauses while one restarts. Containers keep running.");
+    }
+}
+
+fn conclude(status: &Progress, is_rollback: bool) -> anyhow::Result<()> {
+    if !status.message.is_empty() {
+        println!("{}", status.message);
+    }
+    match status.phase {
+        Phase::RolledBack if is_rollback => println!("The upgrade is rolled back."),
+        Phase::RolledBack => bail!("the upgrade was rolled back: {}", status.reason),
+        Phase::Finalized => println!("The upgrade is finalized."),
+        _ => println!(
+            "The cluster is upgraded. End with `kontiki upgrade --finalize`, or go back with `--rollback`."
+        ),
+    }
+    Ok(())
+}
+
+fn print_status(upgrade: Option<kontiki::upgrade::Upgrade>) {
+    let Some(kontiki::upgrade::Upgrade { spec, status, .. }) = upgrade else {
+        println!("There has been no upgrade.");
+        return;
+    };
+    println!(
+        "Phase: {:?}\nVersion: {}\nSHA-256: {}\nBackup: {}",
+        status.phase, spec.version, spec.sha256, spec.backup
+    );
+    for (label, text) in [("Step", &status.message), ("Reason", &status.reason)] {
+        if !text.is_empty() {
+            println!("{label}: {text}");
+        }
+    }
+    println!("\n{:<30} STATE", "MACHINE");
+    for machine in &spec.machines {
+        let report =
+            status.reports.get(machine).map(|report| format!("{:?} {}", report.state, report.message));
+        println!("{machine:<30} {}", report.as_deref().unwrap_or("-").trim_end());
+    }
+}
