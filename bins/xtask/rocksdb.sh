@@ -15,4 +15,6 @@ if is_ours && [ -e "$rocksdb/lib/librocksdb.so" ]; then
 	export ROCKSDB_LIB_DIR="$rocksdb/lib"
 	# Cargo adds this to the flags of .cargo/config.toml.
 	export CARGO_BUILD_RUSTFLAGS="-Clink-arg=-Wl,-rpath,$rocksdb/lib"
+	# Documentation tests are linked by rustdoc, which has flags of its own.
+	export CARGO_BUILD_RUSTDOCFLAGS="$CARGO_BUILD_RUSTFLAGS"
 fi
