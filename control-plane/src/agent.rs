@@ -107,6 +107,11 @@ impl Agent {
             }
         };
 
+        let public_key = match &pod_network {
+            Some(network) => peers::start_wireguard(&options, network).await.map_err(Error::Network)?,
+            None => None,
+        };
+
         let informers = Informers::new(objects.clone(), stop.clone());
         let (upkeep, of, ending) = (Upkeep::new(&options, objects.clone())?, informers.clone(), stop.clone());
         parts
@@ -180,10 +185,11 @@ impl Agent {
         });
         if let Some(network) = pod_network {
             let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
-            let outages = outages.clone();
+            let (outages, client) = (outages.clone(), Client::new(objects.clone()));
             parts.spawn(async move {
+                let published = Box::pin(peers::publish_key(&name, public_key.as_deref(), &client, &of));
                 let kept =
-                    async { tokio::join!(peers::follow(&name, &network, &of), network.maintain(&outages)) };
+                    async { tokio::join!(peers::follow(&name, &network, &of), network.maintain(&outages), published) };
                 ending.run_until_cancelled(kept).await;
                 ("routes", Ok(()))
             });

@@ -78,6 +78,9 @@ pub struct Options {
     pub service_cidr: Cidrs,
     /// When traffic to pods on other nodes is encapsulated in VXLAN; by default when a router is between the nodes.
     pub encapsulation: Encapsulation,
+    /// How traffic to pods on other nodes is encrypted. When not set, as the cluster said when the node joined.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_encryption: Option<crate::PodEncryption>,
     /// DNS suffix of the cluster.
     pub domain: String,
     /// With `external`, the node waits for a cloud-controller-manager and leaves its addresses to it.
@@ -152,6 +155,7 @@ impl Default for Options {
             cluster_cidr: defaults.cluster_cidr,
             service_cidr: defaults.service_cidr,
             encapsulation: Encapsulation::default(),
+            pod_encryption: None,
             domain: defaults.domain,
             cloud_provider: None,
             provider_id: None,
@@ -208,6 +212,9 @@ impl Options {
         if self.ingress_proxy_protocol && self.ingress_trusted_proxies.is_empty() {
             return refuse("ingressProxyProtocol needs ingressTrustedProxies, which says who speaks it");
         }
+        if self.wireguard().is_some() && self.container_runtime_endpoint.is_some() {
+            return refuse("WireGuard needs the built-in container runtime; with another one, use the encryption of its CNI plugin");
+        }
         if self.ingress_memory_limit_mib < 32 {
             return refuse("ingressMemoryLimitMiB must be 32 or more");
         }
@@ -263,7 +270,15 @@ impl Options {
             priority: ingress::IDENTITY_PRIORITY,
         });
         options.network.encapsulation = self.encapsulation;
+        options.network.wireguard = self.wireguard();
         Ok(options)
+    }
+
+    pub(crate) fn wireguard(&self) -> Option<network::pod::WireGuard> {
+        (self.pod_encryption == Some(crate::PodEncryption::WireGuard)).then(|| network::pod::WireGuard {
+            key_file: self.data_dir.join("wireguard.key"),
+            cluster_cidrs: self.cluster_cidr.iter().collect(),
+        })
     }
 
     /// One for each family.
@@ -278,7 +293,8 @@ impl Options {
     }
 
     pub(crate) fn firewall(&self) -> firewall::Needs {
-        let ports = vec![format!("{}/tcp", self.port), format!("{}/udp", network::pod::VXLAN_PORT)];
+        let tunnel = if self.wireguard().is_some() { network::pod::WIREGUARD_PORT } else { network::pod::VXLAN_PORT };
+        let ports = vec![format!("{}/tcp", self.port), format!("{tunnel}/udp")];
         firewall::Needs { ranges: self.cluster_cidr.iter().collect(), ports }
     }
 

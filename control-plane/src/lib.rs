@@ -73,6 +73,7 @@ mod options;
 mod peers;
 pub mod pki;
 mod plugins;
+mod pod_encryption;
 mod presence;
 #[doc(hidden)]
 pub mod ranges;
@@ -107,6 +108,7 @@ pub use files::FileError;
 pub use host::{Connect, Host};
 #[cfg(feature = "kube")]
 pub use kube_client::{KubeContext, NotInProcess};
+pub use pod_encryption::PodEncryption;
 pub use options::{Options, Peer};
 
 // What the signatures above name, so that this crate is the only dependency.

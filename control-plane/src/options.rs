@@ -107,6 +107,9 @@ pub struct Options {
     pub pod_security: registry::pod_security::PodSecurityConfiguration,
     /// With `external`, Services of type `LoadBalancer` without a class are left to a cloud-controller-manager.
     pub cloud_provider: Option<crate::CloudProvider>,
+    /// How nodes that join encrypt the traffic between pods. A server that joins takes the cluster's when this is not set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_encryption: Option<crate::PodEncryption>,
     /// Whether new `externalIPs` in Services are refused.
     pub deny_service_external_ips: bool,
     /// Admission plugins to disable, by upstream's names. None by default.
@@ -152,6 +155,7 @@ impl Default for Options {
             node_eviction: controllers::NodeEviction::default(),
             pod_security: registry::pod_security::PodSecurityConfiguration::default(),
             cloud_provider: None,
+            pod_encryption: None,
             deny_service_external_ips: false,
             disabled_admission_plugins: Vec::new(),
         }

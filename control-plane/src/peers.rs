@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use client::{Informers, peers::Peers};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use client::{Client, Informers, error::chain, peers::{Peers, WIREGUARD_PUBLIC_KEY}};
 use k8s_openapi::api::core::v1::Node;
 use network::pod::{Peer, PodNetwork};
 use tokio::time::Instant;
 use tracing::warn;
+
+use crate::{agent::Options, files::write_private};
 
 /// First wait after routes could not be set; doubles up to [`RESYNC`].
 const RETRY_MIN: Duration = Duration::from_millis(200);
@@ -27,7 +30,7 @@ pub(crate) async fn follow(own: &str, network: &PodNetwork, informers: &Informer
             match network.set_peers(wanted.clone()).await {
                 Ok(()) => (due, retry) = (Instant::now() + RESYNC, RETRY_MIN),
                 Err(why) => {
-                    warn!(error = client::error::chain(&why), "routes to other nodes could not be set");
+                    warn!(error = chain(&why), "routes to other nodes could not be set");
                     (due, retry) = (Instant::now() + retry, (retry * 2).min(RESYNC));
                 }
             }
@@ -40,12 +43,46 @@ pub(crate) async fn follow(own: &str, network: &PodNetwork, informers: &Informer
     }
 }
 
+/// If the node uses WireGuard: makes its key once, and its device. Answers the public key.
+pub(crate) async fn start_wireguard(options: &Options, network: &PodNetwork) -> Result<Option<String>, String> {
+    if let Some(settings) = options.wireguard().filter(|settings| !settings.key_file.exists()) {
+        let mut key: [u8; 32] = rand::random();
+        // Clamped as in RFC 7748, which is how the device reports it.
+        key[0] &= 0xf8;
+        key[31] = (key[31] & 0x7f) | 0x40;
+        write_private(&settings.key_file, STANDARD.encode(key).as_bytes()).map_err(|why| chain(&why))?;
+    }
+    network.start_wireguard().await.map_err(|why| chain(&why))
+}
+
+/// Keeps the public key on the Node, also when that is made anew. Never ends, unless there is no key.
+pub(crate) async fn publish_key(own: &str, key: Option<&str>, client: &Client, informers: &Informers) {
+    let Some(key) = key else { return };
+    let nodes = Peers::follow(informers);
+    let mut changes = nodes.changes();
+    let patch = serde_json::json!({"metadata": {"annotations": {WIREGUARD_PUBLIC_KEY: key}}});
+    loop {
+        let node = nodes.list().into_iter().find(|node| node.metadata.name.as_deref() == Some(own));
+        if node.is_some_and(|node| public_key(&node) != Some(key))
+            && let Err(why) = client.merge::<Node>("", own, &patch).await
+        {
+            warn!(error = chain(&why), "the node's WireGuard key could not be published");
+        }
+        _ = tokio::time::timeout(RESYNC, changes.next_batch()).await;
+    }
+}
+
+fn public_key(node: &Node) -> Option<&str> {
+    node.metadata.annotations.as_ref()?.get(WIREGUARD_PUBLIC_KEY).map(String::as_str)
+}
+
 /// `None` for a node that has no pods to route to.
 fn peer(node: &Node) -> Option<Peer> {
     let spec = node.spec.as_ref()?;
     let ranges = spec.pod_cidrs.clone().or_else(|| Some(vec![spec.pod_cidr.clone()?]))?;
     let addresses = node.status.as_ref()?.addresses.iter().flatten().filter(|one| one.type_ == "InternalIP");
     Some(Peer {
+        public_key: public_key(node).map(str::to_owned),
         addresses: addresses.filter_map(|one| one.address.parse().ok()).collect(),
         pod_cidrs: ranges.iter().filter_map(|range| range.parse().ok()).collect(),
     })

@@ -56,6 +56,9 @@ pub struct Agent {
     /// With `external`, the node waits for a cloud-controller-manager and leaves its addresses to it
     #[arg(long, value_name = "external")]
     cloud_provider: Option<CloudProvider>,
+    /// Encryption of the traffic between pods on different nodes [default: that of the cluster when the node joined]
+    #[arg(long, value_name = "wireguard|none")]
+    pod_encryption: Option<kontiki::PodEncryption>,
     /// Provider ID of this machine, if the cloud-controller-manager cannot find it out
     #[arg(long, value_name = "ID")]
     provider_id: Option<String>,
@@ -115,6 +118,7 @@ impl Agent {
         options.cluster_cidr = self.cluster_cidr.unwrap_or(options.cluster_cidr);
         options.service_cidr = self.service_cidr.unwrap_or(options.service_cidr);
         options.cloud_provider = self.cloud_provider.or(options.cloud_provider);
+        options.pod_encryption = self.pod_encryption.or(options.pod_encryption);
         options.provider_id = self.provider_id.or(options.provider_id);
         options.private_registry = self.private_registry.or(options.private_registry);
         options.container_runtime_endpoint =

@@ -59,6 +59,9 @@ pub struct Server {
     /// With `external`, Services of type LoadBalancer without a class are left to a cloud-controller-manager
     #[arg(long, value_name = "external")]
     cloud_provider: Option<CloudProvider>,
+    /// Encryption of the traffic between pods on different nodes; machines that join take it over [default: none]
+    #[arg(long, value_name = "wireguard|none")]
+    pod_encryption: Option<kontiki::PodEncryption>,
     /// Scheduler profiles and extenders, as a KubeSchedulerConfiguration
     #[arg(long, value_name = "FILE")]
     scheduler_config: Option<PathBuf>,
@@ -211,6 +214,7 @@ impl Server {
         options.cluster_cidr = self.cluster_cidr.unwrap_or(options.cluster_cidr);
         options.service_cidr = self.service_cidr.unwrap_or(options.service_cidr);
         options.cloud_provider = self.cloud_provider.or(options.cloud_provider);
+        options.pod_encryption = self.pod_encryption.or(options.pod_encryption);
         options.scheduler_config = self.scheduler_config.or(options.scheduler_config);
         options.encryption_provider_config =
             self.encryption_provider_config.or(options.encryption_provider_config);

@@ -23,8 +23,10 @@ use crate::{
 pub const ADDRESSES_ONLY: &str = "!watch.kontiki.io/addresses-only";
 /// The same, and also when it becomes ready or unready.
 pub const ADDRESSES_AND_READINESS_ONLY: &str = "!watch.kontiki.io/addresses-and-readiness-only";
+/// On a Node, written by its agent: its public key for WireGuard, in base64.
+pub const WIREGUARD_PUBLIC_KEY: &str = "kontiki.dev/wireguard-public-key";
 
-/// All real nodes, each with its labels, addresses, pod CIDRs and agent's port. Cheap to clone.
+/// All real nodes, each with its labels, addresses, pod CIDRs, WireGuard key and agent's port. Cheap to clone.
 #[derive(Clone)]
 pub struct Peers(Informer<Peer>);
 
@@ -70,8 +72,9 @@ impl Peers {
 struct Peer(Arc<Node>);
 
 impl From<Node> for Peer {
-    fn from(node: Node) -> Self {
-        let metadata = ObjectMeta { annotations: None, managed_fields: None, ..node.metadata };
+    fn from(mut node: Node) -> Self {
+        let key = node.metadata.annotations.take().and_then(|mut all| all.remove_entry(WIREGUARD_PUBLIC_KEY));
+        let metadata = ObjectMeta { annotations: key.map(|key| [key].into()), managed_fields: None, ..node.metadata };
         let spec = node.spec.map(|spec| NodeSpec {
             pod_cidr: spec.pod_cidr,
             pod_cidrs: spec.pod_cidrs,

@@ -31,6 +31,8 @@ pub(crate) struct Settings {
     cluster_cidr: Cidrs,
     service_cidr: Cidrs,
     domain: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pod_encryption: Option<crate::PodEncryption>,
     #[serde(default, skip_serializing_if = "is_kubernetes")]
     apis: registry::Apis,
 }
@@ -46,6 +48,7 @@ impl Settings {
             cluster_cidr: options.cluster_cidr,
             service_cidr: options.service_cidr,
             domain: options.domain.clone(),
+            pod_encryption: options.pod_encryption,
             apis: options.apis,
         }
     }
@@ -53,6 +56,7 @@ impl Settings {
     /// Gives them to a server that has joined.
     pub(super) fn configure_server(&self, options: &mut Options) {
         options.apis = self.apis;
+        options.pod_encryption = options.pod_encryption.or(self.pod_encryption);
         options.virtual_ip = options.virtual_ip.or(self.virtual_ip);
         options.cluster_cidr = self.cluster_cidr;
         options.service_cidr = self.service_cidr;
@@ -63,6 +67,7 @@ impl Settings {
     #[cfg(feature = "node")]
     pub(super) fn configure_node(&self, options: &mut crate::agent::Options) {
         options.servers = self.urls();
+        options.pod_encryption = options.pod_encryption.or(self.pod_encryption);
         options.cluster_cidr = self.cluster_cidr;
         options.service_cidr = self.service_cidr;
         options.domain.clone_from(&self.domain);

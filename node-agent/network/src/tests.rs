@@ -95,6 +95,7 @@ impl Node {
         ip(&node, &format!("route add default via 192.168.{lan}.254"));
         ip(&node, &format!("route add default via fd00:{lan}::254"));
         let peer = Peer {
+            public_key: None,
             addresses: [format!("192.168.{lan}.{number}"), format!("fd00:{lan}::{number}")]
                 .map(|address| address.parse().unwrap())
                 .into(),

@@ -6,7 +6,7 @@
 //!
 //! | selector has | a modification is sent if it changes the labels, or |
 //! |---|---|
-//! | `!watch.kontiki.io/addresses-only` | addresses, pod CIDRs or the agent's port of a Node; node, addresses or phase of a Pod; the deletion timestamp |
+//! | `!watch.kontiki.io/addresses-only` | addresses, pod CIDRs, WireGuard key or the agent's port of a Node; node, addresses or phase of a Pod; the deletion timestamp |
 //! | `!watch.kontiki.io/addresses-and-readiness-only` | the same, or the status of the condition Ready |
 
 use serde::Deserialize;
@@ -59,6 +59,14 @@ struct Metadata {
     uid: Value,
     labels: Value,
     deletion_timestamp: Value,
+    annotations: Annotations,
+}
+
+#[derive(Default, Deserialize, PartialEq)]
+#[serde(default)]
+struct Annotations {
+    #[serde(rename = "kontiki.dev/wireguard-public-key")]
+    wireguard_public_key: Value,
 }
 
 #[derive(Default, Deserialize, PartialEq)]

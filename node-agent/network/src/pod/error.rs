@@ -49,7 +49,7 @@ pub enum Error {
     /// A program failed.
     #[error("{program}: {reason}")]
     Program {
-        /// Which CNI plugin.
+        /// Which program.
         program: String,
         /// What it said.
         reason: String,

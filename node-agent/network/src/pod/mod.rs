@@ -7,7 +7,8 @@
 //!     kv… 10.1.0.1             kv… 10.1.0.1
 //!      └──── the node's routing ┘
 //!                    │
-//!              routes to other nodes' pod CIDRs: to the node itself if it is on the same link, else through VXLAN
+//!              routes to other nodes' pod CIDRs: to the node itself if it is on the same link, else through VXLAN;
+//!              or all through WireGuard
 //! ```
 //!
 //! Each pod has a link of its own to the node, and its sources are checked there. So every packet between pods passes through
@@ -28,6 +29,7 @@ mod routes;
 mod thread;
 mod underlay;
 mod vxlan;
+mod wireguard;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -42,6 +44,7 @@ pub use error::{Error, Result};
 pub use options::Options;
 pub use peers::{Encapsulation, Peer};
 pub use vxlan::PORT as VXLAN_PORT;
+pub use wireguard::{PORT as WIREGUARD_PORT, WireGuard};
 
 use crate::{Family, Outages, conntrack, limits, nftables::Table};
 use ipam::Ipam;
@@ -132,6 +135,18 @@ impl PodNetwork {
         if changed { self.prepare().await } else { Ok(()) }
     }
 
+    /// If WireGuard is configured: makes its device, and answers the public key that the other nodes need.
+    #[boxed]
+    pub async fn start_wireguard(&self) -> Result<Option<String>> {
+        let Some(settings) = &self.options.wireguard else { return Ok(None) };
+        if cni::Plugins::load(&self.options.cni).is_some() {
+            return Err(Error::Invalid("WireGuard cannot be used with a CNI configuration: use the plugin's encryption".into()));
+        }
+        let key = settings.public_key().await?;
+        wireguard::ensure(Vec::new(), underlay::mtu_of(&self.options.node_addresses).await?).await?;
+        Ok(Some(key))
+    }
+
     /// Makes routes and rules what they should be.
     #[boxed]
     pub async fn prepare(&self) -> Result<()> {
@@ -177,6 +192,7 @@ impl PodNetwork {
             text += &nft::ingress_proxy_rules(options, routed);
         }
         text += &nft::source_rules(options, &cidrs);
+        text += &nft::wireguard_rules(options);
         text.extend(self.host_ports.lock().values().map(String::as_str));
         Ok(self.table.change(&text).await?)
     }
@@ -345,10 +361,17 @@ impl PodNetwork {
     }
 
     async fn route(&self, pod_cidrs: Vec<IpNet>, peers: Vec<Peer>) -> Result<()> {
+        if let Some(settings) = &self.options.wireguard {
+            let mtu = *self.mtu.lock();
+            let device = wireguard::ensure(pod_cidrs, mtu).await?;
+            let cidrs: BTreeSet<IpNet> = peers.iter().flat_map(|peer| &peer.pod_cidrs).map(IpNet::trunc).collect();
+            let routed = routes::set_through(device, cidrs).await;
+            return settings.configure(&self.options.node_addresses, &peers).await.and(routed);
+        }
         // A CNI plugin that connects networks brings its own tunnels.
         let has_plugin = cni::Plugins::load(&self.options.cni).is_some();
         let encapsulation = if has_plugin { Encapsulation::Never } else { self.options.encapsulation };
-        routes::set(Peer { addresses: self.options.node_addresses.clone(), pod_cidrs }, peers, encapsulation)
+        routes::set(Peer { addresses: self.options.node_addresses.clone(), pod_cidrs, public_key: None }, peers, encapsulation)
             .await
     }
 
@@ -356,7 +379,7 @@ impl PodNetwork {
     #[boxed]
     pub async fn remove(&self) -> Result<()> {
         *self.prepared.lock().await = false;
-        let nobody = Peer { addresses: Vec::new(), pod_cidrs: Vec::new() };
+        let nobody = Peer { addresses: Vec::new(), pod_cidrs: Vec::new(), public_key: None };
         routes::set(nobody, Vec::new(), Encapsulation::Never).await?;
         routes::refuse_unused(Vec::new(), self.options.interface_group()).await?;
         self.table.change(&nft::removal(&self.options)).await?;

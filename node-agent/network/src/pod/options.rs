@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::{Error, Result};
 use super::peers::Encapsulation;
+use super::wireguard::WireGuard;
 
 /// Longest name of a network interface.
 const INTERFACE_NAME_BYTES_MAX: usize = 15;
@@ -27,6 +28,9 @@ pub struct Options {
     /// When packets to other nodes go through a tunnel.
     #[serde(default)]
     pub encapsulation: Encapsulation,
+    /// If set, all packets to the pods of other nodes go through WireGuard, whatever `encapsulation` says.
+    #[serde(default)]
+    pub wireguard: Option<WireGuard>,
     /// Largest packet of a pod, in bytes; none is that of the interface with the node's address.
     #[serde(default)]
     pub mtu: Option<u32>,
@@ -70,6 +74,7 @@ impl Options {
             pod_cidrs: Vec::new(),
             node_addresses: Vec::new(),
             encapsulation: Encapsulation::default(),
+            wireguard: None,
             mtu: None,
             state_dir,
             no_masquerade: Vec::new(),

@@ -14,6 +14,8 @@ pub struct Peer {
     pub addresses: Vec<IpAddr>,
     /// Those of its pods.
     pub pod_cidrs: Vec<IpNet>,
+    /// Its public key for WireGuard, in base64, as the node has reported it.
+    pub public_key: Option<String>,
 }
 
 /// When packets between the pods of two nodes are wrapped in VXLAN. All nodes of a cluster must be told the same.
@@ -73,7 +75,7 @@ mod tests {
     fn check(own: &str, other: &str, encapsulation: Encapsulation, expect: &[&str]) {
         let addresses = |text: &str| text.split(',').map(|one| one.parse().unwrap()).collect::<Vec<IpAddr>>();
         let pod_cidrs = vec!["10.1.0.0/24".parse().unwrap(), "fd01::/64".parse().unwrap()];
-        let peers = [Peer { addresses: addresses(other), pod_cidrs }];
+        let peers = [Peer { addresses: addresses(other), pod_cidrs, public_key: None }];
         let routes =
             plan(&addresses(own), &peers, encapsulation, |address| address.to_string().ends_with('2'));
         let shown =

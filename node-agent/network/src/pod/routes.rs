@@ -12,7 +12,7 @@ use rtnetlink::{Handle, RouteMessageBuilder};
 
 use super::error::{Error, Result};
 use super::peers::{self, Encapsulation, Peer, Route};
-use super::{links, thread, underlay, vxlan};
+use super::{links, thread, underlay, vxlan, wireguard};
 use crate::Family;
 use crate::netlink::Subscription;
 
@@ -101,7 +101,8 @@ pub async fn set(own: Peer, peers: Vec<Peer>, encapsulation: Encapsulation) -> R
         let is_on_link = |address| paths.get(&address).is_some_and(|path| path.on_link);
         let routes = peers::plan(&own.addresses, &peers, encapsulation, is_on_link);
         let (tunneled, direct): (Vec<Route>, Vec<Route>) = routes.iter().partition(|route| route.tunneled);
-        let mut outcome = remove_others(&handle, &routes).await;
+        let mut outcome = remove_others(&handle, routes.iter().map(|route| route.cidr).collect()).await;
+        outcome = outcome.and(links::delete_with(&handle, wireguard::DEVICE).await);
         for route in &direct {
             outcome = outcome.and(add(&handle, route, None).await);
         }
@@ -110,6 +111,23 @@ pub async fn set(own: Peer, peers: Vec<Peer>, encapsulation: Encapsulation) -> R
                 tunneled.iter().copied().filter(|to| Family::of(to.node) == family).collect();
             let mtu = routes.iter().filter_map(|route| paths.get(&route.node)?.mtu).min();
             outcome = outcome.and(tunnel(&handle, family, &own, mtu, &routes).await);
+        }
+        outcome
+    })
+    .await
+}
+
+/// Makes our routes lead exactly these CIDRs into the device with this index, and removes the VXLAN devices.
+pub async fn set_through(device: u32, cidrs: BTreeSet<IpNet>) -> Result<()> {
+    thread::run(None, move |handle| async move {
+        let mut outcome = remove_others(&handle, cidrs.clone()).await;
+        for family in [Family::V4, Family::V6] {
+            outcome = outcome.and(links::delete_with(&handle, vxlan::device(family)).await);
+        }
+        for cidr in cidrs {
+            let route = local(cidr)?.protocol(RouteProtocol::from(PROTOCOL)).output_interface(device).build();
+            let added = handle.route().add(route).replace().execute().await;
+            outcome = outcome.and(added.map_err(Error::netlink(format!("routing {cidr}"))));
         }
         outcome
     })
@@ -151,8 +169,7 @@ async fn add(handle: &Handle, route: &Route, tunnel: Option<u32>) -> Result<()> 
     added.map_err(Error::netlink(format!("routing {cidr} to {node}")))
 }
 
-async fn remove_others(handle: &Handle, wanted: &[Route]) -> Result<()> {
-    let wanted: BTreeSet<IpNet> = wanted.iter().map(|route| route.cidr).collect();
+async fn remove_others(handle: &Handle, wanted: BTreeSet<IpNet>) -> Result<()> {
     for route in ours(handle, PROTOCOL).await? {
         if destination(&route).is_none_or(|cidr| !wanted.contains(&cidr)) {
             handle

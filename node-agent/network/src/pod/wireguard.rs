@@ -1,0 +1,228 @@
+//! WireGuard between the pods of different nodes, configured with the `wg` program.
+//!
+//! All other nodes' pod CIDRs are routed into one device, which drops what it has no key for. Rules in nftables keep these packets off
+//! every other interface, also while the device is gone (invariant N3).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use ipnet::IpNet;
+use rtnetlink::{LinkUnspec, LinkWireguard};
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt as _;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use super::error::{Error, Result};
+use super::ipam::gateway;
+use super::peers::Peer;
+use super::{links, thread};
+use crate::{Family, limits};
+
+/// The UDP port. 51820 and 51821 are left to a VPN that the machine may have.
+pub const PORT: u16 = 51822;
+/// Name of the device.
+pub const DEVICE: &str = "kontiki-wg";
+/// Bytes that WireGuard adds to a packet over IPv6. Over IPv4 they are 20 fewer.
+const OVERHEAD: u32 = 80;
+/// The MTU of Ethernet, for a node whose own is not known.
+const USUAL_MTU: u32 = 1500;
+/// Seconds between keepalives. They open the way to a node behind NAT, and keep it open.
+const KEEPALIVE_S: u32 = 25;
+/// Seconds for which a handshake shows that a peer is where WireGuard last saw it. Handshakes are repeated every two minutes.
+const SESSION_S: u64 = 180;
+
+/// What WireGuard needs to be told.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WireGuard {
+    /// The node's private key, in base64.
+    pub key_file: PathBuf,
+    /// The pod CIDRs of the whole cluster.
+    pub cluster_cidrs: Vec<IpNet>,
+}
+
+/// A peer of the device.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Entry {
+    endpoint: Option<SocketAddr>,
+    allowed: BTreeSet<IpNet>,
+}
+
+/// What the device has now.
+#[derive(Debug, Default)]
+struct Current {
+    has_our_key_and_port: bool,
+    /// By public key.
+    entries: BTreeMap<String, Entry>,
+    /// The keys of the peers that have a session.
+    live: BTreeSet<String>,
+}
+
+impl WireGuard {
+    fn private_key(&self) -> Result<String> {
+        let text = std::fs::read_to_string(&self.key_file).map_err(Error::file("reading", &self.key_file))?;
+        Ok(text.trim().to_owned())
+    }
+
+    pub(super) async fn public_key(&self) -> Result<String> {
+        Ok(wg(&["pubkey"], &self.private_key()?).await?.trim().to_owned())
+    }
+
+    /// Gives the device exactly these peers. Sessions go on.
+    pub(super) async fn configure(&self, own: &[IpAddr], peers: &[Peer]) -> Result<()> {
+        let key = self.private_key()?;
+        let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let current = parse(&wg(&["show", DEVICE, "dump"], "").await?, &key, now_s);
+        let wanted = plan(own, &self.cluster_cidrs, peers, &current);
+        if current.has_our_key_and_port && wanted == current.entries {
+            return Ok(());
+        }
+        let mut text = format!("[Interface]\nPrivateKey = {key}\nListenPort = {PORT}\n");
+        for (key, Entry { endpoint, allowed }) in &wanted {
+            text += &format!("[Peer]\nPublicKey = {key}\nPersistentKeepalive = {KEEPALIVE_S}\n");
+            text.extend(allowed.iter().map(|cidr| format!("AllowedIPs = {cidr}\n")));
+            text.extend(endpoint.map(|endpoint| format!("Endpoint = {endpoint}\n")));
+        }
+        wg(&["syncconf", DEVICE, "/dev/stdin"], &text).await.map(drop)
+    }
+}
+
+/// The peers that the device is to have, by public key.
+///
+/// A peer with a session keeps the endpoint that WireGuard has learned: behind NAT it is not the node's address. A node can copy the
+/// public key of another. Then neither address is believed, and the true holder is found by its keepalives.
+fn plan(own: &[IpAddr], cluster_cidrs: &[IpNet], peers: &[Peer], current: &Current) -> BTreeMap<String, Entry> {
+    let is_usable = |address: &&IpAddr| {
+        // An address among the pods would send the encrypted packets into the device again.
+        let is_pod = cluster_cidrs.iter().any(|cidr| cidr.contains(*address));
+        let is_local = address.is_loopback() || address.is_unspecified() || own.contains(*address);
+        !is_pod && !is_local && own.iter().any(|own| Family::of(*own) == Family::of(**address))
+    };
+    let mut wanted: BTreeMap<String, Entry> = BTreeMap::new();
+    for peer in peers {
+        let Some(key) = peer.public_key.as_ref().filter(|key| is_key(key)) else { continue };
+        let learned = current.entries.get(key).and_then(|entry| entry.endpoint);
+        let reported = peer.addresses.iter().find(is_usable).map(|address| SocketAddr::new(*address, PORT));
+        let keeps_learned = current.live.contains(key) || wanted.contains_key(key);
+        let entry = wanted.entry(key.clone()).or_default();
+        entry.endpoint = if keeps_learned { learned } else { reported.or(learned) };
+        entry.allowed.extend(peer.pod_cidrs.iter().map(IpNet::trunc));
+    }
+    wanted
+}
+
+/// Whether this is 32 bytes in canonical base64. Nodes write their keys themselves, and one bad key would spoil the whole configuration.
+fn is_key(text: &str) -> bool {
+    let [digits @ .., last, b'='] = text.as_bytes() else { return false };
+    digits.len() == 42
+        && digits.iter().all(|digit| digit.is_ascii_alphanumeric() || b"+/".contains(digit))
+        && b"AEIMQUYcgkosw048".contains(last)
+}
+
+/// Reads the output of `wg show DEVICE dump`: a line for the device, and one for each peer.
+fn parse(dump: &str, private_key: &str, now_s: u64) -> Current {
+    let mut current = Current::default();
+    for line in dump.lines() {
+        match line.split('\t').collect::<Vec<_>>()[..] {
+            [key, _, port, _] => current.has_our_key_and_port = key == private_key && port.parse::<u16>() == Ok(PORT),
+            [key, _, endpoint, allowed, handshake_s, _, _, _] => {
+                let allowed = allowed.split(',').filter_map(|cidr| cidr.parse().ok()).collect();
+                current.entries.insert(key.to_owned(), Entry { endpoint: endpoint.parse().ok(), allowed });
+                if handshake_s.parse::<u64>().is_ok_and(|at| now_s.saturating_sub(at) < SESSION_S) {
+                    current.live.insert(key.to_owned());
+                }
+            }
+            _ => {}
+        }
+    }
+    current
+}
+
+/// Makes the device, and answers its index. `link_mtu` is that of the interface with the node's address.
+pub async fn ensure(pod_cidrs: Vec<IpNet>, link_mtu: Option<u32>) -> Result<u32> {
+    thread::run(None, move |handle| async move {
+        if links::find(&handle, DEVICE).await?.is_none()
+            && let Err(refusal) = handle.link().add(LinkWireguard::new(DEVICE).build()).execute().await
+            && !start_in_user_space().await
+        {
+            return Err(Error::Invalid(format!(
+                "the kernel makes no WireGuard device ({refusal}): load the module wireguard, or install wireguard-go"
+            )));
+        }
+        let index = links::require(&handle, DEVICE).await?;
+        let mtu = link_mtu.unwrap_or(USUAL_MTU).saturating_sub(OVERHEAD);
+        let change = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
+        handle.link().set(change).execute().await.map_err(Error::netlink(format!("starting {DEVICE}")))?;
+        // Peers accept only sources in our pod CIDRs, also from the node itself.
+        for address in pod_cidrs.iter().filter_map(gateway) {
+            links::add_address(&handle, index, address.into()).await?;
+        }
+        Ok(index)
+    })
+    .await
+}
+
+/// The program goes into the background by itself, and ends when its device is deleted.
+async fn start_in_user_space() -> bool {
+    let mut command = Command::new("wireguard-go");
+    command.arg(DEVICE).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+    matches!(timeout(limits::LOAD_TIMEOUT, command.status()).await, Ok(Ok(status)) if status.success())
+}
+
+/// Keys go through standard input, where other users cannot see them.
+async fn wg(arguments: &[&str], input: &str) -> Result<String> {
+    let failed = |reason: String| Error::Program { program: format!("wg {}", arguments.join(" ")), reason };
+    let mut command = Command::new("wg");
+    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    let mut child = command.spawn().map_err(|why| failed(format!("{why}; install wireguard-tools")))?;
+    let mut stdin = child.stdin.take().expect("stdin was asked to be a pipe");
+    let run = async move {
+        // If the program refuses early, its complaint says more than the broken pipe.
+        _ = stdin.write_all(input.as_bytes()).await;
+        drop(stdin);
+        child.wait_with_output().await
+    };
+    let output = timeout(limits::LOAD_TIMEOUT, run).await.map_err(|why| failed(why.to_string()))?;
+    let output = output.map_err(|why| failed(why.to_string()))?;
+    if !output.status.success() {
+        let complaint = String::from_utf8_lossy(&output.stderr);
+        return Err(failed(complaint.trim().chars().take(limits::COMPLAINT_CHARS_MAX).collect()));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KEY: &str = "HIgo9xNzJMWLKASShiTqIybxZ0U3wGLiUeJ1PKf8ykw=";
+
+    /// The endpoints that are planned for peers with these keys and addresses, when the last handshake of `KEY` is so old.
+    fn endpoints(peers: &[(&str, &str)], handshake_age_s: u64) -> Vec<String> {
+        let peer = |(key, address): &(&str, &str)| Peer {
+            addresses: vec![address.parse().unwrap()],
+            pod_cidrs: vec!["10.244.2.0/24".parse().unwrap()],
+            public_key: Some(key.to_string()),
+        };
+        let dump = format!("a\tb\t{PORT}\toff\n{KEY}\t(none)\t203.0.113.9:1024\t10.244.2.0/24\t1000\t1\t1\t25\n");
+        let (current, peers) = (parse(&dump, "a", 1000 + handshake_age_s), peers.iter().map(peer).collect::<Vec<_>>());
+        let planned = plan(&[IpAddr::from([192, 0, 2, 1])], &["10.244.0.0/16".parse().unwrap()], &peers, &current);
+        planned.values().map(|entry| entry.endpoint.unwrap().to_string()).collect()
+    }
+
+    #[test]
+    fn a_learned_endpoint_holds_during_a_session_and_against_a_node_that_lies() {
+        let learned = ["203.0.113.9:1024"];
+        assert_eq!(endpoints(&[(KEY, "192.0.2.2")], 10), learned);
+        assert_eq!(endpoints(&[(KEY, "192.0.2.2")], 200), ["192.0.2.2:51822"]);
+        assert_eq!(endpoints(&[(KEY, "192.0.2.2"), (KEY, "192.0.2.3")], 200), learned);
+        assert_eq!(endpoints(&[(KEY, "10.244.2.7")], 200), learned);
+        for key in ["", "=", &KEY[1..], &KEY.replace("kw=", "kx="), &KEY.replace('H', "\n")] {
+            assert!(endpoints(&[(key, "192.0.2.2")], 200).is_empty(), "{key}");
+        }
+    }
+}
