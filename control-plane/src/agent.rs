@@ -188,8 +188,9 @@ impl Agent {
             let (outages, client) = (outages.clone(), Client::new(objects.clone()));
             parts.spawn(async move {
                 let published = Box::pin(peers::publish_key(&name, public_key.as_deref(), &client, &of));
-                let kept =
-                    async { tokio::join!(peers::follow(&name, &network, &of), network.maintain(&outages), published) };
+                let kept = async {
+                    tokio::join!(peers::follow(&name, &network, &of), network.maintain(&outages), published)
+                };
                 ending.run_until_cancelled(kept).await;
                 ("routes", Ok(()))
             });

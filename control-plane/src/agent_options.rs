@@ -213,7 +213,9 @@ impl Options {
             return refuse("ingressProxyProtocol needs ingressTrustedProxies, which says who speaks it");
         }
         if self.wireguard().is_some() && self.container_runtime_endpoint.is_some() {
-            return refuse("WireGuard needs the built-in container runtime; with another one, use the encryption of its CNI plugin");
+            return refuse(
+                "WireGuard needs the built-in container runtime; with another one, use the encryption of its CNI plugin",
+            );
         }
         if self.ingress_memory_limit_mib < 32 {
             return refuse("ingressMemoryLimitMiB must be 32 or more");
@@ -293,7 +295,8 @@ impl Options {
     }
 
     pub(crate) fn firewall(&self) -> firewall::Needs {
-        let tunnel = if self.wireguard().is_some() { network::pod::WIREGUARD_PORT } else { network::pod::VXLAN_PORT };
+        let tunnel =
+            if self.wireguard().is_some() { network::pod::WIREGUARD_PORT } else { network::pod::VXLAN_PORT };
         let ports = vec![format!("{}/tcp", self.port), format!("{tunnel}/udp")];
         firewall::Needs { ranges: self.cluster_cidr.iter().collect(), ports }
     }

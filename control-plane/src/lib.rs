@@ -108,8 +108,8 @@ pub use files::FileError;
 pub use host::{Connect, Host};
 #[cfg(feature = "kube")]
 pub use kube_client::{KubeContext, NotInProcess};
-pub use pod_encryption::PodEncryption;
 pub use options::{Options, Peer};
+pub use pod_encryption::PodEncryption;
 
 // What the signatures above name, so that this crate is the only dependency.
 pub use api::{self, Cidrs, Status};

@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use client::{Client, Informers, error::chain, peers::{Peers, WIREGUARD_PUBLIC_KEY}};
+use client::{
+    Client, Informers,
+    error::chain,
+    peers::{Peers, WIREGUARD_PUBLIC_KEY},
+};
 use k8s_openapi::api::core::v1::Node;
 use network::pod::{Peer, PodNetwork};
 use tokio::time::Instant;
@@ -44,7 +48,10 @@ pub(crate) async fn follow(own: &str, network: &PodNetwork, informers: &Informer
 }
 
 /// If the node uses WireGuard: makes its key once, and its device. Answers the public key.
-pub(crate) async fn start_wireguard(options: &Options, network: &PodNetwork) -> Result<Option<String>, String> {
+pub(crate) async fn start_wireguard(
+    options: &Options,
+    network: &PodNetwork,
+) -> Result<Option<String>, String> {
     if let Some(settings) = options.wireguard().filter(|settings| !settings.key_file.exists()) {
         let mut key: [u8; 32] = rand::random();
         // Clamped as in RFC 7748, which is how the device reports it.

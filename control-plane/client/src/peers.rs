@@ -74,7 +74,8 @@ struct Peer(Arc<Node>);
 impl From<Node> for Peer {
     fn from(mut node: Node) -> Self {
         let key = node.metadata.annotations.take().and_then(|mut all| all.remove_entry(WIREGUARD_PUBLIC_KEY));
-        let metadata = ObjectMeta { annotations: key.map(|key| [key].into()), managed_fields: None, ..node.metadata };
+        let metadata =
+            ObjectMeta { annotations: key.map(|key| [key].into()), managed_fields: None, ..node.metadata };
         let spec = node.spec.map(|spec| NodeSpec {
             pod_cidr: spec.pod_cidr,
             pod_cidrs: spec.pod_cidrs,

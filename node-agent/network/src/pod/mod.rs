@@ -140,7 +140,9 @@ impl PodNetwork {
     pub async fn start_wireguard(&self) -> Result<Option<String>> {
         let Some(settings) = &self.options.wireguard else { return Ok(None) };
         if cni::Plugins::load(&self.options.cni).is_some() {
-            return Err(Error::Invalid("WireGuard cannot be used with a CNI configuration: use the plugin's encryption".into()));
+            return Err(Error::Invalid(
+                "WireGuard cannot be used with a CNI configuration: use the plugin's encryption".into(),
+            ));
         }
         let key = settings.public_key().await?;
         wireguard::ensure(Vec::new(), underlay::mtu_of(&self.options.node_addresses).await?).await?;
@@ -364,15 +366,20 @@ impl PodNetwork {
         if let Some(settings) = &self.options.wireguard {
             let mtu = *self.mtu.lock();
             let device = wireguard::ensure(pod_cidrs, mtu).await?;
-            let cidrs: BTreeSet<IpNet> = peers.iter().flat_map(|peer| &peer.pod_cidrs).map(IpNet::trunc).collect();
+            let cidrs: BTreeSet<IpNet> =
+                peers.iter().flat_map(|peer| &peer.pod_cidrs).map(IpNet::trunc).collect();
             let routed = routes::set_through(device, cidrs).await;
             return settings.configure(&self.options.node_addresses, &peers).await.and(routed);
         }
         // A CNI plugin that connects networks brings its own tunnels.
         let has_plugin = cni::Plugins::load(&self.options.cni).is_some();
         let encapsulation = if has_plugin { Encapsulation::Never } else { self.options.encapsulation };
-        routes::set(Peer { addresses: self.options.node_addresses.clone(), pod_cidrs, public_key: None }, peers, encapsulation)
-            .await
+        routes::set(
+            Peer { addresses: self.options.node_addresses.clone(), pod_cidrs, public_key: None },
+            peers,
+            encapsulation,
+        )
+        .await
     }
 
     /// Removes everything from the kernel: tables, routes, tunnels.

@@ -106,7 +106,12 @@ pub fn tunnel_rules(options: &Options, peers: &[Peer]) -> String {
     let (table, group) = (options.table(), options.interface_group());
     // The identifier follows the 64 bits of the UDP header and 32 bits of flags.
     let wrapped = format!("udp dport {} @th,96,24 {}", vxlan::PORT, vxlan::VNI);
-    let devices = format!("{{ \"{}\", \"{}\", \"{}\" }}", vxlan::device(Family::V4), vxlan::device(Family::V6), wireguard::DEVICE);
+    let devices = format!(
+        "{{ \"{}\", \"{}\", \"{}\" }}",
+        vxlan::device(Family::V4),
+        vxlan::device(Family::V6),
+        wireguard::DEVICE
+    );
     let mut text = format!("add table inet {table}\n");
     for (chain, hook) in [
         ("tunnel-input", "filter hook input priority filter"),
@@ -154,18 +159,32 @@ pub fn wireguard_rules(options: &Options) -> String {
         ("wireguard-in", "prerouting priority raw", "saddr", "iif"),
         ("wireguard-out", "postrouting priority filter", "daddr", "oif"),
     ] {
-        line(&mut text, format_args!("add chain inet {table} {chain} {{ type filter hook {hook}; policy accept; }}"));
+        line(
+            &mut text,
+            format_args!("add chain inet {table} {chain} {{ type filter hook {hook}; policy accept; }}"),
+        );
         line(&mut text, format_args!("flush chain inet {table} {chain}"));
         let elsewhere = format!("{interface}group != {group} {interface}name != {{ \"lo\", \"{device}\" }}");
         for cidr in &settings.cluster_cidrs {
             let (ip, cidr) = (Family::of(cidr.addr()).nft(), cidr.trunc());
-            line(&mut text, format_args!("add rule inet {table} {chain} {ip} {address} {cidr} {elsewhere} counter drop"));
+            line(
+                &mut text,
+                format_args!("add rule inet {table} {chain} {ip} {address} {cidr} {elsewhere} counter drop"),
+            );
         }
     }
     // What is not tracked is not translated, so no host port or Service can take WireGuard's packets.
     let port = wireguard::PORT;
-    line(&mut text, format_args!("add rule inet {table} wireguard-in udp dport {port} fib daddr type local notrack"));
-    line(&mut text, format_args!("add chain inet {table} wireguard-own {{ type filter hook output priority raw; policy accept; }}"));
+    line(
+        &mut text,
+        format_args!("add rule inet {table} wireguard-in udp dport {port} fib daddr type local notrack"),
+    );
+    line(
+        &mut text,
+        format_args!(
+            "add chain inet {table} wireguard-own {{ type filter hook output priority raw; policy accept; }}"
+        ),
+    );
     line(&mut text, format_args!("flush chain inet {table} wireguard-own"));
     line(&mut text, format_args!("add rule inet {table} wireguard-own udp sport {port} notrack"));
     text
@@ -235,7 +254,11 @@ mod tests {
     fn pods_keep_their_address_inside_the_cluster_only() {
         let mut options = Options::new("n1", "/state".into());
         options.no_masquerade = vec!["10.99.0.0/16".parse().unwrap()];
-        let peers = [Peer { addresses: Vec::new(), pod_cidrs: vec!["10.1.1.0/24".parse().unwrap()], public_key: None }];
+        let peers = [Peer {
+            addresses: Vec::new(),
+            pod_cidrs: vec!["10.1.1.0/24".parse().unwrap()],
+            public_key: None,
+        }];
         let text = masquerade_rules(&options, &["10.1.0.0/24".parse().unwrap()], &peers);
         let rules: Vec<_> = text
             .lines()

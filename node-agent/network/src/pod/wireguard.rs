@@ -95,7 +95,12 @@ impl WireGuard {
 ///
 /// A peer with a session keeps the endpoint that WireGuard has learned: behind NAT it is not the node's address. A node can copy the
 /// public key of another. Then neither address is believed, and the true holder is found by its keepalives.
-fn plan(own: &[IpAddr], cluster_cidrs: &[IpNet], peers: &[Peer], current: &Current) -> BTreeMap<String, Entry> {
+fn plan(
+    own: &[IpAddr],
+    cluster_cidrs: &[IpNet],
+    peers: &[Peer],
+    current: &Current,
+) -> BTreeMap<String, Entry> {
     let is_usable = |address: &&IpAddr| {
         // An address among the pods would send the encrypted packets into the device again.
         let is_pod = cluster_cidrs.iter().any(|cidr| cidr.contains(*address));
@@ -128,7 +133,9 @@ fn parse(dump: &str, private_key: &str, now_s: u64) -> Current {
     let mut current = Current::default();
     for line in dump.lines() {
         match line.split('\t').collect::<Vec<_>>()[..] {
-            [key, _, port, _] => current.has_our_key_and_port = key == private_key && port.parse::<u16>() == Ok(PORT),
+            [key, _, port, _] => {
+                current.has_our_key_and_port = key == private_key && port.parse::<u16>() == Ok(PORT)
+            }
             [key, _, endpoint, allowed, handshake_s, _, _, _] => {
                 let allowed = allowed.split(',').filter_map(|cidr| cidr.parse().ok()).collect();
                 current.entries.insert(key.to_owned(), Entry { endpoint: endpoint.parse().ok(), allowed });
@@ -177,7 +184,12 @@ async fn start_in_user_space() -> bool {
 async fn wg(arguments: &[&str], input: &str) -> Result<String> {
     let failed = |reason: String| Error::Program { program: format!("wg {}", arguments.join(" ")), reason };
     let mut command = Command::new("wg");
-    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    command
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true);
     let mut child = command.spawn().map_err(|why| failed(format!("{why}; install wireguard-tools")))?;
     let mut stdin = child.stdin.take().expect("stdin was asked to be a pipe");
     let run = async move {
@@ -208,9 +220,12 @@ mod tests {
             pod_cidrs: vec!["10.244.2.0/24".parse().unwrap()],
             public_key: Some(key.to_string()),
         };
-        let dump = format!("a\tb\t{PORT}\toff\n{KEY}\t(none)\t203.0.113.9:1024\t10.244.2.0/24\t1000\t1\t1\t25\n");
-        let (current, peers) = (parse(&dump, "a", 1000 + handshake_age_s), peers.iter().map(peer).collect::<Vec<_>>());
-        let planned = plan(&[IpAddr::from([192, 0, 2, 1])], &["10.244.0.0/16".parse().unwrap()], &peers, &current);
+        let dump =
+            format!("a\tb\t{PORT}\toff\n{KEY}\t(none)\t203.0.113.9:1024\t10.244.2.0/24\t1000\t1\t1\t25\n");
+        let (current, peers) =
+            (parse(&dump, "a", 1000 + handshake_age_s), peers.iter().map(peer).collect::<Vec<_>>());
+        let planned =
+            plan(&[IpAddr::from([192, 0, 2, 1])], &["10.244.0.0/16".parse().unwrap()], &peers, &current);
         planned.values().map(|entry| entry.endpoint.unwrap().to_string()).collect()
     }
 
