@@ -16,7 +16,7 @@ use tracing::{info, warn};
 
 pub use crate::{agent_options::Options, subprocess::run_subprocess};
 use crate::{
-    dns_process, image_import, ingress_proxy,
+    Component, dns_process, image_import, ingress_proxy,
     join::upkeep::{self, Upkeep},
     peers, ranges, resolver, tunnel,
 };
@@ -124,12 +124,17 @@ impl Agent {
             });
         }
         let dns_address = ranges::dns_address(options.service_cidr);
-        network::address::add(dns_address).await?;
-        let (of, dns_feed) =
-            (resolver::dns_options(&options, dns_address), dns::Feed::new(&informers, &options.name));
-        let dns = dns_process::Supervisor::start(of, &options.data_dir, dns_feed.clone(), stop.clone());
-        let dns = dns.await.map_err(Error::Dns)?;
-        parts.spawn(async move { ("cluster DNS", dns.await.map_err(Error::Dns)) });
+        let dns_feed = (!options.disable.contains(&Component::Dns)).then(|| dns::Feed::new(&informers, &options.name));
+        if let Some(feed) = dns_feed.clone() {
+            network::address::add(dns_address).await?;
+            let of = resolver::dns_options(&options, dns_address);
+            let dns = dns_process::Supervisor::start(of, &options.data_dir, feed, stop.clone());
+            let dns = dns.await.map_err(Error::Dns)?;
+            parts.spawn(async move { ("cluster DNS", dns.await.map_err(Error::Dns)) });
+        } else {
+            dns_process::remove(&options.data_dir).await.map_err(Error::Dns)?;
+            network::address::remove(dns_address).await?;
+        }
         let health = proxy::Health::default();
         let outages = health.outages();
         let serving = health.clone().serve(options.name.clone(), informers.clone(), stop.clone());
@@ -173,16 +178,28 @@ impl Agent {
         let told = policies.clone();
         let server = server.telling_ports_to(Box::new(move |tcp, udp| told.set_proxy_ports(tcp, udp)));
         let ingress_metrics = server.metrics();
-        let ending = stop.clone();
-        parts.spawn(async move {
-            server.run(ending).await;
-            ("ingress", Ok(()))
-        });
-        let (of, ending) = (informers.clone(), stop.clone());
-        parts.spawn(async move {
-            tokio::join!(writer.run(ending.clone()), enforcer.run(of, ending));
-            ("network policies", Ok(()))
-        });
+        if options.disable.contains(&Component::Ingress) {
+            drop(server);
+            policies.set_proxy_ports(&[], &[]);
+            ingress_proxy::remove(&options).await?;
+        } else {
+            let ending = stop.clone();
+            parts.spawn(async move {
+                server.run(ending).await;
+                ("ingress", Ok(()))
+            });
+        }
+        let enforces_policies = !options.disable.contains(&Component::NetworkPolicy);
+        if enforces_policies {
+            let (of, ending) = (informers.clone(), stop.clone());
+            parts.spawn(async move {
+                tokio::join!(writer.run(ending.clone()), enforcer.run(of, ending));
+                ("network policies", Ok(()))
+            });
+        } else {
+            warn!("network policies are disabled: this node does not enforce them");
+            enforcer.remove().await.map_err(|why| Error::Network(why.to_string()))?;
+        }
         if let Some(network) = pod_network {
             let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
             let (outages, client) = (outages.clone(), Client::new(objects.clone()));
@@ -204,12 +221,14 @@ impl Agent {
         let monitor = supervisor.monitor();
         let isolate: node_agent::Isolate = Arc::new(move |pod, addresses| {
             let policies = policies.clone();
-            Box::pin(async move { policies.isolate(&pod, &addresses).await })
+            Box::pin(async move { !enforces_policies || policies.isolate(&pod, &addresses).await })
         });
-        let health: node_agent::HealthCheck =
-            Arc::new(move || outages.describe().or_else(|| own_address.as_ref()?.fault()));
+        let health: node_agent::HealthCheck = Arc::new(move || outages.describe());
+        let readiness: node_agent::HealthCheck = Arc::new(move || own_address.as_ref()?.fault());
         let metrics: node_agent::WriteMetrics = Arc::new(move |text| {
-            dns_feed.write_metrics(text);
+            if let Some(feed) = &dns_feed {
+                feed.write_metrics(text);
+            }
             text.push_str(&ingress_metrics.to_string());
             monitor.write_metrics(text);
             counted.write_metrics(text);
@@ -218,7 +237,7 @@ impl Agent {
         let agent = node_agent::AgentPlugin::new(Box::new(move || {
             let agent = node_agent::Agent::new(of.clone(), objects.clone(), runtime.clone())?;
             let agent = agent.isolated_by(isolate.clone()).with_prober(Arc::new(node_agent::TcpProber));
-            Ok(agent.with_health_check(health.clone()).with_metrics(metrics.clone()))
+            Ok(agent.with_health_check(health.clone()).with_readiness_check(readiness.clone()).with_metrics(metrics.clone()))
         }))?;
         let handle = agent.handle();
         let (port, ending) = (handle.server_port(), stop.clone());

@@ -16,7 +16,7 @@ use network::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{agent::Error, ranges, resolver::resolv_conf};
+use crate::{Component, agent::Error, http_proxy, ranges, registration, resolver::resolv_conf};
 
 /// Options of an [`Agent`](crate::agent::Agent).
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -88,6 +88,27 @@ pub struct Options {
     /// Provider ID of this machine, if the cloud-controller-manager cannot find it out.
     #[serde(rename = "providerID")]
     pub provider_id: Option<String>,
+    /// Labels of the Node. They are set at every start.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub node_labels: BTreeMap<String, String>,
+    /// Taints of the Node, each `KEY[=VALUE]:EFFECT`. They are set when it first registers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub node_taints: Vec<String>,
+    /// Built-in components to switch off: `ingress`, `servicelb`, `local-storage`, `dns`, `network-policy`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub disable: Vec<Component>,
+    /// URL of the proxy for image pulls over plain HTTP.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub http_proxy: Option<String>,
+    /// URL of the proxy for image pulls over HTTPS. With neither proxy, those of the environment apply.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub https_proxy: Option<String>,
+    /// Domains, addresses and CIDRs that are reached without a proxy, besides those of the cluster.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub no_proxy: Vec<String>,
+    /// Maximum number of processes and threads in one pod; -1 for no limit. 16,384 by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_pids_limit: Option<i64>,
     /// Maximum number of pods on the node.
     pub pods_max: u32,
     /// Whether pods without a seccomp profile get `RuntimeDefault` instead of none.
@@ -111,6 +132,9 @@ pub struct Options {
     pub reserved_system_cpus: String,
     /// `cpu` and `memory` that are reserved for the system; 100m and 256Mi by default, and at most a tenth of the memory.
     pub system_reserved: BTreeMap<String, String>,
+    /// The same for the agent and the runtime. The two are added.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub kube_reserved: BTreeMap<String, String>,
     /// Under cgroup v2, whether the OOM killer ends one process of a container instead of all.
     #[serde(rename = "singleProcessOOMKill")]
     pub single_process_oom_kill: bool,
@@ -159,6 +183,13 @@ impl Default for Options {
             domain: defaults.domain,
             cloud_provider: None,
             provider_id: None,
+            node_labels: BTreeMap::new(),
+            node_taints: Vec::new(),
+            disable: Vec::new(),
+            http_proxy: None,
+            https_proxy: None,
+            no_proxy: Vec::new(),
+            pod_pids_limit: None,
             pods_max: 110,
             seccomp_default: false,
             allowed_unsafe_sysctls: Vec::new(),
@@ -170,6 +201,7 @@ impl Default for Options {
             cpu_manager_policy: node_agent::cpu::Policy::None,
             reserved_system_cpus: String::new(),
             system_reserved: BTreeMap::new(),
+            kube_reserved: BTreeMap::new(),
             single_process_oom_kill: false,
             memory_swap: node_agent::MemorySwap::default(),
             image_credential_provider_config: None,
@@ -220,6 +252,15 @@ impl Options {
         if self.ingress_memory_limit_mib < 32 {
             return refuse("ingressMemoryLimitMiB must be 32 or more");
         }
+        for (key, value) in &self.node_labels {
+            registration::check_label(key, value).map_err(Error::Options)?;
+        }
+        for taint in &self.node_taints {
+            registration::taint(taint).map_err(Error::Options)?;
+        }
+        for url in [&self.http_proxy, &self.https_proxy] {
+            http_proxy::check(url.as_deref()).map_err(Error::Options)?;
+        }
         ranges::check(self.cluster_cidr, self.service_cidr).map_err(|why| Error::Options(why.to_string()))
     }
 
@@ -265,6 +306,8 @@ impl Options {
         options.image_dirs.extend(self.image_dirs.iter().cloned());
         let usual = ["/etc/kontiki/registries.yaml", "/etc/rancher/k3s/registries.yaml"].map(PathBuf::from);
         options.registries_files = self.private_registry.iter().cloned().chain(usual).collect();
+        let exceptions = http_proxy::exceptions(&self.no_proxy, [self.cluster_cidr, self.service_cidr], &self.domain);
+        options.proxies = runtime::Proxies { http: self.http_proxy.clone(), https: self.https_proxy.clone(), exceptions };
         options.network.no_masquerade = self.cluster_cidr.iter().chain(self.service_cidr.iter()).collect();
         options.network.node_addresses = self.addresses();
         options.network.ingress_proxy = Some(network::IngressProxy {
@@ -325,6 +368,10 @@ impl Options {
             resolv_conf: resolv_conf(),
             external_cloud_provider: self.cloud_provider.is_some(),
             provider_id: self.provider_id.clone(),
+            labels: self.node_labels.clone(),
+            register_with_taints: self.node_taints.iter().filter_map(|text| registration::taint(text).ok()).collect(),
+            pod_pids_limit: self.pod_pids_limit,
+            kube_reserved: self.kube_reserved.clone(),
             pods_max: self.pods_max,
             server_addr: SocketAddr::new(self.wildcard(), self.port),
             server_tls: Some(node_agent::ServerTls {

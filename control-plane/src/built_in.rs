@@ -8,7 +8,7 @@ use registry::Apis;
 use scheduler::SchedulerPlugin;
 use tokio::sync::watch;
 
-use crate::{Error, Options, pki::Pki};
+use crate::{Component, Error, Options, pki::Pki};
 
 /// Those that the options ask for.
 pub(crate) fn plugins(
@@ -33,12 +33,14 @@ pub(crate) fn plugins(
         let settings = controllers::Options {
             signing_key: controllers::Secret(pki.ca_key().to_owned()),
             rotating_ca,
-            external_cloud_provider: options.cloud_provider.is_some(),
+            external_cloud_provider: options.cloud_provider.is_some() || options.disable.contains(&Component::LoadBalancer),
             node_eviction: options.node_eviction,
             ..controller_options(options.cluster_cidr, options.node_grace_s, pki.ca().to_owned())
         };
         let all = if is_generic { controllers::generic(settings) } else { controllers::all(settings) };
-        plugins.extend(select(all.map_err(Error::options)?, &options.enabled_controllers)?);
+        let mut selected = select(all.map_err(Error::options)?, &options.enabled_controllers)?;
+        selected.retain(|one| !options.disable.iter().any(|off| off.controllers().contains(&one.name())));
+        plugins.extend(selected);
     }
     Ok(plugins)
 }
@@ -80,6 +82,19 @@ fn key(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_disabled_component_loses_its_controllers() {
+        crate::install_crypto();
+        let pki = Pki::create().unwrap();
+        let count = |names: &[&str]| {
+            let disable = names.iter().map(|name| name.parse().unwrap()).collect();
+            let options = Options { disable, enabled_controllers: vec!["*".to_owned()], ..Options::default() };
+            plugins(&options, &pki, None, Vec::new()).unwrap().len()
+        };
+        assert_eq!(count(&[]) - count(&["traefik", "local-storage", "servicelb"]), 3);
+        assert!("nginx".parse::<Component>().unwrap_err().to_string().contains("network-policy"));
+    }
 
     #[test]
     fn controllers_are_selected_as_upstream_selects_them() {

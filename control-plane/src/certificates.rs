@@ -66,7 +66,9 @@ impl CertificateRole {
     pub(crate) fn create(self, options: &Options, pki: &Pki) -> Result<Issued, Error> {
         Ok(match self {
             Self::Clients => {
-                let mut issued = pki.server(&options.name, &api_addresses(options), &options.domain)?;
+                let mut names = options.tls_san.clone();
+                names.retain(|name| name.parse::<IpAddr>().is_err());
+                let mut issued = pki.server_with_names(&options.name, &api_addresses(options), &options.domain, &names)?;
                 // For clients that trust only an earlier CA: most pods read `ca.crt` once.
                 issued.certificate =
                     pki::with_cross_certificates(&issued.certificate, pki.cross_certificates());
@@ -153,7 +155,8 @@ pub(crate) async fn renew(
 /// The addresses in the certificate of a server's API.
 pub(crate) fn api_addresses(options: &Options) -> Vec<IpAddr> {
     let service = options.service_cidr.host(1);
-    let others: Vec<IpAddr> = options.virtual_ip.into_iter().chain([service]).collect();
+    let further = options.tls_san.iter().filter_map(|name| name.parse::<IpAddr>().ok());
+    let others: Vec<IpAddr> = options.virtual_ip.into_iter().chain([service]).chain(further).collect();
     addresses(options, &[options.listen], &others)
 }
 
@@ -175,6 +178,22 @@ fn read(path: &Path) -> Result<String, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_serving_certificate_has_the_further_names_and_addresses() {
+        use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
+        crate::install_crypto();
+        let options = Options { tls_san: vec!["*.example.com".into(), "192.0.2.7".into()], ..Options::default() };
+        options.validate().unwrap();
+        let issued = CertificateRole::Clients.create(&options, &Pki::create().unwrap()).unwrap();
+        let certificate = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();
+        let parsed = rustls::server::ParsedCertificate::try_from(&certificate).unwrap();
+        for (name, expect) in [("api.example.com", true), ("192.0.2.7", true), ("example.org", false)] {
+            let verified = rustls::client::verify_server_name(&parsed, &ServerName::try_from(name).unwrap());
+            assert_eq!(verified.is_ok(), expect, "{name}");
+        }
+        Options { tls_san: vec!["https://a".into()], ..options }.validate().unwrap_err();
+    }
 
     #[test]
     fn each_is_renewed_when_a_third_of_its_year_is_left() {

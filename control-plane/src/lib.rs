@@ -50,6 +50,7 @@ mod builder;
 mod built_in;
 mod certificates;
 mod cloud;
+mod component;
 mod control_plane;
 mod crds;
 #[cfg(feature = "node")]
@@ -60,6 +61,7 @@ pub mod files;
 mod host;
 #[doc(hidden)]
 pub mod http;
+mod http_proxy;
 #[cfg(feature = "node")]
 mod image_import;
 #[cfg(feature = "node")]
@@ -77,6 +79,8 @@ mod pod_encryption;
 mod presence;
 #[doc(hidden)]
 pub mod ranges;
+#[cfg(feature = "node")]
+mod registration;
 #[cfg(feature = "node")]
 mod resolver;
 pub mod roles;
@@ -102,6 +106,7 @@ mod virtual_ip;
 pub use agent::Agent;
 pub use builder::Builder;
 pub use cloud::CloudProvider;
+pub use component::Component;
 pub use control_plane::ControlPlane;
 pub use error::Error;
 pub use files::FileError;

@@ -10,7 +10,7 @@ use ipnet::Ipv4Net;
 use registry::Apis;
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, ranges};
+use crate::{Component, Error, http_proxy, ranges};
 
 /// An initial member of the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +44,9 @@ pub struct Options {
     /// Address at which pods, nodes and other servers reach this one; the serving certificate is valid for it. Loopback by default.
     /// With `0.0.0.0` or `::` it is detected, and detected again when it is gone.
     pub advertise: IpAddr,
+    /// Further DNS names and IP addresses for the serving certificate, such as those of a load balancer.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tls_san: Vec<String>,
     /// The initial members of the store, including this one, each with `name` and `url`. Empty for a cluster of one.
     pub peers: Vec<Peer>,
     /// Whether this server was added to an existing cluster of `peers`, like etcd's `--initial-cluster-state existing`.
@@ -114,6 +117,15 @@ pub struct Options {
     pub deny_service_external_ips: bool,
     /// Admission plugins to disable, by upstream's names. None by default.
     pub disabled_admission_plugins: Vec<String>,
+    /// Built-in components to switch off: `ingress`, `servicelb`, `local-storage`, `dns`, `network-policy`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub disable: Vec<Component>,
+    /// URL of the proxy for HTTPS requests to OpenID Connect issuers and S3. Webhooks never use it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub https_proxy: Option<String>,
+    /// Domains, addresses and CIDRs that are reached without the proxy, besides those of the cluster.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub no_proxy: Vec<String>,
 }
 
 impl Default for Options {
@@ -127,6 +139,7 @@ impl Default for Options {
             listen_shared: None,
             virtual_ip: None,
             advertise: IpAddr::V4(Ipv4Addr::LOCALHOST),
+            tls_san: Vec::new(),
             peers: Vec::new(),
             has_joined: false,
             join_address: None,
@@ -158,6 +171,9 @@ impl Default for Options {
             pod_encryption: None,
             deny_service_external_ips: false,
             disabled_admission_plugins: Vec::new(),
+            disable: Vec::new(),
+            https_proxy: None,
+            no_proxy: Vec::new(),
         }
     }
 }
@@ -173,12 +189,23 @@ impl Options {
                 "the advertised address {advertise} must be of the family of the service CIDR {services}"
             )));
         }
+        let is_name = |name: &str| api::names::is_dns_subdomain(name.strip_prefix("*.").unwrap_or(name));
+        if let Some(wrong) = self.tls_san.iter().find(|san| san.parse::<IpAddr>().is_err() && !is_name(san)) {
+            return Err(Error::Options(format!("--tls-san: {wrong:?} is neither a lower-case DNS name nor an IP address")));
+        }
+        http_proxy::check(self.https_proxy.as_deref()).map_err(Error::Options)?;
         if self.virtual_ip.is_some() && !cfg!(feature = "virtual-ip") {
             return Err(Error::options("virtualIp needs the cargo feature `virtual-ip`"));
         }
         #[cfg(feature = "virtual-ip")]
         crate::virtual_ip::check(self).map_err(Error::Options)?;
         Ok(())
+    }
+
+    /// The proxy for services outside the cluster.
+    pub(crate) fn http_proxy(&self) -> apiserver::HttpProxy {
+        let exceptions = http_proxy::exceptions(&self.no_proxy, [self.cluster_cidr, self.service_cidr], &self.domain);
+        apiserver::HttpProxy { url: self.https_proxy.clone(), exceptions }
     }
 
     /// Where the keys are that all servers share.

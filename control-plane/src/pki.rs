@@ -182,12 +182,24 @@ impl Pki {
 
     /// A certificate for an API server.
     pub fn server(&self, name: &str, addresses: &[IpAddr], domain: &str) -> Result<Issued, Error> {
+        self.server_with_names(name, addresses, domain, &[])
+    }
+
+    /// The same with further DNS names.
+    pub(crate) fn server_with_names(
+        &self,
+        name: &str,
+        addresses: &[IpAddr],
+        domain: &str,
+        further: &[String],
+    ) -> Result<Issued, Error> {
         let mut names: Vec<String> =
             ["localhost", "kubernetes", "kubernetes.default", "kubernetes.default.svc"]
                 .map(str::to_owned)
                 .to_vec();
         names.push(format!("kubernetes.default.svc.{domain}"));
         names.push(name.to_owned());
+        names.extend_from_slice(further);
         Ok(self.authority.issue_server(&format!("kontiki-server:{name}"), &[], &names, addresses)?)
     }
 

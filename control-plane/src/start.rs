@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::{
-    ControlPlane, Error, Host, Options, backup,
+    Component, ControlPlane, Error, Host, Options, backup,
     certificates::{self, CertificateRole},
     control_plane::as_admin,
     crds,
@@ -150,8 +150,8 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     let advertised = SocketAddr::new(options.advertise, options.listen_shared.unwrap_or(address).port());
     let presence =
         Presence::new(registry.clone(), &options, pki.ca(), advertised, connect).following(rotating_ca);
-    let (dns_address, own_api, done) =
-        (ranges::dns_address(options.service_cidr), api.clone(), is_bootstrapped.clone());
+    let dns_address = (!options.disable.contains(&Component::Dns)).then(|| ranges::dns_address(options.service_cidr));
+    let (own_api, done) = (api.clone(), is_bootstrapped.clone());
     let data_dir = on_disk.map(|_| options.data_dir.clone());
     let bootstrapping = async move {
         let Some(created) = stop.run_until_cancelled(bootstrap(&registry, dns_address, &own_api, crds)).await
@@ -174,7 +174,7 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
 /// Creates the default objects, and then installs the CRDs.
 async fn bootstrap(
     registry: &Registry,
-    dns_address: IpAddr,
+    dns_address: Option<IpAddr>,
     api: &apiserver::Handle,
     crds: Vec<Value>,
 ) -> Result<(), Error> {
@@ -205,8 +205,9 @@ async fn bootstrap(
     Ok(())
 }
 
-async fn create_defaults(registry: &Registry, dns_address: IpAddr) -> Result<(), Status> {
+async fn create_defaults(registry: &Registry, dns_address: Option<IpAddr>) -> Result<(), Status> {
     registry::bootstrap::ensure(registry).await?;
+    let Some(dns_address) = dns_address else { return Ok(()) };
     registry::bootstrap::publish_dns(registry, dns_address).await
 }
 
@@ -220,6 +221,8 @@ fn registry_options(plan: &Plan) -> registry::Options {
         pod_security: options.pod_security.clone(),
         deny_service_external_ips: options.deny_service_external_ips,
         disabled_admission_plugins: options.disabled_admission_plugins.clone(),
+        default_storage_class: !options.disable.contains(&Component::LocalStorage),
+        default_ingress_class: !options.disable.contains(&Component::Ingress),
         ..registry::Options::default()
     }
 }
@@ -253,6 +256,7 @@ fn api_options(plan: &Plan) -> Result<apiserver::Options, Error> {
     api_options.node_client =
         Some(apiserver::ClientCertificate { certificate: node_client.0, key: node_client.1 });
     api_options.authentication_config = options.authentication_config.clone();
+    api_options.http_proxy = options.http_proxy();
     api_options.token_auth_file = options.token_auth_file.clone();
     api_options.delegated_authentication = options.delegated_authentication.clone();
     api_options.authorization_config = options.authorization_config.clone();

@@ -51,6 +51,7 @@ pub struct Agent {
     isolate: Option<Isolate>,
     prober: Option<Arc<dyn Prober>>,
     health_checks: Vec<HealthCheck>,
+    readiness_checks: Vec<HealthCheck>,
     metrics: Vec<WriteMetrics>,
     host: Arc<dyn Host>,
     /// The host is not this machine, so nothing here is to be watched or cleaned up.
@@ -144,6 +145,7 @@ impl Agent {
             isolate: None,
             prober: None,
             health_checks: Vec::new(),
+            readiness_checks: Vec::new(),
             metrics: Vec::new(),
             host: Arc::new(host::Local),
             is_simulated: false,
@@ -179,6 +181,12 @@ impl Agent {
     /// Fails `/healthz` while this finds a fault.
     pub fn with_health_check(mut self, check: HealthCheck) -> Self {
         self.health_checks.push(check);
+        self
+    }
+
+    /// Reports the Node as not ready while this finds a fault.
+    pub fn with_readiness_check(mut self, check: HealthCheck) -> Self {
+        self.readiness_checks.push(check);
         self
     }
 
@@ -246,6 +254,7 @@ impl Agent {
             runtime: self.runtime,
             isolate: self.isolate,
             health_checks: self.health_checks,
+            readiness_checks: self.readiness_checks,
             metrics: self.metrics,
             cpus: self.cpus,
             credential_providers: self.credential_providers,

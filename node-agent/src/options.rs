@@ -74,6 +74,10 @@ pub struct Options {
     pub reserved_system_cpus: String,
     /// `cpu` and `memory` that pods leave to the system, as the kubelet's `systemReserved`. See [`limits::SYSTEM_MEMORY_BYTES`] for the defaults.
     pub system_reserved: BTreeMap<String, String>,
+    /// The same for the agent and the runtime, as the kubelet's `kubeReserved`. The two are added.
+    pub kube_reserved: BTreeMap<String, String>,
+    /// Most processes and threads of one pod, as the kubelet's `podPidsLimit`; 0 or less for no limit. 16,384 when not set.
+    pub pod_pids_limit: Option<i64>,
     /// Under cgroup v2, whether a container that is out of memory loses one process and not all. As the kubelet's `singleProcessOOMKill`.
     #[serde(rename = "singleProcessOOMKill")]
     pub single_process_oom_kill: bool,
@@ -165,6 +169,8 @@ impl Default for Options {
             cpu_manager_policy: cpu::Policy::None,
             reserved_system_cpus: String::new(),
             system_reserved: BTreeMap::new(),
+            kube_reserved: BTreeMap::new(),
+            pod_pids_limit: None,
             single_process_oom_kill: false,
             memory_swap: MemorySwap::default(),
             image_credential_provider_config: None,
@@ -182,6 +188,10 @@ impl Default for Options {
             lease_duration: Duration::from_secs(40),
         }
     }
+}
+
+fn amount(text: &str) -> Option<Quantity> {
+    text.parse::<Quantity>().ok().filter(|amount| !amount.is_negative())
 }
 
 impl Options {
@@ -205,11 +215,11 @@ impl Options {
         if self.lease_duration <= self.lease_interval {
             return fault("leaseDuration is not longer than leaseInterval");
         }
-        for name in self.system_reserved.keys() {
-            if !["cpu", "memory"].contains(&name.as_str()) || self.reserved(name).is_none() {
-                return Err(Error::Options(format!(
-                    "systemReserved: {name} is not cpu or memory with an amount"
-                )));
+        for (key, reserved) in [("systemReserved", &self.system_reserved), ("kubeReserved", &self.kube_reserved)] {
+            for (name, text) in reserved {
+                if !["cpu", "memory"].contains(&name.as_str()) || amount(text).is_none() {
+                    return Err(Error::Options(format!("{key}: {name} is not cpu or memory with an amount")));
+                }
             }
         }
         Soft::parse(&self.eviction_soft, &self.eviction_soft_grace_period).map_err(Error::Options)?;
@@ -217,7 +227,8 @@ impl Options {
     }
 
     fn reserved(&self, resource: &str) -> Option<Quantity> {
-        self.system_reserved.get(resource)?.parse::<Quantity>().ok().filter(|amount| !amount.is_negative())
+        let both = [&self.system_reserved, &self.kube_reserved].into_iter();
+        both.filter_map(|reserved| amount(reserved.get(resource)?)).reduce(Quantity::plus)
     }
 
     /// Thousandths of a CPU that are for pods. Reserved CPUs count instead of a reserved amount, as under a kubelet.

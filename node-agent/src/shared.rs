@@ -45,6 +45,8 @@ pub struct Shared {
     pub isolate: Option<Isolate>,
     /// What `/healthz` asks.
     pub health_checks: Vec<HealthCheck>,
+    /// The Node is not ready while one of them finds a fault.
+    pub readiness_checks: Vec<HealthCheck>,
     /// What `/metrics` shows besides the agent's own.
     pub metrics: Vec<WriteMetrics>,
     /// The API.

@@ -10,7 +10,7 @@ use anyhow::Context;
 use clap::Args;
 use commands::program;
 use kontiki::{
-    Cidrs, CloudProvider,
+    Cidrs, CloudProvider, Component,
     agent::{self, Options},
     join::node,
 };
@@ -62,6 +62,36 @@ pub struct Agent {
     /// Provider ID of this machine, if the cloud-controller-manager cannot find it out
     #[arg(long, value_name = "ID")]
     provider_id: Option<String>,
+    /// Labels of the Node; they are set at every start
+    #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', value_parser = parse_pair)]
+    node_label: Vec<(String, String)>,
+    /// Taints of the Node; they are set when it first registers
+    #[arg(long, value_name = "KEY=VALUE:EFFECT", value_delimiter = ',')]
+    node_taint: Vec<String>,
+    /// CPU and memory that pods leave to the system [default: cpu=100m,memory=256Mi]
+    #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',', value_parser = parse_pair)]
+    system_reserved: Vec<(String, String)>,
+    /// CPU and memory that pods leave to Kontiki; added to --system-reserved
+    #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',', value_parser = parse_pair)]
+    kube_reserved: Vec<(String, String)>,
+    /// Maximum number of processes and threads in one pod; -1 for no limit [default: 16384]
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    pod_max_pids: Option<i64>,
+    /// Maximum number of pods on the node [default: 110]
+    #[arg(long, value_name = "NUMBER")]
+    max_pods: Option<u32>,
+    /// Built-in components to switch off: ingress, servicelb, local-storage, dns, network-policy. Give all machines the same
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    disable: Vec<Component>,
+    /// Proxy for image pulls over plain HTTP
+    #[arg(long, value_name = "URL")]
+    http_proxy: Option<String>,
+    /// Proxy for image pulls over HTTPS [default: the proxies of the environment]
+    #[arg(long, value_name = "URL")]
+    https_proxy: Option<String>,
+    /// Domains, addresses and CIDRs that are reached without a proxy, besides those of the cluster
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    no_proxy: Vec<String>,
     /// Registry mirrors, credentials and certificates, as in k3s; changes apply at once [default: /etc/kontiki/registries.yaml]
     #[arg(long, value_name = "FILE")]
     private_registry: Option<PathBuf>,
@@ -71,6 +101,11 @@ pub struct Agent {
     /// Instead of running, remove the containers, networks and mounts of a stopped agent
     #[arg(long)]
     clean_up: bool,
+}
+
+fn parse_pair(text: &str) -> Result<(String, String), String> {
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+    Ok((key.to_owned(), value.to_owned()))
 }
 
 impl Agent {
@@ -120,6 +155,16 @@ impl Agent {
         options.cloud_provider = self.cloud_provider.or(options.cloud_provider);
         options.pod_encryption = self.pod_encryption.or(options.pod_encryption);
         options.provider_id = self.provider_id.or(options.provider_id);
+        options.node_labels.extend(self.node_label);
+        options.node_taints.extend(self.node_taint);
+        options.system_reserved.extend(self.system_reserved);
+        options.kube_reserved.extend(self.kube_reserved);
+        options.pod_pids_limit = self.pod_max_pids.or(options.pod_pids_limit);
+        options.pods_max = self.max_pods.unwrap_or(options.pods_max);
+        options.disable.extend(self.disable);
+        options.http_proxy = self.http_proxy.or(options.http_proxy);
+        options.https_proxy = self.https_proxy.or(options.https_proxy);
+        options.no_proxy.extend(self.no_proxy);
         options.private_registry = self.private_registry.or(options.private_registry);
         options.container_runtime_endpoint =
             self.container_runtime_endpoint.or(options.container_runtime_endpoint);

@@ -8,7 +8,7 @@ use std::{
 use anyhow::Context;
 use clap::Args;
 use commands::{disk_reserve, program};
-use kontiki::{Cidrs, CloudProvider, ControlPlane, Options, Peer};
+use kontiki::{Cidrs, CloudProvider, Component, ControlPlane, Options, Peer};
 
 use crate::join::{Join, SERVER_DIR};
 
@@ -41,6 +41,9 @@ pub struct Server {
     /// Virtual IP of the API: a free address in the servers' network, which a healthy server holds. Servers that join inherit it
     #[arg(long, value_name = "ADDRESS")]
     virtual_ip: Option<IpAddr>,
+    /// Further DNS names and IP addresses for the certificate of the API, such as those of a load balancer
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    tls_san: Vec<String>,
     /// An initial member of the cluster; repeat it for each, including this server. All need the same keys
     #[arg(long = "peer", value_name = "NAME=URL", value_parser = parse_peer, conflicts_with = "join")]
     peers: Vec<Peer>,
@@ -68,6 +71,15 @@ pub struct Server {
     /// Controllers to run: `foo` enables one, `-foo` disables it, and `*` enables all others. Give all servers the same [default: *]
     #[arg(long, value_name = "NAMES", value_delimiter = ',', allow_hyphen_values = true)]
     controllers: Option<Vec<String>>,
+    /// Built-in components to switch off: ingress, servicelb, local-storage, dns, network-policy. Give all machines the same
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    disable: Vec<Component>,
+    /// Proxy for HTTPS requests to OpenID Connect issuers and S3
+    #[arg(long, value_name = "URL")]
+    https_proxy: Option<String>,
+    /// Domains, addresses and CIDRs that are reached without a proxy, besides those of the cluster
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    no_proxy: Vec<String>,
     /// Encryption at rest, as an EncryptionConfiguration [default: PKI_DIR/encryption.yaml]
     #[arg(long, value_name = "FILE")]
     encryption_provider_config: Option<PathBuf>,
@@ -206,6 +218,10 @@ impl Server {
         }
         options.join_address = self.join.address();
         options.virtual_ip = self.virtual_ip.or(options.virtual_ip);
+        options.tls_san.extend(self.tls_san);
+        options.disable.extend(self.disable);
+        options.https_proxy = self.https_proxy.or(options.https_proxy);
+        options.no_proxy.extend(self.no_proxy);
         options.pki_dir = self.pki_dir.or(options.pki_dir);
         options.listen = self.listen.unwrap_or(options.listen);
         options.advertise = self.advertise.unwrap_or(options.advertise);

@@ -75,9 +75,14 @@ fn settings_table(source: &str, name: &str) -> anyhow::Result<String> {
         .filter_map(|(field, value)| Some((field, literal(value)?)))
         .collect();
     let (mut rows, mut text, mut renamed) = (String::new(), String::new(), None);
+    let mut is_skipped = false;
     for line in block(source, &format!("pub struct {name} {{")) {
         if let Some(comment) = line.strip_prefix("///") {
             text += &comment.replace('|', "\\|");
+        } else if line == "#[serde(skip)]" {
+            is_skipped = true;
+        } else if line.starts_with("pub ") && std::mem::take(&mut is_skipped) {
+            text.clear();
         } else if let Some((_, rest)) = line.split_once("rename = \"") {
             renamed = rest.split('"').next();
         } else if let Some((field, _)) = line.strip_prefix("pub ").and_then(|field| field.split_once(':')) {

@@ -56,6 +56,7 @@ pub mod endpoint;
 mod filters;
 mod flow_control;
 mod grpc;
+mod http_proxy;
 mod inflight;
 pub mod key_service;
 mod lifecycle;
@@ -84,6 +85,7 @@ mod websocket;
 
 pub use audit::{Error as AuditError, Options as AuditOptions};
 pub use authn::delegated::Options as DelegatedAuthenticationOptions;
+pub use http_proxy::HttpProxy;
 pub use options::{ClientCertificate, Options, Pem, PemError, StaticToken};
 pub use report::Report;
 // The tests of representations encode their bodies with it.

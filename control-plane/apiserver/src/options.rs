@@ -123,6 +123,8 @@ pub struct Options {
     /// Whose tokens are taken besides our own: a file with an `AuthenticationConfiguration`, as upstream's
     /// `--authentication-config`. It is read again when it changes.
     pub authentication_config: Option<PathBuf>,
+    /// The proxy through which the keys of its issuers are fetched; default none.
+    pub http_proxy: crate::HttpProxy,
     /// A file with more of them, as kube-apiserver's `--token-auth-file`; it is read once.
     pub token_auth_file: Option<PathBuf>,
     /// Others that say who somebody is: a token webhook, and proxies.
@@ -152,6 +154,7 @@ impl Default for Options {
             node_client: None,
             tokens: Vec::new(),
             authentication_config: None,
+            http_proxy: crate::HttpProxy::default(),
             token_auth_file: None,
             delegated_authentication: delegated::Options::default(),
             authorization_config: None,

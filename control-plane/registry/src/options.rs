@@ -78,6 +78,10 @@ pub struct Options {
     pub deny_service_external_ips: bool,
     /// Whether claims and volumes stay until nobody uses them; default true. A controller that removes their finalizers must run.
     pub protect_storage_in_use: bool,
+    /// Whether a cluster without a StorageClass gets that of local volumes; default true.
+    pub default_storage_class: bool,
+    /// Whether a cluster without an IngressClass gets that of the built-in proxy; default true.
+    pub default_ingress_class: bool,
     /// Names of admission plugins that do not run, such as `ServiceAccount`; default none.
     pub disabled_admission_plugins: Vec<String>,
     /// The admission plugins; default the built-in ones.
@@ -101,6 +105,8 @@ impl Default for Options {
             pod_security: PodSecurityConfiguration::default(),
             deny_service_external_ips: false,
             protect_storage_in_use: true,
+            default_storage_class: true,
+            default_ingress_class: true,
             disabled_admission_plugins: Vec::new(),
             admission: admission::Registry::default(),
             apis: Apis::default(),

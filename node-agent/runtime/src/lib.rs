@@ -64,5 +64,5 @@ pub mod streaming;
 mod sys;
 
 pub use error::{Error, Result};
-pub use options::Options;
+pub use options::{Options, Proxies};
 pub use server::Server;

@@ -9,6 +9,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 
+/// HTTP proxies. With neither URL, `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY` of the environment apply.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Proxies {
+    /// URL of the proxy for plain HTTP.
+    pub http: Option<String>,
+    /// URL of the proxy for HTTPS.
+    pub https: Option<String>,
+    /// Domains, addresses and CIDRs that are reached directly, as in `NO_PROXY`.
+    pub exceptions: Vec<String>,
+}
+
+/// The URLs may hold passwords.
+impl std::fmt::Debug for Proxies {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Proxies").field("exceptions", &self.exceptions).finish_non_exhaustive()
+    }
+}
+
 /// Configuration of [`crate::Server`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -38,6 +57,9 @@ pub struct Options {
     /// Places of k3s' `registries.yaml`. The first file that exists is read for each pull.
     #[serde(default)]
     pub registries_files: Vec<PathBuf>,
+    /// The proxies of image pulls.
+    #[serde(default)]
+    pub proxies: Proxies,
 }
 
 fn default_cdi_spec_dirs() -> Vec<PathBuf> {
@@ -62,6 +84,7 @@ impl Options {
             shim_command,
             streaming_address: default_streaming_address(),
             network: network::pod::Options::new(name, root.join("network")),
+            proxies: Proxies::default(),
             registries_files: vec![dir.join("registries.yaml")],
             root,
         }

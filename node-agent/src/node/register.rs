@@ -202,6 +202,7 @@ impl Registrar {
             facts,
             devices: self.shared.devices.counts(),
             shutting_down: *self.shared.shutting_down.borrow(),
+            fault: self.shared.readiness_checks.iter().find_map(|check| check()),
             pressure: self.shared.pressure.read().clone(),
             volumes_in_use,
             port: self.port,

@@ -38,6 +38,8 @@ pub struct Inputs {
     pub pressure: BTreeSet<Pressure>,
     /// The machine is about to end.
     pub shutting_down: bool,
+    /// Why the node cannot work, apart from its runtime.
+    pub fault: Option<String>,
     /// Volumes that must stay attached. Nothing if that cannot be told now: then what was said before stands.
     pub volumes_in_use: Option<Vec<String>>,
     /// Port of the agent's server; 0 for none.
@@ -292,7 +294,7 @@ fn conditions(inputs: &Inputs, last: &NodeStatus) -> Vec<NodeCondition> {
                 ["kubelet has sufficient PID available", "kubelet has insufficient PID available"],
             ),
         ),
-        ("Ready", ready(&inputs.runtime, inputs.shutting_down)),
+        ("Ready", ready(inputs)),
     ];
     verdicts.into_iter().map(|(r#type, verdict)| condition(r#type, verdict, inputs.now, last)).collect()
 }
@@ -312,9 +314,10 @@ fn condition(r#type: &str, verdict: Verdict, now: Timestamp, last: &NodeStatus) 
 }
 
 /// Ready only while the runtime and its network are.
-fn ready(runtime: &Result<v1::RuntimeStatus, String>, shutting_down: bool) -> Verdict {
-    let fault = match runtime {
-        _ if shutting_down => Some("node is shutting down".to_owned()),
+fn ready(inputs: &Inputs) -> Verdict {
+    let fault = match &inputs.runtime {
+        _ if inputs.shutting_down => Some("node is shutting down".to_owned()),
+        _ if inputs.fault.is_some() => inputs.fault.clone(),
         Err(why) => Some(format!("container runtime is down: {why}")),
         Ok(status) => ["RuntimeReady", "NetworkReady"].iter().find_map(|name| {
             let found = status.conditions.iter().find(|c| c.r#type == *name);
@@ -356,6 +359,7 @@ mod tests {
             devices: [].into(),
             pressure: [].into(),
             shutting_down: false,
+            fault: None,
             volumes_in_use: Some(Vec::new()),
             port: 10250,
             runtime_version: "kontiki://0.1.0".into(),
@@ -371,6 +375,7 @@ mod tests {
         let ready = |inputs: &Inputs| is_ready(&of(&options, inputs, &NodeStatus::default()));
         assert!(ready(&inputs(true)));
         assert!(!ready(&inputs(false)));
+        assert!(!ready(&Inputs { fault: Some("no address".into()), ..inputs(true) }));
         assert!(!ready(&Inputs { runtime: Err("gone".into()), ..inputs(true) }));
     }
 

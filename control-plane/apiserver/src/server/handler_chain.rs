@@ -347,7 +347,7 @@ fn authenticator(
         Authenticator::new(registry.clone(), static_tokens(options)?, issuer(options)?, revocations.clone());
     let authenticator = authenticator.with(&options.delegated_authentication).map_err(Error::Options)?;
     if let Some(path) = &options.authentication_config {
-        let read = jwt::Issuers::open(path, &options.service_account_issuer);
+        let read = jwt::Issuers::open(path, &options.service_account_issuer, &options.http_proxy);
         authenticator.trust(read.map_err(|source| Error::Authentication { path: path.clone(), source })?);
     }
     Ok(authenticator)

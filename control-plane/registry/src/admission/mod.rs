@@ -83,6 +83,7 @@ use self::{
     webhooks::{Half, Subject},
 };
 pub use self::{
+    node_restriction::is_node_settable_label,
     plugin::{AdmissionPlugin, DuplicatePlugin, Registry},
     request::{Operation, Request},
 };

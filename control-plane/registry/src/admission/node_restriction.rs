@@ -275,14 +275,14 @@ fn forbidden_labels<'a>(old: Option<&'a Value>, new: &'a Value) -> Vec<&'a str> 
     let value = |of: Option<&'a Value>, key: &str| of.and_then(|labels| labels.get(key));
     let keys = entries(old).chain(entries(new)).map(|(key, _)| key.as_str());
     let mut forbidden: Vec<&str> =
-        keys.filter(|key| value(old, key) != value(new, key) && !is_free(key)).collect();
+        keys.filter(|key| value(old, key) != value(new, key) && !is_node_settable_label(key)).collect();
     forbidden.sort_unstable();
     forbidden.dedup();
     forbidden
 }
 
 /// Whether a node may set this label on itself: everything that is not Kubernetes' own, and of that what it reports about itself.
-fn is_free(label: &str) -> bool {
+pub fn is_node_settable_label(label: &str) -> bool {
     let prefix = label.split_once('/').map_or("", |(prefix, _)| prefix);
     let within = |domain: &str| {
         prefix == domain || prefix.strip_suffix(domain).is_some_and(|subdomain| subdomain.ends_with('.'))
@@ -383,7 +383,7 @@ mod tests {
             "a.kubelet.kubernetes.io/y",
         ];
         for label in free {
-            assert!(is_free(label), "{label}");
+            assert!(is_node_settable_label(label), "{label}");
         }
         let kept = [
             "node-role.kubernetes.io/control-plane",
@@ -393,7 +393,7 @@ mod tests {
             "x.k8s.io/y",
         ];
         for label in kept {
-            assert!(!is_free(label), "{label}");
+            assert!(!is_node_settable_label(label), "{label}");
         }
         let node = |labels: Value| json!({"metadata": {"labels": labels}});
         let (old, new) =

@@ -40,8 +40,10 @@ pub async fn ensure(registry: &Registry) -> Result<(), Status> {
         .buffer_unordered(limits::BOOTSTRAP_PARALLEL)
         .try_collect::<()>()
         .await?;
-    if apis == Apis::Kubernetes {
+    if apis == Apis::Kubernetes && registry.options().default_storage_class {
         create_first(registry, "storage.k8s.io", "storageclasses", objects::storage_class()).await?;
+    }
+    if apis == Apis::Kubernetes && registry.options().default_ingress_class {
         create_first(registry, "networking.k8s.io", "ingressclasses", objects::ingress_class()).await?;
     }
     publish_versions(registry).await?;

@@ -35,6 +35,7 @@ use crate::sys::blocking;
 pub struct Puller {
     store: Arc<Store>,
     registries: Arc<registries::File>,
+    proxies: crate::Proxies,
     /// A lock for each blob that is being fetched, by registry and digest.
     downloads: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
     unpacks: Arc<Semaphore>,
@@ -50,11 +51,12 @@ struct Attempt<'a> {
 
 impl Puller {
     /// Pulls into this store, as the first `registries.yaml` says that exists.
-    pub fn new(store: Arc<Store>, registries_files: Vec<PathBuf>) -> Self {
+    pub fn new(store: Arc<Store>, registries_files: Vec<PathBuf>, proxies: crate::Proxies) -> Self {
         let registries = Arc::new(registries::File::new(registries_files));
         Self {
             store,
             registries,
+            proxies,
             downloads: Mutex::default(),
             unpacks: Arc::new(Semaphore::new(UNPACKS_AT_ONCE_MAX)),
         }
@@ -94,7 +96,8 @@ impl Puller {
         name: &Reference,
         progress: &Mutex<Progress>,
     ) -> Result<Image> {
-        let repository = blocking(move || Repository::new(endpoint)).await?;
+        let proxies = self.proxies.clone();
+        let repository = blocking(move || Repository::new(endpoint, &proxies)).await?;
         Attempt { puller: self, repository, name, progress }.run().await
     }
 

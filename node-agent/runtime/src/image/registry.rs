@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
 use proto::cri::AuthConfig;
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION, WWW_AUTHENTICATE};
-use reqwest::{Client, Method, RequestBuilder, Response, StatusCode, Url};
+use reqwest::{Client, Method, NoProxy, Proxy, RequestBuilder, Response, StatusCode, Url};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tokio::io::AsyncWriteExt;
@@ -52,13 +52,18 @@ enum Challenge {
 
 impl Repository {
     /// Sends nothing yet. Blocks, to read certificates.
-    pub fn new(endpoint: Endpoint) -> Result<Self> {
-        let client = Client::builder()
+    pub fn new(endpoint: Endpoint, proxies: &crate::Proxies) -> Result<Self> {
+        let mut client = Client::builder()
             .tls_backend_preconfigured(super::tls::client_config(&endpoint.tls)?)
             .user_agent(concat!("kontiki/", env!("CARGO_PKG_VERSION")))
             .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(REGISTRY_CONNECT_TIMEOUT)
             .read_timeout(REGISTRY_SILENCE_TIMEOUT);
+        let (http, https) = (proxies.http.as_deref().map(Proxy::http), proxies.https.as_deref().map(Proxy::https));
+        for proxy in http.into_iter().chain(https) {
+            let exceptions = NoProxy::from_string(&proxies.exceptions.join(","));
+            client = client.proxy(proxy.map_err(unavailable)?.no_proxy(exceptions));
+        }
         // For a proxy, `localhost` is another machine.
         let client = if is_loopback(&endpoint.url) { client.no_proxy() } else { client }.build();
         Ok(Self { client: client.map_err(unavailable)?, endpoint, authorization: Mutex::default() })
@@ -352,7 +357,7 @@ mod tests {
             mirror_of: None,
             credentials: vec![AuthConfig { auth: "secret".into(), ..AuthConfig::default() }],
             tls: Default::default(),
-        })
+        }, &Default::default())
         .unwrap();
         *repository.authorization.lock() = Some(("Basic secret".into(), true));
         tokio::select! {

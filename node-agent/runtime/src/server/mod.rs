@@ -99,7 +99,7 @@ impl Server {
         let streaming = Streaming::bind(options.streaming_address).await?;
         let apparmor = blocking(|| Ok(AppArmor::set_up())).await?;
         let runtime = Arc::new(Runtime {
-            puller: Puller::new(images.clone(), options.registries_files.clone()),
+            puller: Puller::new(images.clone(), options.registries_files.clone(), options.proxies.clone()),
             images,
             pulls: Pulls::default(),
             network,

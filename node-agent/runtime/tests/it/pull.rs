@@ -82,7 +82,7 @@ fn a_pull_counts_what_has_arrived() {
             json!({"mirrors": {&address: {"endpoint": [format!("http://{address}")]}}}).to_string(),
         )
         .unwrap();
-        let puller = Puller::new(store, vec![file]);
+        let puller = Puller::new(store, vec![file], Default::default());
         let (pulls, go_on) = (Pulls::default(), Notify::new());
         let progress = pulls.begin(&name);
         let total_bytes = (configuration.len() + LAYER_BYTES) as u64;
@@ -181,7 +181,7 @@ async fn serve_with_tokens(listener: TcpListener, requests: &Mutex<Vec<String>>)
 async fn a_layer_is_downloaded_once_and_goes_only_to_who_could_download_it() {
     let directory = tempfile::tempdir().unwrap();
     let store = Arc::new(Store::open(directory.path().to_path_buf()).unwrap());
-    let puller = Puller::new(store.clone(), Vec::new());
+    let puller = Puller::new(store.clone(), Vec::new(), Default::default());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, requests) = (listener.local_addr().unwrap(), Mutex::new(Vec::new()));
     let pull = async |image: &str, password: &str| {

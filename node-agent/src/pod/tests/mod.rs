@@ -105,6 +105,7 @@ impl Node {
             runtime: self.runtime.clone() as Arc<dyn cri::Runtime>,
             isolate: Some(self.isolate()),
             health_checks: Vec::new(),
+            readiness_checks: Vec::new(),
             metrics: Vec::new(),
             client: self.client.clone(),
             recorder,

@@ -46,7 +46,7 @@ pub struct Keys {
 
 impl Keys {
     /// Nothing is asked for yet.
-    pub fn new(issuer: &Issuer) -> Result<Self, String> {
+    pub fn new(issuer: &Issuer, proxy: &crate::HttpProxy) -> Result<Self, String> {
         let trust = match issuer.certificate_authority.as_str() {
             "" => Trust::system(),
             pem => Trust::bundle(pem.as_bytes()).map_err(|why| why.to_string())?,
@@ -55,7 +55,7 @@ impl Keys {
         Ok(Self {
             issuer: issuer.url.clone(),
             discovery: issuer.discovery_url.clone().unwrap_or(found),
-            http: Client::builder(Arc::new(trust.anonymous())).https_only().build(),
+            http: proxy.configure(Client::builder(Arc::new(trust.anonymous()))).https_only().build(),
             known: ArcSwapOption::empty(),
             asked: Mutex::default(),
         })

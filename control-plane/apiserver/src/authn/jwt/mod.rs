@@ -18,6 +18,7 @@ use serde_json::{Map, Value};
 
 use self::{keys::Keys, mapping::Mapping};
 use super::{Identity, token::Refusal};
+use crate::HttpProxy;
 
 pub use config::Fault;
 
@@ -38,14 +39,14 @@ pub struct Issuers(Arc<[Issuer]>);
 
 impl Issuers {
     /// Reads a file. `own` is the issuer of service account tokens, which nobody else may be.
-    pub fn open(path: &Path, own: &str) -> Result<Self, Fault> {
-        Self::read(&std::fs::read_to_string(path).map_err(Fault::File)?, own)
+    pub fn open(path: &Path, own: &str, proxy: &HttpProxy) -> Result<Self, Fault> {
+        Self::read(&std::fs::read_to_string(path).map_err(Fault::File)?, own, proxy)
     }
 
     /// As [`Issuers::open`], with the text of the file.
-    pub fn read(text: &str, own: &str) -> Result<Self, Fault> {
+    pub fn read(text: &str, own: &str, proxy: &HttpProxy) -> Result<Self, Fault> {
         let issuers = config::read(text, own)?.into_iter().map(|(issuer, mapping)| {
-            let keys = Keys::new(&issuer).map_err(Fault::Authority)?;
+            let keys = Keys::new(&issuer, proxy).map_err(Fault::Authority)?;
             Ok(Issuer { url: issuer.url, audiences: issuer.audiences, keys, mapping })
         });
         issuers.collect::<Result<Vec<_>, _>>().map(|issuers| Self(issuers.into()))

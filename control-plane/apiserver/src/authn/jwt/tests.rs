@@ -87,7 +87,7 @@ impl Provider {
             "claimMappings": {"username": {"claim": "email", "prefix": "sso:"}, "groups": {"claim": "groups", "prefix": ""}},
         });
         jwt.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        Issuers::read(&configuration(json!([jwt])), "https://own").unwrap()
+        Issuers::read(&configuration(json!([jwt])), "https://own", &Default::default()).unwrap()
     }
 }
 
@@ -221,9 +221,9 @@ fn a_configuration_that_cannot_be_meant_is_refused() {
             "jwt[0].claimMappings.username: Required value: claim or expression is required",
         ),
     ] {
-        let said = Issuers::read(&configuration(jwt), "https://own").err().expect(why).to_string();
+        let said = Issuers::read(&configuration(jwt), "https://own", &Default::default()).err().expect(why).to_string();
         assert!(said.contains(why), "{said}");
     }
-    assert!(Issuers::read("kind: Other\napiVersion: v1", "").is_err());
-    assert!(Issuers::read(&configuration(json!([])), "").is_ok());
+    assert!(Issuers::read("kind: Other\napiVersion: v1", "", &Default::default()).is_err());
+    assert!(Issuers::read(&configuration(json!([])), "", &Default::default()).is_ok());
 }

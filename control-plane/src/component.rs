@@ -1,0 +1,48 @@
+//! The built-in components that can be switched off, to run another implementation in their place.
+
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+/// A value of `--disable`. Give all servers and nodes the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Component {
+    /// The proxy for Ingresses and Gateways, their status, and the default IngressClass.
+    #[serde(alias = "traefik")]
+    Ingress,
+    /// Addresses for Services of type `LoadBalancer` that name no class.
+    #[serde(rename = "servicelb")]
+    LoadBalancer,
+    /// The provisioner of local persistent volumes, and the default StorageClass.
+    LocalStorage,
+    /// Cluster DNS and the Service `kube-dns`. Pods still ask the address of that Service.
+    #[serde(alias = "coredns")]
+    Dns,
+    /// The enforcement of NetworkPolicies.
+    NetworkPolicy,
+}
+
+impl Component {
+    /// The built-in controllers that belong to it.
+    pub(crate) fn controllers(self) -> &'static [&'static str] {
+        match self {
+            Self::Ingress => &["ingress-status", "gateway-status"],
+            Self::LocalStorage => &["local-volume"],
+            Self::LoadBalancer | Self::Dns | Self::NetworkPolicy => &[],
+        }
+    }
+}
+
+impl FromStr for Component {
+    type Err = crate::Error;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text.starts_with("metrics") {
+            let why = "the metrics API needs no disabling: it measures only while it is asked, and the APIService of metrics-server replaces it";
+            return Err(crate::Error::options(why));
+        }
+        serde_json::from_value(text.into()).map_err(crate::Error::options)
+    }
+}
