@@ -42,6 +42,7 @@ impl Service {
         stop: CancellationToken,
     ) -> Arc<Self> {
         let data_dir = &server.data_dir;
+        backups.http_proxy = server.http_proxy();
         if !backups.location.contains("://") {
             let dir =
                 if backups.location.is_empty() { data_dir.join("backups") } else { backups.location.into() };
