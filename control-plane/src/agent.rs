@@ -14,12 +14,12 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-pub use crate::{agent_options::Options, subprocess::run_subprocess};
 use crate::{
     Component, dns_process, image_import, ingress_proxy,
     join::upkeep::{self, Upkeep},
     peers, ranges, resolver, tunnel,
 };
+pub use crate::{agent_options::Options, subprocess::run_subprocess};
 
 /// Why a node could not start or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -124,7 +124,8 @@ impl Agent {
             });
         }
         let dns_address = ranges::dns_address(options.service_cidr);
-        let dns_feed = (!options.disable.contains(&Component::Dns)).then(|| dns::Feed::new(&informers, &options.name));
+        let dns_feed =
+            (!options.disable.contains(&Component::Dns)).then(|| dns::Feed::new(&informers, &options.name));
         if let Some(feed) = dns_feed.clone() {
             network::address::add(dns_address).await?;
             let of = resolver::dns_options(&options, dns_address);
@@ -237,7 +238,10 @@ impl Agent {
         let agent = node_agent::AgentPlugin::new(Box::new(move || {
             let agent = node_agent::Agent::new(of.clone(), objects.clone(), runtime.clone())?;
             let agent = agent.isolated_by(isolate.clone()).with_prober(Arc::new(node_agent::TcpProber));
-            Ok(agent.with_health_check(health.clone()).with_readiness_check(readiness.clone()).with_metrics(metrics.clone()))
+            Ok(agent
+                .with_health_check(health.clone())
+                .with_readiness_check(readiness.clone())
+                .with_metrics(metrics.clone()))
         }))?;
         let handle = agent.handle();
         let (port, ending) = (handle.server_port(), stop.clone());

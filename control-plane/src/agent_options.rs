@@ -306,8 +306,10 @@ impl Options {
         options.image_dirs.extend(self.image_dirs.iter().cloned());
         let usual = ["/etc/kontiki/registries.yaml", "/etc/rancher/k3s/registries.yaml"].map(PathBuf::from);
         options.registries_files = self.private_registry.iter().cloned().chain(usual).collect();
-        let exceptions = http_proxy::exceptions(&self.no_proxy, [self.cluster_cidr, self.service_cidr], &self.domain);
-        options.proxies = runtime::Proxies { http: self.http_proxy.clone(), https: self.https_proxy.clone(), exceptions };
+        let exceptions =
+            http_proxy::exceptions(&self.no_proxy, [self.cluster_cidr, self.service_cidr], &self.domain);
+        options.proxies =
+            runtime::Proxies { http: self.http_proxy.clone(), https: self.https_proxy.clone(), exceptions };
         options.network.no_masquerade = self.cluster_cidr.iter().chain(self.service_cidr.iter()).collect();
         options.network.node_addresses = self.addresses();
         options.network.ingress_proxy = Some(network::IngressProxy {
@@ -369,7 +371,11 @@ impl Options {
             external_cloud_provider: self.cloud_provider.is_some(),
             provider_id: self.provider_id.clone(),
             labels: self.node_labels.clone(),
-            register_with_taints: self.node_taints.iter().filter_map(|text| registration::taint(text).ok()).collect(),
+            register_with_taints: self
+                .node_taints
+                .iter()
+                .filter_map(|text| registration::taint(text).ok())
+                .collect(),
             pod_pids_limit: self.pod_pids_limit,
             kube_reserved: self.kube_reserved.clone(),
             pods_max: self.pods_max,

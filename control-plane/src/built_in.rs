@@ -33,7 +33,8 @@ pub(crate) fn plugins(
         let settings = controllers::Options {
             signing_key: controllers::Secret(pki.ca_key().to_owned()),
             rotating_ca,
-            external_cloud_provider: options.cloud_provider.is_some() || options.disable.contains(&Component::LoadBalancer),
+            external_cloud_provider: options.cloud_provider.is_some()
+                || options.disable.contains(&Component::LoadBalancer),
             node_eviction: options.node_eviction,
             ..controller_options(options.cluster_cidr, options.node_grace_s, pki.ca().to_owned())
         };
@@ -41,6 +42,9 @@ pub(crate) fn plugins(
         let mut selected = select(all.map_err(Error::options)?, &options.enabled_controllers)?;
         selected.retain(|one| !options.disable.iter().any(|off| off.controllers().contains(&one.name())));
         plugins.extend(selected);
+    }
+    if let Some(directory) = &options.manifests_dir {
+        plugins.push(Arc::new(operations::manifests::Manifests::new(directory.clone())));
     }
     Ok(plugins)
 }
@@ -89,7 +93,8 @@ mod tests {
         let pki = Pki::create().unwrap();
         let count = |names: &[&str]| {
             let disable = names.iter().map(|name| name.parse().unwrap()).collect();
-            let options = Options { disable, enabled_controllers: vec!["*".to_owned()], ..Options::default() };
+            let options =
+                Options { disable, enabled_controllers: vec!["*".to_owned()], ..Options::default() };
             plugins(&options, &pki, None, Vec::new()).unwrap().len()
         };
         assert_eq!(count(&[]) - count(&["traefik", "local-storage", "servicelb"]), 3);

@@ -68,7 +68,8 @@ impl CertificateRole {
             Self::Clients => {
                 let mut names = options.tls_san.clone();
                 names.retain(|name| name.parse::<IpAddr>().is_err());
-                let mut issued = pki.server_with_names(&options.name, &api_addresses(options), &options.domain, &names)?;
+                let mut issued =
+                    pki.server_with_names(&options.name, &api_addresses(options), &options.domain, &names)?;
                 // For clients that trust only an earlier CA: most pods read `ca.crt` once.
                 issued.certificate =
                     pki::with_cross_certificates(&issued.certificate, pki.cross_certificates());
@@ -183,7 +184,8 @@ mod tests {
     fn the_serving_certificate_has_the_further_names_and_addresses() {
         use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
         crate::install_crypto();
-        let options = Options { tls_san: vec!["*.example.com".into(), "192.0.2.7".into()], ..Options::default() };
+        let options =
+            Options { tls_san: vec!["*.example.com".into(), "192.0.2.7".into()], ..Options::default() };
         options.validate().unwrap();
         let issued = CertificateRole::Clients.create(&options, &Pki::create().unwrap()).unwrap();
         let certificate = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();

@@ -117,6 +117,9 @@ pub struct Options {
     pub deny_service_external_ips: bool,
     /// Admission plugins to disable, by upstream's names. None by default.
     pub disabled_admission_plugins: Vec<String>,
+    /// Directory of manifests that are applied server-side and pruned. None by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub manifests_dir: Option<PathBuf>,
     /// Built-in components to switch off: `ingress`, `servicelb`, `local-storage`, `dns`, `network-policy`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disable: Vec<Component>,
@@ -171,6 +174,7 @@ impl Default for Options {
             pod_encryption: None,
             deny_service_external_ips: false,
             disabled_admission_plugins: Vec::new(),
+            manifests_dir: None,
             disable: Vec::new(),
             https_proxy: None,
             no_proxy: Vec::new(),
@@ -191,7 +195,9 @@ impl Options {
         }
         let is_name = |name: &str| api::names::is_dns_subdomain(name.strip_prefix("*.").unwrap_or(name));
         if let Some(wrong) = self.tls_san.iter().find(|san| san.parse::<IpAddr>().is_err() && !is_name(san)) {
-            return Err(Error::Options(format!("--tls-san: {wrong:?} is neither a lower-case DNS name nor an IP address")));
+            return Err(Error::Options(format!(
+                "--tls-san: {wrong:?} is neither a lower-case DNS name nor an IP address"
+            )));
         }
         http_proxy::check(self.https_proxy.as_deref()).map_err(Error::Options)?;
         if self.virtual_ip.is_some() && !cfg!(feature = "virtual-ip") {
@@ -204,7 +210,8 @@ impl Options {
 
     /// The proxy for services outside the cluster.
     pub(crate) fn http_proxy(&self) -> apiserver::HttpProxy {
-        let exceptions = http_proxy::exceptions(&self.no_proxy, [self.cluster_cidr, self.service_cidr], &self.domain);
+        let exceptions =
+            http_proxy::exceptions(&self.no_proxy, [self.cluster_cidr, self.service_cidr], &self.domain);
         apiserver::HttpProxy { url: self.https_proxy.clone(), exceptions }
     }
 

@@ -35,7 +35,10 @@ mod tests {
     #[test]
     fn what_the_api_would_refuse_is_refused_at_the_start() {
         let read = |text| taint(text).ok().map(|taint| (taint.key, taint.value, taint.effect));
-        assert_eq!(read("a.io/gpu=yes:NoExecute"), Some(("a.io/gpu".into(), Some("yes".into()), "NoExecute".into())));
+        assert_eq!(
+            read("a.io/gpu=yes:NoExecute"),
+            Some(("a.io/gpu".into(), Some("yes".into()), "NoExecute".into()))
+        );
         assert_eq!(read("gpu:NoSchedule"), Some(("gpu".into(), None, "NoSchedule".into())));
         for wrong in ["gpu", "gpu=yes:Never", ":NoSchedule", "gpu=a b:NoSchedule"] {
             assert_eq!(read(wrong), None, "{wrong}");

@@ -150,7 +150,8 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     let advertised = SocketAddr::new(options.advertise, options.listen_shared.unwrap_or(address).port());
     let presence =
         Presence::new(registry.clone(), &options, pki.ca(), advertised, connect).following(rotating_ca);
-    let dns_address = (!options.disable.contains(&Component::Dns)).then(|| ranges::dns_address(options.service_cidr));
+    let dns_address =
+        (!options.disable.contains(&Component::Dns)).then(|| ranges::dns_address(options.service_cidr));
     let (own_api, done) = (api.clone(), is_bootstrapped.clone());
     let data_dir = on_disk.map(|_| options.data_dir.clone());
     let bootstrapping = async move {

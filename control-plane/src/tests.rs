@@ -211,3 +211,42 @@ fn dropped_servers_leave_nothing_behind() {
     // A server takes megabytes, so 180 that stayed would take hundreds.
     assert!(last < warm + 40 * 1024, "{warm} KiB after 20 servers, {last} KiB after 200");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn manifests_are_applied_in_order_and_pruned_only_when_all_files_are_sound() {
+    use std::fs;
+
+    use k8s_openapi::api::core::v1::{ConfigMap, Event};
+
+    let dir = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
+    let map = "{apiVersion: v1, kind: ConfigMap, metadata: {name: m, namespace: made}}";
+    write(
+        "a.yaml",
+        &format!("{map}\n---\n{{apiVersion: example.com/v1, kind: Backup, metadata: {{name: b}}}}"),
+    );
+    write(
+        "z.yaml",
+        &format!("{}\n---\n{{apiVersion: v1, kind: Namespace, metadata: {{name: made}}}}", crd()),
+    );
+    let with_manifests = |options: &mut crate::Options| options.manifests_dir = Some(dir.path().to_owned());
+    let server = ControlPlane::builder().in_memory().configure(with_manifests).start().await.unwrap();
+    let client = client::Client::new(std::sync::Arc::new(server.objects()));
+    let wait_for = async |words: &str| {
+        let has_words = |event: &Event| event.message.as_ref().is_some_and(|text| text.contains(words));
+        let deadline = tokio::time::Instant::now() + PATIENCE;
+        while !client.list::<Event>("kube-system", "").await.unwrap().iter().any(has_words) {
+            assert!(tokio::time::Instant::now() < deadline, "no event says {words:?}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    wait_for("applied Backup b").await;
+    write("a.yaml", "kind: [");
+    wait_for("a.yaml: ").await;
+    client.get::<ConfigMap>("made", "m").await.unwrap();
+    write("a.yaml", map);
+    wait_for("deleted Backup b").await;
+    server.objects().get(&backup("b")).await.unwrap_err();
+    client.get::<ConfigMap>("made", "m").await.unwrap();
+    server.stop().await.unwrap();
+}

@@ -215,7 +215,9 @@ impl Options {
         if self.lease_duration <= self.lease_interval {
             return fault("leaseDuration is not longer than leaseInterval");
         }
-        for (key, reserved) in [("systemReserved", &self.system_reserved), ("kubeReserved", &self.kube_reserved)] {
+        for (key, reserved) in
+            [("systemReserved", &self.system_reserved), ("kubeReserved", &self.kube_reserved)]
+        {
             for (name, text) in reserved {
                 if !["cpu", "memory"].contains(&name.as_str()) || amount(text).is_none() {
                     return Err(Error::Options(format!("{key}: {name} is not cpu or memory with an amount")));

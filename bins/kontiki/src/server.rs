@@ -71,6 +71,9 @@ pub struct Server {
     /// Controllers to run: `foo` enables one, `-foo` disables it, and `*` enables all others. Give all servers the same [default: *]
     #[arg(long, value_name = "NAMES", value_delimiter = ',', allow_hyphen_values = true)]
     controllers: Option<Vec<String>>,
+    /// Directory of manifests that are applied and pruned [default on an installed machine: /etc/kontiki/manifests]
+    #[arg(long, value_name = "DIR")]
+    manifests_dir: Option<PathBuf>,
     /// Built-in components to switch off: ingress, servicelb, local-storage, dns, network-policy. Give all machines the same
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     disable: Vec<Component>,
@@ -218,6 +221,7 @@ impl Server {
         }
         options.join_address = self.join.address();
         options.virtual_ip = self.virtual_ip.or(options.virtual_ip);
+        options.manifests_dir = self.manifests_dir.or(options.manifests_dir);
         options.tls_san.extend(self.tls_san);
         options.disable.extend(self.disable);
         options.https_proxy = self.https_proxy.or(options.https_proxy);

@@ -43,8 +43,10 @@ async fn connect(proxy: Option<Intercept>, target: Uri) -> io::Result<Box<dyn St
     let mut stream = TcpStream::connect(authority(proxy.as_ref().map_or(&target, Intercept::uri))).await?;
     stream.set_nodelay(true)?;
     let Some(proxy) = proxy else { return Ok(Box::new(stream)) };
-    let (target, credentials) = (authority(&target), proxy.basic_auth().and_then(|value| value.to_str().ok()));
-    let credentials = credentials.map(|value| format!("Proxy-Authorization: {value}\r\n")).unwrap_or_default();
+    let (target, credentials) =
+        (authority(&target), proxy.basic_auth().and_then(|value| value.to_str().ok()));
+    let credentials =
+        credentials.map(|value| format!("Proxy-Authorization: {value}\r\n")).unwrap_or_default();
     let request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{credentials}\r\n");
     stream.write_all(request.as_bytes()).await?;
     // Byte by byte, because what follows belongs to the caller.
@@ -81,11 +83,14 @@ mod tests {
         _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let proxy = HttpProxy { url: Some(format!("http://a:b@{address}")), exceptions: vec!["127.0.0.0/8".into()] };
+        let proxy =
+            HttpProxy { url: Some(format!("http://a:b@{address}")), exceptions: vec!["127.0.0.0/8".into()] };
         let client = proxy.configure(Client::builder(Arc::new(Trust::nobody().anonymous()))).build();
         let tunnel: &[u8] = b"CONNECT a.example:443 HTTP/1.1\r\nHost: a.example:443\r\nProxy-Authorization: Basic YTpi\r\n\r\n";
         let handshake: &[u8] = &[0x16, 3];
-        for (url, expect) in [("https://a.example/".to_owned(), tunnel), (format!("https://{address}/"), handshake)] {
+        for (url, expect) in
+            [("https://a.example/".to_owned(), tunnel), (format!("https://{address}/"), handshake)]
+        {
             let request = http::Request::get(url).body(full(Default::default())).unwrap();
             let serve = async {
                 let mut received = vec![0; expect.len()];

@@ -68,7 +68,11 @@ impl Bucket {
             Some(path) => Trust::bundle(&read(path)?).map_err(|why| Error::S3(chain(&why)))?,
             None => Trust::system(),
         };
-        let client = options.http_proxy.configure(Client::builder(Arc::new(trust.anonymous()))).connect_timeout(CONNECT_TIMEOUT).build();
+        let client = options
+            .http_proxy
+            .configure(Client::builder(Arc::new(trust.anonymous())))
+            .connect_timeout(CONNECT_TIMEOUT)
+            .build();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|why| Error::S3(chain(&why)))?;
         let (scheme, host, name) = (scheme.to_owned(), host.to_string(), name.to_owned());

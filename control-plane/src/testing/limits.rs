@@ -8,5 +8,3 @@ pub(super) const NODES_MAX: u32 = 250;
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Time between two checks of such a wait; short, because each test pays it.
 pub(super) const POLL: Duration = Duration::from_millis(5);
-/// Largest file of manifests. Bundles of large operators have a few megabytes.
-pub(super) const MANIFEST_BYTES_MAX: u64 = 64 * 1024 * 1024;

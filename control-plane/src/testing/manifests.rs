@@ -5,9 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use operations::manifests::documents;
 use serde_json::Value;
 
-use super::{Error, limits};
+use super::Error;
 
 /// The objects whose kind ends with `kind`, in a file or in the files of a directory. To find none is an error: the path is wrong.
 pub(super) fn read(path: &Path, kind: &'static str) -> Result<Vec<Value>, Error> {
@@ -36,14 +37,4 @@ fn files(path: &Path) -> io::Result<Vec<PathBuf>> {
     }
     files.sort();
     Ok(files)
-}
-
-fn documents(file: &Path) -> Result<Vec<Value>, Box<dyn std::error::Error + Send + Sync>> {
-    if fs::metadata(file)?.len() > limits::MANIFEST_BYTES_MAX {
-        return Err(io::Error::from(io::ErrorKind::FileTooLarge).into());
-    }
-    let text = fs::read_to_string(file)?;
-    // YAML 1.1, as kubectl reads it.
-    let options = serde_saphyr::options! { strict_booleans: false, legacy_octal_numbers: true };
-    serde_saphyr::from_multiple_with_options(&text, options).map_err(|why| why.to_string().into())
 }

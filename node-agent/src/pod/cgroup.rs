@@ -38,7 +38,9 @@ pub fn of_container(shared: &Shared, pod: &Pod, container: &Container) -> LinuxC
 pub fn of_pod(shared: &Shared, pod: &Pod) -> LinuxContainerResources {
     let mut limits = resources::of_pod(pod);
     if let Some(limit) = shared.options.pod_pids_limit {
-        limits.unified.insert("pids.max".into(), if limit > 0 { limit.to_string() } else { "max".to_owned() });
+        limits
+            .unified
+            .insert("pids.max".into(), if limit > 0 { limit.to_string() } else { "max".to_owned() });
     }
     if shared.cpus.holds(spec::uid(pod)) {
         limits.cpu_quota = UNLIMITED;

@@ -20,6 +20,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("scheduler", &["api", "client", "expressions"]),
     ("routes", &["api"]),
     ("controllers", &["api", "client", "routes"]),
+    ("operations", &["api", "client"]),
     ("cri-client", &["proto"]),
     ("node-agent", &["http-client", "api", "client", "cri-client", "proto", "runtime", "network", "dns"]),
     ("node-sim", &["api", "client", "node-agent"]),

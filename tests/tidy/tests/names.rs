@@ -113,6 +113,7 @@ const RULES: &[Rule] = &[
             "control-plane/client/",
             "control-plane/scheduler/",
             "control-plane/controllers/",
+            "control-plane/operations/",
             "control-plane/routes/",
             "control-plane/src/",
             "node-agent/",

@@ -59,7 +59,8 @@ impl Repository {
             .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(REGISTRY_CONNECT_TIMEOUT)
             .read_timeout(REGISTRY_SILENCE_TIMEOUT);
-        let (http, https) = (proxies.http.as_deref().map(Proxy::http), proxies.https.as_deref().map(Proxy::https));
+        let (http, https) =
+            (proxies.http.as_deref().map(Proxy::http), proxies.https.as_deref().map(Proxy::https));
         for proxy in http.into_iter().chain(https) {
             let exceptions = NoProxy::from_string(&proxies.exceptions.join(","));
             client = client.proxy(proxy.map_err(unavailable)?.no_proxy(exceptions));
@@ -351,13 +352,16 @@ mod tests {
                 format!("401 X\r\nWWW-Authenticate: Bearer realm=\"http://{elsewhere}/token\"")
             }
         };
-        let repository = Repository::new(Endpoint {
-            url: Url::parse(&format!("http://{}/v2", registry.local_addr().unwrap())).unwrap(),
-            repository: "a".into(),
-            mirror_of: None,
-            credentials: vec![AuthConfig { auth: "secret".into(), ..AuthConfig::default() }],
-            tls: Default::default(),
-        }, &Default::default())
+        let repository = Repository::new(
+            Endpoint {
+                url: Url::parse(&format!("http://{}/v2", registry.local_addr().unwrap())).unwrap(),
+                repository: "a".into(),
+                mirror_of: None,
+                credentials: vec![AuthConfig { auth: "secret".into(), ..AuthConfig::default() }],
+                tls: Default::default(),
+            },
+            &Default::default(),
+        )
         .unwrap();
         *repository.authorization.lock() = Some(("Basic secret".into(), true));
         tokio::select! {

@@ -221,7 +221,10 @@ fn a_configuration_that_cannot_be_meant_is_refused() {
             "jwt[0].claimMappings.username: Required value: claim or expression is required",
         ),
     ] {
-        let said = Issuers::read(&configuration(jwt), "https://own", &Default::default()).err().expect(why).to_string();
+        let said = Issuers::read(&configuration(jwt), "https://own", &Default::default())
+            .err()
+            .expect(why)
+            .to_string();
         assert!(said.contains(why), "{said}");
     }
     assert!(Issuers::read("kind: Other\napiVersion: v1", "", &Default::default()).is_err());

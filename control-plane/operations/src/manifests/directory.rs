@@ -1,0 +1,155 @@
+//! Reads the objects in a directory of YAML and JSON files. All of it blocks.
+
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use serde_json::Value;
+
+use super::limits;
+
+/// The files of a directory. Two listings differ if a file has changed between them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Listing {
+    /// Device and inode of the directory; `None` if it is missing.
+    pub(super) identity: Option<(u64, u64)>,
+    /// Each file with its inode, size and time of the last change.
+    pub(super) files: Vec<(PathBuf, [i128; 4])>,
+    /// Why the listing is incomplete.
+    pub(super) problem: Option<String>,
+}
+
+/// One object, and where it is from.
+pub(super) struct Manifest {
+    pub(super) file: PathBuf,
+    pub(super) object: Value,
+}
+
+/// What the files of a listing hold.
+#[derive(Default)]
+pub(super) struct Content {
+    /// In the order in which they are applied.
+    pub(super) manifests: Vec<Manifest>,
+    /// A file that has a problem gives no objects.
+    pub(super) problems: Vec<String>,
+}
+
+impl Listing {
+    /// The files that end in `.yaml`, `.yml` or `.json`, also in subdirectories. Names that begin with a dot are skipped.
+    pub(super) fn of(directory: &Path) -> Self {
+        let mut listing = Self::default();
+        let listed = match fs::metadata(directory) {
+            Err(why) if why.kind() == io::ErrorKind::NotFound => return listing,
+            Err(why) => Err(problem(directory, why)),
+            Ok(found) => {
+                listing.identity = Some((found.dev(), found.ino()));
+                listing.walk(directory)
+            }
+        };
+        listing.files.sort();
+        Self { problem: listed.err(), ..listing }
+    }
+
+    fn walk(&mut self, root: &Path) -> Result<(), String> {
+        let (mut directories, mut entries, mut bytes) = (vec![root.to_owned()], 0, 0u64);
+        while let Some(directory) = directories.pop() {
+            for entry in fs::read_dir(&directory).map_err(|why| problem(&directory, why))? {
+                let entry = entry.map_err(|why| problem(&directory, why))?;
+                entries += 1;
+                if entries > limits::ENTRIES_MAX {
+                    return Err(problem(root, format!("more than {} files", limits::ENTRIES_MAX)));
+                }
+                if entry.file_name().as_encoded_bytes().starts_with(b".") {
+                    continue;
+                }
+                let path = entry.path();
+                let found = fs::metadata(&path).map_err(|why| problem(&path, why))?;
+                let extension = path.extension().and_then(|extension| extension.to_str());
+                if found.is_dir() {
+                    directories.push(path);
+                } else if found.is_file() && matches!(extension, Some("yaml" | "yml" | "json")) {
+                    bytes = bytes.saturating_add(found.len());
+                    if bytes > limits::BYTES_MAX {
+                        return Err(problem(root, format!("more than {} bytes", limits::BYTES_MAX)));
+                    }
+                    let stamp = [
+                        found.ino().into(),
+                        found.len().into(),
+                        found.ctime().into(),
+                        found.ctime_nsec().into(),
+                    ];
+                    self.files.push((path, stamp));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn read(&self) -> Content {
+        let mut content = Content { manifests: Vec::new(), problems: self.problem.iter().cloned().collect() };
+        for (file, _) in &self.files {
+            match objects(file) {
+                Ok(all) => content
+                    .manifests
+                    .extend(all.into_iter().map(|object| Manifest { file: file.clone(), object })),
+                Err(why) => content.problems.push(problem(file, why)),
+            }
+        }
+        content.manifests.sort_by_key(|manifest| rank(&manifest.object));
+        content
+    }
+}
+
+/// The documents of a YAML or JSON file, as kubectl reads them: YAML 1.1.
+pub fn documents(file: &Path) -> Result<Vec<Value>, Box<dyn std::error::Error + Send + Sync>> {
+    if fs::metadata(file)?.len() > limits::BYTES_MAX {
+        return Err(io::Error::from(io::ErrorKind::FileTooLarge).into());
+    }
+    let text = fs::read_to_string(file)?;
+    let options = serde_saphyr::options! {
+        strict_booleans: false,
+        legacy_octal_numbers: true,
+        // The lines around an error may be those of a Secret.
+        with_snippet: false,
+        budget: serde_saphyr::budget! {
+            max_nodes: limits::YAML_NODES_MAX,
+            max_events: 2 * limits::YAML_NODES_MAX,
+            max_documents: limits::OBJECTS_MAX,
+        },
+    };
+    serde_saphyr::from_multiple_with_options(&text, options).map_err(|why| why.to_string().into())
+}
+
+fn objects(file: &Path) -> Result<Vec<Value>, String> {
+    let mut objects = Vec::new();
+    for mut document in documents(file).map_err(|why| why.to_string())? {
+        let is_list = document["kind"].as_str().is_some_and(|kind| kind.ends_with("List"));
+        match document.get_mut("items") {
+            Some(Value::Array(items)) if is_list => objects.append(items),
+            _ => objects.push(document),
+        }
+    }
+    objects.retain(|object| !object.is_null());
+    let is_complete = |object: &Value| {
+        object["apiVersion"].is_string() && object["kind"].is_string() && !api::meta::name(object).is_empty()
+    };
+    match objects.iter().position(|object| !is_complete(object)) {
+        Some(index) => Err(format!("object {} lacks apiVersion, kind or metadata.name", index + 1)),
+        None => Ok(objects),
+    }
+}
+
+/// What others need comes first. Webhooks come last, because they refuse requests until their pods run.
+fn rank(object: &Value) -> u8 {
+    match object["kind"].as_str().unwrap_or_default() {
+        "CustomResourceDefinition" | "Namespace" => 0,
+        "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration" => 2,
+        _ => 1,
+    }
+}
+
+fn problem(path: &Path, why: impl std::fmt::Display) -> String {
+    format!("{}: {why}", path.display())
+}

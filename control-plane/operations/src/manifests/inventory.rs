@@ -1,0 +1,68 @@
+//! Stores the inventories, one Secret for each server. They are Secrets because they hold hashes of Secrets.
+
+use std::collections::BTreeMap;
+
+use client::{Client, PluginError};
+use k8s_openapi::{
+    ByteString,
+    api::{
+        coordination::v1::Lease,
+        core::v1::{ObjectReference, Secret},
+    },
+    apimachinery::pkg::apis::meta::v1::OwnerReference,
+};
+
+use super::plan::{Entry, Inventory, Key};
+
+const NAMESPACE: &str = "kube-system";
+const PREFIX: &str = "kontiki-manifests-";
+const LABEL: &str = "kontiki.dev/manifests";
+const DATA: &str = "inventory";
+
+/// The inventories of all servers, by the server's name. One that cannot be read is an error: it may list anything.
+pub(super) async fn list(client: &Client) -> Result<BTreeMap<String, Inventory>, PluginError> {
+    let mut all = BTreeMap::new();
+    for secret in client.list::<Secret>(NAMESPACE, LABEL).await? {
+        let (name, data) = (secret.metadata.name.unwrap_or_default(), secret.data.unwrap_or_default());
+        let Some(server) = name.strip_prefix(PREFIX) else { continue };
+        let entries: Vec<(Key, Entry)> =
+            serde_json::from_slice(data.get(DATA).map_or(&[][..], |bytes| bytes.0.as_slice()))
+                .map_err(|why| format!("the Secret {NAMESPACE}/{name} is damaged; delete it: {why}"))?;
+        all.insert(server.to_owned(), entries.into_iter().collect());
+    }
+    Ok(all)
+}
+
+/// The server's Lease owns its inventory, so that a server that has left keeps no object from being deleted.
+pub(super) async fn store(client: &Client, server: &str, inventory: &Inventory) -> Result<(), PluginError> {
+    let (name, lease) = (format!("{PREFIX}{server}"), format!("kontiki-{server}"));
+    let uid = client.get::<Lease>(NAMESPACE, &lease).await?.metadata.uid.unwrap_or_default();
+    let (api_version, kind) = ("coordination.k8s.io/v1".to_owned(), "Lease".to_owned());
+    let owner = OwnerReference { api_version, kind, name: lease, uid, ..OwnerReference::default() };
+    let stored = client.find::<Secret>(NAMESPACE, &name).await?;
+    let is_new = stored.is_none();
+    let mut secret = stored.unwrap_or_default();
+    secret.metadata.name = Some(name);
+    secret.metadata.namespace = Some(NAMESPACE.to_owned());
+    secret.metadata.labels = Some([(LABEL.to_owned(), "inventory".to_owned())].into());
+    secret.metadata.owner_references = Some(vec![owner]);
+    let entries: Vec<(&Key, &Entry)> = inventory.iter().collect();
+    secret.data = Some([(DATA.to_owned(), ByteString(serde_json::to_vec(&entries)?))].into());
+    if is_new {
+        client.create(&secret).await?;
+    } else {
+        client.update(&secret).await?;
+    }
+    Ok(())
+}
+
+/// What the events of a server are about.
+pub(super) fn reference(server: &str) -> ObjectReference {
+    ObjectReference {
+        api_version: Some("v1".to_owned()),
+        kind: Some("Secret".to_owned()),
+        namespace: Some(NAMESPACE.to_owned()),
+        name: Some(format!("{PREFIX}{server}")),
+        ..ObjectReference::default()
+    }
+}

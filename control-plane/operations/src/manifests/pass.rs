@@ -1,0 +1,238 @@
+//! One pass over the manifests: the requests that apply and delete objects.
+
+use std::collections::BTreeMap;
+
+use api::{
+    GroupVersionKind, Reason, Status,
+    discovery::Discovery,
+    meta,
+    objects::{PatchType, Target},
+};
+use client::{
+    Client, PluginError,
+    events::{EventType, Recorder},
+    typed::{Deletion, Propagation},
+};
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+use tracing::info;
+
+use super::{
+    FIELD_MANAGER, PRUNE,
+    directory::{Content, Manifest},
+    inventory, limits,
+    plan::{Key, plan},
+};
+
+/// Kinds that are never deleted, because data or the objects of others would go with them.
+const KEPT: [(&str, &str); 4] = [
+    ("", "Namespace"),
+    ("", "PersistentVolume"),
+    ("", "PersistentVolumeClaim"),
+    ("apiextensions.k8s.io", "CustomResourceDefinition"),
+];
+
+/// The state that lasts from one pass to the next.
+pub(super) struct Applier {
+    client: Client,
+    recorder: Recorder,
+    server: String,
+    /// The hash of the manifest that was applied last, and the resource version that it gave.
+    applied: BTreeMap<Key, (String, String)>,
+}
+
+/// What a pass has found.
+#[derive(Default)]
+pub(super) struct Outcome {
+    pub(super) problems: Vec<String>,
+    /// How many objects the inventory has that the directory lacks.
+    pub(super) missing: usize,
+}
+
+/// A manifest of a kind that is served.
+struct Resolved<'a> {
+    manifest: &'a Manifest,
+    key: Key,
+    target: Target,
+    hash: String,
+}
+
+impl Applier {
+    pub(super) fn new(client: Client, recorder: Recorder, server: &str) -> Self {
+        let client = client.managed_by(FIELD_MANAGER);
+        Self { client, recorder, server: server.to_owned(), applied: BTreeMap::new() }
+    }
+
+    /// Applies what can be applied. Deletes only if it `may_prune` and there was no problem at all.
+    pub(super) async fn pass(&mut self, content: &Content, may_prune: bool) -> Result<Outcome, PluginError> {
+        let discovery = self.client.objects().discover().await?;
+        let inventories = inventory::list(&self.client).await?;
+        let (mut problems, mut resolved, mut desired) =
+            (content.problems.clone(), Vec::new(), BTreeMap::new());
+        for manifest in &content.manifests {
+            let file = manifest.file.display();
+            match resolve(manifest, &discovery) {
+                Ok(one) if desired.contains_key(&one.key) => {
+                    problems.push(format!("{file}: {} is defined twice", one.key))
+                }
+                Ok(one) => {
+                    desired.insert(one.key.clone(), one.hash.clone());
+                    resolved.push(one);
+                }
+                Err(why) => problems.push(format!("{file}: {why}")),
+            }
+        }
+        let mut plan = plan(&self.server, &desired, may_prune && problems.is_empty(), &inventories);
+        if plan.inventory.len() > limits::OBJECTS_MAX {
+            return Err(format!("there are more than {} objects", limits::OBJECTS_MAX).into());
+        }
+        if inventories.get(&self.server).map_or(!plan.inventory.is_empty(), |old| *old != plan.inventory) {
+            inventory::store(&self.client, &self.server, &plan.inventory).await?;
+        }
+        self.applied.retain(|key, _| desired.contains_key(key));
+        for one in &resolved {
+            if !plan.overruled.contains_key(&one.key)
+                && let Err(why) = self.apply(one).await
+            {
+                problems.push(format!("{}: {}: {why}", one.manifest.file.display(), one.key));
+            }
+        }
+        if problems.is_empty() && !plan.removed.is_empty() {
+            for (key, holder) in &plan.removed {
+                match self.prune(key, holder.as_deref(), &discovery).await {
+                    Ok(()) => drop(plan.inventory.remove(key)),
+                    Err(why) => problems.push(format!("{key} cannot be deleted: {why}")),
+                }
+            }
+            inventory::store(&self.client, &self.server, &plan.inventory).await?;
+        }
+        for (key, other) in &plan.overruled {
+            problems.push(format!(
+                "{key} is not applied: the server {other} has a manifest of it that changed later"
+            ));
+        }
+        Ok(Outcome { problems, missing: plan.inventory.len() - desired.len() })
+    }
+
+    async fn apply(&mut self, one: &Resolved<'_>) -> Result<(), Status> {
+        let (objects, before) = (self.client.objects(), self.get(&one.target).await?);
+        let before = before.as_ref().map(meta::resource_version);
+        let last = self.applied.get(&one.key);
+        if last.is_some_and(|(hash, version)| *hash == one.hash && Some(version.as_str()) == before) {
+            return Ok(());
+        }
+        let mut object = one.manifest.object.clone();
+        object["metadata"]["namespace"] = one.key.2.as_str().into();
+        if let (true, Some(metadata)) = (one.key.2.is_empty(), object["metadata"].as_object_mut()) {
+            metadata.remove("namespace");
+        }
+        let (kind, options) = (PatchType::Apply { force: true }, self.client.write_options());
+        let after = objects.patch(&one.target, kind, object.to_string().into(), options).await?;
+        let after: Value = serde_json::from_slice(&after).map_err(Status::internal)?;
+        let version = meta::resource_version(&after);
+        if before != Some(version) {
+            self.record("Applied", format!("applied {} from {}", one.key, one.manifest.file.display()));
+        }
+        self.applied.insert(one.key.clone(), (one.hash.clone(), version.to_owned()));
+        Ok(())
+    }
+
+    /// `holder` is another server whose directory has the object.
+    async fn prune(&self, key: &Key, holder: Option<&str>, discovery: &Discovery) -> Result<(), Status> {
+        let Key(group, kind, namespace, name) = key;
+        let Some(resource) = discovery.find_kind(group, kind) else {
+            return if discovery.has_failed(group) {
+                Err(Status::unavailable("its API does not answer"))
+            } else {
+                Ok(())
+            };
+        };
+        let target = Target::new(resource.resource.clone(), namespace, name);
+        let Some(object) = self.get(&target).await? else { return Ok(()) };
+        if let Some(why) = reason_to_keep(key, &object, holder) {
+            self.record("Kept", format!("{key} was removed from the manifests, and is kept: {why}"));
+            return Ok(());
+        }
+        let deletion =
+            Deletion { propagation: Some(Propagation::Background), ..Deletion::of_uid(meta::uid(&object)) };
+        self.client.objects().delete(&target, deletion.body(), self.client.write_options()).await?;
+        self.record("Pruned", format!("deleted {key}, which was removed from the manifests"));
+        Ok(())
+    }
+
+    async fn get(&self, target: &Target) -> Result<Option<Value>, Status> {
+        match self.client.objects().get(target).await {
+            Ok(body) => serde_json::from_slice(&body).map(Some).map_err(Status::internal),
+            Err(why) if why.is(Reason::NotFound) => Ok(None),
+            Err(why) => Err(why),
+        }
+    }
+
+    fn record(&self, reason: &str, message: String) {
+        info!("{message}");
+        self.recorder.event(&inventory::reference(&self.server), EventType::Normal, reason, message);
+    }
+}
+
+fn resolve<'a>(manifest: &'a Manifest, discovery: &Discovery) -> Result<Resolved<'a>, String> {
+    let object = &manifest.object;
+    let (api_version, kind) = (object["apiVersion"].as_str(), object["kind"].as_str());
+    let kind = GroupVersionKind::from_api_version(api_version.unwrap_or_default(), kind.unwrap_or_default());
+    let mut served =
+        discovery.resources.iter().filter(|one| one.kind == kind.kind && one.resource.group == kind.group);
+    let served = served.find(|one| one.resource.version == kind.version);
+    let served = served.ok_or_else(|| format!("the cluster does not serve {kind}"))?;
+    let namespace = match meta::namespace(object) {
+        _ if !served.namespaced => "",
+        "" => "default",
+        given => given,
+    };
+    let name = meta::name(object);
+    Ok(Resolved {
+        manifest,
+        target: Target::new(served.resource.clone(), namespace, name),
+        key: Key(kind.group.clone(), kind.kind.clone(), namespace.to_owned(), name.to_owned()),
+        hash: Sha256::digest(object.to_string().as_bytes())
+            .iter()
+            .take(12)
+            .map(|byte| format!("{byte:02x}"))
+            .collect(),
+    })
+}
+
+fn reason_to_keep(key: &Key, object: &Value, holder: Option<&str>) -> Option<String> {
+    let managers = object["metadata"]["managedFields"].as_array();
+    if let Some(server) = holder {
+        Some(format!("the server {server} has it too"))
+    } else if KEPT.contains(&(key.0.as_str(), key.1.as_str())) {
+        Some("objects of this kind are only deleted by hand".to_owned())
+    } else if meta::annotation(object, PRUNE) == Some("false") {
+        Some(format!("it has the annotation {PRUNE}"))
+    } else if !managers.into_iter().flatten().any(|entry| entry["manager"] == FIELD_MANAGER) {
+        Some("none of its fields is from a manifest".to_owned())
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_what_a_manifest_made_and_holds_no_data_is_deleted() {
+        let is_kept = |kind: &str, manager: &str, prune: &str, holder| {
+            let object =
+                json!({"metadata": {"annotations": {PRUNE: prune}, "managedFields": [{"manager": manager}]}});
+            reason_to_keep(&Key(String::new(), kind.into(), String::new(), "a".into()), &object, holder)
+                .is_some()
+        };
+        assert!(!is_kept("ConfigMap", FIELD_MANAGER, "true", None));
+        assert!(is_kept("ConfigMap", FIELD_MANAGER, "true", Some("s2")));
+        assert!(is_kept("ConfigMap", FIELD_MANAGER, "false", None));
+        assert!(is_kept("ConfigMap", "kubectl", "true", None));
+        assert!(is_kept("Namespace", FIELD_MANAGER, "true", None));
+    }
+}
