@@ -18,6 +18,9 @@ mod cluster;
 mod connection;
 mod controller;
 mod endpoint;
+#[cfg(test)]
+#[cfg(feature = "rocksdb")]
+mod fixtures;
 mod object;
 mod plan;
 
