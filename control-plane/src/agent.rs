@@ -92,10 +92,10 @@ impl Agent {
             Some(socket) => (socket.clone(), None),
             None => {
                 let (of, ending) = (options.runtime()?, stop.clone());
-                let socket = of.socket.clone();
+                let (socket, dirs) = (of.socket.clone(), of.image_dirs.clone());
                 let server = runtime::Server::start(of).await?;
                 let network = server.pod_network();
-                let (store, dirs, watching) = (server.images(), options.image_dirs.clone(), stop.clone());
+                let (store, watching) = (server.images(), stop.clone());
                 parts.spawn(async move {
                     image_import::follow(store, dirs, watching).await;
                     ("image import", Ok(()))

@@ -1,30 +1,34 @@
 //! `kontiki image`
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use clap::Subcommand;
-use commands::{local::images, program};
+use commands::{
+    config::{Config, LOCAL_DIR, Role},
+    local::images::{self, Nodes},
+    program, service,
+};
 use runtime::image::build::{self, Recipe};
 
 /// Build, import and list container images without a registry.
 #[derive(Subcommand)]
 pub enum Image {
-    /// Import an archive (OCI or `docker save`, also gzipped) into every node of a local cluster
+    /// Import an archive (OCI or `docker save`, also gzipped) into every node of this machine
     ///
-    /// The archive is kept in the cluster's directory `images`, so nodes that start later get it too.
+    /// The archive is kept in the directory `images`, and imported again whenever a node starts.
     Import {
         /// The archive
         file: PathBuf,
-        /// Directory of the cluster
-        #[arg(long, value_name = "DIR", default_value = ".kontiki", env = "KONTIKI_DATA_DIR")]
-        data_dir: PathBuf,
+        /// Directory of a cluster that `up` started [default: .kontiki if it exists, or the installed node]
+        #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
+        data_dir: Option<PathBuf>,
     },
-    /// List the images of every running node of a local cluster
+    /// List the images of every running node of this machine
     List {
-        /// Directory of the cluster
-        #[arg(long, value_name = "DIR", default_value = ".kontiki", env = "KONTIKI_DATA_DIR")]
-        data_dir: PathBuf,
+        /// Directory of a cluster that `up` started [default: .kontiki if it exists, or the installed node]
+        #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
+        data_dir: Option<PathBuf>,
     },
     /// Assemble the small web-server image of the examples from a static busybox
     BuildHello {
@@ -46,12 +50,12 @@ impl Image {
     pub fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Import { file, data_dir } => {
-                let names = program::block_on(images::import(&data_dir, &file))??;
+                let names = program::block_on(images::import(&nodes(data_dir)?, &file))??;
                 names.iter().for_each(|name| println!("imported {name}"));
                 Ok(())
             }
             Self::List { data_dir } => {
-                let listed = program::block_on(images::list(&data_dir))??;
+                let listed = program::block_on(images::list(&nodes(data_dir)?))??;
                 println!("{:<20}{:<12}IMAGE", "NODE", "SIZE");
                 for image in listed {
                     println!("{:<20}{:<12}{}", image.node, image.bytes, image.names.join(", "));
@@ -69,4 +73,16 @@ impl Image {
             }
         }
     }
+}
+
+fn nodes(data_dir: Option<PathBuf>) -> anyhow::Result<Nodes> {
+    if data_dir.is_none()
+        && !Path::new(LOCAL_DIR).exists()
+        && let Some(config) = Config::installed()?
+    {
+        anyhow::ensure!(config.has(Role::Agent), "this machine is only a server: run this on a node");
+        let is_running = service::pid(Role::Agent).is_some();
+        return Ok(Nodes::of_agent(config.name(), config.data_dir(Role::Agent), is_running));
+    }
+    Ok(Nodes::of_cluster(&data_dir.unwrap_or_else(|| LOCAL_DIR.into()))?)
 }

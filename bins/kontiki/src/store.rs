@@ -37,5 +37,6 @@ pub fn ask(ask: store_ctl::Command) -> anyhow::Result<()> {
         );
         return Ok(());
     }
+    commands::service::aim_at_installed_store()?;
     program::block_on(async move { Ok(store_ctl::run(ask, &mut std::io::stdout()).await?) })?
 }

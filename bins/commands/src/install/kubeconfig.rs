@@ -44,14 +44,14 @@ pub async fn write_kubeconfig(config: &Config) -> Result<Vec<PathBuf>, Error> {
     Ok(paths)
 }
 
-/// Keeps the kubeconfig from expiring, and follows rotations of the CA. Never returns.
+/// Writes the kubeconfig if it is missing, keeps it from expiring, and follows rotations of the CA. Never returns.
 #[boxed]
 pub async fn renew_kubeconfig(config: Config) {
     let modified = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
     let keys = config.data_dir(Role::Server).join("pki");
     let ca = [keys.join("ca.crt"), keys.join("ca.key")];
     loop {
-        let is_due = modified(Path::new(KUBECONFIG)).is_some_and(|written| {
+        let is_due = modified(Path::new(KUBECONFIG)).map_or(ca[0].exists(), |written| {
             written.elapsed().is_ok_and(|age| age > AGE_MAX)
                 || ca.iter().any(|file| modified(file) > Some(written))
         });

@@ -1,7 +1,7 @@
-//! Images of a local cluster's nodes. Archives are put into the cluster's directory, where every agent finds them.
+//! Images of this machine's nodes. Archives are put into a directory where every agent finds them.
 
 use std::{
-    path::Path,
+    path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
@@ -29,25 +29,47 @@ pub struct Image {
     pub bytes: u64,
 }
 
+/// The nodes of this machine.
+pub struct Nodes {
+    /// The directory from which they import archives.
+    archives: PathBuf,
+    /// The name and the data directory of each that runs.
+    running: Vec<(String, PathBuf)>,
+}
+
+impl Nodes {
+    /// Those of a cluster that `up` started.
+    pub fn of_cluster(data_dir: &Path) -> Result<Self, Error> {
+        let layout = Layout::new(data_dir);
+        let dirs = layout.read()?.agents.into_iter().map(|agent| (layout.agent(&agent.name), agent.name));
+        let running = dirs.filter(|(dir, _)| process::running(dir).is_some());
+        let running = running.map(|(dir, name)| (name, dir.join("data"))).collect();
+        Ok(Self { archives: layout.images(), running })
+    }
+
+    /// The one node of an installed machine.
+    pub fn of_agent(name: String, data_dir: PathBuf, is_running: bool) -> Self {
+        let archives = data_dir.join("images");
+        Self { archives, running: is_running.then_some((name, data_dir)).into_iter().collect() }
+    }
+}
+
 /// Gives an archive to every node, and waits until those that run have it. Answers the images' names.
 #[boxed]
-pub async fn import(data_dir: &Path, file: &Path) -> Result<Vec<String>, Error> {
-    let layout = Layout::new(data_dir);
-    let cluster = layout.read()?;
-    let names = names_in(&layout, file)?;
+pub async fn import(nodes: &Nodes, file: &Path) -> Result<Vec<String>, Error> {
     let name = file.file_name().ok_or_else(|| Error::Refused(format!("{} is no file", file.display())))?;
-    state::make_dir(&layout.images())?;
-    let copied = std::fs::copy(file, layout.images().join(name));
+    state::make_dir(&nodes.archives)?;
+    let names = names_in(&nodes.archives.with_file_name("importing"), file)?;
+    let copied = std::fs::copy(file, nodes.archives.join(name));
     copied.map_err(|source| Error::File { action: "copy", path: file.to_owned(), source })?;
     let deadline = Instant::now() + IMPORT_TIMEOUT;
-    for agent in cluster.agents.iter().filter(|agent| process::running(&layout.agent(&agent.name)).is_some())
-    {
-        let runtime = runtime(&layout, &agent.name)?;
+    for (node, dir) in &nodes.running {
+        let runtime = runtime(node, dir)?;
         for name in &names {
             while !matches!(runtime.image(name).await, Ok(Some(_))) {
                 if Instant::now() > deadline {
                     return Err(Error::Timeout {
-                        what: format!("{} to import {name}", agent.name),
+                        what: format!("{node} to import {name}"),
                         after: IMPORT_TIMEOUT,
                     });
                 }
@@ -59,13 +81,12 @@ pub async fn import(data_dir: &Path, file: &Path) -> Result<Vec<String>, Error> 
 }
 
 /// Names of the images in an archive, which is thereby known to be a good one.
-fn names_in(layout: &Layout, file: &Path) -> Result<Vec<String>, Error> {
+fn names_in(scratch: &Path, file: &Path) -> Result<Vec<String>, Error> {
     let refused =
         |why: &dyn std::fmt::Display| Error::Refused(format!("{} cannot be imported: {why}", file.display()));
-    let scratch = layout.root().join("importing");
-    let unpacked = runtime::image::Store::open(scratch.clone())
+    let unpacked = runtime::image::Store::open(scratch.to_owned())
         .and_then(|store| runtime::image::archive::import(&store, file, None));
-    let _ = std::fs::remove_dir_all(&scratch);
+    let _ = std::fs::remove_dir_all(scratch);
     let names: Vec<String> =
         unpacked.map_err(|why| refused(&why.chain()))?.into_iter().flat_map(|image| image.tags).collect();
     if names.is_empty() {
@@ -76,25 +97,18 @@ fn names_in(layout: &Layout, file: &Path) -> Result<Vec<String>, Error> {
 
 /// The images of every running node.
 #[boxed]
-pub async fn list(data_dir: &Path) -> Result<Vec<Image>, Error> {
-    let layout = Layout::new(data_dir);
+pub async fn list(nodes: &Nodes) -> Result<Vec<Image>, Error> {
     let mut all = Vec::new();
-    for agent in layout.read()?.agents {
-        if process::running(&layout.agent(&agent.name)).is_none() {
-            continue;
-        }
-        let images = runtime(&layout, &agent.name)?.list_images().await;
-        for image in
-            images.map_err(|why| Error::Refused(format!("{} cannot list its images: {why}", agent.name)))?
-        {
-            all.push(Image { node: agent.name.clone(), names: image.repo_tags, bytes: image.size });
+    for (node, dir) in &nodes.running {
+        let images = runtime(node, dir)?.list_images().await;
+        for image in images.map_err(|why| Error::Refused(format!("{node} cannot list its images: {why}")))? {
+            all.push(Image { node: node.clone(), names: image.repo_tags, bytes: image.size });
         }
     }
     Ok(all)
 }
 
-fn runtime(layout: &Layout, agent: &str) -> Result<cri::Remote, Error> {
-    let socket = layout.agent(agent).join("data/run/cri.sock");
-    cri::Remote::new(&socket)
-        .map_err(|why| Error::Refused(format!("cannot reach the runtime of {agent}: {why}")))
+fn runtime(node: &str, data_dir: &Path) -> Result<cri::Remote, Error> {
+    cri::Remote::new(&data_dir.join("run/cri.sock"))
+        .map_err(|why| Error::Refused(format!("cannot reach the runtime of {node}: {why}")))
 }

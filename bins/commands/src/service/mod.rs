@@ -13,6 +13,7 @@
 mod child;
 mod health;
 mod lock;
+mod store;
 mod supervisor;
 mod systemd;
 
@@ -25,6 +26,7 @@ use futures::future::BoxFuture;
 pub use health::{health, node_client};
 pub use lock::{Lock, last_error, pid};
 pub(crate) use lock::{forget_errors, kill_children, started};
+pub use store::aim_at_installed_store;
 pub use supervisor::{Child, Supervisor};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

@@ -1,0 +1,59 @@
+//! The commands of the store, such as `kontiki snapshot save`, reach the installed server without flags.
+
+use std::{
+    fs::File,
+    io::Write as _,
+    net::{Ipv4Addr, SocketAddr},
+    os::{fd::AsRawFd as _, unix::process::CommandExt as _},
+    process::Command,
+};
+
+use client::error::chain;
+use kontiki::pki::Pki;
+use rustix::fs::{MemfdFlags, memfd_create};
+
+use super::{Error, STORE_ADDRESS, failed};
+use crate::config::{Config, Role};
+
+/// The flags with which a command names a store or credentials itself. Each has a variable too.
+const OWN_CHOICE: [&str; 5] = ["endpoints", "discovery-srv", "cacert", "cert", "key"];
+
+/// On an installed server, for root, and unless the command names a store itself: executes this command again, with the server's address and
+/// a new client certificate in etcdctl's variables. Returns otherwise.
+pub fn aim_at_installed_store() -> Result<(), Error> {
+    let is_given = |flag: &&str| {
+        let variable = format!("ETCDCTL_{}", flag.to_uppercase().replace('-', "_"));
+        let flag = format!("--{flag}");
+        std::env::var_os(variable).is_some_and(|value| !value.is_empty())
+            || std::env::args_os().any(|word| word.to_string_lossy().split('=').next() == Some(flag.as_str()))
+    };
+    if OWN_CHOICE.iter().any(is_given) {
+        return Ok(());
+    }
+    let Ok(Some(config)) = Config::installed() else { return Ok(()) };
+    // Some commands work on files, and need no server.
+    let Ok(pki) = Pki::load(&config.data_dir(Role::Server).join("pki")) else { return Ok(()) };
+    let listen = config.text("listen-etcd").unwrap_or_else(|| STORE_ADDRESS.to_owned());
+    let Ok(mut address) = listen.parse::<SocketAddr>() else { return Ok(()) };
+    if address.ip().is_unspecified() {
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    let client = pki.store_client("kontiki-admin").map_err(|why| Error::Refused(chain(&why)))?;
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("kontiki").args(std::env::args_os().skip(1));
+    command.env("ETCDCTL_ENDPOINTS", format!("https://{address}"));
+    // Files in memory, which stay open in the new process and end with it.
+    let mut files = Vec::new();
+    for (variable, text) in [
+        ("ETCDCTL_CACERT", pki.store_ca()),
+        ("ETCDCTL_CERT", client.certificate.as_str()),
+        ("ETCDCTL_KEY", client.key.as_str()),
+    ] {
+        let made = memfd_create(variable, MemfdFlags::empty()).map_err(std::io::Error::from);
+        let mut file = File::from(made.map_err(failed("make a file in memory for", variable))?);
+        file.write_all(text.as_bytes()).map_err(failed("write", variable))?;
+        command.env(variable, format!("/proc/self/fd/{}", file.as_raw_fd()));
+        files.push(file);
+    }
+    Err(failed("execute", "/proc/self/exe")(command.exec()).into())
+}
