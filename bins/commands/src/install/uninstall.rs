@@ -97,7 +97,10 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
                 Err(_) => {
                     progress(&format!("the cluster may still have the node: kubectl delete node {name}"))
                 }
-                Ok(()) => {}
+                // Its key is deleted below, so to the cluster it would come back as another machine.
+                Ok(()) => progress(&format!(
+                    "before a machine joins as {name} again: kubectl -n kube-node-lease delete configmap {name}"
+                )),
             }
         }
     }
