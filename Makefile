@@ -5,6 +5,8 @@ KONTIKI  := $(TARGET)/release/kontiki
 DATA_DIR ?= $(CURDIR)/.kontiki
 IMAGES   := $(TARGET)/images
 RUST     := 1.95
+# The oldest C library that the binaries of `make dist` run with: that of Debian 10 and RHEL 8. Empty for this machine's.
+GLIBC    ?= 2.28
 SUDO     := $(if $(filter 0,$(shell id -u)),,$(shell command -v sudo))
 # What Debian and Ubuntu call what we need: libclang reads the engine's C headers at build time; the rest is the node's.
 PACKAGES := g++ make libclang-dev nftables iproute2 busybox-static util-linux
@@ -50,11 +52,15 @@ build: deps ## Build the programs
 	@[ -x "$(KONTIKI)" ] || echo "building (the first time takes about twenty minutes on two fast cores)"
 	@$(ROCKSDB) bins/xtask/build.sh --release -p kontiki-cli
 
-dist: PACKAGES += dpkg-dev
-dist: deps ## Make what installs on other machines: archive and Debian package
+dist: PACKAGES += dpkg-dev rpm file
+dist: deps ## Make what installs on other machines: archive, Debian package and RPM
 	@echo "building (optimised across crates: half an hour or more on two cores)"
-	@target=$$(realpath -m "$(TARGET)") && cd / && CARGO_TARGET_DIR="$$target" "$(CURDIR)/bins/xtask/build.sh" \
+	@target=$$(realpath -m "$(TARGET)") && cd / && CARGO_TARGET_DIR="$$target" \
+		"$(CURDIR)/bins/xtask/package/toolchain.sh" "$$target/toolchain" "$(GLIBC)" "$(CURDIR)/bins/xtask/build.sh" \
 		--manifest-path "$(CURDIR)/Cargo.toml" --profile dist -p kontiki-cli -p kontiki-store-bin
+	@bins/xtask/peers.sh "$(UNPACKED)" mdbook
+	@KONTIKI="$(TARGET)/dist/kontiki" cargo xtask docs
+	@rm -rf "$(TARGET)/dist/book" && cp -r "$(TARGET)/book" "$(TARGET)/dist/book"
 	@bins/xtask/package/licences.sh >"$(TARGET)/dist/licences"
 	@bins/xtask/package/pack.sh "$(TARGET)/dist" "$(TARGET)/dist"
 

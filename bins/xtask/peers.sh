@@ -1,16 +1,18 @@
 #!/usr/bin/env bash
-# Other people's clients and servers, for the tests that compare with them or let them loose on a cluster: `peers.sh DIR`.
+# Other people's clients and servers, for the tests that compare with them or let them loose on a cluster: `peers.sh DIR [ONLY_THIS]`.
 # Also the tools that check the tree. Everything comes from its makers, from Debian or from conda-forge; nothing here is part of what we ship.
 # What cannot be had is named. The tests that need it are skipped, or fail with CI=true.
 set -u
 mkdir -p "$1/usr/bin"
 dir=$(realpath "$1")
+only=${2:-}
 
 # NAME FILE COMMAND...: unless the file is there, the command brings it.
 bring() {
 	local name=$1 file=$2
 	shift 2
 	[ -e "$file" ] && return
+	[ "${only:-$name}" = "$name" ] || return 0
 	echo "installing $name (for tests)"
 	# Twice, because downloads break off.
 	"$@" >"$dir/log" 2>&1 || "$@" >"$dir/log" 2>&1 || {

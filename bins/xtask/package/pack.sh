@@ -1,7 +1,8 @@
 #!/bin/sh
-# Makes what people install who have no compiler: an archive, a Debian package, and their check sums.
+# Makes what people install who have no compiler: an archive, a Debian package, an RPM, and their check sums.
 #
-#   pack.sh PROGRAMS OUT     PROGRAMS is the directory with `kontiki`, `kontiki-store`, and `licences`: what licences.sh prints
+#   pack.sh PROGRAMS OUT     PROGRAMS is the directory with `kontiki`, `kontiki-store`, `licences` (what licences.sh prints), and
+#                            `book` (the rendered book)
 #
 # The same programs from the same commit give the same bytes.
 set -eu
@@ -16,7 +17,7 @@ root=$(cd "$here/../../.." && pwd)
 version=$("$programs/kontiki" version)
 version=${version#kontiki }
 architecture=$(uname -m)
-# Every file is as old as the commit; both tar and dpkg-deb are told.
+# Every file is as old as the commit; tar, dpkg-deb and rpmbuild are told.
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$root" log -1 --format=%ct 2>/dev/null || echo 0)}
 export SOURCE_DATE_EPOCH
 
@@ -39,12 +40,14 @@ done
 for unit in "$here"/*.service; do
     put 644 "$unit" "lib/systemd/system/${unit##*/}"
 done
-put 644 "$here/INSTALL.md" share/doc/kontiki/INSTALL.md
+put 644 "$here/README" share/doc/kontiki/README
+put 644 "$root/LICENSE" share/doc/kontiki/LICENSE
 gzip -9n <"$programs/licences" >"$scratch/licences.gz"
 put 644 "$scratch/licences.gz" share/doc/kontiki/licences.gz
-for page in "$root"/docs/*.md; do
-    put 644 "$page" "share/doc/kontiki/${page##*/}"
+for example in "$root"/examples/*.yaml; do
+    put 644 "$example" "share/doc/kontiki/examples/${example##*/}"
 done
+cp -r --no-preserve=mode "$programs/book" "$tree/share/doc/kontiki/book"
 
 debian_package() {
     package=$scratch/debian
@@ -53,7 +56,7 @@ debian_package() {
     mv "$package/usr/share/zsh/site-functions" "$package/usr/share/zsh/vendor-completions"
     sed -i 's|/usr/local/bin/|/usr/bin/|' "$package"/usr/lib/systemd/system/*.service
     install -m 644 "$here/debian/copyright" "$package/usr/share/doc/kontiki"
-    install -m 755 "$here"/debian/postinst "$here"/debian/prerm "$here"/debian/postrm "$package/DEBIAN"
+    install -m 755 "$here"/debian/preinst "$here"/debian/postinst "$here"/debian/prerm "$here"/debian/postrm "$package/DEBIAN"
     (cd "$package" && find usr -type f | sort | xargs md5sum >DEBIAN/md5sums)
 
     # Which libraries, and how new they must be, is read from the programs. The tool wants to see a source package.
@@ -67,28 +70,32 @@ debian_package() {
     dpkg-deb --root-owner-group --build "$package" "$out/kontiki_${version}_$(dpkg --print-architecture).deb" >/dev/null
 }
 
-rm -f "$out"/kontiki-*-linux-*.tar.gz "$out"/kontiki_*.deb
+# Gzip, which every version of rpm reads. Which libraries are needed is read from the programs.
+rpm_package() {
+    rpmbuild -bb "$here/kontiki.spec" --define "kontiki_version $version" --define "kontiki_tree $tree" \
+        --define "_topdir $scratch/rpm" --define "_dbpath $scratch/rpm/database" --define "_binary_payload w9.gzdio" \
+        --define "_buildhost kontiki" --define "use_source_date_epoch_as_buildtime 1" --define "clamp_mtime_to_source_date_epoch 1" \
+        >"$scratch/warnings" 2>&1 || { cat "$scratch/warnings" >&2; exit 1; }
+    mv "$scratch"/rpm/RPMS/*/*.rpm "$out"
+}
+
+rm -f "$out"/kontiki-*-linux-*.tar.gz "$out"/kontiki_*.deb "$out"/kontiki-*.rpm
+if command -v rpmbuild >/dev/null; then
+    rpm_package
+else
+    echo "no RPM is made: rpmbuild (package rpm) is missing"
+fi
 if command -v dpkg-deb >/dev/null && command -v dpkg-shlibdeps >/dev/null; then
     debian_package
 else
     echo "no Debian package is made: dpkg-deb or dpkg-shlibdeps (package dpkg-dev) is missing"
 fi
 
-# What only the archive has.
-put 644 "$root/LICENSE" LICENSE
-put 644 "$here/INSTALL.md" INSTALL.md
-sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$architecture/" "$here/install.sh" >"$out/install.sh"
-chmod 755 "$out/install.sh"
-put 755 "$out/install.sh" install.sh
-# For who wants to remove it, and has the archive no more.
-put 755 "$out/install.sh" share/kontiki/install.sh
-(cd "$tree" && find . -type f | sort | xargs sha256sum) >"$scratch/sums"
-put 644 "$scratch/sums" SHA256SUMS
 tar --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -C "$scratch" -cf - "$name" |
     gzip -9n >"$out/$name.tar.gz"
 
 cd "$out"
-for file in install.sh kontiki-*.tar.gz kontiki_*.deb; do
+for file in kontiki-*.tar.gz kontiki_*.deb kontiki-*.rpm; do
     [ ! -f "$file" ] || sha256sum "$file"
 done >SHA256SUMS
 echo "made in $out:"

@@ -17,7 +17,7 @@ const SETTINGS: &[(&str, &str, &str)] = &[
     ("### `cluster`", "control-plane/src/roles.rs", "Shared"),
 ];
 
-/// Builds the book into the target directory. The binary `kontiki` must have been built.
+/// Builds the book into the target directory. The binary `kontiki` must have been built, or the variable `KONTIKI` names one.
 pub fn run() -> anyhow::Result<()> {
     let root = std::env::var_os("CARGO_MANIFEST_DIR").context("cargo runs xtask")?;
     let root = Path::new(&root).join("../..");
@@ -33,7 +33,8 @@ pub fn run() -> anyhow::Result<()> {
     let generated = root.join("docs/generated");
     fs::create_dir_all(&generated)?;
     fs::write(generated.join("settings.md"), settings)?;
-    fs::write(generated.join("flags.md"), flags(&target.join("release/kontiki"), &[])?)?;
+    let kontiki = std::env::var_os("KONTIKI").map_or_else(|| target.join("release/kontiki"), Into::into);
+    fs::write(generated.join("flags.md"), flags(&kontiki, &[])?)?;
 
     let mdbook = find("mdbook").context("mdbook is missing: `make docs` installs it")?;
     let book = target.join("book");

@@ -1,11 +1,11 @@
-//! What `make dist` packs is installed, upgraded and removed again, with stand-ins for the programs.
+//! What `make dist` packs is unpacked and checked, with stand-ins for the programs.
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Command;
 
 /// The directory with the scripts. As cargo says when it runs us: the tests may have been built in another clone.
 fn scripts() -> PathBuf {
@@ -16,7 +16,8 @@ fn scripts() -> PathBuf {
 /// Packs programs that say they have this version.
 fn pack(directory: &Path, version: &str) -> PathBuf {
     let (programs, out) = (directory.join("programs"), directory.join(version));
-    fs::create_dir_all(&programs).unwrap();
+    fs::create_dir_all(programs.join("book")).unwrap();
+    fs::write(programs.join("book/index.html"), "").unwrap();
     for name in ["kontiki", "kontiki-store"] {
         let program = programs.join(name);
         fs::write(&program, format!("#!/bin/sh\necho {name} {version}\n")).unwrap();
@@ -26,11 +27,6 @@ fn pack(directory: &Path, version: &str) -> PathBuf {
     let packed = Command::new(scripts().join("pack.sh")).args([&programs, &out]).output().unwrap();
     assert!(packed.status.success(), "{packed:?}");
     out
-}
-
-fn install(from: &Path, prefix: &Path, arguments: &[&str]) -> Output {
-    let mut install = Command::new(from.join("install.sh"));
-    install.env("PREFIX", prefix).arg("--without-node").args(arguments).output().unwrap()
 }
 
 /// All files below a directory, relative to it.
@@ -48,35 +44,31 @@ fn archive(out: &Path) -> PathBuf {
 }
 
 #[test]
-fn an_installation_is_upgraded_and_leaves_no_file_behind() {
+fn the_archive_unpacks_into_a_prefix_with_the_book_and_the_examples() {
     let directory = tempfile::tempdir().unwrap();
-    let prefix = directory.path().join("prefix");
-    for version in ["0.1.0", "0.2.0"] {
-        let installed = install(&pack(directory.path(), version), &prefix, &[]);
-        assert!(installed.status.success(), "{installed:?}");
-        let said = Command::new(prefix.join("bin/kontiki")).arg("version").output().unwrap().stdout;
-        assert_eq!(String::from_utf8(said).unwrap(), format!("kontiki {version}\n"));
+    let (out, prefix) = (pack(directory.path(), "0.1.0"), directory.path().join("prefix"));
+    fs::create_dir(&prefix).unwrap();
+    let mut tar = Command::new("tar");
+    tar.arg("-xzf").arg(archive(&out)).arg("--strip-components=1").current_dir(&prefix);
+    assert!(tar.status().unwrap().success());
+    let said = Command::new(prefix.join("bin/kontiki")).arg("version").output().unwrap().stdout;
+    assert_eq!(said, b"kontiki 0.1.0\n");
+    let files = files(&prefix);
+    assert!(files.iter().all(|file| ["bin", "lib", "share"].iter().any(|dir| file.starts_with(dir))));
+    for file in ["README", "LICENSE", "book/index.html", "examples/hello.yaml"] {
+        assert!(files.contains(&Path::new("share/doc/kontiki").join(file)), "{file}");
     }
-    let unit = fs::read_to_string(prefix.join("lib/systemd/system/kontiki-agent.service")).unwrap();
-    assert!(unit.contains(&format!("ExecStart={}/bin/kontiki agent ", prefix.display())), "{unit}");
-    fs::write(prefix.join("bin/other"), "").unwrap();
-    let removed = install(&prefix.join("share/kontiki"), &prefix, &["--uninstall"]);
-    assert!(removed.status.success(), "{removed:?}");
-    assert_eq!(files(&prefix), [Path::new("bin/other")]);
 }
 
 #[test]
-fn a_damaged_archive_is_refused_and_nothing_is_installed() {
+fn the_sums_cover_every_package_and_find_damage() {
     let directory = tempfile::tempdir().unwrap();
-    let (out, prefix) = (pack(directory.path(), "0.1.0"), directory.path().join("prefix"));
-    let mut bytes = fs::read(archive(&out)).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
-    fs::write(archive(&out), bytes).unwrap();
-    let refused = install(&out, &prefix, &[]);
-    assert!(!refused.status.success());
-    assert!(String::from_utf8(refused.stderr).unwrap().contains("is damaged: nothing was installed"));
-    assert!(files(&prefix).is_empty());
+    let out = pack(directory.path(), "0.1.0");
+    let check = || Command::new("sha256sum").args(["-c", "SHA256SUMS"]).current_dir(&out).output().unwrap();
+    assert!(check().status.success());
+    assert_eq!(String::from_utf8(check().stdout).unwrap().lines().count(), files(&out).len() - 1);
+    fs::write(archive(&out), "damaged").unwrap();
+    assert!(!check().status.success());
 }
 
 #[test]
