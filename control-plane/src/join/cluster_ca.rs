@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 pub(crate) const NAMESPACE: &str = "kube-system";
 /// Annotation of a Node: the generation that the node uses.
 pub(crate) const CONFIRMED: &str = "kontiki.dev/ca-generation";
+/// Time for new tunnels to open, and for requests in the old ones to end. Once all nodes have confirmed, servers close the old ones.
+#[cfg(feature = "node")]
+const DRAIN: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The ConfigMap. All certificates are PEM.
 pub(crate) struct Announcement {
@@ -86,6 +89,9 @@ impl Announcement {
             }
         }
         reconnect()?;
+        if !self.signer.is_empty() && self.signer != self.trusted {
+            tokio::time::sleep(DRAIN).await;
+        }
         // On a new connection, which proves that the files work.
         let patch = serde_json::json!({"metadata": {"annotations": {CONFIRMED: self.generation}}});
         let (session, path) = (signing::session(options)?, format!("/api/v1/nodes/{}", options.name));

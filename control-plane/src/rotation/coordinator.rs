@@ -50,9 +50,11 @@ impl Rotator {
         let nodes = if key == Key::Ca { self.nodes().await? } else { Vec::new() };
         let not_ready = nodes.iter().filter(|node| !is_ready(node));
         let nodes_not_ready = not_ready.map(|node| refs::name(node).to_owned()).collect();
+        let mut servers: Vec<String> = self.members().await?.iter().map(name).collect();
+        servers.sort();
         Ok(Overview {
             phase: is_under_way.then_some(state.phase),
-            servers: self.members().await?.iter().map(name).collect(),
+            servers,
             nodes: nodes.len(),
             nodes_not_ready,
         })
