@@ -57,7 +57,7 @@
 //! come before the built-in ones. `permit` runs in all profiles, `post_filter` in those that do not disable it at `postFilter`, and
 //! the others in those that enable the plugin's filter or its score.
 //!
-//! A plugin can also [take the place](SchedulerPlugin::is_replacement) of a built-in one.
+//! A plugin can also [take the place](SchedulerPlugin::is_replacement) of a built-in one, and is then asked where that was.
 
 use std::{any::Any, borrow::Cow, sync::Arc};
 

@@ -145,8 +145,8 @@ impl AdmissionPlugin for Counting {
     async fn mutate(&self, request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
         let count = |calls: &Calls| calls.0.fetch_add(1, Ordering::Relaxed) + 1;
         let calls = format!("{} of {}", count(request.state()), count(request.server_state()));
-        let namespaces = request.snapshot("", "namespaces", true).await?.unwrap();
-        assert!(namespaces.get("", request.namespace()).is_some());
+        assert!(request.snapshot("", "namespaces", true).await?.is_some());
+        assert!(request.snapshot("", "unknown", true).await?.is_none());
         object["data"]["calls"] = json!(calls);
         Ok(())
     }

@@ -21,9 +21,8 @@ pub(super) fn default_binder(pod: &Pod) -> Arc<dyn Binder> {
     Registry::default().find("DefaultBinder").unwrap().binder(&PodInfo::read(pod).unwrap()).unwrap()
 }
 
-/// Does what the name of a pod says. It takes the place of VolumeBinding.
-#[derive(Default)]
-struct Scripted(Arc<Recorder>);
+/// Does what the name of a pod says.
+struct Scripted(Arc<Recorder>, &'static str);
 
 /// Notes its batches and leaves the rest to DefaultBinder.
 #[derive(Default)]
@@ -33,7 +32,7 @@ struct Refusing;
 
 impl SchedulerPlugin for Scripted {
     fn name(&self) -> &str {
-        "VolumeBinding"
+        self.1
     }
 
     fn is_replacement(&self) -> bool {
@@ -110,7 +109,11 @@ impl Binder for Recorder {
 }
 
 async fn start() -> (Api, Arc<Recorder>) {
-    let (mut options, plugin) = (Options::default(), Scripted::default());
+    start_as("Scripted").await
+}
+
+async fn start_as(name: &'static str) -> (Api, Arc<Recorder>) {
+    let (mut options, plugin) = (Options::default(), Scripted(Arc::default(), name));
     let recorder = Arc::clone(&plugin.0);
     options.registry.register(Arc::new(plugin)).unwrap();
     (Api::start_with(options).await, recorder)
@@ -162,7 +165,7 @@ async fn post_filter_evicts_a_pod_that_default_preemption_would_leave() {
 
 #[tokio::test(start_paused = true)]
 async fn a_replacement_of_volume_binding_decides_what_a_claim_gets() {
-    let (api, _) = start().await;
+    let (api, _) = start_as("VolumeBinding").await;
     // The built-in plugin would wait for this claim to be bound.
     api.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "data", "namespace": "ns"}, "spec": {}}))
         .await;
