@@ -67,8 +67,12 @@ const MACHINE_OPTIONS: [&str; 12] = [
     "virtualIp",
 ];
 /// Options that a server which has joined has from its cluster, and not from its configuration; with their keys.
-const CLUSTER_KEYS: [(&str, &str); 3] =
-    [("clusterCidr", "cluster-cidr"), ("serviceCidr", "service-cidr"), ("virtualIp", "virtual-ip")];
+const CLUSTER_KEYS: [(&str, &str); 4] = [
+    ("clusterCidr", "cluster-cidr"),
+    ("serviceCidr", "service-cidr"),
+    ("virtualIp", "virtual-ip"),
+    ("podEncryption", "pod-encryption"),
+];
 /// More of these, which have no key.
 const CLUSTER_OPTIONS: [&str; 3] = ["domain", "apis", "clusterToken"];
 /// Where the options go that the old server did not have from keys.
@@ -153,6 +157,9 @@ pub fn from_survivor(data_dir: &Path, stops_service: bool, progress: &dyn Fn(&st
 fn s3_options(config: &Config) -> backup::Options {
     let mut options = backup::Options::default();
     options.s3_endpoint = config.text("backup-s3-endpoint");
+    options.http_proxy.url = config.text("https-proxy");
+    let exceptions = config.text("no-proxy").unwrap_or_default();
+    options.http_proxy.exceptions = exceptions.split_terminator(',').map(str::to_owned).collect();
     options.s3_region = config.text("backup-s3-region");
     options.s3_ca_file = config.text("backup-s3-ca-file").map(PathBuf::from);
     options.s3_credentials_file = config.text(CREDENTIALS_KEY).map(PathBuf::from);

@@ -139,7 +139,11 @@ fn files_below(path: &Path, depth: usize) -> Result<Vec<PathBuf>, Error> {
         Ok(found) if found.is_dir() && depth > 0 => {
             let mut files = Vec::new();
             for entry in fs::read_dir(path).map_err(failed("list", path))? {
-                files.extend(files_below(&entry.map_err(failed("list", path))?.path(), depth - 1)?);
+                let entry = entry.map_err(failed("list", path))?;
+                // Such as `.git` among the manifests.
+                if !entry.file_name().as_encoded_bytes().starts_with(b".") {
+                    files.extend(files_below(&entry.path(), depth - 1)?);
+                }
             }
             Ok(files)
         }

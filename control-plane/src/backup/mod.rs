@@ -69,7 +69,6 @@ pub struct Options {
     /// File with `aws_access_key_id` and `aws_secret_access_key`. The environment has them when not set.
     pub s3_credentials_file: Option<PathBuf>,
     /// The proxy through which an S3 server with HTTPS is reached. A server takes it from its own options.
-    #[serde(skip)]
     pub http_proxy: apiserver::HttpProxy,
     /// Further files and directories to put into each backup.
     pub configuration: Vec<PathBuf>,

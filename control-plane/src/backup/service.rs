@@ -62,8 +62,14 @@ impl Service {
             &backups.s3_ca_file,
             &backups.s3_credentials_file,
         ];
-        // These come first, so that other files do not use up their room.
-        backups.configuration = named.into_iter().flatten().chain(&backups.configuration).cloned().collect();
+        // The manifests come last, so that they do not use up the room of the others.
+        backups.configuration = named
+            .into_iter()
+            .flatten()
+            .chain(&backups.configuration)
+            .chain(&server.manifests_dir)
+            .cloned()
+            .collect();
         let before =
             super::status(data_dir).ok().flatten().filter(|status| status.location == backups.location);
         let (location, interval_s) = (backups.location.clone(), backups.interval.as_secs());
