@@ -41,6 +41,7 @@ impl Install {
         if install::is_running() && !install::is_installed_binary() {
             println!("the service keeps its binary, {BINARY}; `kontiki upgrade` changes that");
         }
+        let before = program::block_on(install::working_configuration())?;
         install::write(&settings)?;
         println!("the configuration is in {}", config::FILE);
         if self.no_start {
@@ -48,13 +49,25 @@ impl Install {
             return Ok(());
         }
         let progress = |step: &str| println!("{step}");
-        program::block_on(async {
+        let started = program::block_on(async {
             if install::is_current() {
                 install::wait(&config, &progress).await
             } else {
                 install::start(&config, &progress).await
             }
-        })??;
+        })?;
+        if let Err(error) = started {
+            let error = anyhow::Error::from(error);
+            let reverted = before.as_deref().map(|text| program::block_on(install::revert(text, &progress)));
+            let advice = match reverted.transpose()? {
+                Some(Ok(true)) => "The change was undone, and the machine runs as before.",
+                Some(Ok(false) | Err(_)) | None => {
+                    "The service keeps trying; `journalctl -u kontiki` shows its log. Run `kontiki install` again with the flags that \
+                     you want to change, or `kontiki uninstall`."
+                }
+            };
+            anyhow::bail!("{error:#}\n\n{advice}");
+        }
         report(&config)?;
         if is_new_cluster && config.has(Role::Server) {
             println!(

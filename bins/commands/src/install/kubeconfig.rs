@@ -32,16 +32,23 @@ pub async fn write_kubeconfig(config: &Config) -> Result<Vec<PathBuf>, Error> {
     issue(config)?;
     let mut paths = vec![PathBuf::from(KUBECONFIG)];
     let Some(user) = user() else { return Ok(paths) };
-    let give = |path: &Path| lchown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw()));
     if !user.uid.is_root() {
-        give(Path::new(KUBECONFIG)).map_err(failed("change the owner of", KUBECONFIG))?;
+        let given = lchown(KUBECONFIG, Some(user.uid.as_raw()), Some(user.gid.as_raw()));
+        given.map_err(failed("change the owner of", KUBECONFIG))?;
+        // For `sudo kubectl`.
+        by_id(0).as_ref().and_then(link_for);
     }
-    // The link is a convenience: a home directory may be missing, or closed to root.
+    paths.extend(link_for(&user));
+    Ok(paths)
+}
+
+/// The link is a convenience: a home directory may be missing, or closed to root.
+fn link_for(user: &User) -> Option<PathBuf> {
+    let give = |path: &Path| lchown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw()));
     let (dir, link) = (user.dir.join(".kube"), user.dir.join(".kube/config"));
     let _ = fs::create_dir(&dir).and_then(|()| give(&dir));
     let _ = symlink(KUBECONFIG, &link).and_then(|()| give(&link));
-    paths.extend(is_ours(&link).then_some(link));
-    Ok(paths)
+    is_ours(&link).then_some(link)
 }
 
 /// Writes the kubeconfig if it is missing, keeps it from expiring, and follows rotations of the CA. Never returns.

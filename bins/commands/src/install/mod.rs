@@ -62,13 +62,17 @@ pub enum Error {
 /// The configuration that [`write`](write()) would leave. Changes nothing.
 pub fn preview(settings: &Config) -> Result<Config, Error> {
     let file = Path::new(config::FILE);
-    let config = Config::parse(&edited(settings)?, file)?.with_additions(file)?;
+    let mut config = Config::parse(&edited(settings)?, file)?.with_additions(file)?;
     let overridden = settings.iter().find(|(key, value)| {
         config.origin(key).is_some_and(|origin| origin != file) && config.get(key) != Some(*value)
     });
     if let Some((key, _)) = overridden {
         let addition = config.origin(key).unwrap_or(file).display();
         return Err(Error::Refused(format!("{addition} sets `{key}` too, and would win: change it there")));
+    }
+    // So that a fault in one of these is not blamed on the file.
+    for (key, value) in settings.iter().filter(|(_, value)| !value.is_null()) {
+        config.set(key, value.clone());
     }
     Ok(config)
 }
@@ -211,6 +215,30 @@ pub async fn start(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<
     wait(config, progress).await
 }
 
+/// The text of the main file, if the machine is healthy with it.
+#[boxed]
+pub async fn working_configuration() -> Option<String> {
+    let config = Config::installed().ok().flatten().filter(|_| is_current())?;
+    for role in config.roles() {
+        service::health(&config, role).await.ok()?;
+    }
+    config::read(Path::new(config::FILE)).ok()
+}
+
+/// Puts back what [`working_configuration`] returned, after a change with which the machine does not start. A server that the change has
+/// made a member of the store is not taken away again: the cluster may need its vote. Returns whether it was put back.
+#[boxed]
+pub async fn revert(text: &str, progress: &(dyn Fn(&str) + Sync)) -> Result<bool, Error> {
+    let file = Path::new(config::FILE);
+    let config = Config::parse(text, file)?.with_additions(file)?;
+    if !config.has(Role::Server) && Config::load()?.data_dir(Role::Server).join("joined.json").exists() {
+        return Ok(false);
+    }
+    progress("going back to the configuration before");
+    write_private(file, text.as_bytes())?;
+    start(&config, progress).await.map(|()| true)
+}
+
 /// Enables the service, and starts or restarts it.
 pub fn start_in_background() -> Result<(), Error> {
     stop()?;
@@ -233,10 +261,7 @@ pub async fn wait(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<(
             if exits >= EXITS_MAX || began.elapsed() > READY_TIMEOUT {
                 let log =
                     if has_ended { String::new() } else { format!("\n\nThe log ends with:\n{}", log_tail()) };
-                return Err(Error::Refused(format!(
-                    "{why}{log}\n\nThe service keeps trying; `journalctl -u kontiki` shows its log. Run `kontiki install` again with \
-                     the flags that you want to change, or `kontiki uninstall`."
-                )));
+                return Err(Error::Refused(format!("{why}{log}")));
             }
             if explained.elapsed() > PROGRESS_INTERVAL {
                 explained = Instant::now();
