@@ -42,6 +42,9 @@ pub struct Manifest {
     pub version: String,
     /// The server that made it.
     pub source: Source,
+    /// The peer URLs of all members of its store.
+    #[serde(default)]
+    pub(super) peer_urls: Vec<String>,
     /// The shared keys, by their paths in their directory.
     pub(super) keys: BTreeMap<PathBuf, String>,
     /// Configuration files, by their absolute paths.

@@ -72,7 +72,10 @@ impl Job {
             return Err(Error::Refused("the cluster's keys have just changed: try again".to_owned()));
         }
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        let manifest = serde_json::to_vec(&Manifest { version, source: self.source.clone(), keys, files });
+        let members = self.store.raft().status().members;
+        let peer_urls = members.into_values().map(|(member, _)| member.peer_url).collect();
+        let manifest = Manifest { version, source: self.source.clone(), peer_urls, keys, files };
+        let manifest = serde_json::to_vec(&manifest);
         let manifest = manifest.map_err(|why| Error::Refused(format!("cannot write the manifest: {why}")))?;
         let mut writer = location.create(entry, left + manifest.len() as u64)?;
         let (mut cipher, header) = Cipher::begin(key)?;

@@ -78,7 +78,7 @@ impl Archive {
         Ok(Self { manifest, reader })
     }
 
-    /// Reads the rest, and puts `pki` and `store` into a data directory that has neither.
+    /// Reads the rest, and puts `pki` and `store` into a data directory that has neither. Refuses while the old servers have a majority.
     pub fn restore(mut self, data_dir: &Path, member: Member) -> Result<Pending, Error> {
         make_dir(data_dir)?;
         let lock = lock(data_dir)?;
@@ -93,7 +93,8 @@ impl Archive {
             }
             write_private(&staging.join("pki").join(path), &content)?;
         }
-        Pki::load(&staging.join("pki"))?;
+        // The restored server would supersede the others, although their data is newer.
+        refuse_majority(&self.manifest.peer_urls, &Pki::load(&staging.join("pki"))?)?;
         let snapshot = staging.join("snapshot");
         let mut draft = Draft::create(&snapshot)?;
         while let Some(chunk) = self.reader.chunk()? {
@@ -165,13 +166,17 @@ pub fn check_quorum_is_lost(data_dir: &Path) -> Result<(), Error> {
     }
     urls.extend(source.peer_url.clone());
     let pki_dir = source.options["pkiDir"].as_str().map_or_else(|| data_dir.join("pki"), PathBuf::from);
-    let pki = Pki::load(&pki_dir)?;
-    let own = pki.store_member(&source.name, &[])?;
+    refuse_majority(&urls, &Pki::load(&pki_dir)?)
+}
+
+fn refuse_majority(peer_urls: &[String], pki: &Pki) -> Result<(), Error> {
+    let own = pki.store_member("restore", &[])?;
     let tls = fence::tls(pki.store_ca(), &own.certificate, &own.key);
-    match block_on(Box::pin(fence::ask_all(&urls, &tls, true, QUORUM_TIMEOUT)))?.first() {
+    match block_on(Box::pin(fence::ask_all(peer_urls, &tls, true, QUORUM_TIMEOUT)))?.first() {
         None => Ok(()),
         Some((url, _)) => Err(Error::Refused(format!(
-            "the server at {url} has a majority, so the cluster works. Remove lost servers there with `kontiki leave --server NAME`"
+            "the server at {url} has a majority, so the cluster works. To replace a lost server, run `kontiki leave --server NAME` there, \
+             and join a new one. To go back to a backup, stop all servers first"
         ))),
     }
 }

@@ -4,6 +4,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use client::error::chain;
 use parking_lot::Mutex;
+use proto::prometheus::{Format, Kind, Page};
 use store::clock::now_unix_ms;
 use store_client::Kv as _;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -163,14 +164,20 @@ impl apiserver::Report for Service {
         // Without a backup the age counts from 1970, so that an alert on it fires.
         let made_s = status.last.map_or(0, |last| last.unix_ms / 1000);
         let age_s = (now_unix_ms() / 1000).saturating_sub(made_s);
-        for (name, kind, suffix, help, value) in [
-            ("age_seconds", "gauge", "", "Age of this server's last verified backup", age_s),
-            ("last_success_timestamp_seconds", "gauge", "", "When that backup was made", made_s),
-            ("failures", "counter", "_total", "Backups that have failed", failures),
+        let mut page = Page::new(Format::OpenMetrics);
+        for (name, kind, help, value) in [
+            ("kontiki_backup_age_seconds", Kind::Gauge, "Age of this server's last verified backup.", age_s),
+            (
+                "kontiki_backup_last_success_timestamp_seconds",
+                Kind::Gauge,
+                "When that backup was made.",
+                made_s,
+            ),
+            ("kontiki_backup_failures_total", Kind::Counter, "Backups that have failed.", failures),
         ] {
-            let name = format!("kontiki_backup_{name}");
-            text.push_str(&format!("# HELP {name} {help}.\n# TYPE {name} {kind}\n{name}{suffix} {value}\n"));
+            page.family(name, kind, help).value(&[], value as f64);
         }
+        text.push_str(page.end().trim_end_matches("# EOF\n"));
     }
 
     fn health(&self) -> Vec<(String, Result<(), String>)> {
