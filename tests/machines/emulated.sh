@@ -34,16 +34,16 @@ chapter_node_tests() {
 	on v1 "cd /host && cp --parents ${binaries[*]/#/.} /"
 	for binary in "${binaries[@]}"; do
 		[[ $binary = */deps/* ]] || continue
-		# Debian's /tmp is in memory, and the tests look at what files take on a disk.
-		on v1 "TMPDIR=/var/tmp $binary --test-threads 1" || failed+=("$binary")
+		# Debian's /tmp is in memory, and the tests look at what files take on a disk. The one that is skipped compresses a gigabyte.
+		on v1 "TMPDIR=/var/tmp $binary --test-threads 1 --skip a_small_archive_cannot_fill_the_disk" || failed+=("$binary")
 	done
 	((${#failed[@]} == 0)) || fail "tests have failed in ${failed[*]}"
 }
 
 # NAME
 join() {
-	on "$1" "cp /host$KONTIKI ~operator/kontiki; for rocksdb in /host/var/tmp/kontiki-rocksdb-*; do ln -sf \$rocksdb /var/tmp; done"
-	book "$1" 'sudo ./kontiki install --join % --token %' 192.168.50.11 "$(on s1 'kontiki token create 2>/dev/null')"
+	on "$1" "cp /host$KONTIKI /usr/bin/kontiki; for rocksdb in /host/var/tmp/kontiki-rocksdb-*; do ln -sf \$rocksdb /var/tmp; done"
+	book "$1" 'sudo kontiki install --join % --token %' 192.168.50.11 "$(on s1 'kontiki token create 2>/dev/null')"
 	is_ready "node/$1"
 }
 

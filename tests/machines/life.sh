@@ -19,10 +19,10 @@ address() { cat "$MACHINES/$1/address"; }
 # kubectl on the first server, or on $server, with the kubeconfig that `install` gave to the user.
 k() { "$machine" run "${server:-${servers[0]}}" setpriv --reuid operator env HOME=/home/operator kubectl --request-timeout 30s "$@"; }
 
-# NAME ADDRESS: a machine to which the operator has downloaded the binary and the credentials for S3.
+# NAME ADDRESS: a machine to which the operator has downloaded the binary. Once installed, the copy in /usr/local/bin comes first in PATH.
 new_machine() {
 	"$machine" start "$1" "$2"
-	on "$1" "ln -s /host$KONTIKI ~operator/kontiki"
+	on "$1" "ln -s /host$KONTIKI ~operator/kontiki; ln -s /host$KONTIKI /usr/bin/kontiki"
 	footprint "$1" >"$MACHINES/$1/footprint"
 }
 
@@ -49,12 +49,12 @@ containers() {
 {{end}}' | sort
 }
 
-# The processes that serve, as the machines know them: the API could be wrong. The ingress proxy is among them.
+# The processes that serve, as the machines know them: the API could be wrong.
 processes() {
 	local name
 	for name in n1 n2; do
 		on $name "ps -eo pid,ppid,lstart,args" |
-			awk -v name=$name '{ program[$1] = $8 } / (redis-server|httpd -f|socat OPENSSL|[^ ]+ ingress)/ && program[$2] != $8 { print name, $0 }'
+			awk -v name=$name '{ program[$1] = $8 } / (redis-server|httpd -f|socat OPENSSL)/ && program[$2] != $8 { print name, $0 }'
 	done
 }
 
@@ -112,11 +112,11 @@ chapter_install() {
 	for name in 1 2 3; do new_machine s$name 192.168.50.1$name; done
 	new_machine n1 192.168.50.21
 	new_machine n2 192.168.60.22
-	book s1 'sudo ./kontiki install'
+	book s1 'sudo kontiki install'
 	server_token=$(book s1 'sudo kontiki token create --server')
-	for name in s2 s3; do book $name 'sudo ./kontiki install --join % --token % --server' "$(address s1)" "$server_token"; done
+	for name in s2 s3; do book $name 'sudo kontiki install --join % --token % --server' "$(address s1)" "$server_token"; done
 	token=$(book s1 'sudo kontiki token create')
-	for name in n1 n2; do book $name 'sudo ./kontiki install --join % --token %' "$(address s1)" "$token"; done
+	for name in n1 n2; do book $name 'sudo kontiki install --join % --token %' "$(address s1)" "$token"; done
 	nodes_are_ready || fail "install has returned before the nodes are ready"
 	book s1 'sudo kontiki config check'
 
@@ -127,7 +127,7 @@ chapter_install() {
 	for name in deployment/{database,site,webhook} daemonset/client; do k rollout status $name --timeout "${patience}s" >/dev/null; done
 	containers >"$MACHINES/containers"
 	processes >"$MACHINES/processes"
-	(($(wc -l <"$MACHINES/processes") >= 5)) || fail "some of the processes that serve were not found: $(processes)"
+	(($(wc -l <"$MACHINES/processes") == 4)) || fail "some of the processes that serve were not found: $(processes)"
 	installed=$KONTIKI
 }
 

@@ -8,7 +8,7 @@
 #   machine.sh run NAME COMMAND...   runs a command on a machine, as root
 #   machine.sh lan COMMAND...        runs a command of the host on the LAN, at 192.168.50.1; it ends with the group
 #   machine.sh address NAME ADDRESS  changes the address of a running machine within its network
-#   machine.sh cut NAME              cuts the power; `start` boots the same disk again (the page cache survives, unlike in a real power cut)
+#   machine.sh cut NAME              cuts the power; `start` boots the same disk again. It is in memory, so no write is lost
 #   machine.sh destroy NAME          cuts the power and deletes the disk
 #   machine.sh down                  ends the group and deletes its directory
 #
@@ -194,7 +194,7 @@ cmd_lan() {
 cmd_start() {
 	local name=$1 disk=$group/$1
 	[ ! -e "$disk/pid" ] || fail "$name is running"
-	mkdir -p "$disk"/{upper,work,root}
+	mkdir -p "$disk"/{files,root}
 	if [ $# -gt 1 ]; then echo "$2" >"$disk/address"; fi
 	[ -e "$disk/address" ] || fail "a new machine needs an address"
 	"$self" lan setsid --fork "$self" power "$name" </dev/null >"$disk/log" 2>&1
@@ -217,6 +217,9 @@ cmd_power() {
 		address add $address/24 dev eth0
 		route add default via ${address%.*}.1
 	END
+	# A file system of its own, or a node would evict its pods when the host's disk fills up.
+	mountpoint -q "$disk/files" || mount -t tmpfs -o size=4G,mode=755 tmpfs "$disk/files"
+	mkdir -p "$disk"/files/{upper,work}
 	create_cgroup "$cgroup/$name"
 	(
 		join_cgroup "$cgroup/$name"
@@ -232,21 +235,21 @@ cmd_power() {
 cmd_boot() {
 	local name=$1 disk=$group/$1 root directory device tree type options
 	root=$(<"$group/root")
-	mount -t overlay overlay -o "lowerdir=$root,upperdir=$disk/upper,workdir=$disk/work" "$disk/root"
+	mount -t overlay overlay -o "lowerdir=$root,upperdir=$disk/files/upper,workdir=$disk/files/work" "$disk/root"
 	cd "$disk/root"
-	if [ ! -d "$disk/lib" ]; then
-		cp -a "$root/var/lib" "$disk/lib"
+	if [ ! -d "$disk/files/lib" ]; then
+		cp -a "$root/var/lib" "$disk/files/lib"
 		echo "$name" >etc/hostname
 		printf '127.0.0.1 localhost\n127.0.1.1 %s\n' "$name" >etc/hosts
 		touch usr/local/bin/kubectl
 		ln -s /dev/null etc/systemd/system/systemd-sysctl.service
 	fi
 	# The overlays of containers cannot have their upper directories on an overlay.
-	mount --bind "$disk/lib" var/lib
+	mount --bind "$disk/files/lib" var/lib
 	mount --bind "$group/shared" shared
 	[ -z "${KONTIKI_PEERS:-}" ] || mount --bind -o ro "$KONTIKI_PEERS/kubectl" usr/local/bin/kubectl
 	mount --rbind -o ro / host
-	for directory in /sys /proc /dev /run/netns /run "$disk/root"; do
+	for directory in /sys /proc /dev /run/netns /run "$disk/root" "$group"/*/files; do
 		while umount --lazy "host$directory" 2>/dev/null; do :; done
 	done
 	# Binaries that `make` built find RocksDB there.
@@ -305,6 +308,7 @@ cmd_cut() {
 
 cmd_destroy() {
 	cmd_cut "$1"
+	"$self" lan umount --lazy "$group/$1/files"
 	rm -rf --one-file-system "${group:?}/${1:?}"
 }
 

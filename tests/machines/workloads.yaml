@@ -120,8 +120,10 @@ spec:
           env:
             - name: ANSWER
               value: |
-                while read -r line && [ ${#line} -gt 1 ]; do :; done
-                body=$(jq -cn 'input | {apiVersion, kind, response: {uid: .request.uid, allowed: false, status: {message: "denied behind NAT"}}}')
+                while read -r line && [ ${#line} -gt 1 ]; do
+                  case $line in [Cc]ontent-[Ll]ength:*) length=$(echo "$line" | tr -dc 0-9) ;; esac
+                done
+                body=$(head -c "$length" | jq -c '{apiVersion, kind, response: {uid: .request.uid, allowed: false, status: {message: "denied behind NAT"}}}')
                 printf 'HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\nContent-Length: %s\r\n\r\n%s' ${#body} "$body"
           command:
             - sh
