@@ -11,6 +11,8 @@
 //!   rotate        new keys for a running cluster                           (`kontiki rotate`)
 //!   restore       a cluster from a backup, or from its last server         (`kontiki restore`)
 //!   upgrade       another binary for the whole cluster, and the way back   (`kontiki upgrade`)
+//!   status        what answers now, seen from a server or a node           (`kontiki status`)
+//!   doctor        what is wrong with a machine, and how to mend it         (`kontiki doctor`)
 //!   disk_reserve  space that a server gives back when its disk is full     (`kontiki server`)
 //! ```
 //!
@@ -20,6 +22,8 @@
 pub mod config;
 #[cfg(feature = "cluster")]
 pub mod disk_reserve;
+#[cfg(feature = "cluster")]
+pub mod doctor;
 #[cfg(feature = "cluster")]
 pub mod ephemeral;
 #[cfg(feature = "cluster")]
@@ -35,5 +39,7 @@ pub mod rotate;
 pub mod service;
 #[cfg(feature = "cluster")]
 pub mod simulated;
+#[cfg(feature = "cluster")]
+pub mod status;
 #[cfg(feature = "cluster")]
 pub mod upgrade;

@@ -12,7 +12,7 @@ fn heading_of(command: &str) -> &'static str {
     match command {
         "up" | "down" | "status" | "image" => LOCAL,
         "install" | "uninstall" | "config" | "run" => MACHINES,
-        "backup" | "restore" | "upgrade" => MACHINES,
+        "backup" | "restore" | "upgrade" | "doctor" => MACHINES,
         "server" | "agent" | "simulate" | "leave" => MACHINES,
         "token" | "certificate" | "kubeconfig" | "encryption" | "rotate" => SECURITY,
         _ if command == "store" || store_ctl::Command::has_subcommand(command) => STORE,

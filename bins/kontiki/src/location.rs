@@ -16,6 +16,15 @@ pub struct Location {
 }
 
 impl Location {
+    /// The configuration of this machine if it is installed, and no other cluster is meant.
+    pub fn installed(&self) -> anyhow::Result<Option<config::Config>> {
+        if self.data_dir.is_some() || self.port.is_some() || std::path::Path::new(config::LOCAL_DIR).exists()
+        {
+            return Ok(None);
+        }
+        Ok(config::Config::installed()?)
+    }
+
     /// The data directory, and the port of the API unless it is the usual one.
     pub fn find(&self) -> anyhow::Result<(PathBuf, Option<u16>)> {
         Ok(config::find_server(self.data_dir.clone(), self.port)?)

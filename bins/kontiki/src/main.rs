@@ -11,6 +11,7 @@ mod agent;
 mod backup;
 mod certificate;
 mod config;
+mod doctor;
 mod down;
 mod encryption;
 mod help;
@@ -58,6 +59,7 @@ enum Command {
     #[command(subcommand)]
     Config(config::Config),
     Run(run::Run),
+    Doctor(doctor::Doctor),
     Backup(backup::Backup),
     Restore(restore::Restore),
     Upgrade(upgrade::Upgrade),
@@ -112,6 +114,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Uninstall(uninstall) => uninstall.run(),
         Command::Config(config) => config.run(),
         Command::Run(service) => service.run(),
+        Command::Doctor(doctor) => doctor.run(),
         Command::Backup(backup) => backup.run(),
         Command::Restore(restore) => restore.run(),
         Command::Upgrade(upgrade) => upgrade.run(),

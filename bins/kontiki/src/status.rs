@@ -1,8 +1,11 @@
 //! `kontiki status`
 
 use clap::{Args, ValueEnum};
-use commands::{local, program};
-use kontiki::join::server;
+use commands::{
+    local, program,
+    status::{self, State},
+};
+use kontiki::backup;
 
 use crate::location::Location;
 
@@ -12,7 +15,7 @@ enum Output {
     Json,
 }
 
-/// Show the servers and agents of a cluster, and which servers answer.
+/// Show which servers answer, which nodes are ready, the last backup and the upgrade.
 #[derive(Args)]
 pub struct Status {
     #[command(flatten)]
@@ -24,14 +27,12 @@ pub struct Status {
 
 impl Status {
     pub fn run(self) -> anyhow::Result<()> {
+        if let Some(config) = self.location.installed()? {
+            return self.show(&program::block_on(status::of_machine(&config))?);
+        }
         let (dir, port) = self.location.find()?;
         if dir.join("store").exists() {
-            let servers = program::block_on(server::list(&dir, port))??;
-            match self.output {
-                Output::Json => println!("{}", serde_json::to_string_pretty(&servers)?),
-                Output::Table => table_of_servers(&servers),
-            }
-            return Ok(());
+            return self.show(&program::block_on(status::of_server(&dir, port))?);
         }
         let status = program::block_on(local::status(&dir))??;
         match self.output {
@@ -40,17 +41,73 @@ impl Status {
         }
         Ok(())
     }
+
+    fn show(&self, status: &status::Status) -> anyhow::Result<()> {
+        match self.output {
+            Output::Json => println!("{}", serde_json::to_string_pretty(status)?),
+            Output::Table => {
+                table_of_servers(status);
+                summary(status);
+            }
+        }
+        anyhow::ensure!(status.api.is_some(), "no server is ready: `kontiki doctor` looks for the cause");
+        Ok(())
+    }
 }
 
-fn table_of_servers(all: &server::Servers) {
+fn table_of_servers(status: &status::Status) {
     let yes = |is: bool| if is { "yes" } else { "no" };
-    println!("{:<20} {:<7}{:<8}PEER URL", "SERVER", "VOTES", "LEADER");
-    for server in &all.servers {
-        println!("{:<20} {:<7}{:<8}{}", server.name, yes(server.votes), yes(server.leads), server.peer_url);
+    println!("{:<20} {:<18}{:<7}{:<8}ADDRESS", "SERVER", "STATE", "VOTES", "LEADER");
+    for server in &status.servers {
+        let state = match server.state {
+            State::Ready => "ready",
+            State::NotReady => "not ready",
+            State::PeerPortClosed => "peer port closed",
+            State::Untrusted(_) => "not trusted",
+            State::Unreachable(_) => "unreachable",
+        };
+        // Until the others have elected a new leader, they name the one that is gone.
+        let (name, votes, leads) = server.member.as_ref().map_or(("-", "-", "-"), |member| {
+            (member.name.as_str(), yes(member.votes), yes(member.leads && server.state == State::Ready))
+        });
+        println!("{name:<20} {state:<18}{votes:<7}{leads:<8}{}", server.address);
     }
-    if let (Some(address), Some(leader)) = (all.virtual_ip, all.servers.iter().find(|server| server.leads)) {
-        println!("\n{address} is answered by {}", leader.name);
+    println!();
+}
+
+fn summary(status: &status::Status) {
+    for process in &status.roles {
+        let state = process.problem.clone().unwrap_or_else(|| format!("the {} is ready", process.role));
+        println!("This machine: {state}");
     }
+    if let Some(address) = status.virtual_ip {
+        println!(
+            "Virtual IP:   {address} {}",
+            if status.virtual_ip_answers { "answers" } else { "does not answer" }
+        );
+    }
+    if let Some(nodes) = &status.nodes {
+        let down: Vec<&str> =
+            nodes.iter().filter(|node| !node.ready).map(|node| node.name.as_str()).collect();
+        let first = if nodes.len() >= status::NODES_MAX { "the first " } else { "" };
+        let names = if down.is_empty() { String::new() } else { format!("; not ready: {}", down.join(", ")) };
+        println!("Nodes:        {} of {first}{} ready{names}", nodes.len() - down.len(), nodes.len());
+    }
+    if let Some(backup) = &status.backup {
+        println!("Last backup:  {}", describe(backup));
+    }
+    if let Some((phase, message)) = &status.upgrade {
+        println!("Upgrade:      {phase:?}{}{message}", if message.is_empty() { "" } else { ": " });
+    }
+    for error in &status.errors {
+        println!("Error:        {error}");
+    }
+}
+
+fn describe(backup: &backup::Status) -> String {
+    let last = backup.last.as_ref().map(|made| format!("{}, {}", status::age(made), made.location));
+    let failure = backup.failure.as_ref().map(|why| format!("; the last attempt failed: {why}"));
+    format!("{}{}", last.as_deref().unwrap_or("none yet"), failure.unwrap_or_default())
 }
 
 fn table(status: &local::Status) {

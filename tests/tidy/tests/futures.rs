@@ -38,6 +38,7 @@ const ENTRANCES: &[&str] = &[
     "bins/commands/src/upgrade/administrator.rs",
     "bins/commands/src/upgrade/participant.rs",
     "bins/commands/src/rotate.rs",
+    "bins/commands/src/status.rs",
     "node-agent/src/agent.rs",
     "node-agent/dns/src/server.rs",
     "node-agent/network/src/address.rs",

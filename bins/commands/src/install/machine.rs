@@ -15,10 +15,10 @@ use crate::{
 /// The services of earlier versions.
 const OLD_UNITS: [&str; 2] = ["kontiki-server", "kontiki-agent"];
 /// Where systemd looks for binaries, which is not where the user's shell does.
-const SERVICE_PATH: [&str; 6] =
+pub(crate) const SERVICE_PATH: [&str; 6] =
     ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
 /// What a node runs, and the packages that have it.
-const NODE_BINARIES: [(&str, &str); 2] =
+pub(crate) const NODE_BINARIES: [(&str, &str); 2] =
     [("nft", "nftables"), ("ip", "iproute2 (iproute on Fedora and RHEL)")];
 
 /// Refuses anybody but root.
@@ -43,20 +43,13 @@ pub fn check(config: &Config) -> Result<(), Error> {
     let mut faults = Vec::new();
     if config.has(Role::Agent) {
         for (binary, package) in NODE_BINARIES {
-            if !SERVICE_PATH.iter().any(|dir| Path::new(dir).join(binary).exists()) {
+            if !has_binary(binary) {
                 faults.push(format!("a node needs `{binary}`: install the package {package}"));
             }
         }
     }
-    for role in config.roles().into_iter().filter(|role| service::pid(*role).is_none()) {
-        for (address, what) in listeners(config, role) {
-            if TcpListener::bind(address).is_err_and(|why| why.kind() == std::io::ErrorKind::AddrInUse) {
-                let port = address.port();
-                faults.push(format!(
-                    "port {port}, for {what}, is in use: `ss -tlnp sport = {port}` shows by whom"
-                ));
-            }
-        }
+    for (port, what) in taken_ports(config) {
+        faults.push(format!("port {port}, for {what}, is in use: `ss -tlnp sport = {port}` shows by whom"));
     }
     if faults.is_empty() {
         return Ok(());
@@ -65,6 +58,21 @@ pub fn check(config: &Config) -> Result<(), Error> {
         "this machine is not ready, and nothing was changed:\n  {}",
         faults.join("\n  ")
     )))
+}
+
+/// Whether the service finds a program.
+pub(crate) fn has_binary(binary: &str) -> bool {
+    SERVICE_PATH.iter().any(|dir| Path::new(dir).join(binary).exists())
+}
+
+/// The ports of the roles that do not run on which another program listens, and what they are for.
+pub(crate) fn taken_ports(config: &Config) -> Vec<(u16, &'static str)> {
+    let is_taken = |address: &SocketAddr| {
+        TcpListener::bind(address).is_err_and(|why| why.kind() == std::io::ErrorKind::AddrInUse)
+    };
+    let stopped = config.roles().into_iter().filter(|role| service::pid(*role).is_none());
+    let listeners = stopped.flat_map(|role| listeners(config, role));
+    listeners.filter(|(address, _)| is_taken(address)).map(|(address, what)| (address.port(), what)).collect()
 }
 
 fn listeners(config: &Config, role: Role) -> Vec<(SocketAddr, &'static str)> {

@@ -18,6 +18,7 @@ use async_recursion::async_recursion as boxed;
 use kontiki::files::write_private;
 pub(crate) use kubeconfig::issue as issue_kubeconfig;
 pub use kubeconfig::{renew_kubeconfig, write_kubeconfig};
+pub(crate) use machine::{NODE_BINARIES, SERVICE_PATH, has_binary, taken_ports};
 pub use machine::{check, require_root};
 pub use uninstall::{Consent, LEFT, uninstall};
 

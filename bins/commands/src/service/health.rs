@@ -63,7 +63,7 @@ async fn server(config: &Config) -> Result<(), String> {
 }
 
 async fn agent(config: &Config) -> Result<(), String> {
-    let options = options(config)?;
+    let options = node_options(config)?;
     let client = node_client(&options)?;
     // All at once: a machine that is switched off would use up the time.
     let probes: Vec<_> =
@@ -74,7 +74,8 @@ async fn agent(config: &Config) -> Result<(), String> {
     select_ok(probes).await.map(drop)
 }
 
-fn options(config: &Config) -> Result<agent::Options, String> {
+/// The options with which the agent last started.
+pub(crate) fn node_options(config: &Config) -> Result<agent::Options, String> {
     if let Some(joined) = node::last_options(&config.data_dir(Role::Agent)).map_err(|why| chain(&why))? {
         return Ok(joined);
     }

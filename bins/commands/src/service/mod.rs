@@ -23,6 +23,7 @@ use async_recursion::async_recursion as boxed;
 pub(crate) use child::is_of_server;
 pub use child::{STORE_ADDRESS, prepare_child};
 use futures::future::BoxFuture;
+pub(crate) use health::node_options;
 pub use health::{health, node_client};
 pub use lock::{Lock, last_error, pid};
 pub(crate) use lock::{forget_errors, kill_children, started};

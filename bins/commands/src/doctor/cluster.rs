@@ -1,0 +1,138 @@
+//! The checks of the cluster, as this machine sees it.
+
+use kontiki::{
+    http::Error::Refused,
+    rotation::{Key, Request},
+    upgrade::Phase,
+};
+
+use super::{Finding, JOURNAL, Subject, Verdict, probe};
+use crate::{
+    config::Role,
+    status::{self, Access, Server, State},
+};
+
+/// Most nodes that get a finding of their own.
+const NODE_FINDINGS_MAX: usize = 10;
+
+pub(super) fn servers(subject: &Subject) -> Result<Verdict, String> {
+    let status = subject.status()?;
+    if status.servers.is_empty() {
+        return Err(status.errors.join("; "));
+    }
+    let mut findings: Vec<Finding> = status.servers.iter().filter_map(server_finding).collect();
+    if let Some(address) = status.virtual_ip.filter(|_| !status.virtual_ip_answers) {
+        let problem = format!("No server answers at the virtual IP {address}");
+        findings.push(Finding::new(
+            problem,
+            format!("{JOURNAL}   # on the leader, which `kontiki status` names"),
+        ));
+    }
+    Ok(Verdict::new(format!("{0} of {0} ready", status.servers.len()), findings))
+}
+
+fn server_finding(Server { member, address, state }: &Server) -> Option<Finding> {
+    let name =
+        member.as_ref().map_or_else(|| address.clone(), |member| format!("{} ({address})", member.name));
+    let there = "kontiki doctor   # on that server";
+    let (problem, remedy) = match state {
+        State::Ready => return None,
+        State::NotReady => ("is not ready; it needs a majority of the servers".to_owned(), there.to_owned()),
+        State::PeerPortClosed => {
+            let url = member.as_ref().map_or("", |member| member.peer_url.as_str());
+            (
+                format!("does not answer other servers at {url}"),
+                "nft list ruleset   # on both: open that port".to_owned(),
+            )
+        }
+        State::Untrusted(why) => (
+            format!("and this machine do not trust each other ({why})"),
+            "kontiki install --join ADDRESS --token TOKEN   # if the clocks agree".to_owned(),
+        ),
+        State::Unreachable(why) => (
+            format!("does not answer ({why}): it is down, or a firewall is in the way"),
+            format!("{there}; if it has moved, here: kontiki install --join ADDRESS"),
+        ),
+    };
+    Some(Finding::new(format!("The server {name} {problem}"), remedy))
+}
+
+/// A server reports on all nodes, a node on itself.
+pub(super) fn nodes(subject: &Subject) -> Result<Verdict, String> {
+    subject.api()?;
+    let status = subject.status()?;
+    let nodes = status.nodes.as_ref().ok_or_else(|| status.errors.join("; "))?;
+    let is_own = |name: &str| subject.node.as_ref().is_some_and(|own| own.name == name);
+    let mut findings = Vec::new();
+    for node in nodes.iter().filter(|node| subject.config.has(Role::Server) || is_own(&node.name)) {
+        let name = &node.name;
+        if !node.ready {
+            let remedy =
+                format!("kontiki doctor   # on {name}; if it is gone for good: kubectl delete node {name}");
+            findings.push(Finding::new(format!("The node {name} is not ready"), remedy));
+        } else if !node.pressures.is_empty() {
+            let problem = format!("The node {name} has {}, and evicts pods", node.pressures.join(" and "));
+            findings.push(Finding::new(problem, format!("kubectl describe node {name}")));
+        }
+    }
+    if findings.len() > NODE_FINDINGS_MAX {
+        let more = findings.split_off(NODE_FINDINGS_MAX - 1).len();
+        findings.push(Finding::new(format!("{more} more nodes are not healthy"), "kubectl get nodes"));
+    }
+    let ready = nodes.iter().filter(|node| node.ready).count();
+    Ok(Verdict::new(format!("{ready} of {} ready", nodes.len()), findings))
+}
+
+pub(super) fn backups(subject: &Subject) -> Result<Verdict, String> {
+    subject.has(Role::Server)?;
+    let backup = subject.status()?.backup.as_ref().ok_or("this server has made none yet")?;
+    let last = backup.last.as_ref().map_or_else(
+        || "none was made yet".to_owned(),
+        |made| format!("the last was made {}", status::age(made)),
+    );
+    let problem = match &backup.failure {
+        Some(why) => Some(format!("Backups to {} fail ({why}), and {last}", backup.location)),
+        None => backup.is_overdue(status::now_unix_ms()).then(|| format!("A backup is overdue: {last}")),
+    };
+    let schedule = if backup.interval_s == 0 { "; there is no schedule" } else { "" };
+    Ok(Verdict::new(
+        format!("{last}{schedule}"),
+        problem.map(|problem| Finding::new(problem, "kontiki backup now")),
+    ))
+}
+
+pub(super) fn upgrade(subject: &Subject) -> Result<Verdict, String> {
+    subject.has(Role::Server)?;
+    subject.api()?;
+    let Some((phase, message)) = &subject.status()?.upgrade else { return Ok(Verdict::new("none", None)) };
+    Ok(match phase {
+        Phase::Finalized | Phase::RolledBack => Verdict::new(format!("the last one is {phase:?}"), None),
+        Phase::Upgraded => Verdict::new("done; `kontiki upgrade --finalize` ends it", None),
+        Phase::Preparing | Phase::Upgrading | Phase::RollingBack | Phase::Finalizing => {
+            let problem = format!("An upgrade has not finished: it is {phase:?} ({message})");
+            let can_return = matches!(phase, Phase::Preparing | Phase::Upgrading);
+            let way_back = if can_return { "   # if it stays there: kontiki upgrade --rollback" } else { "" };
+            Verdict::new("", [Finding::new(problem, format!("kontiki upgrade --status{way_back}"))])
+        }
+    })
+}
+
+/// A rotation advances only while its command runs.
+pub(super) fn rotation(subject: &Subject) -> Result<Verdict, String> {
+    subject.has(Role::Server)?;
+    let (api, access) = (subject.api()?, Access::of(&subject.config)?);
+    for key in [Key::Ca, Key::ServiceAccountKey, Key::EncryptionKey] {
+        let path = Request { key, may_begin: false, skipped_nodes: Vec::new(), is_urgent: false }.path();
+        match probe::wait(access.get(api, &path))? {
+            Ok(overview) if overview["phase"].is_null() => break,
+            Ok(_) => {
+                let problem = format!("The rotation of the {key} has begun and is not complete");
+                return Ok(Verdict::new("", [Finding::new(problem, format!("kontiki rotate {key}"))]));
+            }
+            // That of another key is under way.
+            Err(Refused { code: 409, .. }) => {}
+            Err(why) => return Err(why.to_string()),
+        }
+    }
+    Ok(Verdict::new("none is under way", None))
+}

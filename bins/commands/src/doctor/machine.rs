@@ -1,0 +1,350 @@
+//! The checks that need nothing but this machine.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use client::error::chain;
+use kontiki::{PodEncryption, pki::Pki};
+use rustix::fs::{Mode, OFlags, statvfs};
+
+use super::{Finding, JOURNAL, Subject, Verdict, probe};
+use crate::{
+    config::{self, Role},
+    install,
+    service::{UNIT, node_client},
+    status::now_unix_ms,
+};
+
+/// Twice the free space at which the store refuses writes.
+const FREE_BYTES_MIN: u64 = 512 << 20;
+/// A layer of an image may have this many files.
+const FREE_INODES_MIN: u64 = 5000;
+/// Synced writes whose median is taken.
+const SYNCS: usize = 15;
+/// Every write of the API waits for a sync, and the store's heartbeats are 100 ms apart.
+const SYNC_MAX: Duration = Duration::from_millis(100);
+/// A certificate is reported this long before it expires, in seconds, or in the last tenth of its life if that is less.
+const EXPIRY_WARNING_S: i64 = 30 * 24 * 3600;
+/// What the rules for pods and Services need of nftables.
+const NFT_PROBE: &str = "add table inet t; add chain inet t c { type nat hook postrouting priority 100; }; \
+                         add rule inet t c ct state new fib saddr type local masquerade";
+
+pub(super) fn config(subject: &Subject) -> Result<Verdict, String> {
+    subject.installed()?;
+    let faults = subject.config_error.iter().flat_map(|error| error.lines());
+    let finding = |fault| {
+        let problem = format!("The service cannot start with this configuration: {fault}");
+        Finding::new(problem, format!("sudoedit {}; kontiki config check", config::FILE))
+    };
+    Ok(Verdict::new(config::FILE, faults.map(finding)))
+}
+
+pub(super) fn kernel(subject: &Subject) -> Result<Verdict, String> {
+    subject.has(Role::Agent)?;
+    let has_namespace = |name: &&str| Path::new("/proc/self/ns").join(name).exists();
+    let mut missing: Vec<String> = ["mnt", "net", "pid", "ipc", "uts"]
+        .into_iter()
+        .filter(|name| !has_namespace(name))
+        .map(|name| format!("{name} namespaces"))
+        .collect();
+    if !read("/proc/self/status").contains("Seccomp:") {
+        missing.push("seccomp".to_owned());
+    }
+    let finding = |what| {
+        Finding::new(
+            format!("The kernel has no {what}: boot one of your distribution's"),
+            "ls /boot/vmlinuz*",
+        )
+    };
+    Ok(Verdict::new(
+        format!("Linux {}", read("/proc/sys/kernel/osrelease").trim()),
+        missing.iter().map(finding),
+    ))
+}
+
+pub(super) fn cgroups(subject: &Subject) -> Result<Verdict, String> {
+    subject.has(Role::Agent)?;
+    let root = Path::new("/sys/fs/cgroup");
+    let unified = fs::read_to_string(root.join("cgroup.controllers")).ok();
+    let has = |name: &str| match &unified {
+        Some(controllers) => controllers.split_whitespace().any(|controller| controller == name),
+        None => root.join(name).join("cgroup.procs").exists(),
+    };
+    let finding = |name| {
+        Finding::new(
+            format!(
+                "The cgroup controller {name} is not available: add cgroup_enable={name} to the kernel's command line and reboot"
+            ),
+            "sudoedit /etc/default/grub; update-grub   # on a Raspberry Pi: /boot/firmware/cmdline.txt",
+        )
+    };
+    let missing = ["cpu", "memory", "pids"].into_iter().filter(|name| !has(name));
+    Ok(Verdict::new(if unified.is_some() { "v2" } else { "v1" }, missing.map(finding)))
+}
+
+pub(super) fn programs(subject: &Subject) -> Result<Verdict, String> {
+    subject.has(Role::Agent)?;
+    let wireguard = has_wireguard(subject).then_some(("wg", "wireguard-tools"));
+    let needed: Vec<(&str, &str)> = install::NODE_BINARIES.into_iter().chain(wireguard).collect();
+    let names: Vec<&str> = needed.iter().map(|(binary, _)| *binary).collect();
+    let missing = needed.iter().filter(|(binary, _)| !install::has_binary(binary));
+    let findings = missing.map(|(binary, package)| {
+        let package = package.split(' ').next().unwrap_or_default();
+        let remedy = if install::has_binary("dnf") {
+            format!("dnf install {}", package.replace("iproute2", "iproute"))
+        } else {
+            format!("apt-get install {package}")
+        };
+        Finding::new(format!("A node needs the program `{binary}`"), remedy)
+    });
+    Ok(Verdict::new(names.join(", "), findings))
+}
+
+/// Devices and rules are made in a network namespace that ends with the command.
+pub(super) fn modules(subject: &Subject) -> Result<Verdict, String> {
+    subject.has(Role::Agent)?;
+    probe::run(&["unshare", "--net", "true"])??;
+    let mut probes = vec![
+        ("veth", vec!["ip", "link", "add", "probe", "type", "veth"]),
+        ("nf_tables nft_ct nft_chain_nat nft_masq nft_fib_inet", vec!["nft", NFT_PROBE]),
+    ];
+    if has_wireguard(subject) {
+        probes.push(("wireguard", vec!["ip", "link", "add", "probe", "type", "wireguard"]));
+    }
+    let (mut missing, mut tried) = (Vec::new(), vec!["overlay"]);
+    for (modules, command) in probes.into_iter().filter(|(_, command)| install::has_binary(command[0])) {
+        tried.extend(modules.split(' ').next());
+        if probe::run(&[&["unshare", "--net"][..], &command[..]].concat())?.is_err() {
+            missing.push(modules);
+        }
+    }
+    let can_load = || matches!(probe::run(&["modprobe", "--dry-run", "overlay"]), Ok(Ok(_)));
+    if !read("/proc/filesystems").contains("overlay") && !can_load() {
+        missing.push("overlay");
+    }
+    let finding = |modules| {
+        let problem = format!("The kernel cannot use {modules}; after an update of the kernel, reboot");
+        Finding::new(problem, format!("modprobe --all {modules}"))
+    };
+    Ok(Verdict::new(tried.join(", "), missing.into_iter().map(finding)))
+}
+
+pub(super) fn disk_space(subject: &Subject) -> Result<Verdict, String> {
+    let (mut seen, mut findings) = (Vec::new(), Vec::new());
+    for role in subject.config.roles() {
+        let wanted = subject.config.data_dir(role);
+        let dir = wanted.ancestors().find(|dir| dir.exists()).unwrap_or(&wanted);
+        let disk = statvfs(dir).map_err(|why| format!("cannot look at {}: {why}", dir.display()))?;
+        let (free, dir) = (disk.f_bavail.saturating_mul(disk.f_frsize), dir.display());
+        let eviction =
+            subject.node.iter().filter(|_| role == Role::Agent).flat_map(|node| &node.eviction_hard);
+        let thresholds = eviction.filter(|(signal, _)| signal.ends_with("fs.available"));
+        let needed = needed_bytes(
+            disk.f_blocks.saturating_mul(disk.f_frsize),
+            thresholds.map(|(_, text)| text.as_str()),
+        );
+        seen.push(format!("{} MiB free in {dir}", free >> 20));
+        if free < needed {
+            let problem = format!(
+                "Only {} MiB are free in {dir}, and the {role} needs {} MiB",
+                free >> 20,
+                needed >> 20
+            );
+            findings.push(Finding::new(
+                problem,
+                format!("du -xh -d 3 $(findmnt -no TARGET -T {dir}) | sort -h | tail"),
+            ));
+        }
+        if disk.f_files > 0 && disk.f_favail < FREE_INODES_MIN {
+            let problem = format!("Only {} inodes are free in {dir}", disk.f_favail);
+            findings.push(Finding::new(
+                problem,
+                format!("du -x --inodes -d 3 $(findmnt -no TARGET -T {dir}) | sort -n | tail"),
+            ));
+        }
+    }
+    Ok(Verdict::new(seen.join(", "), findings))
+}
+
+/// Thresholds that are no percentages show as `DiskPressure` in the check of the nodes.
+fn needed_bytes<'a>(size: u64, eviction_thresholds: impl Iterator<Item = &'a str>) -> u64 {
+    let percents = eviction_thresholds.filter_map(|text| text.strip_suffix('%')?.parse::<u64>().ok());
+    // 100 % switches a threshold off.
+    percents
+        .filter(|percent| *percent < 100)
+        .map(|percent| size / 100 * percent)
+        .fold(FREE_BYTES_MIN, u64::max)
+}
+
+pub(super) fn disk_speed(subject: &Subject) -> Result<Verdict, String> {
+    subject.installed().and(subject.has(Role::Server))?;
+    let path = subject.config.data_dir(Role::Server);
+    let dir = path.display();
+    let median = match median_sync(&path) {
+        Ok(median) => median,
+        Err(why) if matches!(why.kind(), io::ErrorKind::Unsupported | io::ErrorKind::NotFound) => {
+            return Err(format!("cannot make a temporary file in {dir}: {why}"));
+        }
+        Err(why) => {
+            let remedy = format!("findmnt -T {dir}; dmesg --level err,warn | tail");
+            return Ok(Verdict::new(
+                "",
+                [Finding::new(format!("Nothing can be written in {dir}: {why}"), remedy)],
+            ));
+        }
+    };
+    let seen = format!("a synced write in {dir} takes {median:.1?}");
+    let slow = (median > SYNC_MAX).then(|| {
+        Finding::new(format!("{seen}: the store needs an SSD that nothing else keeps busy"), "vmstat 1 5")
+    });
+    Ok(Verdict::new(seen, slow))
+}
+
+/// The file has no name, so nothing is left if this is killed.
+fn median_sync(dir: &Path) -> io::Result<Duration> {
+    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+    let mut file = File::from(rustix::fs::open(dir, flags, Mode::RUSR | Mode::WUSR)?);
+    let mut times = Vec::new();
+    for _ in 0..SYNCS {
+        let begun = Instant::now();
+        file.write_all(&[1; 4096])?;
+        file.sync_data()?;
+        times.push(begun.elapsed());
+    }
+    times.sort();
+    Ok(times[SYNCS / 2])
+}
+
+pub(super) fn ports(subject: &Subject) -> Result<Verdict, String> {
+    subject.installed()?;
+    let findings = install::taken_ports(&subject.config).into_iter().map(|(port, what)| {
+        Finding::new(
+            format!("Another program has port {port}, for {what}: stop it"),
+            format!("ss -tlnp sport = {port}"),
+        )
+    });
+    Ok(Verdict::new("no other program has Kontiki's", findings))
+}
+
+pub(super) fn certificates(subject: &Subject) -> Result<Verdict, String> {
+    const REJOIN: &str =
+        "kontiki install --join ADDRESS --token TOKEN   # with a new token from `kontiki token create`";
+    subject.installed()?;
+    let (mut files, mut findings) = (Vec::new(), Vec::new());
+    if subject.config.has(Role::Server) {
+        let dir = subject.config.data_dir(Role::Server).join("pki");
+        match Pki::load(&dir) {
+            Ok(_) => {
+                files.extend(["ca.crt", "store-ca.crt"].map(|name| (dir.join(name), "kontiki rotate ca")))
+            }
+            Err(why) if dir.exists() => findings.push(Finding::new(
+                format!("The cluster's keys cannot be used: {}", chain(&why)),
+                format!("scp -p 'OTHER-SERVER:{0}/*' {0}/   # or `kontiki restore`", dir.display()),
+            )),
+            Err(_) => {}
+        }
+    }
+    if let Some(node) = &subject.node {
+        files.extend(
+            [&node.ca, &node.client_certificate, &node.server_certificate].map(|file| (file.clone(), REJOIN)),
+        );
+    }
+    let (now, mut ends) = (i64::try_from(now_unix_ms() / 1000).unwrap_or(i64::MAX), Vec::new());
+    for (file, remedy) in files {
+        let problem = validity(&file).and_then(|(from, until)| {
+            ends.push(until);
+            check_validity(from, until, now)
+        });
+        findings.extend(
+            problem
+                .err()
+                .map(|why| Finding::new(format!("The certificate {} {why}", file.display()), remedy)),
+        );
+    }
+    if findings.is_empty() {
+        let unusable = subject.node.as_ref().and_then(|node| node_client(node).err());
+        findings
+            .extend(unusable.map(|why| Finding::new(format!("The node's key is not usable: {why}"), REJOIN)));
+    }
+    let days = ends.into_iter().min().map(|until| (until - now) / 86_400);
+    Ok(Verdict::new(
+        days.map_or_else(|| "none yet".to_owned(), |days| format!("valid for {days} more days")),
+        findings,
+    ))
+}
+
+/// Start and end of the first certificate in a file, in seconds since 1970.
+fn validity(file: &Path) -> Result<(i64, i64), String> {
+    let bytes = fs::read(file).map_err(|why| format!("cannot be read: {why}"))?;
+    let (_, pem) = x509_parser::pem::parse_x509_pem(&bytes).map_err(|_| "is damaged".to_owned())?;
+    let certificate = pem.parse_x509().map_err(|_| "is damaged".to_owned())?;
+    let validity = certificate.validity();
+    Ok((validity.not_before.timestamp(), validity.not_after.timestamp()))
+}
+
+fn check_validity(from: i64, until: i64, now: i64) -> Result<(), String> {
+    if now < from {
+        Err("is not valid yet, unless this machine's clock is behind".to_owned())
+    } else if now >= until {
+        Err("has expired".to_owned())
+    } else if until - now < EXPIRY_WARNING_S.min((until - from) / 10) {
+        Err(format!("expires in {} hours", (until - now) / 3600))
+    } else {
+        Ok(())
+    }
+}
+
+pub(super) fn service(subject: &Subject) -> Result<Verdict, String> {
+    subject.installed()?;
+    let mut findings = Vec::new();
+    // Another service manager may run it.
+    if let Ok(Ok(unit)) = probe::run(&["systemctl", "show", "--property=ActiveState,UnitFileState", UNIT]) {
+        let has = |wanted: &str| unit.lines().any(|line| line == wanted);
+        if has("UnitFileState=disabled") {
+            findings.push(Finding::new("The service does not start at boot", "systemctl enable kontiki"));
+        }
+        if !has("UnitFileState=") && (has("ActiveState=inactive") || has("ActiveState=failed")) {
+            findings.push(Finding::new("The service is stopped", "systemctl start kontiki"));
+            return Ok(Verdict::new("", findings));
+        }
+    }
+    let roles = &subject.status()?.roles;
+    findings.extend(roles.iter().filter_map(|of| Some(Finding::new(of.problem.as_ref()?, JOURNAL))));
+    let seen: Vec<String> = roles.iter().map(|of| format!("the {} is ready", of.role)).collect();
+    Ok(Verdict::new(seen.join(", "), findings))
+}
+
+fn has_wireguard(subject: &Subject) -> bool {
+    subject.config.text("pod-encryption").as_deref() == Some("wireguard")
+        || subject.node.as_ref().is_some_and(|node| node.pod_encryption == Some(PodEncryption::WireGuard))
+}
+
+fn read(path: &str) -> String {
+    fs::read_to_string(path).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_needs_the_largest_eviction_threshold_that_is_in_force() {
+        let needed = |thresholds: &[&str]| needed_bytes(100 << 30, thresholds.iter().copied());
+        assert_eq!(needed(&["10%", "15%"]), 15 << 30);
+        assert_eq!(needed(&["100%", "0%", "1Gi"]), FREE_BYTES_MIN);
+    }
+
+    #[test]
+    fn a_certificate_is_reported_outside_its_life_and_shortly_before_its_end() {
+        const DAY: i64 = 86_400;
+        for (days, today, is_fine) in
+            [(365, -1, false), (365, 330, true), (365, 340, false), (365, 365, false), (10, 8, true)]
+        {
+            assert_eq!(check_validity(0, days * DAY, today * DAY).is_ok(), is_fine, "day {today} of {days}");
+        }
+    }
+}

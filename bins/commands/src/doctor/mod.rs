@@ -1,0 +1,265 @@
+//! `kontiki doctor`: tries what a server or a node needs, and says what is wrong and how to mend it.
+//!
+//! ```text
+//!   machine   kernel, cgroups, programs, ports, disks, certificates, the service
+//!   network   firewall, clock, pods of other nodes, MTU, DNS, registries
+//!   cluster   servers, nodes, backups, upgrade, rotation
+//!   probe     one command, one request, one ping
+//!   bundle    an archive for whoever helps, without secrets
+//! ```
+//!
+//! No check changes the machine or the cluster. One that needs the API is skipped while it is down. Each runs on a thread of its own,
+//! which is left behind if it does not end in time: a call to a disk that hangs cannot be cancelled.
+
+mod bundle;
+mod cluster;
+mod machine;
+mod network;
+mod probe;
+
+use std::{
+    fmt,
+    path::Path,
+    sync::{Arc, OnceLock, mpsc},
+    thread,
+    time::{Duration, Instant},
+};
+
+pub use bundle::write_bundle;
+use client::error::chain;
+use kontiki::agent;
+
+use crate::{
+    config::{self, Config, Flags, Role},
+    service,
+    status::{self, Status},
+};
+
+/// Longest that a check takes. All run at once.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(45);
+/// The command that shows why a process has failed.
+const JOURNAL: &str = "journalctl --unit kontiki --lines 50";
+/// The command that starts the server and the agent anew. Containers go on.
+const RESTART: &str = "systemctl restart kontiki";
+
+/// The error says why the check does not apply, or could not be made.
+type Check = fn(&Subject) -> Result<Verdict, String>;
+
+/// Causes come before their effects, so the first finding is the one to begin with.
+const CHECKS: [(&str, Check); 21] = [
+    ("config", machine::config),
+    ("kernel", machine::kernel),
+    ("cgroups", machine::cgroups),
+    ("programs", machine::programs),
+    ("modules", machine::modules),
+    ("disk-space", machine::disk_space),
+    ("disk-speed", machine::disk_speed),
+    ("ports", machine::ports),
+    ("firewall", network::firewall),
+    ("clock", network::clock),
+    ("certificates", machine::certificates),
+    ("service", machine::service),
+    ("servers", cluster::servers),
+    ("nodes", cluster::nodes),
+    ("pods", network::pods),
+    ("mtu", network::mtu),
+    ("dns", network::dns),
+    ("registry", network::registry),
+    ("backups", cluster::backups),
+    ("upgrade", cluster::upgrade),
+    ("rotation", cluster::rotation),
+];
+
+/// What the checks have found. It is displayed with one line for each, and two for each finding.
+pub struct Report {
+    subject: Arc<Subject>,
+    checks: Vec<(&'static str, Result<Verdict, String>)>,
+}
+
+/// Runs all checks, as root. `flags` are the keys that the configuration may have. Blocks.
+pub fn examine(flags: &Flags) -> Report {
+    kontiki::install_crypto();
+    let subject = Arc::new(Subject::load(flags));
+    let checks = run(&subject, &CHECKS, CHECK_TIMEOUT);
+    Report { subject, checks }
+}
+
+impl Report {
+    /// How many findings there are.
+    pub fn findings(&self) -> usize {
+        self.checks.iter().filter_map(|(_, verdict)| verdict.as_ref().ok()).map(|of| of.findings.len()).sum()
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (name, verdict) in &self.checks {
+            match verdict {
+                Err(why) => writeln!(f, "skip  {name:<14}{why}")?,
+                Ok(verdict) if verdict.findings.is_empty() => {
+                    writeln!(f, "ok    {name:<14}{}", verdict.seen)?
+                }
+                Ok(verdict) => {
+                    for Finding { problem, remedy } in &verdict.findings {
+                        writeln!(f, "FAIL  {name:<14}{problem}.\n{:<20}$ {remedy}", "")?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn run(
+    subject: &Arc<Subject>,
+    checks: &[(&'static str, Check)],
+    bound: Duration,
+) -> Vec<(&'static str, Result<Verdict, String>)> {
+    let deadline = Instant::now() + bound;
+    let mut started = Vec::new();
+    for &(name, check) in checks {
+        let (subject, (sender, receiver)) = (Arc::clone(subject), mpsc::sync_channel(1));
+        // Without a thread the sender is dropped, and the check is reported as not finished.
+        let _ = thread::Builder::new().spawn(move || sender.send(check(&subject)).is_ok());
+        started.push((name, receiver));
+    }
+    let late = || {
+        let problem = format!(
+            "The check has not finished within {bound:?}: a disk may hang, or the machine is overloaded"
+        );
+        Ok(Verdict::new("", [Finding::new(problem, "uptime; dmesg --level err,warn | tail")]))
+    };
+    let mut verdicts = Vec::new();
+    for (name, receiver) in started {
+        let verdict = receiver.recv_timeout(deadline.saturating_duration_since(Instant::now()));
+        verdicts.push((name, verdict.unwrap_or_else(|_| late())));
+    }
+    verdicts
+}
+
+/// The result of a check that was made.
+struct Verdict {
+    /// What was seen; shown if there are no findings.
+    seen: String,
+    findings: Vec<Finding>,
+}
+
+impl Verdict {
+    fn new(seen: impl Into<String>, findings: impl IntoIterator<Item = Finding>) -> Self {
+        Self { seen: seen.into(), findings: findings.into_iter().collect() }
+    }
+}
+
+struct Finding {
+    /// One sentence, without its full stop.
+    problem: String,
+    /// The command that mends it or, where only a person can, the one that shows the cause.
+    remedy: String,
+}
+
+impl Finding {
+    fn new(problem: impl AsRef<str>, remedy: impl Into<String>) -> Self {
+        // Part of it may be the words of another machine.
+        let mut problem = problem.as_ref().trim().replace('\n', "; ").replace(char::is_control, " ");
+        if let Some(first) = problem.get_mut(..1) {
+            first.make_ascii_uppercase();
+        }
+        Self { problem, remedy: remedy.into() }
+    }
+}
+
+/// The machine that is examined, and what several checks need to know of it.
+#[derive(Default)]
+struct Subject {
+    config: Config,
+    /// What is wrong with the configuration.
+    config_error: Option<String>,
+    is_installed: bool,
+    /// The options of its agent, once that has joined.
+    node: Option<agent::Options>,
+    status: OnceLock<Result<Status, String>>,
+    paths: OnceLock<Result<Vec<network::PodPath>, String>>,
+}
+
+impl Subject {
+    fn load(flags: &Flags) -> Self {
+        let (config, config_error) = match Config::load() {
+            Ok(config) => {
+                let error = flags.check(&config).err();
+                (config, error)
+            }
+            Err(why) => (roles_on_disk(), Some(why)),
+        };
+        let is_installed = Path::new(config::FILE).exists();
+        let node = service::node_options(&config).ok().filter(|_| is_installed && config.has(Role::Agent));
+        let config_error = config_error.map(|why| chain(&why));
+        Self { config, config_error, is_installed, node, ..Self::default() }
+    }
+
+    fn installed(&self) -> Result<(), String> {
+        if self.is_installed { Ok(()) } else { Err("Kontiki is not installed here".to_owned()) }
+    }
+
+    fn has(&self, role: Role) -> Result<(), String> {
+        if self.config.has(role) { Ok(()) } else { Err(format!("this machine runs no {role}")) }
+    }
+
+    fn node(&self) -> Result<&agent::Options, String> {
+        self.installed().and(self.has(Role::Agent))?;
+        self.node.as_ref().ok_or_else(|| "the node has not joined".to_owned())
+    }
+
+    fn status(&self) -> Result<&Status, String> {
+        self.installed()?;
+        self.status
+            .get_or_init(|| probe::wait(status::of_machine(&self.config)))
+            .as_ref()
+            .map_err(String::clone)
+    }
+
+    /// The address of a server that is ready.
+    fn api(&self) -> Result<&str, String> {
+        self.status()?.api.as_deref().ok_or_else(|| "no server is ready".to_owned())
+    }
+}
+
+/// Stands in for a configuration that cannot be read, so that the other checks still apply to the right roles.
+fn roles_on_disk() -> Config {
+    let mut config = Config::default();
+    config.set("join", "unknown");
+    config.set("server", Path::new(config::SERVER_DIR).join("pki").exists());
+    config.set("no-node", !Path::new(config::AGENT_DIR).exists());
+    config
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_check_that_hangs_is_a_finding_and_holds_up_no_other() {
+        let checks: [(&str, Check); 4] = [
+            ("hangs", |_| {
+                loop {
+                    thread::park()
+                }
+            }),
+            ("fine", |_| Ok(Verdict::new("seen", None))),
+            ("skipped", |_| Err("why".to_owned())),
+            ("broken", |_| Ok(Verdict::new("", [Finding::new("it is\nbroken", "mend")]))),
+        ];
+        let subject = Arc::new(Subject::default());
+        let report = Report { checks: run(&subject, &checks, Duration::from_secs(2)), subject };
+        assert_eq!(report.findings(), 2);
+        let text = report.to_string();
+        let lines: Vec<&str> = text.lines().map(str::trim).collect();
+        assert!(lines[0].starts_with("FAIL  hangs         The check has not finished"), "{text}");
+        let rest = [
+            "ok    fine          seen",
+            "skip  skipped       why",
+            "FAIL  broken        It is; broken.",
+            "$ mend",
+        ];
+        assert_eq!(lines[2..], rest);
+    }
+}

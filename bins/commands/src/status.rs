@@ -1,0 +1,291 @@
+//! `kontiki status` on a server or a node: what answers now. Every server is asked itself, and nothing needs a working API.
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::Path,
+    time::Duration,
+};
+
+use async_recursion::async_recursion as boxed;
+use client::{error::chain, grpc::ClientTls};
+use futures::future::join_all;
+use http::{Method, Uri};
+use kontiki::{
+    backup,
+    http::{Client, Error},
+    join::server::{Listed, Servers},
+    pki::Pki,
+    upgrade::{Phase, Upgrade},
+};
+use serde::Serialize;
+use serde_json::Value;
+use tokio::{net::TcpStream, time::timeout};
+
+use crate::{
+    config::{Config, Role},
+    service,
+};
+
+/// Longest wait for one answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(6);
+/// Most Nodes that are listed; more may not fit into one answer.
+pub const NODES_MAX: usize = 500;
+
+/// A machine and its cluster.
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Status {
+    /// The processes of an installed machine.
+    pub roles: Vec<Process>,
+    /// The address of a server that is ready; `None` if there is none.
+    pub api: Option<String>,
+    /// The members of the store, or else the servers that this machine knows.
+    pub servers: Vec<Server>,
+    /// The address that the servers share.
+    pub virtual_ip: Option<IpAddr>,
+    /// Whether a server answers there.
+    pub virtual_ip_answers: bool,
+    /// The first [`NODES_MAX`] Nodes; `None` if they could not be listed.
+    pub nodes: Option<Vec<Node>>,
+    /// The backups of this machine's server.
+    pub backup: Option<backup::Status>,
+    /// The phase of the current or last upgrade, and what it waits for. Only on a server.
+    pub upgrade: Option<(Phase, String)>,
+    /// What could not be found out, and why.
+    pub errors: Vec<String>,
+}
+
+/// The server or the agent of this machine.
+#[derive(Debug, Serialize)]
+pub struct Process {
+    /// Which of the two.
+    pub role: Role,
+    /// Its process, if it runs.
+    pub pid: Option<u32>,
+    /// Why it is not healthy.
+    pub problem: Option<String>,
+}
+
+/// A server of the cluster.
+#[derive(Debug, Serialize)]
+pub struct Server {
+    /// Its member of the store, if the members could be listed.
+    #[serde(flatten)]
+    pub member: Option<Listed>,
+    /// The host and port of its API.
+    pub address: String,
+    /// What it answers.
+    pub state: State,
+}
+
+/// What a server answers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum State {
+    /// It serves.
+    Ready,
+    /// It runs, and says that it cannot serve.
+    NotReady,
+    /// Its API answers, but its port for the other servers does not.
+    PeerPortClosed,
+    /// It does not accept this machine's certificate, or this machine does not accept its.
+    Untrusted(String),
+    /// Nothing answers.
+    Unreachable(String),
+}
+
+/// What matters of a Node.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Node {
+    /// Its name.
+    pub name: String,
+    /// Whether it is ready.
+    pub ready: bool,
+    /// Its other conditions that are true, such as `DiskPressure`.
+    pub pressures: Vec<String>,
+    /// Its internal addresses.
+    pub addresses: Vec<IpAddr>,
+    /// The CIDR of its pods, of the primary family.
+    pub pod_cidr: Option<ipnet::IpNet>,
+}
+
+/// Looks at an installed machine and its cluster. Needs root.
+#[boxed]
+pub async fn of_machine(config: &Config) -> Status {
+    let processes = config.roles().into_iter().map(|role| async move {
+        Process { role, problem: service::health(config, role).await.err(), pid: service::pid(role) }
+    });
+    let server_dir = config.has(Role::Server).then(|| config.data_dir(Role::Server));
+    let (roles, status) =
+        tokio::join!(join_all(processes), survey(Access::of(config), server_dir.as_deref()));
+    Status { roles, ..status }
+}
+
+/// Looks at the cluster of a server that was started by hand.
+#[boxed]
+pub async fn of_server(data_dir: &Path, port: Option<u16>) -> Status {
+    let access = Access::of_server(data_dir, port.unwrap_or(kontiki::join::SERVER_PORT));
+    survey(access, Some(data_dir)).await
+}
+
+/// How long ago a backup was made, such as `3h12m ago`.
+pub fn age(made: &backup::Made) -> String {
+    let minutes = now_unix_ms().saturating_sub(made.unix_ms) / 60_000;
+    format!("{}h{:02}m ago", minutes / 60, minutes % 60)
+}
+
+pub(crate) fn now_unix_ms() -> u64 {
+    u64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+}
+
+#[boxed]
+async fn survey(access: Result<Access, String>, server_dir: Option<&Path>) -> Status {
+    let mut status = Status::default();
+    match server_dir.map(backup::status) {
+        Some(Ok(backup)) => status.backup = backup,
+        Some(Err(why)) => status.errors.push(chain(&why)),
+        None => {}
+    }
+    let access = match access {
+        Ok(access) => access,
+        Err(why) => {
+            status.errors.push(why);
+            return status;
+        }
+    };
+    status.servers = join_all(access.known.iter().map(|address| access.server(address.clone(), None))).await;
+    if let Some(port) = access.own_port {
+        let asked = first_ready(&status.servers).unwrap_or_else(|| loopback(port));
+        let members = access.get(&asked, apiserver::membership::PATH).await.ok();
+        if let Some(members) = members.and_then(|members| serde_json::from_value::<Servers>(members).ok()) {
+            status.api = first_ready(&status.servers);
+            let is_alone = members.servers.len() == 1;
+            let servers = members.servers.into_iter().map(|member| access.member(member, port, is_alone));
+            let shared = async {
+                let Some(address) = members.virtual_ip else { return false };
+                access.state(&SocketAddr::new(address, port).to_string()).await == State::Ready
+            };
+            (status.servers, status.virtual_ip_answers) = tokio::join!(join_all(servers), shared);
+            status.virtual_ip = members.virtual_ip;
+        }
+    }
+    status.api = status.api.take().or_else(|| first_ready(&status.servers));
+    let Some(api) = status.api.clone() else { return status };
+    match access.get(&api, &format!("/api/v1/nodes?limit={NODES_MAX}")).await {
+        Ok(list) => status.nodes = Some(items(&list["items"]).map(node).collect()),
+        Err(why) => status.errors.push(format!("cannot list the Nodes: {why}")),
+    }
+    if access.own_port.is_some() {
+        match access.get(&api, Upgrade::PATH).await.map(serde_json::from_value::<Upgrade>) {
+            Ok(Ok(upgrade)) => status.upgrade = Some((upgrade.status.phase, upgrade.status.message)),
+            Err(Error::Refused { code: 404, .. }) => {}
+            Ok(Err(why)) => status.errors.push(format!("cannot read the upgrade: {why}")),
+            Err(why) => status.errors.push(format!("cannot read the upgrade: {why}")),
+        }
+    }
+    status
+}
+
+fn first_ready(servers: &[Server]) -> Option<String> {
+    servers.iter().find(|server| server.state == State::Ready).map(|server| server.address.clone())
+}
+
+fn loopback(port: u16) -> String {
+    format!("127.0.0.1:{port}")
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn node(object: &Value) -> Node {
+    let conditions = items(&object["status"]["conditions"]).filter(|condition| condition["status"] == "True");
+    let conditions: Vec<&str> = conditions.filter_map(|condition| condition["type"].as_str()).collect();
+    let internal = items(&object["status"]["addresses"]).filter(|address| address["type"] == "InternalIP");
+    Node {
+        name: object["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
+        ready: conditions.contains(&"Ready"),
+        pressures: conditions
+            .into_iter()
+            .filter(|kind| kind.ends_with("Pressure"))
+            .map(str::to_owned)
+            .collect(),
+        addresses: internal.filter_map(|address| address["address"].as_str()?.parse().ok()).collect(),
+        pod_cidr: object["spec"]["podCIDR"].as_str().and_then(|cidr| cidr.parse().ok()),
+    }
+}
+
+/// The credentials of this machine, and the servers that it knows without asking one.
+pub(crate) struct Access {
+    client: Client,
+    known: Vec<String>,
+    /// The port of this machine's server. With one, the client is an administrator; without, a node.
+    own_port: Option<u16>,
+}
+
+impl Access {
+    pub(crate) fn of(config: &Config) -> Result<Self, String> {
+        let node = service::node_options(config);
+        let mut access = if config.has(Role::Server) {
+            Self::of_server(&config.data_dir(Role::Server), config.api_port())?
+        } else {
+            let options = node.as_ref().map_err(|why| format!("this node cannot ask a server: {why}"))?;
+            Self { client: service::node_client(options)?, known: Vec::new(), own_port: None }
+        };
+        for url in node.iter().flat_map(|options| &options.servers) {
+            let address = url.trim_start_matches("https://").trim_end_matches('/').to_owned();
+            if !access.known.contains(&address) {
+                access.known.push(address);
+            }
+        }
+        Ok(access)
+    }
+
+    fn of_server(data_dir: &Path, port: u16) -> Result<Self, String> {
+        let pki = Pki::load(&data_dir.join("pki")).map_err(|why| chain(&why))?;
+        let own = pki.client("kontiki-status", &["system:masters"]).map_err(|why| chain(&why))?;
+        let tls = ClientTls { ca: pki.ca().into(), cert: own.certificate.into(), key: own.key.into() };
+        let client = Client::new(&tls).map_err(|why| chain(&why))?;
+        Ok(Self { client, known: vec![loopback(port)], own_port: Some(port) })
+    }
+
+    pub(crate) async fn get(&self, address: &str, path: &str) -> Result<Value, Error> {
+        let answer = timeout(ANSWER_TIMEOUT, Box::pin(self.client.ask(Method::GET, address, path, None)));
+        let late = || Error::Connection { address: address.to_owned(), why: "no answer in time".to_owned() };
+        answer.await.unwrap_or_else(|_| Err(late()))
+    }
+
+    async fn state(&self, address: &str) -> State {
+        match self.get(address, "/readyz").await {
+            // The answer is not JSON.
+            Ok(_) | Err(Error::Refused { code: 200, .. }) => State::Ready,
+            Err(Error::Refused { code: 401 | 403, message }) => State::Untrusted(message),
+            Err(Error::Refused { .. }) => State::NotReady,
+            Err(Error::Untrusted { why, .. } | Error::Tls(why)) => State::Untrusted(why),
+            // TLS 1.3 tells a client only after the handshake that its certificate was refused.
+            Err(Error::Connection { why, .. }) if why.contains("alert") => State::Untrusted(why),
+            Err(Error::Connection { why, .. }) => State::Unreachable(why),
+        }
+    }
+
+    async fn server(&self, address: String, member: Option<Listed>) -> Server {
+        Server { state: self.state(&address).await, address, member }
+    }
+
+    /// All servers of a cluster have the same API port. A lone one may listen only on loopback, and for no peers.
+    async fn member(&self, member: Listed, port: u16, is_alone: bool) -> Server {
+        let url = member.peer_url.parse::<Uri>().ok().filter(|_| !is_alone);
+        let Some(peer) = url.as_ref().and_then(Uri::authority) else {
+            return self.server(loopback(port), Some(member)).await;
+        };
+        let (mut server, connected) = tokio::join!(
+            self.server(format!("{}:{port}", peer.host()), Some(member)),
+            timeout(ANSWER_TIMEOUT, TcpStream::connect(peer.as_str())),
+        );
+        if matches!(server.state, State::Ready | State::NotReady) && !matches!(connected, Ok(Ok(_))) {
+            server.state = State::PeerPortClosed;
+        }
+        server
+    }
+}
