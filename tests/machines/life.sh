@@ -17,7 +17,7 @@ machines() { for name in "$MACHINES"/*/pid; do basename "${name%/pid}"; done; }
 address() { cat "$MACHINES/$1/address"; }
 
 # kubectl on the first server, or on $server, with the kubeconfig that `install` gave to the user.
-k() { "$machine" run "${server:-${servers[0]}}" setpriv --reuid operator env HOME=/home/operator kubectl --request-timeout 30s "$@"; }
+k() { "$machine" run "${server:-${servers[0]}}" setpriv --reuid operator env HOME=/home/operator kubectl --request-timeout 20s "$@"; }
 
 # NAME ADDRESS: a machine to which the operator has downloaded the binary. Once installed, the copy in /usr/local/bin comes first in PATH.
 new_machine() {
@@ -120,7 +120,7 @@ chapter_install() {
 	nodes_are_ready || fail "install has returned before the nodes are ready"
 	book s1 'sudo kontiki config check'
 
-	on s1 'cd /shared && openssl req -quiet -x509 -newkey rsa:2048 -nodes -subj /CN=webhook -addext subjectAltName=DNS:webhook.default.svc \
+	on s1 'cd /shared && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=webhook -addext subjectAltName=DNS:webhook.default.svc \
 		-addext basicConstraints=CA:FALSE -keyout webhook.key -out webhook.crt && chmod a+r webhook.key'
 	k create secret tls webhook --cert /shared/webhook.crt --key /shared/webhook.key
 	sed "s/CA_BUNDLE/$(base64 -w0 "$MACHINES/shared/webhook.crt")/" "$here/workloads.yaml" | k apply --filename - >/dev/null
@@ -189,9 +189,10 @@ chapter_address_change() {
 	"$machine" address s2 192.168.50.32
 	"$machine" address n2 192.168.60.32
 	await "all nodes are ready at their addresses" nodes_are_ready
+	server=s2 await "s2 is back in the store" k label --overwrite namespace default moved=s2
 	# Without s1 the store needs the vote of s2.
 	"$machine" cut s1
-	server=s2 await "s2 and s3 are a majority" k label namespace default moved=s2
+	server=s2 await "s2 and s3 are a majority" k label --overwrite namespace default without=s1
 	"$machine" start s1
 }
 
