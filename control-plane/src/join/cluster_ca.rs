@@ -74,7 +74,7 @@ impl Announcement {
             }
             let path = usage.files(options).0;
             if !is_issued_by(&read(path)?.unwrap_or_default(), &self.signer) {
-                usage.obtain(options, &signing::session(options)?).await?;
+                usage.renew(options).await?;
             }
             let certificate = read(path)?.unwrap_or_default();
             if !is_issued_by(&certificate, &self.signer) {

@@ -79,6 +79,22 @@ impl Usage {
         )))
     }
 
+    /// Replaces the certificate. A node that has moved and is denied its new address, as behind NAT, gets one for the old address
+    /// again: servers know it by its name.
+    pub(super) async fn renew(self, options: &Options) -> Result<(), Error> {
+        let session = session(options)?;
+        let obtained = Box::pin(self.obtain(options, &session)).await;
+        if obtained.is_ok() || self == Self::Client || certifies_address(options) {
+            return obtained;
+        }
+        let node: Value = session.ask(Method::GET, &format!("/api/v1/nodes/{}", options.name), None).await?;
+        let certified = node["metadata"]["annotations"][api::identity::CERTIFIED_ADDRESSES].as_str();
+        let old = certified.unwrap_or_default().split(',').find_map(|address| address.trim().parse().ok());
+        let Some(address) = old else { return obtained };
+        let before = Options { address, ..options.clone() };
+        Box::pin(self.obtain(&before, &session)).await
+    }
+
     fn request(self, options: &Options, key: &str) -> Result<Value, Error> {
         let (signer, usage, addresses) = match self {
             Self::Client => ("kubernetes.io/kube-apiserver-client-kubelet", "client auth", Vec::new()),

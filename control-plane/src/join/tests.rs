@@ -216,6 +216,8 @@ async fn a_node_registers_once_with_its_taints_and_can_be_revoked() {
     assert_eq!(stored.metadata.labels.unwrap()["rack"], "7");
 
     let moved = agent::Options { address: [192, 0, 2, 99].into(), ..options.clone() };
+    Usage::Serving.renew(&moved).await.unwrap();
+    assert!(super::signing::certifies_address(&options), "it is renewed for the old address");
     assert_says(node::prepare(moved, None).await, "not known as an address of node n1");
 
     let revocations =

@@ -90,7 +90,7 @@ impl Upkeep {
         let options = self.options.lock().clone();
         for usage in [Usage::Client, Usage::Serving] {
             if usage.is_due(&options, now)? {
-                usage.obtain(&options, &signing::session(&options)?).await?;
+                usage.renew(&options).await?;
                 self.reconnect()?;
                 info!(?usage, "a certificate of the node was renewed");
             }

@@ -11,7 +11,7 @@ use http::Request;
 use http_client::{Sender, Stream, tls::Trust};
 use hyper::body::Incoming;
 use registry::Registry;
-use rustls::{ClientConfig, client::verify_server_name, server::ParsedCertificate};
+use rustls::{ClientConfig, RootCertStore, client::verify_server_name, server::ParsedCertificate};
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::Value;
 use tokio_rustls::TlsConnector;
@@ -109,6 +109,17 @@ impl NodeClient {
         });
         Ok(sender)
     }
+}
+
+/// Accepts a certificate for the address that was dialled, or one that names a node: [`NodeClient::connect`] compares that name. So a
+/// node behind NAT is still reached after its address has changed, although it cannot prove the new one.
+pub fn trust(roots: Arc<RootCertStore>) -> Trust {
+    Trust::custom(move |presented| {
+        presented.verify_chain(&roots)?;
+        let names_a_node = Certificate::read(presented.certificate)
+            .is_ok_and(|read| api::identity::node_in(&read.subject.common_name).is_some());
+        if names_a_node { Ok(()) } else { presented.verify_name(presented.name) }
+    })
 }
 
 /// A node reports its address itself. If it names that of another node or of an API server, they must not be sent what is meant for it: they

@@ -179,7 +179,7 @@ pub fn node_client(options: &Options) -> Result<Option<Arc<ClientConfig>>, super
     let certificates = certificates("node client certificate", &client.certificate.read()?)?;
     let key = private_key("node client key", &client.key.read()?)?;
     let roots = roots(&options.client_ca.read()?)?;
-    let mut config = http_client::tls::Trust::roots(roots)
+    let mut config = crate::connect::node::trust(roots)
         .builder()
         .with_client_auth_cert(certificates, key)
         .map_err(Error::from)?;
