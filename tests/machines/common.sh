@@ -1,5 +1,6 @@
 # Sourced by life.sh and emulated.sh: a group of machines that ends with the script, the book's commands, and waiting.
 # The script defines `on MACHINE COMMAND`, which runs a line of shell there as root, and `machines`, which lists those that run.
+# It may define `describe`, which prints more about a failure.
 set -Eeuo pipefail
 shopt -s inherit_errexit nullglob
 here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
@@ -10,7 +11,7 @@ export KONTIKI_PEERS=${kubectl%/*}
 # How long a condition may take to come true, in seconds.
 patience=${PATIENCE:-120}
 
-say() { printf '[%3d s] %s\n' $SECONDS "$*" >&2; }
+say() { TZ=UTC printf '[%(%T)T %3d s] %s\n' -1 $SECONDS "$*" >&2; }
 
 fail() {
 	say "FAILED: $*"
@@ -30,7 +31,7 @@ await() {
 # WHAT EXPECTED COMMAND...: the command must print that.
 expect() {
 	local output
-	output=$("${@:3}")
+	output=$("${@:3}") || fail "$1: ${*:3} has failed"
 	[ "$output" = "$2" ] || fail "$1: expected \"$2\", found \"$output\""
 }
 
@@ -65,6 +66,7 @@ begin() {
 	export MACHINES=${MACHINES:-$(mktemp --dry-run /var/tmp/kontiki-machines-XXXXXX)}
 	"$machine" up "$1" $$
 	trap 'say "line $LINENO of ${BASH_SOURCE[0]##*/} failed: $BASH_COMMAND"' ERR
+	trap 'fail "it was terminated"' TERM
 	trap end EXIT
 }
 
@@ -74,8 +76,9 @@ end() {
 	if [ $status != 0 ]; then
 		for name in $(machines); do
 			echo "---- the journal of $name"
-			on "$name" 'journalctl --no-pager --no-hostname --lines 100 --unit "kontiki*"' || true
+			on "$name" 'journalctl --no-pager --output cat --lines 150 --unit "kontiki*"' || true
 		done
+		if declare -F describe >/dev/null; then describe || true; fi
 	fi
 	if [ -e "$MACHINES/not-in-book" ]; then
 		say "FAILED: the book lacks these commands:"$'\n'"$(sort -u "$MACHINES/not-in-book")"

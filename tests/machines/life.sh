@@ -31,7 +31,8 @@ give_s3_credentials() {
 }
 
 start_s3() {
-	mkdir "$MACHINES/s3-data"
+	# In memory, because it stops taking writes when its disk is nearly full.
+	"$machine" lan mount --mkdir -t tmpfs tmpfs "$MACHINES/s3-data"
 	printf 'aws_access_key_id = kontiki\naws_secret_access_key = secret\n' >"$MACHINES/shared/s3-credentials"
 	echo '{"identities": [{"name": "k", "credentials": [{"accessKey": "kontiki", "secretKey": "secret"}], "actions": ["Admin"]}]}' \
 		>"$MACHINES/s3.json"
@@ -53,8 +54,8 @@ containers() {
 processes() {
 	local name
 	for name in n1 n2; do
-		on $name "ps -eo pid,ppid,lstart,args" |
-			awk -v name=$name '{ program[$1] = $8 } / (redis-server|httpd -f|socat OPENSSL)/ && program[$2] != $8 { print name, $0 }'
+		on $name "ps -eo pid,ppid,args" |
+			awk -v name=$name '{ program[$1] = $3 } $3 ~ /^(redis-server|httpd|socat)$/ && program[$2] != $3 { print name, $1, $3 }'
 	done
 }
 
@@ -74,7 +75,9 @@ reaches_n2() {
 
 has_no_pods() { expect "the pods of $1" '' k get pods --field-selector "spec.nodeName=$1" --output name; }
 
-rows() { cat "$MACHINES"/shared/rows.* | sort; }
+acknowledged_rows() { cat "$MACHINES"/shared/rows.* | sort; }
+fetch_rows() { k exec deployment/database -- redis-cli lrange rows 0 -1 | sort >"$MACHINES/stored-rows"; }
+no_request_has_failed() { expect "failed requests" '' cat "$MACHINES"/shared/failed.{n1,s3}; }
 
 # CLIENT COUNT
 has_more_rows() { (($(wc -l <"$MACHINES/shared/rows.$1") > $2)); }
@@ -87,21 +90,22 @@ check_invariants() {
 	for name in $(machines | grep -xE 'n1|s3'); do
 		await "the client on $name writes" has_more_rows "$name" $(($(wc -l <"$MACHINES/shared/rows.$name") + 1))
 	done
-	expect "failed requests" '' cat "$MACHINES/shared/failed-requests"
-	acknowledged=$(rows)
-	expect "lost rows" '' comm -23 <(echo "$acknowledged") <(k exec deployment/database -- redis-cli lrange rows 0 -1 | sort)
+	no_request_has_failed
+	acknowledged=$(acknowledged_rows)
+	await "the database can be read" fetch_rows
+	expect "lost rows" '' comm -23 <(echo "$acknowledged") "$MACHINES/stored-rows"
 	expect "containers" "$(<"$MACHINES/containers")" containers
 	expect "processes" "$(<"$MACHINES/processes")" processes
 	say "$(wc -l <<<"$acknowledged") rows, none lost; no request failed, no container restarted"
 }
 
-# FILE: the server and the agent of every machine run this binary.
+# FILE: the server and the agent of every machine run this binary. The path is that on the machines.
 expect_binary() {
-	local name sum
-	sum=$(sha256sum <"$1")
+	local name role
 	for name in $(machines); do
-		expect "the binaries on $name" "$sum" on "$name" \
-			'for pid in $(pgrep -f "^[^ ]+ (server|agent) --supervised"); do sha256sum </proc/$pid/exe; done | sort -u'
+		for role in agent $([[ $name != s* ]] || echo server); do
+			on "$name" "cmp /proc/\$(pgrep --oldest -f '^[^ ]+ $role --supervised')/exe $1" || fail "the $role of $name does not run $1"
+		done
 	done
 }
 
@@ -120,7 +124,7 @@ chapter_install() {
 	nodes_are_ready || fail "install has returned before the nodes are ready"
 	book s1 'sudo kontiki config check'
 
-	on s1 'cd /shared && openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=webhook -addext subjectAltName=DNS:webhook.default.svc \
+	on s1 'cd /shared && openssl req -quiet -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=webhook -addext subjectAltName=DNS:webhook.default.svc \
 		-addext basicConstraints=CA:FALSE -keyout webhook.key -out webhook.crt && chmod a+r webhook.key'
 	k create secret tls webhook --cert /shared/webhook.crt --key /shared/webhook.key
 	sed "s/CA_BUNDLE/$(base64 -w0 "$MACHINES/shared/webhook.crt")/" "$here/workloads.yaml" | k apply --filename - >/dev/null
@@ -128,7 +132,7 @@ chapter_install() {
 	containers >"$MACHINES/containers"
 	processes >"$MACHINES/processes"
 	(($(wc -l <"$MACHINES/processes") == 4)) || fail "some of the processes that serve were not found: $(processes)"
-	installed=$KONTIKI
+	installed=/host$KONTIKI
 }
 
 # VERSION: prints the path of a binary that works like the one under test and has another checksum.
@@ -148,7 +152,7 @@ chapter_upgrade() {
 	book s1 'sudo kontiki upgrade % --dry-run' "$new"
 	expect_binary "$installed"
 	book s1 'sudo kontiki upgrade %' "$new"
-	installed=$MACHINES$new
+	installed=$new
 	expect_binary "$installed"
 	book s1 'sudo kontiki upgrade --finalize'
 	expect_phase Finalized
@@ -168,7 +172,7 @@ chapter_rollback() {
 	local new
 	new=$(release 3)
 	book s1 'sudo kontiki upgrade %' "$new"
-	expect_binary "$MACHINES$new"
+	expect_binary "$new"
 	book s3 'sudo kontiki upgrade --rollback'
 	expect_phase RolledBack
 	expect_binary "$installed"
@@ -205,8 +209,11 @@ chapter_restore() {
 	k create configmap before-backup
 	book s1 'sudo kontiki backup now'
 
-	# s3 goes first, because its client could not be blamed for what fails once it is gone.
-	for name in s3 s2 s1; do "$machine" destroy $name; done
+	# s3 goes first. Its link goes down before its client ends, and only in that moment may a request of that client fail.
+	no_request_has_failed
+	"$machine" destroy s3
+	: >"$MACHINES/shared/failed.s3"
+	for name in s2 s1; do "$machine" destroy $name; done
 	sed -i '/^s3 /d' "$MACHINES/containers"
 	new_machine s4 192.168.50.14
 	servers=(s4)
@@ -229,11 +236,12 @@ footprint() {
 
 chapter_uninstall() {
 	local name
-	for name in n2 n1 $(printf '%s\n' "${servers[@]:1}" | tac); do
-		book "$name" 'sudo kontiki uninstall'
-		expect "the Node $name" '' k get node "$name" --ignore-not-found
-	done
-	# Two of three servers are gone: this write needs them to have left the store too.
+	prints 'holds local persistent volumes' book n1 'sudo kontiki uninstall' || fail "uninstall does not protect the database's volume"
+	check_invariants
+	book n1 'sudo kontiki uninstall --delete-volumes'
+	for name in n2 "${servers[@]:1}"; do book "$name" 'sudo kontiki uninstall'; done
+	await "only the last server's Node is left" expect "the Nodes" "node/${servers[0]}" k get nodes --output name
+	# If there were other servers, this write needs them to have left the store too.
 	k create configmap after-uninstall
 	book "${servers[0]}" 'sudo kontiki uninstall --delete-cluster'
 	for name in $(machines); do
@@ -241,10 +249,20 @@ chapter_uninstall() {
 	done
 }
 
+# What a failure prints after the journals.
+describe() {
+	local file
+	k get nodes,pods --all-namespaces --output wide && k get events --all-namespaces | tail -n 30
+	for file in "$MACHINES"/{log,s3.log,*/log} "$MACHINES"/shared/failed.*; do [ ! -s "$file" ] || tail --verbose --lines 15 "$file"; done
+	uptime
+}
+
 begin 3600
 for chapter in install $chapters; do
 	say "==== $chapter"
+	began=$SECONDS
 	"chapter_$chapter"
 	[ "$chapter" = uninstall ] || check_invariants
+	say "==== $chapter has passed in $((SECONDS - began)) s"
 done
 say "passed: install $chapters"
