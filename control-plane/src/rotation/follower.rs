@@ -68,6 +68,11 @@ impl Rotator {
     }
 
     async fn take_phase(&self, state: &State) -> Result<(), Status> {
+        if state.key == Key::EncryptionKey && self.options.encryption_provider_config.is_some() {
+            return Err(Status::internal(
+                "this server has an --encryption-provider-config, unlike the one that began the rotation: start it without",
+            ));
+        }
         let (options, api, state) = (self.options.clone(), self.api.clone(), state.clone());
         let taken = tokio::task::spawn_blocking(move || -> Result<Pki, Status> {
             let dir = options.authorities();

@@ -10,6 +10,7 @@ use apiserver::pki::{self, Authority, blocks};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use registry::encryption::{KeyChange, new_configuration, with_keys_changed};
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::{Key, internal};
@@ -76,7 +77,52 @@ fn encryption(current: &str) -> Result<(String, String), Status> {
     let refused = |why| Status::bad_request(format!("encryption.yaml cannot be rotated: {why}"));
     let added = with_keys_changed(current, KeyChange::Add).map_err(refused)?;
     let used = with_keys_changed(&added, KeyChange::Use).map_err(refused)?;
+    let old = keys_by_rule(current).unwrap_or_default().concat();
+    let rules = keys_by_rule(&used).unwrap_or_default();
+    // `Use` takes the key whose name sorts last, and does not change which provider is the first.
+    let new_key_writes = |keys: &Vec<Value>| keys.first().is_some_and(|writer| !old.contains(writer));
+    if !rules.iter().filter(|keys| keys.iter().any(|key| !old.contains(key))).all(new_key_writes) {
+        return Err(Status::bad_request(
+            "the new key would not encrypt: in encryption.yaml, the first provider must have keys of its own, \
+             and no key may have a name such as key-9, which sorts after key-YYYYMMDD",
+        ));
+    }
     Ok((added, used))
+}
+
+/// What identifies each key of each rule: its secret, the name of a key service, or null for `identity`. A rule's first key encrypts.
+fn keys_by_rule(configuration: &str) -> Option<Vec<Vec<Value>>> {
+    if configuration.is_empty() {
+        return Some(Vec::new());
+    }
+    // The parser's error is dropped, because it quotes the file.
+    let parsed: Value = serde_saphyr::from_str(configuration).ok()?;
+    let mut rules = Vec::new();
+    for rule in parsed["resources"].as_array()? {
+        let mut keys = Vec::new();
+        let providers = rule["providers"].as_array().into_iter().flatten();
+        for provider in providers.filter_map(Value::as_object).flat_map(serde_json::Map::values) {
+            match provider["keys"].as_array() {
+                Some(own) => keys.extend(own.iter().map(|key| key["secret"].clone())),
+                None => keys.push(provider["name"].clone()),
+            }
+        }
+        rules.push(keys);
+    }
+    Some(rules)
+}
+
+/// Refuses to overwrite an encryption configuration with one that lacks a key of it: this may be the only copy of that key.
+fn check_no_key_is_lost(path: &Path, new: &str) -> Result<(), Status> {
+    let kept = keys_by_rule(new).unwrap_or_default().concat();
+    let current = keys_by_rule(&read_optional(path).map_err(internal)?);
+    if current.is_some_and(|rules| rules.iter().flatten().all(|key| key.is_null() || kept.contains(key))) {
+        return Ok(());
+    }
+    Err(Status::internal(format!(
+        "{} is invalid, or has a key that the rotation would delete: re-encrypt what needs that key, and remove it",
+        path.display()
+    )))
 }
 
 /// How many phases of all rotations a directory has taken.
@@ -92,6 +138,9 @@ pub(super) fn write(dir: &Path, base: u64, phases: &[Phase]) -> Result<(), Statu
     directory.lock().map_err(|source| failed("lock", source))?;
     let current = generation(dir)?;
     for (number, phase) in (base + 1..).zip(phases).filter(|(number, _)| *number > current) {
+        if let Some(new) = phase.get("encryption.yaml") {
+            check_no_key_is_lost(&Pki::encryption_path(dir), new)?;
+        }
         for (name, text) in phase.iter().filter(|(name, _)| Pki::FILES.contains(&name.as_str())) {
             write_private(&dir.join(name), text.as_bytes()).map_err(internal)?;
         }
@@ -163,6 +212,29 @@ mod tests {
                 assert_eq!(open(key, dir, &sealed).unwrap(), made);
             }
         }
+    }
+
+    #[test]
+    fn a_key_that_only_this_server_has_is_not_overwritten() {
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, path) = (dir.path(), Pki::encryption_path(dir.path()));
+        Pki::open(dir).unwrap();
+        let (shared, made) = (read_optional(&path).unwrap(), phases(Key::EncryptionKey, dir).unwrap());
+        let edited = with_keys_changed(&shared, KeyChange::Add).unwrap();
+        write_private(&path, edited.as_bytes()).unwrap();
+        write(dir, 0, &made).unwrap_err();
+        assert_eq!((read_optional(&path).unwrap(), generation(dir).unwrap()), (edited, 0));
+        write_private(&path, shared.as_bytes()).unwrap();
+        write(dir, 0, &made).unwrap();
+        assert_eq!(generation(dir).unwrap(), 2);
+    }
+
+    #[test]
+    fn a_rotation_whose_key_would_not_encrypt_is_refused() {
+        let (identity_first, usual) = encryption("").unwrap();
+        encryption(&usual).unwrap();
+        encryption(&identity_first).unwrap_err();
+        encryption(&usual.replace("name: key-", "name: key-9")).unwrap_err();
     }
 
     #[test]
