@@ -133,6 +133,7 @@ impl Rotator {
                 let nodes = unconfirmed(&self.nodes().await?, state.generation(), &request.skipped_nodes);
                 Ok((!nodes.is_empty()).then_some(Waiting::Nodes(nodes)))
             }
+            (Key::ServiceAccountKey, 1) if request.is_urgent => Ok(None),
             (Key::ServiceAccountKey, 1) => {
                 let (client, now) = (self.client(), jiff::Timestamp::now().as_second());
                 let at = match state.tokens_renewed_at {
@@ -148,7 +149,12 @@ impl Rotator {
                         return Ok(Some(Waiting::Objects));
                     }
                 };
-                Ok((now < at && !request.is_urgent).then_some(Waiting::Tokens(at)))
+                Ok((now < at).then_some(Waiting::Tokens(at)))
+            }
+            // After `--now`, and for a Secret that was written with an old token meanwhile.
+            (Key::ServiceAccountKey, 2) => {
+                let is_done = tokens::reissue_in_secrets(&self.client(), &self.api).await?;
+                Ok((!is_done).then_some(Waiting::Objects))
             }
             (Key::EncryptionKey, 1) => {
                 state.cursor = self.registry.encrypt_anew(&state.cursor).await?.next;

@@ -107,6 +107,17 @@ async fn scenario() {
     assert!(is_let_in(&bound, &server).await);
     rotate(&data, &server, Key::ServiceAccountKey, |now| now.phase.is_none()).await;
     assert!(!is_let_in(&bound, &server).await);
+    let before = token_in_secret(&admin).await;
+    assert!(is_let_in(&pod(before.clone()), &server).await);
+
+    // `--now` retires the key first, and the Secret gets its token afterwards.
+    let key = Key::ServiceAccountKey;
+    let mut urgent = Request { key, may_begin: true, skipped_nodes: Vec::new(), is_urgent: true };
+    while asking.ask::<Progress>(Method::POST, &urgent.path(), None).await.unwrap().phase.is_some() {
+        urgent.may_begin = false;
+        tokio::time::sleep(PAUSE).await;
+    }
+    assert!(!is_let_in(&pod(before), &server).await);
     assert!(is_let_in(&pod(token_in_secret(&admin).await), &server).await);
 
     stop.cancel();
