@@ -109,7 +109,7 @@ impl Credentials {
 fn describe(waiting: &Waiting) -> String {
     match waiting {
         Waiting::Servers(names) => format!(
-            "waiting for the servers {}: start them, or remove a lost one with `kontiki leave --server NAME`",
+            "waiting for the servers {}: start them, see their logs, or remove a lost one with `kontiki leave --server NAME`",
             listed(names)
         ),
         Waiting::Nodes(names) => format!(

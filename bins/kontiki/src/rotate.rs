@@ -54,6 +54,9 @@ impl Rotate {
         let request = Request { key, may_begin: true, skipped_nodes, is_urgent };
         let overview = program::block_on(rotate::overview(&dir, port, &request))??;
         println!("servers: {}", overview.servers.join(", "));
+        for server in &overview.servers_away {
+            println!("the server {server} does not answer, and will hold up the rotation");
+        }
         if key == Key::Ca {
             println!("nodes: {}", overview.nodes);
         }

@@ -1,6 +1,9 @@
 //! The answers to `kontiki rotate`: begins a rotation, and goes on to the next phase when all have confirmed.
 
-use std::sync::{Arc, Weak};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use api::{Reason, Status};
 use apiserver::{
@@ -14,6 +17,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use proto::etcd::etcdserverpb::Member;
 use registry::Apis;
 use store_client::Revision;
+use tokio::{net::TcpStream, time::timeout};
 use tracing::info;
 
 use super::{
@@ -26,6 +30,9 @@ use crate::{
     join::cluster_ca::{Announcement, CONFIRMED, NAMESPACE},
     pki::Pki,
 };
+
+/// How long a server has to take a connection before it is reported as away.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Coordinator(pub(super) Weak<Rotator>);
 
@@ -50,11 +57,18 @@ impl Rotator {
         let nodes = if key == Key::Ca { self.nodes().await? } else { Vec::new() };
         let not_ready = nodes.iter().filter(|node| !is_ready(node));
         let nodes_not_ready = not_ready.map(|node| refs::name(node).to_owned()).collect();
-        let mut servers: Vec<String> = self.members().await?.iter().map(name).collect();
-        servers.sort();
+        let mut members = self.members().await?;
+        members.sort_by_key(name);
+        let mut servers_away = Vec::new();
+        for member in &members {
+            if member.id != self.member.member_id().0 && !takes_connections(member).await {
+                servers_away.push(name(member));
+            }
+        }
         Ok(Overview {
             phase: is_under_way.then_some(state.phase),
-            servers,
+            servers: members.iter().map(name).collect(),
+            servers_away,
             nodes: nodes.len(),
             nodes_not_ready,
         })
@@ -226,6 +240,11 @@ fn unconfirmed(nodes: &[Node], generation: u64, skipped: &[String]) -> Vec<Strin
 /// A member that has never started has no name yet.
 fn name(member: &Member) -> String {
     if member.name.is_empty() { member.peer_ur_ls.concat() } else { member.name.clone() }
+}
+
+async fn takes_connections(member: &Member) -> bool {
+    let url = member.peer_ur_ls.concat();
+    matches!(timeout(PROBE_TIMEOUT, TcpStream::connect(url.trim_start_matches("https://"))).await, Ok(Ok(_)))
 }
 
 fn is_ready(node: &Node) -> bool {

@@ -126,6 +126,8 @@ pub struct Overview {
     pub phase: Option<usize>,
     /// The names of the servers.
     pub servers: Vec<String>,
+    /// Those of them that take no connection.
+    pub servers_away: Vec<String>,
     /// How many nodes take part.
     pub nodes: usize,
     /// Those of them that are not ready.
