@@ -89,7 +89,7 @@ fn consequences(key: Key) -> &'static str {
     match key {
         Key::Ca => {
             "  - client certificates of the old CA are refused: copies of the admin kubeconfig, and all that `kontiki kubeconfig` has made\n  \
-             - earlier join tokens are refused: `kontiki token create` makes new ones\n  \
+             - earlier join tokens name the old CA, but are not revoked: `kontiki token delete` them, and create new ones\n  \
              - earlier backups hold the old CA, which the nodes do not trust: make a new one with `kontiki backup now`"
         }
         Key::ServiceAccountKey => {

@@ -44,7 +44,10 @@ pub(super) async fn reissue_in_secrets(client: &Client, api: &apiserver::Handle)
         match reissue(client, &secret).await {
             Ok(()) => reissued += 1,
             Err(why) if why.code == 409 || why.code == 429 || why.code >= 500 => {
-                return Err(Status::unavailable(format!("cannot update the Secret {namespace}/{name}: {}", why.message)));
+                return Err(Status::unavailable(format!(
+                    "cannot update the Secret {namespace}/{name}: {}",
+                    why.message
+                )));
             }
             // An immutable Secret, or one whose account is gone, must not keep the old key alive.
             Err(why) => {
