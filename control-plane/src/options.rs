@@ -184,7 +184,7 @@ impl Default for Options {
 
 impl Options {
     /// Refuses options that contradict each other.
-    pub(crate) fn validate(&self) -> Result<(), Error> {
+    pub fn validate(&self) -> Result<(), Error> {
         ranges::check(self.cluster_cidr, self.service_cidr).map_err(Error::options)?;
         let (services, advertise) = (self.service_cidr.primary(), self.advertise);
         if Family::of(services.addr()) != Family::of(advertise) {

@@ -131,6 +131,15 @@ impl Agent {
         })?
     }
 
+    /// Validates the options, except those that depend on the machine's network or come from the cluster.
+    pub fn check(self) -> anyhow::Result<()> {
+        let (mut options, defaults) = (self.options()?, Options::default());
+        (options.name, options.data_dir) = ("node".to_owned(), AGENT_DIR.into());
+        (options.servers, options.secondary_address) = (vec!["https://127.0.0.1".to_owned()], None);
+        (options.cluster_cidr, options.service_cidr) = (defaults.cluster_cidr, defaults.service_cidr);
+        Ok(options.validate()?)
+    }
+
     fn options(self) -> anyhow::Result<Options> {
         let mut options: Options = match &self.config {
             Some(path) => program::read_config(path)?,

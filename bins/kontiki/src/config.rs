@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Command, Subcommand};
-use commands::config::{self, Flags};
+use commands::config::{self, Flags, Role};
+use kontiki::join::Token;
 
 use crate::{agent::Agent, server::Server};
 
@@ -23,11 +24,33 @@ impl Config {
         let Self::Check { file } = self;
         anyhow::ensure!(file.exists(), "there is no {}: `kontiki install` writes it", file.display());
         let config = config::Config::load_file(&file)?;
-        flags().check(&config)?;
-        let roles: Vec<&str> = config.roles().into_iter().map(config::Role::as_str).collect();
+        check(&config)?;
+        let roles: Vec<&str> = config.roles().into_iter().map(Role::as_str).collect();
         println!("{} is valid; this machine runs: {}", file.display(), roles.join(", "));
         Ok(())
     }
+}
+
+/// Finds what the flags refuse, and what the server and the agent would refuse when they start.
+pub fn check(config: &config::Config) -> anyhow::Result<()> {
+    let flags = flags();
+    flags.check(config)?;
+    if let Some(token) = config.text("token") {
+        token.parse::<Token>()?;
+    }
+    for role in config.roles() {
+        let words = flags.arguments(config, role);
+        match role {
+            Role::Server => parse::<Server>(words)?.check()?,
+            Role::Agent => parse::<Agent>(words)?.check()?,
+        }
+    }
+    Ok(())
+}
+
+fn parse<T: Args>(words: Vec<String>) -> Result<T, clap::Error> {
+    let command = T::augment_args(Command::new("kontiki")).no_binary_name(true);
+    T::from_arg_matches(&command.try_get_matches_from(words)?)
 }
 
 /// The flags that are the keys of the configuration.

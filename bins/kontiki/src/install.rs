@@ -36,7 +36,7 @@ impl Install {
         let config = install::preview(&settings)?;
         let server_dir = config.data_dir(Role::Server);
         let is_new_cluster = config.get("join").is_none() && !server_dir.join("store").exists();
-        crate::config::flags().check(&config)?;
+        crate::config::check(&config)?;
         install::check(&config)?;
         if install::is_running() && !install::is_installed_binary() {
             println!("the service keeps its binary, {BINARY}; `kontiki upgrade` changes that");

@@ -203,6 +203,18 @@ impl Server {
         })?
     }
 
+    /// Validates the options, except those that depend on the machine's network or come from the cluster.
+    pub fn check(mut self) -> anyhow::Result<()> {
+        let inherits = self.join.is_asked();
+        self.data_dir = Some(SERVER_DIR.into());
+        let (mut options, defaults) = (self.options()?, Options::default());
+        if inherits {
+            (options.cluster_cidr, options.service_cidr) = (defaults.cluster_cidr, defaults.service_cidr);
+        }
+        (options.advertise, options.virtual_ip) = (options.service_cidr.primary().addr(), None);
+        Ok(options.validate()?)
+    }
+
     fn options(self) -> anyhow::Result<Options> {
         let mut options = Options::default();
         let mut has_listen = false;

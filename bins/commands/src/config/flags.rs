@@ -1,6 +1,9 @@
 //! The keys of the configuration are the flags of `kontiki server` and `kontiki agent`, as clap knows them.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    net::{Ipv4Addr, SocketAddr},
+};
 
 use clap::{Arg, ArgAction, Command, error::ErrorKind};
 use serde_json::Value;
@@ -51,9 +54,7 @@ impl Flags {
                 faults.push(format!("{}{name}: {why}", file.unwrap_or_default()));
             }
         }
-        if config.roles().is_empty() {
-            faults.push("no-node: a machine that joins and is no node needs `server: true`".to_owned());
-        }
+        faults.extend(contradictions(config));
         if !faults.is_empty() {
             return Err(Error::Invalid(faults.join("\n")));
         }
@@ -120,6 +121,28 @@ impl Flags {
     }
 }
 
+/// What the flags allow, and an installed machine cannot work with.
+fn contradictions(config: &Config) -> Vec<String> {
+    let mut faults = Vec::new();
+    if config.roles().is_empty() {
+        faults.push("no-node: a machine that joins and is no node needs `server: true`".to_owned());
+    }
+    // The server's user is given all that is in its directory, which would include the volumes of pods.
+    let [server, agent] = Role::ALL.map(|role| kontiki::files::resolve(&config.data_dir(role)));
+    if server.starts_with(&agent) || agent.starts_with(&server) {
+        faults.push("data-dir, agent-data-dir: neither directory may contain the other".to_owned());
+    }
+    let listen = config.text("listen").and_then(|text| text.parse::<SocketAddr>().ok());
+    if listen.is_some_and(|at| at.port() == 0 || !(at.ip().is_unspecified() || at.ip() == Ipv4Addr::LOCALHOST)) {
+        faults.push(
+            "listen: this machine reaches its server at 127.0.0.1, so write 0.0.0.0:PORT or [::]:PORT; `advertise` chooses the address \
+             for other machines"
+                .to_owned(),
+        );
+    }
+    faults
+}
+
 /// The key of a flag. Where the two roles cannot share a value, the agent's key has a prefix.
 fn key(role: Role, flag: &str) -> Option<String> {
     match (role, flag) {
@@ -162,7 +185,7 @@ fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> &'a str {
 
 #[cfg(test)]
 mod tests {
-    use std::{net::SocketAddr, path::Path};
+    use std::path::Path;
 
     use super::*;
 
@@ -206,6 +229,9 @@ mod tests {
             ("join: a\ndata-dir: /d", "only a node; the agent's is `agent-data-dir`"),
             ("join: a\nno-node: true", "needs `server: true`"),
             ("token: t", "--join"),
+            ("data-dir: /data\nagent-data-dir: /data/agent", "neither directory may contain the other"),
+            ("data-dir: /var/lib", "neither directory may contain the other"),
+            ("listen: 10.0.0.1:6443", "write 0.0.0.0:PORT"),
         ] {
             let said = flags().check(&parse(yaml)).unwrap_err().to_string();
             assert!(said.contains(fault), "{yaml}: {said}");

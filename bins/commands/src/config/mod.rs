@@ -178,9 +178,10 @@ impl Config {
         self.settings.get(key).map(|setting| &setting.value)
     }
 
-    /// The value of a key that is a single word or number.
+    /// The value of a key as its flag gets it: a list is joined with commas.
     pub fn text(&self, key: &str) -> Option<String> {
-        self.get(key).and_then(scalar)
+        let values: Option<Vec<String>> = items(self.get(key)?).iter().map(scalar).collect();
+        values.filter(|values| !values.is_empty()).map(|values| values.join(","))
     }
 
     /// Sets a key.
@@ -359,6 +360,13 @@ mod tests {
         ] {
             assert_eq!(parse(yaml).roles(), roles, "{yaml}");
         }
+    }
+
+    #[test]
+    fn a_list_means_the_same_as_its_values_with_commas() {
+        let config = parse("service-cidr: [a, b]\nlisten: ['0.0.0.0:443']\nname: []");
+        assert_eq!(config.text("service-cidr").as_deref(), Some("a,b"));
+        assert_eq!((config.api_port(), config.text("name")), (443, None));
     }
 
     #[test]
