@@ -1,11 +1,11 @@
 //! `kontiki image`
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Subcommand;
 use commands::{
-    config::{Config, LOCAL_DIR, Role},
+    config::{Config, LOCAL_DIR, Role, means_local_cluster},
     local::images::{self, Nodes},
     program, service,
 };
@@ -20,13 +20,13 @@ pub enum Image {
     Import {
         /// The archive
         file: PathBuf,
-        /// Directory of a cluster that `up` started [default: .kontiki if it exists, or the installed node]
+        /// Directory of a cluster that `up` started [default: the installed node, or .kontiki]
         #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
         data_dir: Option<PathBuf>,
     },
     /// List the images of every running node of this machine
     List {
-        /// Directory of a cluster that `up` started [default: .kontiki if it exists, or the installed node]
+        /// Directory of a cluster that `up` started [default: the installed node, or .kontiki]
         #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
         data_dir: Option<PathBuf>,
     },
@@ -77,7 +77,7 @@ impl Image {
 
 fn nodes(data_dir: Option<PathBuf>) -> anyhow::Result<Nodes> {
     if data_dir.is_none()
-        && !Path::new(LOCAL_DIR).exists()
+        && !means_local_cluster()
         && let Some(config) = Config::installed()?
     {
         anyhow::ensure!(config.has(Role::Agent), "this machine is only a server: run this on a node");

@@ -17,7 +17,7 @@ use kontiki::pki::{self, Pki};
 /// Run it on a server: it reads the cluster's keys.
 #[derive(Args)]
 pub struct Kubeconfig {
-    /// Directory of a cluster that `up` started, or of a server [default: .kontiki if it exists, or that of the installed server]
+    /// Directory of a cluster that `up` started, or of a server [default: that of the installed server, or .kontiki]
     #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
     data_dir: Option<PathBuf>,
     /// URL of the API server [default: the address that machines join with]

@@ -7,7 +7,7 @@ use commands::config;
 
 #[derive(Args, Clone)]
 pub struct Location {
-    /// Directory of a server, or of a cluster that `up` started [default: .kontiki if it exists, or that of the installed server]
+    /// Directory of a server, or of a cluster that `up` started [default: that of the installed server, or .kontiki]
     #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR", global = true)]
     data_dir: Option<PathBuf>,
     /// Port of the API server on this machine [default: that of the cluster, or 6443]
@@ -18,7 +18,7 @@ pub struct Location {
 impl Location {
     /// The configuration of this machine if it is installed, and no other cluster is meant.
     pub fn installed(&self) -> anyhow::Result<Option<config::Config>> {
-        if self.data_dir.is_some() || self.port.is_some() || std::path::Path::new(config::LOCAL_DIR).exists()
+        if self.data_dir.is_some() || self.port.is_some() || config::means_local_cluster()
         {
             return Ok(None);
         }

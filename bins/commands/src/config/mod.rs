@@ -234,10 +234,16 @@ impl Config {
     }
 }
 
-/// The data directory and the API port for a command that talks to a server of this machine: those that are given, else those of a cluster
-/// that `up` started in the working directory, else those of the installed server.
+/// Whether a command without `--data-dir` means the cluster that `up` started in the working directory. For root, an installed machine
+/// comes first: that directory may be left from a trial, or be another user's.
+pub fn means_local_cluster() -> bool {
+    Path::new(LOCAL_DIR).exists() && fs::File::open(FILE).is_err()
+}
+
+/// The data directory and the API port for a command that talks to a server of this machine: those that are given, else those of the
+/// installed server or of the [local cluster](means_local_cluster).
 pub fn find_server(data_dir: Option<PathBuf>, port: Option<u16>) -> Result<(PathBuf, Option<u16>), Error> {
-    let Some(dir) = data_dir.or_else(|| Path::new(LOCAL_DIR).exists().then(|| LOCAL_DIR.into())) else {
+    let Some(dir) = data_dir.or_else(|| means_local_cluster().then(|| LOCAL_DIR.into())) else {
         return match Config::installed()? {
             Some(config) if config.has(Role::Server) => {
                 Ok((config.data_dir(Role::Server), port.or(Some(config.api_port()))))
