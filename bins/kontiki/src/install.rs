@@ -5,9 +5,8 @@ use commands::{
     config::{self, Config, Role},
     install::{self, Consent},
     program,
-    service::BINARY,
+    service::{BINARY, Lock},
 };
-use kontiki::join::Token;
 
 use crate::settings::Settings;
 
@@ -29,9 +28,7 @@ pub struct Install {
 impl Install {
     pub fn run(self) -> anyhow::Result<()> {
         install::require_root()?;
-        if let Some(token) = self.settings.0.text("token") {
-            token.parse::<Token>()?;
-        }
+        let _lock = Lock::take("install")?;
         let settings = install::complete(self.settings.0)?;
         let config = install::preview(&settings)?;
         let server_dir = config.data_dir(Role::Server);

@@ -42,6 +42,11 @@ impl Token {
         &self.id
     }
 
+    /// Whether it was made for one of these CAs, in PEM.
+    pub fn is_of(&self, authorities: &str) -> bool {
+        CertificateDer::pem_slice_iter(authorities.as_bytes()).flatten().any(|ca| hash(&ca) == self.authority)
+    }
+
     /// What is shown to the API.
     pub(super) fn bearer(&self) -> String {
         format!("{}.{}", self.id, self.secret)
@@ -87,6 +92,14 @@ impl fmt::Debug for Token {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_token_is_of_a_bundle_that_has_its_ca() {
+        let [own, other] = [(); 2].map(|()| crate::pki::Pki::create().unwrap().ca().to_owned());
+        let token = Token::generate(&own).unwrap();
+        assert!(token.is_of(&format!("{other}\n{own}")));
+        assert!(!token.is_of(&other));
+    }
 
     #[test]
     fn a_token_is_read_as_it_is_written_and_never_without_its_hash() {

@@ -15,7 +15,7 @@ use std::{
 };
 
 use async_recursion::async_recursion as boxed;
-use kontiki::files::write_private;
+use kontiki::{files::write_private, join::Token};
 pub(crate) use kubeconfig::issue as issue_kubeconfig;
 pub use kubeconfig::{renew_kubeconfig, write_kubeconfig};
 pub(crate) use machine::{NODE_BINARIES, SERVICE_PATH, has_binary, taken_ports};
@@ -89,6 +89,25 @@ pub fn complete(mut settings: Config) -> Result<Config, Error> {
         return refuse(
             "this machine is the first server of a cluster; to join another, run `kontiki uninstall` first",
         );
+    }
+    if let Some(token) = settings.text("token").filter(|token| before.text("token").as_ref() != Some(token)) {
+        let token: Token = token.parse()?;
+        if after.get("join").is_none() {
+            return refuse("--token needs --join; `kontiki token create` on a server prints the whole command");
+        }
+        let keys = if is_server { &server_dir } else { &agent_dir }.join("pki");
+        if (is_server || is_node) && fs::read_to_string(keys.join("ca.crt")).is_ok_and(|ca| !token.is_of(&ca)) {
+            return refuse(
+                "this machine has joined a cluster with another CA than the token's; to join anew, run `kontiki uninstall` first",
+            );
+        }
+    }
+    let has_service = Path::new(UNIT_DIR).join(UNIT).exists() && Path::new(BINARY).exists();
+    if (is_server || is_node) && has_service && !is_running() && !is_installed_binary() {
+        // It may be that of an old package, which cannot read the data.
+        return refuse(&format!(
+            "this binary is not the service's: run `{BINARY} install`. `kontiki upgrade` changes the binary"
+        ));
     }
     if is_server && !after.has(Role::Server) {
         return refuse("this machine is a server: add --server, or run `kontiki uninstall` first");
