@@ -19,7 +19,7 @@ use kontiki::{
 use super::{Error, UNIT_DIR, kubeconfig, removed, require_root, stop, systemctl};
 use crate::{
     config::{self, Config, Role},
-    service::{self, BINARY, RUN_DIR, UNIT, failed},
+    service::{self, BINARY, Lock, RUN_DIR, UNIT, failed},
 };
 
 /// In a server's data directory: it is no member any more.
@@ -71,6 +71,12 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
     let Some(config) = Config::installed()? else {
         return Err(Error::Refused(format!("nothing is installed: there is no {}", config::FILE)));
     };
+    if !Path::new("/run/systemd/system").exists() {
+        return Err(Error::Refused(
+            "this machine does not run systemd: run `kontiki leave`, stop `kontiki run`, and delete the files".to_owned(),
+        ));
+    }
+    let _lock = Lock::take("install").map_err(|why| Error::Refused(chain(&why)))?;
     let (server_dir, agent_dir) = (config.data_dir(Role::Server), config.data_dir(Role::Agent));
     let departure = if server_dir.join("store").exists() && !server_dir.join(LEFT).exists() {
         decide(quorum(&config).await, consent).map_err(Error::Refused)?
@@ -89,6 +95,12 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
     if let Some(options) = node::last_options(&agent_dir)? {
         let name = options.name.clone();
         if matches!(departure, Departure::None | Departure::Leave) {
+            // Leaving ends the containers first, and they may be all that still works.
+            if !consent.force && count_reachable(&options.servers).await == 0 {
+                return Err(Error::Refused(
+                    "no server can be reached. To remove this machine anyway, add --force".to_owned(),
+                ));
+            }
             match node::leave(options, progress).await {
                 Err(why) if !consent.force => {
                     let why = chain(&why);
@@ -156,9 +168,14 @@ async fn quorum(config: &Config) -> Result<Quorum, String> {
         return Err(format!("the cluster has no server {own}"));
     }
     let others = listed.servers.iter().filter(|server| server.votes && server.name != own);
-    let addresses: Vec<String> = others.map(|server| server.peer_url.replace("https://", "")).collect();
+    let urls: Vec<String> = others.map(|server| server.peer_url.clone()).collect();
+    Ok(Quorum { others: urls.len(), reachable: count_reachable(&urls).await })
+}
+
+async fn count_reachable(urls: &[String]) -> usize {
+    let addresses: Vec<String> = urls.iter().map(|url| url.replace("https://", "")).collect();
     let reached = join_all(addresses.into_iter().map(takes_connections)).await;
-    Ok(Quorum { others: reached.len(), reachable: reached.iter().filter(|reached| **reached).count() })
+    reached.into_iter().filter(|reached| *reached).count()
 }
 
 async fn takes_connections(address: String) -> bool {
@@ -174,6 +191,16 @@ fn decide(quorum: Result<Quorum, String>, consent: Consent) -> Result<Departure,
                 .to_owned(),
         ),
         Ok(Quorum { others, reachable }) if reachable > others / 2 => Ok(Departure::Leave),
+        // With this server there is no majority either, so no member can be removed.
+        Ok(Quorum { others, reachable }) if 2 * reachable < others => {
+            if consent.force {
+                return Ok(Departure::Abandon);
+            }
+            Err(format!(
+                "only {reachable} of the {others} other servers can be reached, so the cluster has no majority. Start them, or go on \
+                 without them by `kontiki restore --from-survivor`. To delete this server's data, which may be the last copy, add --force"
+            ))
+        }
         Ok(Quorum { others, reachable }) => Err(format!(
             "only {reachable} of the {others} other servers can be reached, which is no majority: the cluster would stop. Start the \
              others, or remove those that are lost with `kontiki leave --server NAME`"
@@ -205,7 +232,12 @@ fn remove_files(config: &Config, unit: &Path, progress: &(dyn Fn(&str) + Sync)) 
     removed(unit, fs::remove_file(unit))?;
     let drop_ins = Path::new(UNIT_DIR).join(format!("{UNIT}.d"));
     for dir in [drop_ins.as_path(), Path::new(UPGRADE_DIR), Path::new(RUN_DIR), Path::new(config::DIR)] {
-        remove_tree(dir)?;
+        if dir.is_symlink() {
+            // It may lead into the operator's repository.
+            removed(dir, fs::remove_file(dir))?;
+        } else {
+            remove_tree(dir)?;
+        }
     }
     systemctl(&["daemon-reload"])?;
     // Fails unless the unit had.
@@ -257,6 +289,10 @@ mod tests {
             (Some((2, 2)), delete, Some(Departure::Leave)),
             (Some((2, 1)), none, None),
             (Some((2, 1)), force, None),
+            (Some((2, 0)), delete, None),
+            (Some((2, 0)), force, Some(Departure::Abandon)),
+            (Some((1, 0)), force, Some(Departure::Abandon)),
+            (Some((4, 2)), force, None),
             (Some((4, 3)), none, Some(Departure::Leave)),
             (None, delete, None),
             (None, force, Some(Departure::Abandon)),
