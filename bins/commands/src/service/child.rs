@@ -2,7 +2,10 @@
 
 use std::{
     fs, io,
-    os::unix::fs::{MetadataExt as _, lchown, symlink},
+    os::{
+        fd::AsRawFd as _,
+        unix::fs::{MetadataExt as _, chown, lchown, symlink},
+    },
     path::Path,
     time::Duration,
 };
@@ -13,7 +16,10 @@ use kontiki::{
     join::tokens::{self, SignedDuration, Tokens},
 };
 use nix::unistd::{self, Gid, Uid};
-use rustix::thread::{self, CapabilitySet, CapabilitySets};
+use rustix::{
+    fs::{Mode, OFlags},
+    thread::{self, CapabilitySet, CapabilitySets},
+};
 use serde_json::Value;
 
 use super::{Error, failed, health};
@@ -62,7 +68,10 @@ fn prepare_server(config: &mut Config) -> Result<(), Error> {
     if let Err(why) = prepare_backups(config, &dir) {
         program::complain(&format!("backups may fail: {}\n", chain(&why)));
     }
-    give_to_server(&files::resolve(&dir)).map_err(failed("change the owner of", &dir))?;
+    if let Err(why) = give_to_server(&files::resolve(&dir)) {
+        // Such as on a network volume for backups, which does not trust root.
+        program::complain(&format!("not all in {} could be given to the server's user: {why}\n", dir.display()));
+    }
 
     config.set("data-dir", dir.display().to_string());
     set_default(config, "listen-etcd", STORE_ADDRESS);
@@ -124,18 +133,25 @@ pub(crate) fn is_of_server(dir: &Path) -> bool {
         || dir.join("store").is_dir() && dir.join("audit").is_dir()
 }
 
-/// Files that root has put there, such as a restored backup, become the server's. Links are not followed.
+/// Files that root has put there, such as a restored backup, become the server's. Returns the first failure, after it has tried all.
+///
+/// The server's user may swap any name for a link meanwhile, so each file is opened once and then named by its descriptor.
 fn give_to_server(path: &Path) -> io::Result<()> {
-    let file = fs::symlink_metadata(path)?;
-    if file.uid() != SERVER_USER {
-        lchown(path, Some(SERVER_USER), Some(SERVER_USER))?;
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let file = fs::File::from(rustix::fs::open(path, flags, Mode::empty())?);
+    let found = file.metadata()?;
+    let opened = format!("/proc/self/fd/{}", file.as_raw_fd());
+    let mut outcome = Ok(());
+    if found.uid() != SERVER_USER && !found.is_symlink() {
+        outcome = chown(&opened, Some(SERVER_USER), Some(SERVER_USER));
     }
-    if file.is_dir() {
-        for entry in fs::read_dir(path)? {
-            give_to_server(&entry?.path())?;
+    if found.is_dir() {
+        for entry in fs::read_dir(&opened)? {
+            let given = give_to_server(&entry?.path());
+            outcome = outcome.and(given);
         }
     }
-    Ok(())
+    outcome
 }
 
 /// A server that joins inherits the virtual IP, so until it has joined it may need what that takes.
