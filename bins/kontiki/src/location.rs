@@ -18,8 +18,7 @@ pub struct Location {
 impl Location {
     /// The configuration of this machine if it is installed, and no other cluster is meant.
     pub fn installed(&self) -> anyhow::Result<Option<config::Config>> {
-        if self.data_dir.is_some() || self.port.is_some() || config::means_local_cluster()
-        {
+        if self.data_dir.is_some() || self.port.is_some() || config::means_local_cluster() {
             return Ok(None);
         }
         Ok(config::Config::installed()?)

@@ -133,7 +133,9 @@ fn contradictions(config: &Config) -> Vec<String> {
         faults.push("data-dir, agent-data-dir: neither directory may contain the other".to_owned());
     }
     let listen = config.text("listen").and_then(|text| text.parse::<SocketAddr>().ok());
-    if listen.is_some_and(|at| at.port() == 0 || !(at.ip().is_unspecified() || at.ip() == Ipv4Addr::LOCALHOST)) {
+    if listen
+        .is_some_and(|at| at.port() == 0 || !(at.ip().is_unspecified() || at.ip() == Ipv4Addr::LOCALHOST))
+    {
         faults.push(
             "listen: this machine reaches its server at 127.0.0.1, so write 0.0.0.0:PORT or [::]:PORT; `advertise` chooses the address \
              for other machines"

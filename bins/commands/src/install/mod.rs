@@ -93,10 +93,13 @@ pub fn complete(mut settings: Config) -> Result<Config, Error> {
     if let Some(token) = settings.text("token").filter(|token| before.text("token").as_ref() != Some(token)) {
         let token: Token = token.parse()?;
         if after.get("join").is_none() {
-            return refuse("--token needs --join; `kontiki token create` on a server prints the whole command");
+            return refuse(
+                "--token needs --join; `kontiki token create` on a server prints the whole command",
+            );
         }
         let keys = if is_server { &server_dir } else { &agent_dir }.join("pki");
-        if (is_server || is_node) && fs::read_to_string(keys.join("ca.crt")).is_ok_and(|ca| !token.is_of(&ca)) {
+        if (is_server || is_node) && fs::read_to_string(keys.join("ca.crt")).is_ok_and(|ca| !token.is_of(&ca))
+        {
             return refuse(
                 "this machine has joined a cluster with another CA than the token's; to join anew, run `kontiki uninstall` first",
             );

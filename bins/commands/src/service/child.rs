@@ -70,7 +70,10 @@ fn prepare_server(config: &mut Config) -> Result<(), Error> {
     }
     if let Err(why) = give_to_server(&files::resolve(&dir)) {
         // Such as on a network volume for backups, which does not trust root.
-        program::complain(&format!("not all in {} could be given to the server's user: {why}\n", dir.display()));
+        program::complain(&format!(
+            "not all in {} could be given to the server's user: {why}\n",
+            dir.display()
+        ));
     }
 
     config.set("data-dir", dir.display().to_string());
