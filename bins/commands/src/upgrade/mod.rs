@@ -4,11 +4,13 @@
 //!   administrator   checks a binary, begins an upgrade, changes its goal, follows it       (`kontiki upgrade`)
 //!   participant     does what this machine is told, and returns by itself                  (`kontiki run`)
 //!   record          what the participant remembers, and what follows from it
+//!   crashes         when a binary that has passed its trial is given up
 //!   binary          the new binary as a file: its sum, its architecture, whether it runs
 //! ```
 
 mod administrator;
 mod binary;
+mod crashes;
 mod participant;
 mod record;
 

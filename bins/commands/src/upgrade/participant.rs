@@ -17,6 +17,7 @@ use tracing::{debug, error, info, warn};
 
 use super::{
     Error, binary,
+    crashes::Crashes,
     record::{self, Record, Step},
 };
 use crate::{
@@ -31,9 +32,8 @@ const IDLE_POLL: Duration = Duration::from_secs(3);
 /// Time between two probes of a binary on trial, and how long it must pass them all.
 const PROBE: Duration = Duration::from_millis(500);
 const STABLE: Duration = Duration::from_secs(5);
-/// After its trial, a binary is given up when it ends this often without being healthy in between,
-const CRASHES_MAX: u32 = 3;
-/// or when a server is unhealthy for this long while no server answers, so that nobody could order a rollback.
+/// After its trial, a server that is unhealthy gives up its binary when no server has answered for this long: nobody could order a
+/// rollback.
 const OUTAGE_MAX: Duration = Duration::from_secs(600);
 
 /// Follows the cluster's upgrades. Never returns.
@@ -83,8 +83,7 @@ struct Participant {
     supervisor: Supervisor,
     role: Role,
     record: Option<Record>,
-    /// The child's exits when it was last healthy.
-    exits_when_healthy: u32,
+    crashes: Crashes,
     /// When it was last healthy, or a server last answered.
     last_contact: Instant,
     /// Whether the installed binary has become newer than this process.
@@ -98,7 +97,7 @@ impl Participant {
             supervisor,
             role,
             record,
-            exits_when_healthy: 0,
+            crashes: Crashes::default(),
             last_contact: Instant::now(),
             has_finalized: false,
         }
@@ -127,18 +126,13 @@ impl Participant {
 
     /// Fails if a binary that has passed its trial has stopped working.
     async fn watch(&mut self) -> Result<(), String> {
-        let exits = self.supervisor.child(self.role).exits;
-        let is_silent = self.role == Role::Server && self.last_contact.elapsed() > OUTAGE_MAX;
-        if exits == self.exits_when_healthy && !is_silent {
-            return Ok(());
+        if self.crashes.observe(self.supervisor.child(self.role).exits, Instant::now()) {
+            return Err(format!("the {} keeps crashing{}", self.role, self.last_error()));
         }
-        match self.supervisor.health(self.role).await {
-            Ok(()) => (self.exits_when_healthy, self.last_contact) = (exits, Instant::now()),
-            Err(why) if is_silent => return Err(format!("no server has answered for {OUTAGE_MAX:?}: {why}")),
-            Err(why) if exits.saturating_sub(self.exits_when_healthy) >= CRASHES_MAX => {
-                return Err(format!("the new binary keeps crashing: {why}"));
-            }
-            Err(_) => {}
+        if self.role == Role::Server && self.last_contact.elapsed() > OUTAGE_MAX {
+            let health = self.supervisor.health(self.role).await;
+            health.map_err(|why| format!("no server has answered for {OUTAGE_MAX:?}: {why}"))?;
+            self.last_contact = Instant::now();
         }
         Ok(())
     }
@@ -261,7 +255,7 @@ impl Participant {
 
     /// A server that leads hands its leadership over as it stops.
     async fn restart(&mut self, binary: &Path) -> Result<(), String> {
-        (self.exits_when_healthy, self.last_contact) = (0, Instant::now());
+        (self.crashes, self.last_contact) = (Crashes::default(), Instant::now());
         self.supervisor.restart(self.role, binary).await.map_err(|why| chain(&why))
     }
 
@@ -273,9 +267,7 @@ impl Participant {
             sleep(PROBE).await;
             let health = self.supervisor.health(self.role).await;
             if self.supervisor.child(self.role).exits > 0 {
-                let said =
-                    service::last_error(self.role).map(|error| format!(": {error}")).unwrap_or_default();
-                return Err(format!("the {} crashed{said}", self.role));
+                return Err(format!("the {} crashed{}", self.role, self.last_error()));
             }
             match health {
                 Ok(()) if healthy_since.get_or_insert_with(Instant::now).elapsed() >= STABLE => return Ok(()),
@@ -296,6 +288,11 @@ impl Participant {
             warn!(why = chain(&why), "cannot record the state of the upgrade");
         }
         self.record = Some(record);
+    }
+
+    /// The error that the child ended with, as the end of a sentence.
+    fn last_error(&self) -> String {
+        service::last_error(self.role).map(|error| format!(": {error}")).unwrap_or_default()
     }
 
     fn state(&self) -> Option<State> {
