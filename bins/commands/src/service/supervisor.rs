@@ -74,7 +74,8 @@ struct Process {
 impl Supervisor {
     pub(super) fn new(config: Config) -> Self {
         let slot = |role| {
-            let (binary, next_start) = (BINARY.into(), Instant::now());
+            let binary = crate::upgrade::binary_to_start(role).unwrap_or_else(|| BINARY.into());
+            let next_start = Instant::now();
             let state = State { role, binary, process: None, exits: 0, failures: 0, next_start };
             Slot { busy: tokio::sync::Mutex::new(()), state: Mutex::new(state) }
         };
@@ -87,7 +88,7 @@ impl Supervisor {
     }
 
     /// Stops the process of a role and starts one from `binary`, which is also what is started after a crash from now on. A new supervisor
-    /// does not remember that: it adopts the process, and starts the installed binary when that ends.
+    /// does not remember that: it adopts the process, and when that ends starts the installed binary, or that of an upgrade.
     #[boxed]
     pub async fn restart(&self, role: Role, binary: &Path) -> Result<(), Error> {
         if !self.config().has(role) {

@@ -111,7 +111,7 @@ impl Participant {
         let failure = match report.state {
             State::Trying => Some("the machine or its service restarted during the trial".to_owned()),
             State::Upgraded if runs_new => self.watch().await.err(),
-            // A supervisor begins with the installed binary.
+            // A process of another binary was adopted.
             State::Upgraded => self.restart(&new).await.err(),
             State::Failed | State::Returned if runs_new => {
                 self.run_old(&instruction).await;

@@ -39,6 +39,12 @@ impl Record {
     }
 }
 
+/// The new binary, if this role has passed its trial and the upgrade is not finalized.
+pub(crate) fn binary_to_start(role: Role) -> Option<PathBuf> {
+    let record = Record::read(role).filter(|record| record.report.state == State::Upgraded)?;
+    binary::path(&record.instruction.spec).ok()
+}
+
 /// Removes a file. That it is not there is success.
 pub(super) fn remove(path: &Path) -> Result<(), Error> {
     match fs::remove_file(path) {
