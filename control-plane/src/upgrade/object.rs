@@ -37,6 +37,8 @@ pub struct Spec {
     pub version: String,
     /// Its SHA-256, in lower-case hexadecimal.
     pub sha256: String,
+    /// The SHA-256 of the binary that it replaces. From it, a machine that was away learns how the last upgrade ended.
+    pub previous_sha256: String,
     /// Its size.
     pub size_bytes: u64,
     /// Seconds that it has on each machine to become healthy.

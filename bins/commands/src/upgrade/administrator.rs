@@ -21,7 +21,7 @@ use super::{
     Error,
     binary::{self, Partial},
 };
-use crate::service::failed;
+use crate::service::{BINARY, failed};
 
 /// The reports of more machines would not fit into one object.
 const MACHINES_MAX: usize = 2000;
@@ -110,6 +110,7 @@ impl Administrator {
             id: uuid::Uuid::new_v4().to_string(),
             version,
             sha256: binary::sha256(&copy.0).await?,
+            previous_sha256: binary::sha256(Path::new(BINARY)).await?,
             size_bytes,
             timeout_seconds,
             machines: order.iter().cloned().collect(),

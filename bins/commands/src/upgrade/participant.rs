@@ -154,6 +154,9 @@ impl Participant {
             return Ok(!matches!(self.state(), Some(State::Upgraded | State::Committed)));
         };
         connection.learn(&instruction);
+        let missed = self.record.as_ref().and_then(|record| record.missed_end(&instruction));
+        let is_current = missed.is_none();
+        let instruction = missed.unwrap_or(instruction);
         let is_over = matches!(instruction.target, Target::Finalized | Target::RolledBack);
         if !is_over && is_finalized() {
             binary::make_directory()?;
@@ -182,7 +185,7 @@ impl Participant {
         {
             connection.report(&instruction.spec.id, report).await?;
         }
-        Ok(is_over && self.record.is_none())
+        Ok(is_current && is_over && self.record.is_none())
     }
 
     async fn prepare(&mut self, instruction: &Instruction, connection: &mut Connection) -> Result<(), Error> {

@@ -37,6 +37,22 @@ impl Record {
     pub(super) fn remove(role: Role) -> Result<(), Error> {
         remove(&path(role))
     }
+
+    /// The last instruction of the recorded upgrade, if this machine has missed it and is now told of a later one.
+    pub(super) fn missed_end(&self, told: &Instruction) -> Option<Instruction> {
+        let spec = &self.instruction.spec;
+        let has_stayed = spec.sha256 == told.spec.previous_sha256
+            || told.target == Target::Finalized && spec.sha256 == told.spec.sha256;
+        let target = match (self.report.state, told.target) {
+            _ if spec.id == told.spec.id => return None,
+            (State::Committed, _) => Target::Finalized,
+            (State::Upgraded, _) if has_stayed => Target::Finalized,
+            // One that takes part in the later upgrade restarts only in its turn.
+            (State::Upgraded, Target::Old | Target::Finalized | Target::RolledBack) => Target::RolledBack,
+            _ => return None,
+        };
+        Some(Instruction { target, ..self.instruction.clone() })
+    }
 }
 
 /// The new binary, if this role has passed its trial and the upgrade is not finalized.
@@ -92,7 +108,38 @@ pub(super) fn next(state: Option<State>, target: Target) -> Option<Step> {
 
 #[cfg(test)]
 mod tests {
+    use kontiki::upgrade::{Machine, Spec};
+
     use super::*;
+
+    #[test]
+    fn a_machine_that_was_away_keeps_its_binary_only_if_the_cluster_did() {
+        let instruction = |id: &str, previous: &str, new: &str, target| Instruction {
+            machine: Machine::node("n"),
+            target,
+            spec: Spec {
+                id: id.to_owned(),
+                previous_sha256: previous.to_owned(),
+                sha256: new.to_owned(),
+                ..Spec::default()
+            },
+            report: None,
+            servers: Vec::new(),
+        };
+        for (state, told, target) in [
+            (State::Upgraded, instruction("1", "a", "b", Target::Old), None),
+            (State::Upgraded, instruction("2", "b", "c", Target::Old), Some(Target::Finalized)),
+            (State::Upgraded, instruction("2", "a", "b", Target::Finalized), Some(Target::Finalized)),
+            (State::Upgraded, instruction("2", "a", "c", Target::Old), Some(Target::RolledBack)),
+            (State::Upgraded, instruction("2", "a", "c", Target::Prepare), None),
+            (State::Committed, instruction("2", "b", "c", Target::Prepare), Some(Target::Finalized)),
+            (State::Failed, instruction("2", "b", "c", Target::Old), None),
+        ] {
+            let report = Report { state, message: String::new() };
+            let record = Record { instruction: instruction("1", "a", "b", Target::New), report };
+            assert_eq!(record.missed_end(&told).map(|end| end.target), target, "{state:?} {told:?}");
+        }
+    }
 
     #[test]
     fn a_binary_is_tried_once_and_only_in_the_machines_turn() {
