@@ -65,6 +65,12 @@ impl Cluster {
         self.servers.contains_key(machine) || self.nodes.contains_key(machine)
     }
 
+    /// Whether it is a server that is live or a node that is ready.
+    pub(super) fn is_up(&self, machine: &Machine) -> bool {
+        self.servers.get(machine).is_some_and(|server| server.is_live)
+            || self.nodes.get(machine).is_some_and(|node| node.is_ready)
+    }
+
     /// How many servers count for the quorum.
     pub fn voters(&self) -> usize {
         self.servers.values().filter(|server| server.votes).count()

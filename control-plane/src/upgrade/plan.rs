@@ -51,11 +51,12 @@ pub fn obstacle_to_finalizing(upgrade: &Upgrade, cluster: &Cluster) -> Option<St
     if let Some(late) = cluster.servers.keys().find(|server| !machines.contains(*server)) {
         return Some(format!("{late} joined after the upgrade began: roll back, and upgrade again"));
     }
-    let is_behind =
-        |machine: &&Machine| cluster.has(machine) && upgrade.state_of(machine) != Some(State::Upgraded);
+    // The report of a machine that is down is old, and the new binary may be why it is down.
+    let runs_new = |machine: &Machine| cluster.is_up(machine) && upgrade.state_of(machine) == Some(State::Upgraded);
+    let is_behind = |machine: &&Machine| cluster.has(machine) && !runs_new(machine);
     let behind: Vec<&Machine> = machines.iter().filter(is_behind).collect();
     (!behind.is_empty())
-        .then(|| format!("the new binary does not run on {}: roll back, or use --skip", names(&behind)))
+        .then(|| format!("the new binary does not run on {}: wait, roll back, or leave out nodes with --skip", names(&behind)))
 }
 
 struct Plan<'a> {
@@ -351,6 +352,8 @@ mod tests {
             &[
                 ("a:Upgraded+ m:Upgraded+", 0, "Finalizing am"),
                 ("a:Upgraded+ m:Failed+", 0, "Upgraded am"),
+                ("a:Upgraded+ m:Upgraded+!", 0, "Upgraded am"),
+                ("a:Upgraded+ b:Upgraded+! c:Upgraded+", 0, "Upgraded abc"),
                 ("a:Upgraded+ b:~", 0, "Upgraded a"),
             ],
         );
