@@ -100,7 +100,7 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         let members = Members { options: options.clone(), registry: registry.clone(), member, store };
         server.serve_membership(Box::new(members.clone()));
         if options.upgrades {
-            let endpoint = upgrade::Endpoint { server: options.name.clone(), registry: registry.clone() };
+            let endpoint = upgrade::Endpoint::new(options.name.clone(), registry.clone());
             server.serve_endpoint(upgrade::PATH, Box::new(endpoint));
             plugins.push(Arc::new(upgrade::Controller { members: Box::new(members.clone()) }));
         }

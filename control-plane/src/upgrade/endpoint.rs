@@ -9,16 +9,24 @@
 //! A node is the machine that its certificate names. A member of `system:masters` is the server that it names with `server=`, or
 //! else the one that it asks.
 
-use std::{fs::File, os::unix::fs::FileExt};
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    os::unix::fs::FileExt,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
 
 use api::{Reason, Status};
 use apiserver::endpoint::{self, Query, Request};
 use async_trait::async_trait;
 use bytes::Bytes;
-use registry::{Caller, PatchBody, Registry, WriteOptions};
+use registry::{Caller, PatchBody, Registry};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::{Instruction, Machine, Report, Spec, Upgrade, binary_file, cluster};
+use crate::presence;
 
 /// The path.
 pub(crate) const PATH: &str = "/kontiki/upgrade";
@@ -26,12 +34,27 @@ pub(crate) const PATH: &str = "/kontiki/upgrade";
 const PART_BYTES_MAX: u64 = 4 << 20;
 /// Characters of a report's message that are kept.
 const MESSAGE_CHARS_MAX: usize = 300;
+/// Least time between two reports of one machine. Every write of the object fails if it has changed since it was read, so a node that
+/// reported without pause would keep out all others, and the administrator's rollback.
+const REPORT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// One server's end of the path.
 pub(crate) struct Endpoint {
     /// The name of this server.
-    pub(crate) server: String,
-    pub(crate) registry: Registry,
+    server: String,
+    registry: Registry,
+    reported: Mutex<RecentReports>,
+}
+
+/// The machines that have reported within [`REPORT_INTERVAL_MIN`].
+#[derive(Default)]
+struct RecentReports(BTreeMap<Machine, Instant>);
+
+impl RecentReports {
+    fn admit(&mut self, machine: &Machine, now: Instant) -> bool {
+        self.0.retain(|_, at| now.duration_since(*at) < REPORT_INTERVAL_MIN);
+        !self.0.contains_key(machine) && self.0.insert(machine.clone(), now).is_none()
+    }
 }
 
 #[async_trait]
@@ -55,6 +78,11 @@ impl endpoint::Endpoint for Endpoint {
 }
 
 impl Endpoint {
+    /// For the server with this name.
+    pub(crate) fn new(server: String, registry: Registry) -> Self {
+        Self { server, registry, reported: Mutex::default() }
+    }
+
     async fn instruct(&self, upgrade: &Upgrade, machine: Machine) -> Result<Bytes, Status> {
         let cluster_info = self.registry.get(&cluster::cluster_info(), "").await?;
         let cluster_info: Value = serde_json::from_slice(&cluster_info).map_err(Status::internal)?;
@@ -70,14 +98,14 @@ impl Endpoint {
 
     async fn record(&self, upgrade: &Upgrade, machine: &Machine, query: &Query) -> Result<(), Status> {
         let report = accept(upgrade, machine, query)?;
+        let is_admitted =
+            self.reported.lock().unwrap_or_else(PoisonError::into_inner).admit(machine, Instant::now());
+        if !is_admitted {
+            return Err(Status::too_many_requests(format!("{machine} has just reported"), 1));
+        }
         let patch = upgrade.patch("status", &json!({"reports": {machine.to_string(): report}}));
         // The machine has no right to the object. The server writes this one entry for it.
-        let server = Caller {
-            user: "system:apiserver".to_owned(),
-            groups: vec!["system:masters".to_owned()],
-            ..Caller::default()
-        };
-        let options = WriteOptions { field_manager: "kontiki".to_owned(), ..WriteOptions::default() };
+        let (server, options) = (presence::ourselves(), presence::write_options());
         self.registry.patch(&server, &Upgrade::location(), PatchBody::Merge(patch), &options).await.map(drop)
     }
 }
@@ -133,6 +161,14 @@ mod tests {
         assert_eq!(check("system:node:n", "system:nodes"), Some(Machine::node("n")));
         assert_eq!(check("admin", "system:masters"), Some(Machine::server("a")));
         assert_eq!(check("system:node:n", "system:authenticated"), None);
+    }
+
+    #[test]
+    fn a_node_that_reports_without_pause_is_refused_and_others_are_not() {
+        let (start, mut recent) = (Instant::now(), RecentReports::default());
+        let admitted = [("n", 0), ("n", 0), ("m", 1), ("n", 999), ("n", 1000)]
+            .map(|(node, at_ms)| recent.admit(&Machine::node(node), start + Duration::from_millis(at_ms)));
+        assert_eq!(admitted, [true, false, true, false, true]);
     }
 
     #[test]
