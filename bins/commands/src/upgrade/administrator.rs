@@ -100,8 +100,9 @@ impl Administrator {
         let size_bytes = fs::copy(file, &copy.0).map_err(failed("copy", file))?;
         copy.make_executable()?;
         let version = binary::preflight(&copy.0).await?;
-        let running = env!("CARGO_PKG_VERSION");
-        if is_older(&version, running) {
+        // This command may be another binary than the service's, such as that of a package.
+        let running = binary::version(Path::new(BINARY)).await?;
+        if is_older(&version, &running) {
             return refuse(format!(
                 "{version} is older than {running}, and may not understand what the cluster has stored"
             ));

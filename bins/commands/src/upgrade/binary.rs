@@ -160,18 +160,25 @@ pub(super) async fn preflight(path: &Path) -> Result<String, Error> {
             own_architecture()
         )));
     }
+    let version = version(path).await?;
+    output(path, &["config", "check"]).await?;
+    Ok(version)
+}
+
+/// What a binary calls its version.
+pub(super) async fn version(path: &Path) -> Result<String, Error> {
     let said = output(path, &["version"]).await?;
     let version = said.strip_prefix("kontiki ").and_then(|rest| rest.split_whitespace().next());
     let version = version.ok_or_else(|| Error::Refused("the binary is not kontiki".to_owned()))?;
-    output(path, &["config", "check"]).await?;
     Ok(version.to_owned())
 }
 
 async fn output(path: &Path, arguments: &[&str]) -> Result<String, Error> {
     let mut command = tokio::process::Command::new(path);
     command.args(arguments).env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).kill_on_drop(true);
+    let which = if path == Path::new(BINARY) { "installed" } else { "new" };
     let refuse =
-        |why: String| Error::Refused(format!("`kontiki {}` of the new binary {why}", arguments.join(" ")));
+        |why: String| Error::Refused(format!("`kontiki {}` of the {which} binary {why}", arguments.join(" ")));
     let ended = timeout(PREFLIGHT_TIMEOUT, command.output()).await.map_err(|_| refuse("hangs".to_owned()))?;
     let ended = ended.map_err(|why| refuse(format!("does not start: {why}")))?;
     if !ended.status.success() {
