@@ -94,9 +94,9 @@ impl Administrator {
             return refuse(format!("{} is too large to be kontiki", file.display()));
         }
         binary::make_directory()?;
-        binary::check_space(size_bytes, 2)?;
         // The copy is checked, so that the file cannot change in between.
-        let copy = Partial::new(&format!("upload-{}", std::process::id()));
+        let copy = Partial::upload();
+        binary::check_space(size_bytes, 2)?;
         let size_bytes = fs::copy(file, &copy.0).map_err(failed("copy", file))?;
         copy.make_executable()?;
         let version = binary::preflight(&copy.0).await?;

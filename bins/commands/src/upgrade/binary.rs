@@ -104,8 +104,20 @@ pub(super) async fn fetch(spec: &Spec, connection: &mut Connection) -> Result<()
 pub(super) struct Partial(pub(super) PathBuf);
 
 impl Partial {
-    pub(super) fn new(name: &str) -> Self {
+    fn new(name: &str) -> Self {
         Self(Path::new(DIRECTORY).join(name))
+    }
+
+    /// The copy that this command makes. Those of commands that were interrupted are removed.
+    pub(super) fn upload() -> Self {
+        for entry in fs::read_dir(DIRECTORY).into_iter().flatten().flatten() {
+            if let Some(pid) = entry.file_name().to_string_lossy().strip_prefix("upload-")
+                && !Path::new("/proc").join(pid).exists()
+            {
+                drop(Self(entry.path()));
+            }
+        }
+        Self::new(&format!("upload-{}", std::process::id()))
     }
 
     /// Lets everybody read and execute it.
