@@ -52,11 +52,16 @@ pub fn obstacle_to_finalizing(upgrade: &Upgrade, cluster: &Cluster) -> Option<St
         return Some(format!("{late} joined after the upgrade began: roll back, and upgrade again"));
     }
     // The report of a machine that is down is old, and the new binary may be why it is down.
-    let runs_new = |machine: &Machine| cluster.is_up(machine) && upgrade.state_of(machine) == Some(State::Upgraded);
+    let runs_new =
+        |machine: &Machine| cluster.is_up(machine) && upgrade.state_of(machine) == Some(State::Upgraded);
     let is_behind = |machine: &&Machine| cluster.has(machine) && !runs_new(machine);
     let behind: Vec<&Machine> = machines.iter().filter(is_behind).collect();
-    (!behind.is_empty())
-        .then(|| format!("the new binary does not run on {}: wait, roll back, or leave out nodes with --skip", names(&behind)))
+    (!behind.is_empty()).then(|| {
+        format!(
+            "the new binary does not run on {}: wait, roll back, or leave out nodes with --skip",
+            names(&behind)
+        )
+    })
 }
 
 struct Plan<'a> {

@@ -189,8 +189,9 @@ async fn output(path: &Path, arguments: &[&str]) -> Result<String, Error> {
     let mut command = tokio::process::Command::new(path);
     command.args(arguments).env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).kill_on_drop(true);
     let which = if path == Path::new(BINARY) { "installed" } else { "new" };
-    let refuse =
-        |why: String| Error::Refused(format!("`kontiki {}` of the {which} binary {why}", arguments.join(" ")));
+    let refuse = |why: String| {
+        Error::Refused(format!("`kontiki {}` of the {which} binary {why}", arguments.join(" ")))
+    };
     let ended = timeout(PREFLIGHT_TIMEOUT, command.output()).await.map_err(|_| refuse("hangs".to_owned()))?;
     let ended = ended.map_err(|why| refuse(format!("does not start: {why}")))?;
     if !ended.status.success() {
