@@ -187,6 +187,14 @@ pub(super) fn verify(input: Box<dyn Read>, key: &Key) -> Result<Verified, Error>
     }
 }
 
+/// Reads only the beginning of an archive, for the revision of its snapshot.
+pub(super) fn revision(input: Box<dyn Read>, key: &Key) -> Result<i64, Error> {
+    let (reader, _) = Reader::open(input, key)?;
+    let mut content = Content { reader, rest: Bytes::new(), failure: None };
+    let decoded = Decoder::new(&mut content).map(|decoder| decoder.header().revision);
+    decoded.map_err(|why| content.failure.take().unwrap_or(why.into()))
+}
+
 /// The snapshot as a stream of bytes. It keeps the cause of a failure, which says more than the decoder's error.
 struct Content {
     reader: Reader,

@@ -13,7 +13,7 @@ use tracing::warn;
 
 use super::{
     Entry, Error, Key, Location, Made, Manifest, Source,
-    archive::Cipher,
+    archive::{self, Cipher},
     failed,
     location::{Writer, expired},
     read,
@@ -44,13 +44,14 @@ impl Job {
                 warn!(error = chain(&why), "a backup that could not be verified remains");
             }
         })?;
-        let pruned = location.list().and_then(|all| {
-            expired(all, &entry, options.retention).iter().try_for_each(|old| location.delete(&old.name))
-        });
-        if let Err(why) = pruned {
-            warn!(error = chain(&why), "cannot delete old backups");
+        let revision = verified.snapshot.revision;
+        let all = location.list().inspect_err(|why| warn!(error = chain(why), "cannot list old backups"));
+        for old in expired(all.unwrap_or_default(), &entry, options.retention) {
+            if let Err(why) = prune(&location, &old.name, &key, revision) {
+                warn!(backup = old.name, error = chain(&why), "an old backup is not deleted");
+            }
         }
-        let (location, revision) = (location.path_of(&entry.name), verified.snapshot.revision);
+        let location = location.path_of(&entry.name);
         Ok(Made { location, unix_ms: now.as_millisecond().max(0) as u64, revision, bytes })
     }
 
@@ -127,6 +128,18 @@ impl Job {
             }
         }
         files
+    }
+}
+
+/// Deletes a backup, unless it is ahead of the store. A server that has lost its store and kept its keys founds an empty cluster with the
+/// same id, whose backups must not replace those with the data.
+fn prune(location: &Location, name: &str, key: &Key, revision: i64) -> Result<(), Error> {
+    match archive::revision(location.read(name)?, key) {
+        Ok(theirs) if theirs > revision => Err(Error::Refused(format!(
+            "it has revision {theirs} and the store only {revision}, so the store has lost data: restore it, or delete it by hand"
+        ))),
+        Ok(_) | Err(Error::Damaged(_)) => location.delete(name),
+        Err(why) => Err(why),
     }
 }
 

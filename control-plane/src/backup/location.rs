@@ -73,10 +73,12 @@ impl Entry {
     }
 }
 
-/// What may be deleted now that `new` is good: backups of the same server and cluster, and never `new`, whatever the clock says.
+/// What may be deleted now that `new` is good: backups of the same server and cluster, and never `new`, whatever the clock says. Those that
+/// are dated after `new` go first: they were made before the clock was set back, and a restore would take them for the newest.
 pub(super) fn expired(sorted: Vec<Entry>, new: &Entry, retention: usize) -> Vec<Entry> {
     let older = sorted.into_iter().rev().filter(|entry| entry.has_same_origin(new) && entry.name != new.name);
-    older.skip(retention.saturating_sub(1)).collect()
+    let (past, future): (Vec<Entry>, Vec<Entry>) = older.partition(|entry| entry.name < new.name);
+    past.into_iter().chain(future).skip(retention.saturating_sub(1)).collect()
 }
 
 impl Location {
@@ -249,6 +251,7 @@ mod tests {
             (30, 3, vec![]),
             (30, 2, vec![10]),
             (30, 0, vec![20, 10]),
+            (20, 2, vec![30]),
             (10, 2, vec![20]),
             (10, 1, vec![30, 20]),
         ] {

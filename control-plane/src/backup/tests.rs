@@ -42,6 +42,11 @@ async fn a_backup_brings_back_secrets_and_keys_and_overwrites_nothing() {
     let secret =
         serde_json::json!({"metadata": {"namespace": "default", "name": "kept"}, "stringData": {"a": "b"}});
     old.client().create(&serde_json::from_value::<Secret>(secret).unwrap()).await.unwrap();
+    // The revision gets well ahead of a new cluster's.
+    for number in 0..50 {
+        let more = serde_json::json!({"metadata": {"namespace": "default", "name": format!("s{number}")}});
+        old.client().create(&serde_json::from_value::<Secret>(more).unwrap()).await.unwrap();
+    }
     while !has_old_lease(&old).await {
         tokio::task::yield_now().await;
     }
@@ -80,4 +85,12 @@ async fn a_backup_brings_back_secrets_and_keys_and_overwrites_nothing() {
     fs::remove_dir_all(new_dir.join("pki")).unwrap();
     assert!(start(&new_dir, "new").await.err().unwrap().to_string().contains("no keys"));
     assert!(!new_dir.join("pki").exists());
+
+    fs::remove_dir_all(old_dir.join("store")).unwrap();
+    let emptied = start(&old_dir, "old").await.unwrap();
+    for _ in 0..2 {
+        now(&old_dir).await.unwrap();
+    }
+    assert!(Path::new(&made.location).exists(), "backups of an empty store replace those with data");
+    emptied.stop().await.unwrap();
 }
