@@ -34,7 +34,9 @@ pub(super) struct Job {
 
 impl Job {
     pub(super) fn run(&self) -> Result<Made, Error> {
-        let (options, key) = (&self.source.backups, Key::keep(&self.pki_dir)?);
+        // The directory of the keys may be read-only. Then no rotation changes what the key is derived from.
+        let key = Key::keep(&self.pki_dir).or_else(|_| Key::of_cluster(&self.pki_dir))?;
+        let options = &self.source.backups;
         let location = Location::open(&options.location, options)?;
         let now = jiff::Timestamp::now();
         let entry = Entry::new(now, &self.source.name, &key, self.store.cluster_id());
@@ -57,7 +59,7 @@ impl Job {
 
     /// Returns the size of the archive.
     fn write(&self, location: &Location, entry: &Entry, key: &Key) -> Result<u64, Error> {
-        let (keys, files) = (self.keys()?, self.files());
+        let (keys, files) = (self.keys()?, self.files()?);
         let of_store = |why: store_client::Error| Error::Refused(format!("cannot take a snapshot: {why}"));
         let mut pieces = self.store.maintenance().image().map_err(of_store)?;
         let mut next = || match pieces.blocking_recv() {
@@ -112,23 +114,35 @@ impl Job {
         Ok(keys)
     }
 
-    /// The configuration, as far as it can be read: the data is worth saving without it.
-    fn files(&self) -> BTreeMap<PathBuf, String> {
-        let (options, mut files, mut room) = (&self.source.backups, BTreeMap::new(), FILES_BYTES_MAX);
-        let left_out =
-            |why: &dyn std::error::Error| warn!(error = chain(why), "a file is left out of the backup");
-        for root in &options.configuration {
-            for path in files_below(root, DEPTH_MAX).inspect_err(|why| left_out(why)).unwrap_or_default() {
-                if fs::metadata(&path).is_ok_and(|file| file.len() > room) {
-                    warn!(path = %path.display(), "a file is left out of the backup: the configuration is too large");
-                } else if let Ok(content) = read(&path).inspect_err(|why| left_out(why)) {
-                    room = room.saturating_sub(content.len() as u64);
-                    files.insert(std::path::absolute(&path).unwrap_or(path), STANDARD.encode(content));
-                }
+    /// The configuration, as far as it can be read: the data is worth saving without it, unless it has the keys to the data.
+    fn files(&self) -> Result<BTreeMap<PathBuf, String>, Error> {
+        let (mut files, mut room) = (BTreeMap::new(), FILES_BYTES_MAX);
+        if let Some(path) = self.source.options["encryptionProviderConfig"].as_str() {
+            read(Path::new(path))?;
+        }
+        for root in &self.source.backups.configuration {
+            match read_whole(root, &mut room) {
+                Ok(found) => files.extend(found),
+                Err(why) => warn!(path = %root.display(), error = chain(&why), "left out of the backup"),
             }
         }
-        files
+        Ok(files)
     }
+}
+
+/// All files at or below a path, or none: a server that is restored with some of its manifests would delete the objects of the others.
+fn read_whole(root: &Path, room: &mut u64) -> Result<BTreeMap<PathBuf, String>, Error> {
+    let (mut files, mut left) = (BTreeMap::new(), *room);
+    for path in files_below(root, DEPTH_MAX)? {
+        let bytes = fs::metadata(&path).map_err(failed("read", &path))?.len();
+        left = left.checked_sub(bytes).ok_or_else(|| {
+            Error::Refused(format!("the configuration has more than {} MiB", FILES_BYTES_MAX >> 20))
+        })?;
+        let content = STANDARD.encode(read(&path)?);
+        files.insert(std::path::absolute(&path).unwrap_or(path), content);
+    }
+    *room = left;
+    Ok(files)
 }
 
 /// Deletes a backup, unless it is ahead of the store. A server that has lost its store and kept its keys founds an empty cluster with the
@@ -152,7 +166,10 @@ fn append(writer: &mut Writer, cipher: &mut Cipher, content: &[u8]) -> Result<u6
 /// The regular files at or below a path. One that cannot be looked at counts as a file, so that reading it says why.
 fn files_below(path: &Path, depth: usize) -> Result<Vec<PathBuf>, Error> {
     match fs::metadata(path) {
-        Ok(found) if found.is_dir() && depth > 0 => {
+        Ok(found) if found.is_dir() && depth == 0 => {
+            Err(Error::Refused(format!("{} is more than {DEPTH_MAX} directories deep", path.display())))
+        }
+        Ok(found) if found.is_dir() => {
             let mut files = Vec::new();
             for entry in fs::read_dir(path).map_err(failed("list", path))? {
                 let entry = entry.map_err(failed("list", path))?;
@@ -166,5 +183,22 @@ fn files_below(path: &Path, depth: usize) -> Result<Vec<PathBuf>, Error> {
         Ok(found) if !found.is_file() => Ok(Vec::new()),
         Err(why) if why.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
         Ok(_) | Err(_) => Ok(vec![path.to_owned()]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_saved_whole_or_not_at_all() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["a.yaml", "b.yaml", ".hidden"] {
+            fs::write(dir.path().join(name), "12345").unwrap();
+        }
+        for (mut room, files, left) in [(11, Some(2), 1), (9, None, 9)] {
+            let found = read_whole(dir.path(), &mut room).ok().map(|found| found.len());
+            assert_eq!((found, room), (files, left));
+        }
     }
 }
