@@ -48,6 +48,8 @@ const FROM_SURVIVOR: &str = "survivor";
 const REVISIONS_PER_MS: i64 = 10;
 /// How long a member has to show that it has a majority: several elections.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long it has to show that it runs.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An archive whose manifest has been read.
 pub struct Archive {
@@ -78,7 +80,7 @@ impl Archive {
         Ok(Self { manifest, reader })
     }
 
-    /// Reads the rest, and puts `pki` and `store` into a data directory that has neither. Refuses while the old servers have a majority.
+    /// Reads the rest, and puts `pki` and `store` into a data directory that has neither. Refuses while an old server answers.
     pub fn restore(mut self, data_dir: &Path, member: Member) -> Result<Pending, Error> {
         make_dir(data_dir)?;
         let lock = lock(data_dir)?;
@@ -94,7 +96,14 @@ impl Archive {
             write_private(&staging.join("pki").join(path), &content)?;
         }
         // The restored server would supersede the others, although their data is newer.
-        refuse_majority(&self.manifest.peer_urls, &Pki::load(&staging.join("pki"))?)?;
+        let pki = Pki::load(&staging.join("pki"))?;
+        if let Some((url, _)) = ask(&self.manifest.peer_urls, &pki, false)?.first() {
+            return Err(Error::Refused(format!(
+                "the server at {url} still runs, and has newer data than a backup. If it has lost its majority, run \
+                 `kontiki restore --from-survivor` there. To go back to this backup, stop all servers first"
+            )));
+        }
+        sync(&staging.join("pki"))?;
         let snapshot = staging.join("snapshot");
         let mut draft = Draft::create(&snapshot)?;
         while let Some(chunk) = self.reader.chunk()? {
@@ -154,7 +163,7 @@ fn undo(data_dir: &Path) -> Result<(), Error> {
     ["store", "pki", STAGING].into_iter().try_for_each(|name| remove(&data_dir.join(name)))
 }
 
-/// Refuses unless the other members that this server knows have no majority. The server itself may be running.
+/// Refuses if a member that this server knows has a majority, or has newer data. The server itself may be running.
 pub fn check_quorum_is_lost(data_dir: &Path) -> Result<(), Error> {
     fence::check_marker(data_dir).map_err(|why| Error::Refused(why.to_string()))?;
     let source = super::source(data_dir)?;
@@ -166,19 +175,36 @@ pub fn check_quorum_is_lost(data_dir: &Path) -> Result<(), Error> {
     }
     urls.extend(source.peer_url.clone());
     let pki_dir = source.options["pkiDir"].as_str().map_or_else(|| data_dir.join("pki"), PathBuf::from);
-    refuse_majority(&urls, &Pki::load(&pki_dir)?)
-}
-
-fn refuse_majority(peer_urls: &[String], pki: &Pki) -> Result<(), Error> {
-    let own = pki.store_member("restore", &[])?;
-    let tls = fence::tls(pki.store_ca(), &own.certificate, &own.key);
-    match block_on(Box::pin(fence::ask_all(peer_urls, &tls, true, QUORUM_TIMEOUT)))?.first() {
-        None => Ok(()),
-        Some((url, _)) => Err(Error::Refused(format!(
+    let pki = Pki::load(&pki_dir)?;
+    if let Some((url, _)) = ask(&urls, &pki, true)?.first() {
+        return Err(Error::Refused(format!(
             "the server at {url} has a majority, so the cluster works. To replace a lost server, run `kontiki leave --server NAME` there, \
-             and join a new one. To go back to a backup, stop all servers first"
+             and join a new one"
+        )));
+    }
+    let survivors = ask(&urls, &pki, false)?;
+    match ahead_of(source.peer_url.as_deref().unwrap_or_default(), &survivors) {
+        None => Ok(()),
+        Some(url) => Err(Error::Refused(format!(
+            "the server at {url} has survived too, and has newer data: run this there. To give that data up, stop that server first"
         ))),
     }
+}
+
+/// The members that answer, with their revisions. With `needs_quorum`, only those that have a majority do.
+fn ask(peer_urls: &[String], pki: &Pki, needs_quorum: bool) -> Result<Vec<(String, i64)>, Error> {
+    let own = pki.store_member("restore", &[])?;
+    let tls = fence::tls(pki.store_ca(), &own.certificate, &own.key);
+    let limit = if needs_quorum { QUORUM_TIMEOUT } else { ANSWER_TIMEOUT };
+    let answers = block_on(Box::pin(fence::ask_all(peer_urls, &tls, needs_quorum, limit)))?;
+    Ok(answers.into_iter().map(|(url, header)| (url, header.revision)).collect())
+}
+
+/// The survivor with the highest revision, if that is higher than ours. Ours is known only while this server runs.
+fn ahead_of<'a>(own_url: &str, survivors: &'a [(String, i64)]) -> Option<&'a str> {
+    let (_, ours) = survivors.iter().find(|(url, _)| url == own_url)?;
+    let (url, theirs) = survivors.iter().max_by_key(|(_, revision)| *revision)?;
+    (theirs > ours).then_some(url.as_str())
 }
 
 /// Makes the store of a stopped server a cluster of one, with all that is in its log. Returns the snapshot's header, and where the old
@@ -223,6 +249,7 @@ fn make_store(snapshot: &Path, dir: &Path, member: Member, token: &str, from: &s
         mark_compacted: true,
     })?;
     write_private(&dir.join(MARKER), from.as_bytes())?;
+    sync(dir)?;
     Ok(header)
 }
 
@@ -289,6 +316,14 @@ fn remove(dir: &Path) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_survivor_with_a_higher_revision_is_preferred() {
+        let survivors = [("a", 7), ("b", 9), ("c", 9)].map(|(url, revision)| (url.to_owned(), revision));
+        for (own, expected) in [("a", Some("c")), ("b", None), ("c", None), ("stopped", None)] {
+            assert_eq!(ahead_of(own, &survivors), expected, "{own}");
+        }
+    }
 
     #[test]
     fn the_revision_of_a_later_restore_is_higher_whichever_backup_it_takes() {
