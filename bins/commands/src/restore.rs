@@ -128,6 +128,9 @@ pub fn from_backup(
     install::check(&config)?;
     check_addresses(&config)?;
     let pending = archive.restore(&config.data_dir(Role::Server), member(&config)?)?;
+    if config.has(Role::Agent) && !config.data_dir(Role::Agent).join("joined.json").exists() {
+        pending.replace_node(&config.name())?;
+    }
     for (path, content) in &files {
         put_back(path, content, progress)?;
     }

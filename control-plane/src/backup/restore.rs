@@ -42,6 +42,8 @@ use crate::{
 const STAGING: &str = "restoring";
 /// In a restored store, until its server has deleted what belongs to the old servers. It holds one of the two words below.
 const MARKER: &str = "restored";
+/// Beside it: the name of a Node that the server deletes too.
+const NODE_MARKER: &str = "replaced-node";
 const FROM_BACKUP: &str = "backup";
 const FROM_SURVIVOR: &str = "survivor";
 /// Revisions for each millisecond since 1970 with which a restored store begins. No cluster averages 10,000 writes a second.
@@ -120,6 +122,13 @@ impl Archive {
 }
 
 impl Pending {
+    /// Has the server delete the Node with this name at its first start. A new machine that has the name of a lost one cannot join otherwise.
+    pub fn replace_node(&self, name: &str) -> Result<(), Error> {
+        let store = self.data_dir.join("store");
+        write_private(&store.join(NODE_MARKER), name.as_bytes())?;
+        Ok(sync(&store)?)
+    }
+
     /// Keeps the data, and lets a server start on it.
     pub fn finish(mut self) -> Result<(), Error> {
         remove(&self.data_dir.join(STAGING))?;
@@ -266,27 +275,33 @@ pub(crate) async fn clean_up(data_dir: &Path, registry: &Registry) {
     let marker = data_dir.join("store").join(MARKER);
     let Ok(from) = fs::read_to_string(&marker) else { return };
     let delete = async {
+        let node_marker = marker.with_file_name(NODE_MARKER);
+        if let Ok(name) = fs::read_to_string(&node_marker) {
+            // Only once: at a later start the Node is this machine's.
+            fs::remove_file(&node_marker).map_err(Status::internal)?;
+            let nodes = GroupVersionResource::new("", "v1", "nodes");
+            delete_object(registry, Target::new(nodes, "", name.as_str())).await?;
+        }
         presence::forget_all(registry).await?;
         if from == FROM_BACKUP {
             let upgrades = GroupVersionResource::new("kontiki.dev", "v1", "upgrades");
             let crds = GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
+            delete_object(registry, Target::new(upgrades, "", "cluster")).await?;
             // The definition too, because its resource may not be served yet. The next upgrade creates it again.
-            for target in
-                [Target::new(upgrades, "", "cluster"), Target::new(crds, "", "upgrades.kontiki.dev")]
-            {
-                match registry
-                    .delete(&presence::ourselves(), &target, Value::Null, &presence::write_options())
-                    .await
-                {
-                    Err(status) if !status.is(Reason::NotFound) => return Err(status),
-                    Ok(_) | Err(_) => {}
-                }
-            }
+            delete_object(registry, Target::new(crds, "", "upgrades.kontiki.dev")).await?;
         }
         fs::remove_file(&marker).map_err(Status::internal)
     };
     if let Err(why) = Box::pin(delete).await {
         warn!(%why, "cannot delete the objects of the old servers");
+    }
+}
+
+/// That it does not exist is success.
+async fn delete_object(registry: &Registry, target: Target) -> Result<(), Status> {
+    match registry.delete(&presence::ourselves(), &target, Value::Null, &presence::write_options()).await {
+        Err(status) if !status.is(Reason::NotFound) => Err(status),
+        Ok(_) | Err(_) => Ok(()),
     }
 }
 
