@@ -119,6 +119,10 @@ pub fn from_backup(
     let name = name.map_or_else(|| location.newest(key), Ok)?;
     let archive = Archive::open(&location, &name, key)?;
     progress(&format!("restoring {}", location.path_of(&name)));
+    let (theirs, ours) = (&archive.manifest.version, env!("CARGO_PKG_VERSION"));
+    if theirs != ours {
+        progress(&format!("Kontiki {theirs} made it, and this is {ours}: the nodes may run another version"));
+    }
     let (mut settings, files) = plan(&archive.manifest.source, archive.manifest.files()?, &own)?;
     for (name, value) in given.iter() {
         settings.set(name, value.clone());

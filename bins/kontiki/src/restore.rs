@@ -69,7 +69,11 @@ impl Restore {
             install::start_in_background()?;
         }
         recovered?;
-        self.start(&config)
+        self.start(&config)?;
+        println!(
+            "\n`kubectl delete node NAME` removes the nodes of the lost servers. Wipe those before they are back on the network."
+        );
+        Ok(())
     }
 
     fn start(&self, config: &Config) -> anyhow::Result<()> {
