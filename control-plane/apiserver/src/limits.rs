@@ -197,8 +197,11 @@ pub const TUNNEL_STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 /// The same for all streams. An agent takes 1,024, so streams that nobody reads never hold up another.
 pub const TUNNEL_WINDOW_BYTES: u32 = 1024 * TUNNEL_STREAM_WINDOW_BYTES;
 
-/// Silence after which a tunnel with open streams is pinged. An idle one is pinged only by its agent.
+/// Silence after which a tunnel with open streams is pinged.
 pub const TUNNEL_PING_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How often an idle tunnel is checked: 83 requests a second at 5,000 nodes. Its agent checks it more often.
+pub const TUNNEL_PROBE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Time an agent has to answer that ping. A busy node must not lose its sessions.
 pub const TUNNEL_PING_TIMEOUT: Duration = Duration::from_secs(10);

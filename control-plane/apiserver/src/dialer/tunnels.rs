@@ -36,7 +36,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::{
     sync::Notify,
-    time::{Instant, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -150,8 +150,11 @@ impl Tunnels {
                 .keep_alive_interval(limits::TUNNEL_PING_INTERVAL)
                 .keep_alive_timeout(limits::TUNNEL_PING_TIMEOUT);
             let (sender, connection) = builder.handshake::<_, Empty<Bytes>>(upgraded).await?;
-            self.add(&node, Tunnel { id, sender, close });
-            connection.await
+            self.add(&node, Tunnel { id, sender: sender.clone(), close });
+            tokio::select! {
+                ended = connection => ended,
+                () = probe(sender) => Ok(()),
+            }
         };
         if let Ok(Some(Err(error))) = timeout_at(expires, ending.run_until_cancelled(Box::pin(work))).await {
             tracing::debug!(node, %error, "the tunnel of a node broke");
@@ -222,5 +225,14 @@ impl Tunnels {
                 Outcome::NoTunnel => added.await,
             }
         }
+    }
+}
+
+/// Sends a request from time to time, which the agent declines. A tunnel is pinged only while it has a stream, so that of a machine
+/// that is gone would otherwise stay open. Never ends.
+async fn probe(mut sender: SendRequest<Empty<Bytes>>) {
+    loop {
+        sleep(limits::TUNNEL_PROBE_INTERVAL).await;
+        _ = sender.send_request(Request::new(Empty::new())).await;
     }
 }
