@@ -228,15 +228,17 @@ impl Options {
         Threshold::parse(&self.eviction_hard).map(|_| ()).map_err(Error::Options)
     }
 
-    fn reserved(&self, resource: &str) -> Option<Quantity> {
-        let both = [&self.system_reserved, &self.kube_reserved].into_iter();
-        both.filter_map(|reserved| amount(reserved.get(resource)?)).reduce(Quantity::plus)
+    /// What the system has, or its default, and what the agent has.
+    fn reserved(&self, resource: &str, system_default: u64, unit: fn(Quantity) -> u64) -> u64 {
+        let [system, kube] = [&self.system_reserved, &self.kube_reserved]
+            .map(|reserved| reserved.get(resource).and_then(|text| amount(text)).map(unit));
+        system.unwrap_or(system_default).saturating_add(kube.unwrap_or(0))
     }
 
     /// Thousandths of a CPU that are for pods. Reserved CPUs count instead of a reserved amount, as under a kubelet.
     pub fn pods_cpu_millis(&self, facts: &Facts) -> u64 {
         let reserved = match cpu::set::parse(&self.reserved_system_cpus).map_or(0, |cpus| cpus.len() as u64) {
-            0 => self.reserved("cpu").map_or(limits::SYSTEM_CPU_MILLIS, |cpu| cpu.millis().unsigned_abs()),
+            0 => self.reserved("cpu", limits::SYSTEM_CPU_MILLIS, |cpu| cpu.millis().unsigned_abs()),
             cpus => cpus * 1_000,
         };
         facts.cpus.saturating_mul(1_000).saturating_sub(reserved)
@@ -245,7 +247,7 @@ impl Options {
     /// The memory limit of all pods together, in bytes.
     pub fn pods_memory_bytes(&self, facts: &Facts) -> u64 {
         let default = limits::SYSTEM_MEMORY_BYTES.min(facts.memory_bytes / 10);
-        let reserved = self.reserved("memory").map_or(default, |memory| memory.units().unsigned_abs());
+        let reserved = self.reserved("memory", default, |memory| memory.units().unsigned_abs());
         facts.ordinary_memory_bytes().saturating_sub(reserved)
     }
 
@@ -300,5 +302,19 @@ impl Options {
     /// The directory that holds both.
     pub fn logs_dir(&self) -> PathBuf {
         self.log_dir.clone().unwrap_or_else(|| self.root_dir.join("logs"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_agents_reservation_is_added_to_the_systems_or_its_default() {
+        let cpu = |text: &str| BTreeMap::from([("cpu".to_owned(), text.to_owned())]);
+        let millis = |options: &Options| options.reserved("cpu", 100, |cpu| cpu.millis().unsigned_abs());
+        let options = Options { kube_reserved: cpu("50m"), ..Options::default() };
+        assert_eq!(millis(&options), 150);
+        assert_eq!(millis(&Options { system_reserved: cpu("1"), ..options }), 1050);
     }
 }
