@@ -18,7 +18,7 @@ pub(super) struct Listing {
     /// Each file with its inode, size and time of the last change.
     pub(super) files: Vec<(PathBuf, [i128; 4])>,
     /// Why the listing is incomplete.
-    pub(super) problem: Option<String>,
+    pub(super) problems: Vec<String>,
 }
 
 /// One object, and where it is from.
@@ -48,24 +48,29 @@ impl Listing {
                 listing.walk(directory)
             }
         };
+        listing.problems.extend(listed.err());
         listing.files.sort();
-        Self { problem: listed.err(), ..listing }
+        listing.problems.sort();
+        listing
     }
 
+    /// Fails only at a limit. What cannot be looked at is a problem, and the rest is still listed.
     fn walk(&mut self, root: &Path) -> Result<(), String> {
         let (mut directories, mut entries, mut bytes) = (vec![root.to_owned()], 0, 0u64);
         while let Some(directory) = directories.pop() {
-            for entry in fs::read_dir(&directory).map_err(|why| problem(&directory, why))? {
-                let entry = entry.map_err(|why| problem(&directory, why))?;
+            let Some(listed) = self.note(&directory, fs::read_dir(&directory)) else { continue };
+            let entries_before = entries;
+            for entry in listed {
+                let Some(entry) = self.note(&directory, entry) else { break };
                 entries += 1;
                 if entries > limits::ENTRIES_MAX {
                     return Err(problem(root, format!("more than {} files", limits::ENTRIES_MAX)));
                 }
-                if entry.file_name().as_encoded_bytes().starts_with(b".") {
+                if entry.file_name().as_encoded_bytes().starts_with(b".") || entry.file_name() == "lost+found" {
                     continue;
                 }
                 let path = entry.path();
-                let found = fs::metadata(&path).map_err(|why| problem(&path, why))?;
+                let Some(found) = self.note(&path, fs::metadata(&path)) else { continue };
                 let extension = path.extension().and_then(|extension| extension.to_str());
                 if found.is_dir() {
                     directories.push(path);
@@ -83,12 +88,20 @@ impl Listing {
                     self.files.push((path, stamp));
                 }
             }
+            if entries == entries_before && directory != root {
+                let why = "the directory is empty, as if it were not mounted; remove it to delete its objects";
+                self.problems.push(problem(&directory, why));
+            }
         }
         Ok(())
     }
 
+    fn note<T>(&mut self, path: &Path, result: io::Result<T>) -> Option<T> {
+        result.map_err(|why| self.problems.push(problem(path, why))).ok()
+    }
+
     pub(super) fn read(&self) -> Content {
-        let mut content = Content { manifests: Vec::new(), problems: self.problem.iter().cloned().collect() };
+        let mut content = Content { manifests: Vec::new(), problems: self.problems.clone() };
         for (file, _) in &self.files {
             match objects(file) {
                 Ok(all) => content
@@ -123,6 +136,10 @@ pub fn documents(file: &Path) -> Result<Vec<Value>, Box<dyn std::error::Error + 
 }
 
 fn objects(file: &Path) -> Result<Vec<Value>, String> {
+    // A power cut or a full disk leaves such a file, and so does a command that fails with its output redirected.
+    if fs::metadata(file).is_ok_and(|found| found.len() == 0) {
+        return Err("the file is empty; remove it, or write a comment into it, to delete its objects".to_owned());
+    }
     let mut objects = Vec::new();
     for mut document in documents(file).map_err(|why| why.to_string())? {
         let is_list = document["kind"].as_str().is_some_and(|kind| kind.ends_with("List"));
@@ -152,4 +169,27 @@ fn rank(object: &Value) -> u8 {
 
 fn problem(path: &Path, why: impl std::fmt::Display) -> String {
     format!("{}: {why}", path.display())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_may_have_lost_its_objects_is_a_problem_and_the_rest_is_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        for name in ["apps", "unmounted", "lost+found"] {
+            fs::create_dir(path(name)).unwrap();
+        }
+        fs::write(path("apps/a.yaml"), "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}}").unwrap();
+        fs::write(path("comment.yaml"), "# Nothing.\n").unwrap();
+        fs::write(path("truncated.yaml"), "").unwrap();
+        std::os::unix::fs::symlink("nowhere", path("dangling")).unwrap();
+        let Content { manifests, problems } = Listing::of(dir.path()).read();
+        assert_eq!((manifests.len(), problems.len()), (1, 3), "{problems:?}");
+        for (found, name) in problems.iter().zip(["/dangling: ", "/unmounted: ", "/truncated.yaml: "]) {
+            assert!(found.contains(name), "{found}");
+        }
+    }
 }

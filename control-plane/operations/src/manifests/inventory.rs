@@ -20,9 +20,17 @@ const LABEL: &str = "kontiki.dev/manifests";
 const DATA: &str = "inventory";
 
 /// The inventories of all servers, by the server's name. One that cannot be read is an error: it may list anything.
+///
+/// One whose Lease is gone does not count, also before it is collected. A restore deletes the Leases, and may not bring back every file.
 pub(super) async fn list(client: &Client) -> Result<BTreeMap<String, Inventory>, PluginError> {
     let mut all = BTreeMap::new();
-    for secret in client.list::<Secret>(NAMESPACE, LABEL).await? {
+    let secrets = client.list::<Secret>(NAMESPACE, LABEL).await?;
+    let leases = client.list::<Lease>(NAMESPACE, "").await?;
+    let exists = |owner: &OwnerReference| leases.iter().any(|lease| lease.metadata.uid.as_ref() == Some(&owner.uid));
+    for secret in secrets {
+        if !secret.metadata.owner_references.iter().flatten().all(exists) {
+            continue;
+        }
         let (name, data) = (secret.metadata.name.unwrap_or_default(), secret.data.unwrap_or_default());
         let Some(server) = name.strip_prefix(PREFIX) else { continue };
         let entries: Vec<(Key, Entry)> =

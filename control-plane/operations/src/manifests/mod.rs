@@ -4,7 +4,7 @@
 //!
 //! - An object is deleted by the last server that had it. A server that never had it deletes nothing.
 //! - Of two different manifests of one object, the one that changed last is applied.
-//! - Nothing is deleted while a file cannot be read or applied, or while the directory is missing.
+//! - Nothing is deleted while a file cannot be read or applied, while a file or a subdirectory is empty, or while the directory is missing.
 //! - An empty directory deletes only if this process saw it become empty: it may be a mount point that is not mounted.
 
 mod directory;
@@ -77,7 +77,7 @@ impl Manifests {
                 };
                 if missing > 0 && !is_trusted && problems.is_empty() {
                     problems.push(format!(
-                        "{} is missing or empty, so its {missing} objects are kept; to delete them, put an empty .yaml file there",
+                        "{} is missing or empty, so its {missing} objects are kept; to delete them, put a .yaml file with only a comment there",
                         self.directory.display()
                     ));
                 }

@@ -25,8 +25,9 @@ use super::{
 };
 
 /// Kinds that are never deleted, because data or the objects of others would go with them.
-const KEPT: [(&str, &str); 4] = [
+const KEPT: [(&str, &str); 5] = [
     ("", "Namespace"),
+    ("", "Node"),
     ("", "PersistentVolume"),
     ("", "PersistentVolumeClaim"),
     ("apiextensions.k8s.io", "CustomResourceDefinition"),
