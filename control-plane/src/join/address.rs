@@ -40,7 +40,7 @@ pub(super) fn source_towards(destination: IpAddr) -> Option<IpAddr> {
 }
 
 /// Whether an interface has the address. With `ip_nonlocal_bind` any address can be bound, but not connected from.
-fn is_local(address: IpAddr) -> bool {
+pub(super) fn is_local(address: IpAddr) -> bool {
     use std::io::ErrorKind::{AddrNotAvailable, InvalidInput, NetworkUnreachable};
     match UdpSocket::bind((address, 0)).and_then(|socket| socket.connect((address, 1))) {
         Ok(()) => true,
@@ -67,7 +67,9 @@ impl Network {
 
     /// The address of the family of `last` from which the servers, or else the network of `last`, or else the world is reached.
     fn detect(&self, last: IpAddr) -> Option<IpAddr> {
-        let destinations = self.servers.iter().copied().chain([last]).chain(ELSEWHERE);
+        // The route to an address of this machine says nothing, and would keep it from returning to its former one.
+        let former = Some(last).filter(|last| !is_local(*last));
+        let destinations = self.servers.iter().copied().chain(former).chain(ELSEWHERE);
         let destinations =
             destinations.filter(|one| one.is_ipv4() == last.is_ipv4() && !one.is_unspecified());
         destinations.filter_map(source_towards).find(|own| self.may_be_own(*own))
@@ -91,7 +93,7 @@ struct Record {
     is_given: bool,
     /// Whether an interface has ever had it. An address that a router translates is on none, and is not gone for that.
     was_local: bool,
-    /// The address before the last detected change.
+    /// The address whose loss caused the last change.
     previous: Option<IpAddr>,
 }
 
@@ -130,8 +132,10 @@ impl OwnAddress {
         let path = data_dir.join(FILE);
         let (stored, wanted) = (read_json::<Record>(&path)?, given.unwrap_or(last));
         let is_meant = |stored: &Record| {
-            stored.address == wanted
-                || wanted.is_unspecified() && stored.address.is_ipv4() == wanted.is_ipv4()
+            // The process may have ended after it recorded a change here, and before it did so elsewhere.
+            let has_left_it = given.is_none() && stored.previous == Some(wanted);
+            let is_of_family = wanted.is_unspecified() && stored.address.is_ipv4() == wanted.is_ipv4();
+            stored.address == wanted || has_left_it || is_of_family && stored.was_local
         };
         let mut record = match stored.filter(is_meant) {
             Some(stored) => stored,
@@ -143,7 +147,8 @@ impl OwnAddress {
         record.is_given = given.is_some();
         if let Some(new) = record.successor(is_local(record.address), network.detect(record.address)) {
             info!(old = %record.address, %new, "the address of this machine has changed");
-            record = Record { previous: Some(record.address), ..Record::new(new) };
+            let previous = Some(record.address).filter(|old| !is_local(*old));
+            record = Record { previous, ..Record::new(new) };
         }
         record.was_local |= is_local(record.address);
         if stored != Some(record) {
@@ -254,5 +259,17 @@ mod tests {
         write_json(&dir.path().join(FILE), &Record { was_local: true, ..Record::new(ip(1)) }).unwrap();
         assert_eq!(settle().get(), ip(1));
         assert!(settle().fault().unwrap().contains("198.51.100.1 that was given with --address"));
+    }
+
+    #[test]
+    fn a_recorded_change_holds_and_a_mistyped_address_does_not() {
+        let (dir, options) = (tempfile::tempdir().unwrap(), crate::Options::default());
+        let network = Network::new(Vec::new(), [options.cluster_cidr, options.service_cidr], None);
+        let settle = |stored: Record, last: IpAddr| {
+            write_json(&dir.path().join(FILE), &stored).unwrap();
+            OwnAddress::settle(dir.path(), None, last, network.clone(), "--address").ok().map(|own| own.get())
+        };
+        assert_eq!(settle(Record { previous: Some(ip(1)), ..Record::new(ip(2)) }, ip(1)), Some(ip(2)));
+        assert_ne!(settle(Record { is_given: true, ..Record::new(ip(2)) }, [0u8; 4].into()), Some(ip(2)));
     }
 }

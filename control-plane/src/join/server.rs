@@ -14,7 +14,7 @@ use tracing::info;
 
 use super::{
     Admin, Error, Invitation, JOINED,
-    address::{Network, OwnAddress},
+    address::{Network, OwnAddress, is_local},
     cluster_info::Settings,
     membership::Admitted,
     no_token,
@@ -115,6 +115,11 @@ pub(crate) async fn prepare(mut options: Options, invitation: Option<Invitation>
     let has_moved = joined.move_to(own.get(), options.listen_peer);
     check_peer_listener(&own, joined.listen_peer)?;
     if has_moved {
+        // A mistyped address would otherwise stay after the setting is removed.
+        let listener = joined.listen_peer.map(|listen| listen.ip());
+        if let Some(ip) = listener.filter(|ip| !ip.is_unspecified() && !is_local(*ip)) {
+            return Err(Error::Refused(format!("this machine has no address {ip}: correct {FLAG} or --listen-peer")));
+        }
         write_json(&options.data_dir.join(JOINED), &joined)?;
     }
     if options.listen == Options::default().listen {
