@@ -96,7 +96,12 @@ pub async fn prepare(options: Options, invitation: Option<Invitation>) -> Result
     let options = joined.configure(options);
     // An address that was detected is certified while the agent runs: its pods must not wait for a server.
     if has_moved && given.is_some() || !options.server_certificate.exists() {
-        Usage::Serving.obtain(&options, &signing::session(&options)?).await?;
+        let mut session = signing::session(&options)?;
+        if has_moved && options.join_address.as_deref().is_some_and(|join| join.starts_with("127.")) {
+            // The server on this machine has moved along. It approves a request that comes from the new address, not from loopback.
+            session.servers.insert(0, std::net::SocketAddr::new(address, joined.cluster.port).to_string());
+        }
+        Usage::Serving.obtain(&options, &session).await?;
     }
     if has_moved {
         joined.write(&dir)?;
