@@ -118,7 +118,9 @@ pub(crate) async fn prepare(mut options: Options, invitation: Option<Invitation>
         // A mistyped address would otherwise stay after the setting is removed.
         let listener = joined.listen_peer.map(|listen| listen.ip());
         if let Some(ip) = listener.filter(|ip| !ip.is_unspecified() && !is_local(*ip)) {
-            return Err(Error::Refused(format!("this machine has no address {ip}: correct {FLAG} or --listen-peer")));
+            return Err(Error::Refused(format!(
+                "this machine has no address {ip}: correct {FLAG} or --listen-peer"
+            )));
         }
         write_json(&options.data_dir.join(JOINED), &joined)?;
     }

@@ -79,7 +79,9 @@ fn prepare_server(config: &mut Config) -> Result<(), Error> {
     config.set("data-dir", dir.display().to_string());
     set_default(config, "listen-etcd", STORE_ADDRESS);
     set_default(config, "manifests-dir", &format!("{}/manifests", config::DIR));
-    if config.get("join").is_none() && !dir.join("joined.json").exists() {
+    // The first server is given `join` too when the others have moved.
+    let is_founder = config.get("join").is_none() || dir.join("store").exists();
+    if is_founder && !dir.join("joined.json").exists() {
         let is_ipv6 = config.text("service-cidr").is_some_and(|cidrs| is_ipv6_first(&cidrs));
         let auto = if is_ipv6 { "auto6" } else { "auto" };
         let address = config.text("address").unwrap_or_else(|| auto.to_owned());

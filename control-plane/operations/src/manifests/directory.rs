@@ -66,7 +66,8 @@ impl Listing {
                 if entries > limits::ENTRIES_MAX {
                     return Err(problem(root, format!("more than {} files", limits::ENTRIES_MAX)));
                 }
-                if entry.file_name().as_encoded_bytes().starts_with(b".") || entry.file_name() == "lost+found" {
+                if entry.file_name().as_encoded_bytes().starts_with(b".") || entry.file_name() == "lost+found"
+                {
                     continue;
                 }
                 let path = entry.path();
@@ -89,7 +90,8 @@ impl Listing {
                 }
             }
             if entries == entries_before && directory != root {
-                let why = "the directory is empty, as if it were not mounted; remove it to delete its objects";
+                let why =
+                    "the directory is empty, as if it were not mounted; remove it to delete its objects";
                 self.problems.push(problem(&directory, why));
             }
         }
@@ -138,7 +140,9 @@ pub fn documents(file: &Path) -> Result<Vec<Value>, Box<dyn std::error::Error + 
 fn objects(file: &Path) -> Result<Vec<Value>, String> {
     // A power cut or a full disk leaves such a file, and so does a command that fails with its output redirected.
     if fs::metadata(file).is_ok_and(|found| found.len() == 0) {
-        return Err("the file is empty; remove it, or write a comment into it, to delete its objects".to_owned());
+        return Err(
+            "the file is empty; remove it, or write a comment into it, to delete its objects".to_owned()
+        );
     }
     let mut objects = Vec::new();
     for mut document in documents(file).map_err(|why| why.to_string())? {

@@ -26,7 +26,8 @@ pub(super) async fn list(client: &Client) -> Result<BTreeMap<String, Inventory>,
     let mut all = BTreeMap::new();
     let secrets = client.list::<Secret>(NAMESPACE, LABEL).await?;
     let leases = client.list::<Lease>(NAMESPACE, "").await?;
-    let exists = |owner: &OwnerReference| leases.iter().any(|lease| lease.metadata.uid.as_ref() == Some(&owner.uid));
+    let exists =
+        |owner: &OwnerReference| leases.iter().any(|lease| lease.metadata.uid.as_ref() == Some(&owner.uid));
     for secret in secrets {
         if !secret.metadata.owner_references.iter().flatten().all(exists) {
             continue;
