@@ -135,7 +135,7 @@ impl OwnAddress {
             // The process may have ended after it recorded a change here, and before it did so elsewhere.
             let has_left_it = given.is_none() && stored.previous == Some(wanted);
             let is_of_family = wanted.is_unspecified() && stored.address.is_ipv4() == wanted.is_ipv4();
-            stored.address == wanted || has_left_it || is_of_family && stored.was_local
+            stored.address == wanted || has_left_it || is_of_family && !stored.is_given
         };
         let mut record = match stored.filter(is_meant) {
             Some(stored) => stored,
@@ -270,6 +270,7 @@ mod tests {
             OwnAddress::settle(dir.path(), None, last, network.clone(), "--address").ok().map(|own| own.get())
         };
         assert_eq!(settle(Record { previous: Some(ip(1)), ..Record::new(ip(2)) }, ip(1)), Some(ip(2)));
-        assert_ne!(settle(Record { is_given: true, ..Record::new(ip(2)) }, [0u8; 4].into()), Some(ip(2)));
+        let given = Record { is_given: true, ..Record::new(ip(2)) };
+        assert_ne!(settle(given, [0u8; 4].into()), Some(ip(2)));
     }
 }
