@@ -79,7 +79,7 @@ impl Upkeep {
             () = stop.cancelled() => Ok(()),
             () = renewing => Ok(()),
             () = Box::pin(self.follow_ca(&informers)) => Ok(()),
-            () = Box::pin(self.rediscover()) => Ok(()),
+            () = Box::pin(self.rediscover(&informers)) => Ok(()),
             () = Box::pin(self.certify_address()) => Ok(()),
             left = self.follow(&informers) => Err(left),
         }
@@ -143,13 +143,15 @@ impl Upkeep {
     }
 
     /// Takes the list of servers from the one that `--join` names: at the start, and whenever no known server answers. Never ends.
-    async fn rediscover(&self) {
+    async fn rediscover(&self, informers: &Informers) {
         let address = self.options.lock().join_address.clone().filter(|_| self.joined.is_some());
         let Some(address) = address else { return std::future::pending().await };
-        let (mut is_first, mut is_reported) = (true, false);
+        let (slices, mut is_first, mut is_reported) = (informers.get::<EndpointSlice>(), true, false);
         loop {
             let is_lost = std::mem::take(&mut is_first) || self.reachable_server().await.is_none();
-            let failure = if is_lost { self.ask_for_servers(&address).await.err() } else { None };
+            // What takes connections at a server's old address may not be that server.
+            let must_ask = is_lost || slices.find("default", "kubernetes").is_none();
+            let failure = if must_ask { self.ask_for_servers(&address).await.err() } else { None };
             if let (Some(why), false) = (&failure, is_reported) {
                 warn!(
                     error = chain(why),
