@@ -124,11 +124,15 @@ async fn join(options: &Options, invitation: &Invitation) -> Result<Joined, Erro
         given if given.is_loopback() => invitation.own_address(&cluster, FLAG).await?,
         given => given,
     };
-    let joined = Joined { name, address, cluster };
+    let mut joined = Joined { name, address, cluster };
     let options = joined.configure(options.clone());
     options.validate().map_err(|why| Error::Refused(why.to_string()))?;
     write_private(&options.ca, joined.cluster.ca.as_bytes())?;
     Usage::Client.obtain(&options, &session).await?;
+    // A server that was just restored lists the lost ones in its first moments.
+    if let Ok((_, current)) = Box::pin(invitation.accept()).await {
+        joined.cluster.servers = current.servers;
+    }
     joined.write(&options.data_dir)?;
     info!(node = joined.name, %address, "joined the cluster");
     Ok(joined)
