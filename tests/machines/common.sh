@@ -76,7 +76,8 @@ end() {
 	if [ $status != 0 ]; then
 		for name in $(machines); do
 			echo "---- the journal of $name"
-			on "$name" 'journalctl --no-pager --output cat --lines 150 --unit "kontiki*"' || true
+			on "$name" 'journalctl --no-pager --output cat --unit "kontiki*"' |
+				grep -vE 'left-over process|unclean termination|remains running|still trying resource=[a-z]*\.gateway' | tail -n 150 || true
 		done
 		if declare -F describe >/dev/null; then describe || true; fi
 	fi

@@ -10,6 +10,8 @@
 
 chapters=${CHAPTERS-upgrade crashing_upgrade rollback rotation address_change restore doctor uninstall}
 servers=(s1 s2 s3)
+# The destroyed machine that ran a client. Its pod stays in the API for a minute after its Node, as upstream.
+lost=none
 s3_endpoint=http://192.168.50.1:8333
 
 on() { "$machine" run "$1" timeout $((4 * patience)) bash -euo pipefail -c "$2"; }
@@ -46,7 +48,7 @@ start_s3() {
 
 # The workloads' containers, as the API knows them.
 containers() {
-	k get pods --output 'go-template={{range .items}}{{.spec.nodeName}} {{.metadata.name}}{{range .status.containerStatuses}} {{.containerID}} {{.restartCount}} {{.ready}}{{end}}
+	k get pods --field-selector "spec.nodeName!=$lost" --output 'go-template={{range .items}}{{.spec.nodeName}} {{.metadata.name}}{{range .status.containerStatuses}} {{.containerID}} {{.restartCount}} {{.ready}}{{end}}
 {{end}}' | sort
 }
 
@@ -184,7 +186,9 @@ chapter_rotation() {
 	book s1 'sudo kontiki rotate ca --dry-run'
 	book s1 'sudo kontiki rotate ca'
 	for name in "${servers[@]}"; do
-		prints 'logged in|Unauthorized|tls:' on "$name" "$old" || fail "$name still accepts a certificate of the old CA"
+		# kubectl may see the closed connection before it sees the reason.
+		await "$name refuses a certificate of the old CA" prints 'logged in|Unauthorized|tls:' on "$name" "! $old || echo accepted >/shared/old-ca"
+		[ ! -e "$MACHINES/shared/old-ca" ] || fail "$name still accepts a certificate of the old CA"
 	done
 }
 
@@ -214,6 +218,7 @@ chapter_restore() {
 	"$machine" destroy s3
 	: >"$MACHINES/shared/failed.s3"
 	for name in s2 s1; do "$machine" destroy $name; done
+	lost=s3
 	sed -i '/^s3 /d' "$MACHINES/containers"
 	new_machine s4 192.168.50.14
 	servers=(s4)
@@ -222,7 +227,6 @@ chapter_restore() {
 	for name in n1 n2; do book $name 'sudo kontiki install --join %' "$(address s4)"; done
 	k get configmap before-backup
 	book s4 'kubectl delete node % % %' s1 s2 s3
-	await "the pods of s3 are gone" has_no_pods s3
 }
 
 # What Kontiki could leave on a machine.
@@ -236,6 +240,7 @@ footprint() {
 
 chapter_uninstall() {
 	local name
+	await "the pod of the destroyed machine is gone" has_no_pods $lost
 	prints 'holds local persistent volumes' book n1 'sudo kontiki uninstall' || fail "uninstall does not protect the database's volume"
 	check_invariants
 	book n1 'sudo kontiki uninstall --delete-volumes'
