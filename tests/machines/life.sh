@@ -7,6 +7,7 @@
 # After each chapter no request has failed, no acknowledged row is lost, no container has restarted, and each server reaches n2.
 # Installation always comes first. KEEP leaves the machines running after a failure.
 . "$(dirname "$0")/common.sh"
+. "$here/doctor.sh"
 
 chapters=${CHAPTERS-upgrade crashing_upgrade rollback rotation address_change restore doctor uninstall}
 servers=(s1 s2 s3)

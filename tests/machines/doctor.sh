@@ -1,0 +1,103 @@
+# Sourced by life.sh: `kontiki doctor` finds nothing on a healthy cluster, and names each fault that is planted.
+# The faults are on the first server and on n2, through which no client's request passes.
+
+# MACHINE [CHECK PATTERN]...: exactly these checks fail there, each with a finding that matches.
+diagnoses() {
+	local report status=0 expected=()
+	report=$(on "$1" 'kontiki doctor' 2>&1) || status=$?
+	echo "$report" | tee "$MACHINES/diagnosis"
+	shift
+	((status == ($# > 0))) || return
+	while (($#)); do
+		grep -qE "^FAIL  $1 +.*$2" <<<"$report" || return
+		expected+=("$1")
+		shift 2
+	done
+	[ "$(awk '$1 == "FAIL" { print $2 }' <<<"$report" | sort -u)" = "$(printf '%s\n' "${expected[@]}" | sort -u)" ]
+}
+
+# The same, until it is so: on a busy host a probe may time out, which doctor rightly reports.
+expect_diagnosis() {
+	await "doctor on $1 finds exactly [${*:2}]" diagnoses "$@"
+	say "doctor on $1: $(grep -c ^ok "$MACHINES/diagnosis") checks pass"
+	grep -A1 --no-group-separator ^FAIL "$MACHINES/diagnosis" >&2 || true
+}
+
+# MACHINE RULE...: a firewall for what the machine itself sends. It replaces the last one.
+obstruct() {
+	on "$1" "nft 'add table inet fault; flush table inet fault
+		add chain inet fault output { type filter hook output priority raw; }
+		$(printf 'add rule inet fault output %s\n' "${@:2}")'"
+}
+
+faults_on_a_server() {
+	local name=${servers[0]} pods
+	pods=$(k get node n1 --output 'jsonpath={.spec.podCIDR}')
+	on "$name" 'mkdir -p /etc/kontiki/config.yaml.d; echo "tls-sna: example.com" >/etc/kontiki/config.yaml.d/fault.yaml'
+	obstruct "$name" "ip daddr $pods meta length > 1300 drop" 'udp dport 53 drop' 'tcp dport 5000 reject with tcp reset'
+	expect_diagnosis "$name" \
+		config 'tls-sna.*tls-san' \
+		mtu 'pods of n1, but those of [0-9]+ bytes' \
+		dns 'does not answer' \
+		registry '192.168.50.1:5000 does not work'
+
+	on "$name" 'rm /etc/kontiki/config.yaml.d/fault.yaml; systemctl --quiet disable kontiki'
+	obstruct "$name" "ip daddr $pods drop"
+	expect_diagnosis "$name" \
+		service 'does not start at boot' \
+		pods 'n1 answers, but its pods are not reached'
+	on "$name" 'nft delete table inet fault; systemctl --quiet enable kontiki'
+}
+
+# All at once, and without an API to ask.
+faults_on_a_node() {
+	local certificate=/var/lib/kontiki-agent/pki/server.crt size
+	size=$(on n2 'findmnt --noheadings --bytes --output SIZE /var/lib')
+	on n2 'systemctl stop kontiki'
+	obstruct n2 'tcp dport 6443 reject with tcp reset'
+	on n2 "mv /usr/sbin/nft /usr/sbin/nft.away
+		mount -o remount,size=\$((\$(findmnt --noheadings --bytes --output USED /var/lib) + (400 << 20))) /var/lib
+		systemd-run --quiet --unit squatter socat TCP-LISTEN:10250,reuseaddr,fork /dev/null
+		sysctl -qw net.ipv4.ip_forward=0
+		cp -p $certificate /root/good.crt
+		openssl req -x509 -key ${certificate%.crt}.key -subj /CN=n2 -not_before 20200101000000Z -not_after 20210101000000Z -out $certificate"
+	expect_diagnosis n2 \
+		programs '`nft`' \
+		disk-space 'MiB are free in /var/lib/kontiki-agent' \
+		ports 'port 10250' \
+		firewall 'does not forward' \
+		certificates 'server.crt has expired' \
+		service 'is stopped' \
+		servers "$(address "${servers[0]}"):6443 does not answer"
+	on n2 "mv /usr/sbin/nft.away /usr/sbin/nft
+		nft delete table inet fault
+		mount -o remount,size=$size /var/lib
+		systemctl stop squatter
+		sysctl -qw net.ipv4.ip_forward=1
+		mv /root/good.crt $certificate
+		systemctl start kontiki"
+}
+
+# A log may quote anything, so real secrets are written into that of the service first.
+bundle_has_no_secrets() {
+	local name=${servers[0]} secrets=$MACHINES/shared/secrets text=$MACHINES/bundle.txt
+	on "$name" '{ kontiki token create 2>/dev/null; kontiki backup key; cat /var/lib/kontiki/pki/ca.key; } >/shared/secrets
+		{ echo OBJECT_SYSTEMD_UNIT=kontiki.service; sed "s/^/MESSAGE=/" /shared/secrets; echo MESSAGE=planted; } | logger --journald
+		journalctl --sync'
+	# A finding is no reason to fail here, and a missing archive fails below.
+	book "$name" 'sudo kontiki doctor --bundle %' /shared/bundle.tar.gz >/dev/null || true
+	tar --extract --to-stdout --file "$MACHINES/shared/bundle.tar.gz" >"$text"
+	grep -q planted "$text" || fail "the bundle lacks the log"
+	grep -q "^name: $name" "$text" || fail "the bundle lacks the configuration"
+	if grep -Ff <(grep . "$secrets") "$text"; then fail "the bundle has these secrets"; fi
+}
+
+chapter_doctor() {
+	local name
+	for name in "${servers[0]}" n1; do expect_diagnosis "$name"; done
+	book "${servers[0]}" 'sudo kontiki status'
+	faults_on_a_server
+	faults_on_a_node
+	for name in "${servers[0]}" n2; do expect_diagnosis "$name"; done
+	bundle_has_no_secrets
+}
