@@ -59,7 +59,6 @@ faults_on_a_node() {
 		mount -o remount,size=\$((\$(findmnt --noheadings --bytes --output USED /var/lib) + (400 << 20))) /var/lib
 		systemd-run --quiet --unit squatter socat TCP-LISTEN:10250,reuseaddr,fork /dev/null
 		sysctl -qw net.ipv4.ip_forward=0
-		cp -p $certificate /root/good.crt
 		openssl req -x509 -key ${certificate%.crt}.key -subj /CN=n2 -not_before 20200101000000Z -not_after 20210101000000Z -out $certificate"
 	expect_diagnosis n2 \
 		programs '`nft`' \
@@ -74,7 +73,7 @@ faults_on_a_node() {
 		mount -o remount,size=$size /var/lib
 		systemctl stop squatter
 		sysctl -qw net.ipv4.ip_forward=1
-		mv /root/good.crt $certificate
+		rm $certificate
 		systemctl start kontiki"
 }
 

@@ -11,7 +11,7 @@ use client::error::chain;
 use kontiki::{PodEncryption, pki::Pki};
 use rustix::fs::{Mode, OFlags, statvfs};
 
-use super::{Finding, JOURNAL, Subject, Verdict, probe};
+use super::{Finding, JOURNAL, RESTART, Subject, Verdict, probe};
 use crate::{
     config::{self, Role},
     install,
@@ -239,7 +239,7 @@ pub(super) fn certificates(subject: &Subject) -> Result<Verdict, String> {
         let dir = subject.config.data_dir(Role::Server).join("pki");
         match Pki::load(&dir) {
             Ok(_) => {
-                files.extend(["ca.crt", "store-ca.crt"].map(|name| (dir.join(name), "kontiki rotate ca")))
+                files.extend(["ca.crt", "store-ca.crt"].map(|name| (dir.join(name), "kontiki rotate ca".to_owned())))
             }
             Err(why) if dir.exists() => findings.push(Finding::new(
                 format!("The cluster's keys cannot be used: {}", chain(&why)),
@@ -249,9 +249,13 @@ pub(super) fn certificates(subject: &Subject) -> Result<Verdict, String> {
         }
     }
     if let Some(node) = &subject.node {
-        files.extend(
-            [&node.ca, &node.client_certificate, &node.server_certificate].map(|file| (file.clone(), REJOIN)),
-        );
+        let (ca, serving) = (node.ca.display(), node.server_certificate.display());
+        files.extend([
+            (node.ca.clone(), format!("scp SERVER:{}/pki/ca.crt {ca} && {RESTART}", config::SERVER_DIR)),
+            (node.client_certificate.clone(), REJOIN.to_owned()),
+            // An agent that starts without one asks for it.
+            (node.server_certificate.clone(), format!("rm -f {serving} && {RESTART}")),
+        ]);
     }
     let (now, mut ends) = (i64::try_from(now_unix_ms() / 1000).unwrap_or(i64::MAX), Vec::new());
     for (file, remedy) in files {
