@@ -233,9 +233,12 @@ impl Access {
             let options = node.as_ref().map_err(|why| format!("this node cannot ask a server: {why}"))?;
             Self { client: service::node_client(options)?, known: Vec::new(), own_port: None }
         };
+        // This machine's server is known by its loopback address already.
+        let own = node.as_ref().ok().zip(access.own_port);
+        let own = own.map(|(options, port)| SocketAddr::new(options.address, port).to_string());
         for url in node.iter().flat_map(|options| &options.servers) {
             let address = url.trim_start_matches("https://").trim_end_matches('/').to_owned();
-            if !access.known.contains(&address) {
+            if own.as_ref() != Some(&address) && !access.known.contains(&address) {
                 access.known.push(address);
             }
         }

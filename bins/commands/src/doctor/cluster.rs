@@ -34,10 +34,15 @@ pub(super) fn servers(subject: &Subject) -> Result<Verdict, String> {
 fn server_finding(Server { member, address, state }: &Server) -> Option<Finding> {
     let name =
         member.as_ref().map_or_else(|| address.clone(), |member| format!("{} ({address})", member.name));
-    let there = "kontiki doctor   # on that server";
+    let is_own = address.starts_with("127.0.0.1:");
     let (problem, remedy) = match state {
         State::Ready => return None,
-        State::NotReady => ("is not ready; it needs a majority of the servers".to_owned(), there.to_owned()),
+        State::NotReady => (
+            "is not ready: it needs a majority of the servers, and a disk that works".to_owned(),
+            "kontiki status   # start those that are down; if most are lost for good: kontiki restore --from-survivor"
+                .to_owned(),
+        ),
+        State::Unreachable(why) if is_own => (format!("does not answer ({why})"), JOURNAL.to_owned()),
         State::PeerPortClosed => {
             let url = member.as_ref().map_or("", |member| member.peer_url.as_str());
             (
@@ -46,15 +51,16 @@ fn server_finding(Server { member, address, state }: &Server) -> Option<Finding>
             )
         }
         State::Untrusted(why) => (
-            format!("and this machine do not trust each other ({why})"),
+            format!("refuses this machine's certificate, or has one of another CA ({why})"),
             "kontiki install --join ADDRESS --token TOKEN   # if the clocks agree".to_owned(),
         ),
         State::Unreachable(why) => (
             format!("does not answer ({why}): it is down, or a firewall is in the way"),
-            format!("{there}; if it has moved, here: kontiki install --join ADDRESS"),
+            "kontiki doctor   # on that server; if it has moved, here: kontiki install --join ADDRESS".to_owned(),
         ),
     };
-    Some(Finding::new(format!("The server {name} {problem}"), remedy))
+    let server = if is_own { "This machine's server".to_owned() } else { format!("The server {name}") };
+    Some(Finding::new(format!("{server} {problem}"), remedy))
 }
 
 /// A server reports on all nodes, a node on itself.

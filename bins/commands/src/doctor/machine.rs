@@ -36,9 +36,11 @@ const NFT_PROBE: &str = "add table inet t; add chain inet t c { type nat hook po
 pub(super) fn config(subject: &Subject) -> Result<Verdict, String> {
     subject.installed()?;
     let faults = subject.config_error.iter().flat_map(|error| error.lines());
-    let finding = |fault| {
+    let finding = |fault: &str| {
+        // It may be in one of the additions.
+        let named = fault.split([' ', ':']).find(|word| word.starts_with(config::FILE));
         let problem = format!("The service cannot start with this configuration: {fault}");
-        Finding::new(problem, format!("sudoedit {}; kontiki config check", config::FILE))
+        Finding::new(problem, format!("sudoedit {}; kontiki config check", named.unwrap_or(config::FILE)))
     };
     Ok(Verdict::new(config::FILE, faults.map(finding)))
 }
@@ -167,6 +169,7 @@ pub(super) fn disk_space(subject: &Subject) -> Result<Verdict, String> {
             ));
         }
     }
+    seen.dedup();
     Ok(Verdict::new(seen.join(", "), findings))
 }
 
@@ -238,9 +241,9 @@ pub(super) fn certificates(subject: &Subject) -> Result<Verdict, String> {
     if subject.config.has(Role::Server) {
         let dir = subject.config.data_dir(Role::Server).join("pki");
         match Pki::load(&dir) {
-            Ok(_) => {
-                files.extend(["ca.crt", "store-ca.crt"].map(|name| (dir.join(name), "kontiki rotate ca".to_owned())))
-            }
+            Ok(_) => files.extend(
+                ["ca.crt", "store-ca.crt"].map(|name| (dir.join(name), "kontiki rotate ca".to_owned())),
+            ),
             Err(why) if dir.exists() => findings.push(Finding::new(
                 format!("The cluster's keys cannot be used: {}", chain(&why)),
                 format!("scp -p 'OTHER-SERVER:{0}/*' {0}/   # or `kontiki restore`", dir.display()),

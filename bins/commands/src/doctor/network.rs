@@ -128,7 +128,7 @@ pub(super) fn pods(subject: &Subject) -> Result<Verdict, String> {
             unknown.join(", ")
         );
     }
-    Ok(Verdict::new(seen, findings))
+    if unknown.len() == paths.len() { Err(seen) } else { Ok(Verdict::new(seen, findings)) }
 }
 
 pub(super) fn mtu(subject: &Subject) -> Result<Verdict, String> {
@@ -182,12 +182,14 @@ fn try_path(own: IpAddr, is_beside_server: bool, node: &Node) -> Result<Option<P
     let mtu =
         ip(&["link", "show", "dev", &device]).and_then(|link| usize::try_from(link["mtu"].as_u64()?).ok());
     let mtu = mtu.unwrap_or(SMALL_BYTES);
-    let ping = |to, bytes| probe::ping(to, address, bytes).map_err(|why| format!("cannot send ICMP: {why}"));
-    let reach = if ping(gateway, SMALL_BYTES)? {
+    let ping = |to: IpAddr, bytes: usize| {
+        probe::ping(to, address, bytes).map_err(|why| format!("cannot send ICMP: {why}"))
+    };
+    let answers = probe::each(&[gateway, address], |to| ping(*to, SMALL_BYTES));
+    let answers = answers.into_iter().collect::<Result<Vec<bool>, String>>()?;
+    let reach = if answers[0] {
         if ping(gateway, mtu)? { Reach::Everything } else { Reach::OnlySmallPackets }
-    } else if ping(address, SMALL_BYTES)?
-        && (is_on_link(address) || !may_be_behind_nat(own, address, is_beside_server))
-    {
+    } else if answers[1] && (is_on_link(address) || !may_be_behind_nat(own, address, is_beside_server)) {
         Reach::Blocked
     } else {
         Reach::Unknown
