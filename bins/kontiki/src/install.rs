@@ -65,6 +65,10 @@ impl Install {
             };
             anyhow::bail!("{error:#}\n\n{advice}");
         }
+        if let Err(error) = program::block_on(install::label_node(&config))? {
+            let error = anyhow::Error::from(error);
+            eprintln!("cannot label the Node as a server's: {error:#}\nRun `kontiki install` again to retry.");
+        }
         report(&config)?;
         if is_new_cluster && config.has(Role::Server) {
             println!(

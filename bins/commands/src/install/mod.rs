@@ -15,11 +15,12 @@ use std::{
 };
 
 use async_recursion::async_recursion as boxed;
-use kontiki::{files::write_private, join::Token};
+use kontiki::{files::write_private, join::{Admin, Token, node}};
 pub(crate) use kubeconfig::issue as issue_kubeconfig;
 pub use kubeconfig::{renew_kubeconfig, write_kubeconfig};
 pub(crate) use machine::{NODE_BINARIES, SERVICE_PATH, has_binary, taken_ports};
 pub use machine::{check, require_root};
+use serde_json::{Value, json};
 pub use uninstall::{Consent, LEFT, uninstall};
 
 use crate::{
@@ -294,6 +295,19 @@ pub async fn wait(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<(
         }
     }
     Ok(())
+}
+
+/// Marks the Node of a server that is ready. One that joined before the machine became a server lacks the label, and without it would be
+/// refused the next certificate for its address.
+#[boxed]
+pub async fn label_node(config: &Config) -> Result<(), Error> {
+    let node = node::last_options(&config.data_dir(Role::Agent))?;
+    let Some(node) = node.filter(|_| config.roles() == Role::ALL) else { return Ok(()) };
+    let admin = Admin::of(&config.data_dir(Role::Server), Some(config.api_port()), "kontiki-install")?;
+    let path = format!("/api/v1/nodes/{}", node.name);
+    let patch = json!({"metadata": {"labels": {"node-role.kubernetes.io/control-plane": ""}}});
+    let patched = admin.ask::<Value>(http::Method::PATCH, &path, Some(&patch)).await;
+    patched.map(drop).map_err(|why| Error::Cluster(why.into()))
 }
 
 /// Stops the service, if there is one. Containers go on.
