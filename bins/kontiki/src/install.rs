@@ -67,7 +67,9 @@ impl Install {
         }
         if let Err(error) = program::block_on(install::label_node(&config))? {
             let error = anyhow::Error::from(error);
-            eprintln!("cannot label the Node as a server's: {error:#}\nRun `kontiki install` again to retry.");
+            eprintln!(
+                "cannot label the Node as a server's: {error:#}\nRun `kontiki install` again to retry."
+            );
         }
         report(&config)?;
         if is_new_cluster && config.has(Role::Server) {
@@ -75,6 +77,10 @@ impl Install {
                 "\nBackups are encrypted with this key. Keep a copy away from the cluster: a restore needs it."
             );
             println!("  {}", crate::backup::key_of(&server_dir)?);
+        } else if config.has(Role::Server) {
+            println!(
+                "\nA restore needs the key that `sudo kontiki backup key` prints. Keep a copy away from the cluster."
+            );
         }
         Ok(())
     }

@@ -15,7 +15,10 @@ use std::{
 };
 
 use async_recursion::async_recursion as boxed;
-use kontiki::{files::write_private, join::{Admin, Token, node}};
+use kontiki::{
+    files::write_private,
+    join::{Admin, Token, node},
+};
 pub(crate) use kubeconfig::issue as issue_kubeconfig;
 pub use kubeconfig::{renew_kubeconfig, write_kubeconfig};
 pub(crate) use machine::{NODE_BINARIES, SERVICE_PATH, has_binary, taken_ports};
