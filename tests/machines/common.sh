@@ -20,12 +20,14 @@ fail() {
 
 # WHAT COMMAND...: repeats the command until it succeeds.
 await() {
-	local what=$1 deadline=$((SECONDS + patience)) output
+	local what=$1 began=$SECONDS output last=''
 	shift
 	until output=$("$@" 2>&1); do
-		((SECONDS < deadline)) || fail "timed out waiting until $what: $output"
+		((SECONDS < began + patience)) || fail "timed out waiting until $what: $output"
+		last=${output##*$'\n'}
 		sleep 0.5
 	done
+	((SECONDS < began + 10)) || say "it took $((SECONDS - began)) s until $what${last:+; before: $last}"
 }
 
 # WHAT EXPECTED COMMAND...: the command must print that.
