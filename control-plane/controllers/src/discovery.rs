@@ -76,6 +76,21 @@ pub(crate) fn cache(informers: &Informers, resource: &ApiResource) -> Arc<dyn Ba
     bare::follow(&informers, &resource.resource)
 }
 
+/// Starts the informers of all built-in resources on a standby, so that its first term need not list them.
+pub(crate) fn warm_up(client: Client, informers: Informers) {
+    // No term is there to own the task. It makes one call, and if that fails the first term starts the informers.
+    tokio::spawn(async move {
+        let Ok(Ok(discovery)) = tokio::time::timeout(limits::WARM_UP_TIMEOUT, discover(&client)).await else {
+            return;
+        };
+        for resource in discovery.preferred() {
+            if is_built_in(resource) && is_followed(resource) {
+                cache(&informers, resource);
+            }
+        }
+    });
+}
+
 /// Tells `on_discovery` all resources, each in one version: when definitions or APIServices change, and from time to time. Stops the
 /// informers of resources that are gone. Never returns.
 pub(crate) async fn follow(

@@ -109,6 +109,8 @@ pub const DISCOVERY_PERIOD: Duration = Duration::from_secs(30);
 pub const DISCOVERY_REUSE: Duration = Duration::from_secs(5);
 /// Time until a discovery that failed is tried again.
 pub const DISCOVERY_RETRY: Duration = Duration::from_secs(2);
+/// Longest that a standby waits for the discovery from which it starts informers.
+pub const WARM_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a resource is still followed after it has left discovery. Its last objects were deleted just before, and their dependents
 /// can be collected only while the kind is known.
 pub const DISCOVERY_GRACE: Duration = Duration::from_secs(20);

@@ -75,9 +75,8 @@ pub const BYTES_PER_RENEWAL_MAX: i64 = 10 << 10;
 pub const GROWTH_BYTES_MAX: i64 = 4 << 20;
 /// Tasks that the servers together, or a node, may have more after a run than before: connections to other servers, mostly.
 pub const EXTRA_TASKS_MAX: usize = 24;
-/// Tasks that a standby keeps once it has led, however often. The garbage collector learns its resources from discovery, so it starts
-/// their informers in the first term, and they outlive it. That is about 270 tasks, on both ends of the watches.
-pub const LEADER_TASKS_MAX: usize = 300;
+/// Tasks that a standby keeps once it has led: the garbage collector and quota start their informers only in a term, and they outlive it.
+pub const LEADER_TASKS_MAX: usize = 40;
 /// Longest until what was left over has ended.
 pub const LEFTOVERS_MS: u64 = 45_000;
 

@@ -68,6 +68,9 @@ pub(crate) fn rights() -> Rights {
 }
 
 pub(crate) fn start(context: &Context, _: &Options) {
+    if context.shutdown.is_cancelled() {
+        return discovery::warm_up(context.client.clone(), context.informers.clone());
+    }
     let (graph, queue) = (Graph::default(), Queue::default());
     let mut controller = Some(Controller {
         client: context.client.clone(),
