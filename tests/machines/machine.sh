@@ -157,7 +157,8 @@ cmd_network() {
 	mkdir -p /run/netns
 	mount -t tmpfs tmpfs /run/netns
 	ip link set lo up
-	ip link add lan up type bridge
+	# Otherwise a bridge has the lowest MAC address of its ports, which changes when a machine comes or goes.
+	ip link add lan up address 02:00:00:00:00:01 type bridge
 	ip address add "$lan.1/24" dev lan
 	sysctl -qw net.ipv4.ip_forward=0
 	ip netns add router
@@ -165,7 +166,7 @@ cmd_network() {
 	ip -n router -batch - <<-END
 		address add $lan.254/24 dev wan
 		link set wan up
-		link add private up type bridge
+		link add private up address 02:00:00:00:00:01 type bridge
 		address add $private.1/24 dev private
 	END
 	ip netns exec router sysctl -qw net.ipv4.ip_forward=1
