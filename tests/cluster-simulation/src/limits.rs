@@ -66,6 +66,8 @@ pub const WARM_TERMS: u64 = 3;
 pub const MEASURED_TERMS: u64 = 5;
 /// Bytes by which all servers together may grow for each term, beyond [`BYTES_PER_RENEWAL_MAX`]. One set of informers takes 1 MB.
 pub const BYTES_PER_TERM_MAX: i64 = 256 << 10;
+/// Bytes that a server keeps once it has led, however often: each controller has its own identity, and so a connection to the API.
+pub const FIRST_TERM_BYTES_MAX: i64 = 5 << 20;
 /// Bytes by which a server may grow for each write. Log, state and the history of the watch cache are all in memory here, and a run is too
 /// short for any of them to be trimmed. Together they take about 12 KiB, so only a gross leak shows.
 pub const BYTES_PER_REVISION_MAX: i64 = 20 << 10;
@@ -75,8 +77,8 @@ pub const BYTES_PER_RENEWAL_MAX: i64 = 10 << 10;
 pub const GROWTH_BYTES_MAX: i64 = 4 << 20;
 /// Tasks that the servers together, or a node, may have more after a run than before: connections to other servers, mostly.
 pub const EXTRA_TASKS_MAX: usize = 24;
-/// Tasks that a standby keeps once it has led: the garbage collector and quota start their informers only in a term, and they outlive it.
-pub const LEADER_TASKS_MAX: usize = 40;
+/// Tasks that a standby keeps once it has led, however often: those of the controllers' connections, on both ends.
+pub const LEADER_TASKS_MAX: usize = 180;
 /// Longest until what was left over has ended.
 pub const LEFTOVERS_MS: u64 = 45_000;
 

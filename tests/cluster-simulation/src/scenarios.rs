@@ -1,5 +1,7 @@
 //! One fault in a healthy cluster, and what is promised then.
 
+use std::collections::BTreeSet;
+
 use api::objects::{ListOptions, PatchType, Scope, Target, WriteOptions};
 use api::{GroupVersionResource, Reason};
 use rand::Rng;
@@ -8,8 +10,9 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Failure, OWN_NAMESPACE};
 use crate::limits::{
-    BYTES_PER_RENEWAL_MAX, BYTES_PER_TERM_MAX, CALL_MS, CUT_MS, DEAD_NODE_MS, FAILOVER_MS, LOSS_MS,
-    MEASURED_TERMS, NODES, SILENT_NODES_MS, STORE_ELECTION_MS, TAKEOVER_MS, WARM_TERMS,
+    BYTES_PER_RENEWAL_MAX, BYTES_PER_TERM_MAX, CALL_MS, CUT_MS, DEAD_NODE_MS, FAILOVER_MS,
+    FIRST_TERM_BYTES_MAX, LOSS_MS, MEASURED_TERMS, NODES, SILENT_NODES_MS, STORE_ELECTION_MS, TAKEOVER_MS,
+    WARM_TERMS,
 };
 use crate::plan::{Direction, Fault, Reach, Scenario, Who};
 
@@ -78,12 +81,22 @@ impl Cluster {
             cluster.flush();
             cluster.servers.iter().map(|server| cluster.world.memory_bytes(server.host)).sum()
         };
-        (0..WARM_TERMS).try_for_each(|_| self.end_terms())?;
+        let mut have_led = BTreeSet::from([self.term(CONTROLLERS, 0)?.server]);
+        // Returns how many servers have led by then.
+        let mut play = |cluster: &mut Self, terms: u64| -> Result<usize, Failure> {
+            for _ in 0..terms {
+                cluster.end_terms()?;
+                have_led.insert(cluster.term(CONTROLLERS, 0)?.server);
+            }
+            Ok(have_led.len())
+        };
+        let warm_servers = play(self, WARM_TERMS)?;
         let (before, revision) = (memory(self), self.revision());
-        (0..MEASURED_TERMS).try_for_each(|_| self.end_terms())?;
+        let first_terms = play(self, MEASURED_TERMS)? - warm_servers;
         let (grown, writes) = (memory(self) - before, self.revision() - revision);
         self.remark(format_args!("{MEASURED_TERMS} terms and {writes} writes cost {grown} bytes"));
         let allowed = MEASURED_TERMS as i64 * BYTES_PER_TERM_MAX
+            + first_terms as i64 * FIRST_TERM_BYTES_MAX
             + writes * self.servers.len() as i64 * BYTES_PER_RENEWAL_MAX;
         expect(grown <= allowed, "memory", || {
             format!("{MEASURED_TERMS} terms cost {grown} bytes, more than {allowed}")
