@@ -95,7 +95,10 @@ pub async fn prepare(options: Options, invitation: Option<Invitation>) -> Result
     let has_moved = std::mem::replace(&mut joined.address, address) != address;
     let options = joined.configure(options);
     // An address that was detected is certified while the agent runs: its pods must not wait for a server.
-    if has_moved && given.is_some() || !options.server_certificate.exists() {
+    let is_missing = !options.server_certificate.exists();
+    if is_missing && given.is_none() {
+        Box::pin(Usage::Serving.renew(&options)).await?;
+    } else if is_missing || has_moved && given.is_some() {
         let mut session = signing::session(&options)?;
         if has_moved && options.join_address.as_deref().is_some_and(|join| join.starts_with("127.")) {
             // The server on this machine has moved along. It approves a request that comes from the new address, not from loopback.

@@ -87,7 +87,8 @@ impl Usage {
         if obtained.is_ok() || self == Self::Client || certifies_address(options) {
             return obtained;
         }
-        let node: Value = session.ask(Method::GET, &format!("/api/v1/nodes/{}", options.name), None).await?;
+        let path = format!("/api/v1/nodes/{}", options.name);
+        let node: Value = session.ask(Method::GET, &path, None).await.unwrap_or_default();
         let certified = node["metadata"]["annotations"][api::identity::CERTIFIED_ADDRESSES].as_str();
         let old = certified.unwrap_or_default().split(',').find_map(|address| address.trim().parse().ok());
         let Some(address) = old else { return obtained };
