@@ -37,7 +37,7 @@ status: ## Show that cluster
 test: deps peers ## Install what is missing and run every test
 	@$(ROCKSDB) cargo xtask verify
 
-test-machines: build peers ## Run the node's tests and an installation on Debian's kernel, in qemu
+test-machines: build peers ## Try Debian's kernel (in qemu), firewalls, a balancer and a registry
 	@$(ROCKSDB) binaries=$$(cargo test --release --no-run --message-format json-render-diagnostics \
 		-p kontiki-runtime -p kontiki-network -p kontiki-node-agent | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p') && \
 		$(SUDO) env CARGO_TARGET_DIR="$(TARGET)" KONTIKI="$(KONTIKI)" KONTIKI_PEERS="$(KONTIKI_PEERS)" tests/machines/emulated.sh $$binaries

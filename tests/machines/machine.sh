@@ -14,6 +14,7 @@
 #
 # A machine sees the host's files read-only in /host, and $MACHINES/shared in /shared. It has the kubectl of $KONTIKI_PEERS, and a user `operator`
 # who may use sudo. A registry on the LAN has the image `tools:1`, with busybox, redis-server, redis-cli, socat and jq.
+# With MACHINES_PACKAGES=PACKAGE,... `up` takes the root that has these too.
 # The kernel is the host's: the clock, modules and sysctls outside net.* cannot be changed.
 set -euo pipefail
 self=$(realpath "$0")
@@ -135,7 +136,7 @@ record_pid() {
 }
 
 cmd_up() {
-	cmd_root >/dev/null
+	cmd_root ${MACHINES_PACKAGES:+"$MACHINES_PACKAGES"} >/dev/null
 	mkdir -p "$(dirname "$group")"
 	mkdir "$group" || fail "end the group in $group with \`down\` first"
 	mkdir -m 1777 "$group/shared"
