@@ -12,7 +12,7 @@ set -euo pipefail
 self=$(realpath "$0")
 machine=$(dirname "$self")/machine.sh
 # qemu and ssh are taken from this root too, so the host needs neither.
-root=$("$machine" root linux-image-amd64,tiny-initramfs,udev,apparmor,wireguard-tools,e2fsprogs,dropbear-bin,qemu-system-x86,qemu-utils)
+root=$("$machine" root linux-image-amd64,tiny-initramfs,udev,netbase,apparmor,wireguard-tools,e2fsprogs,dropbear-bin,qemu-system-x86,qemu-utils)
 image=$root.image
 
 fail() {
