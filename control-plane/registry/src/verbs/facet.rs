@@ -99,6 +99,24 @@ impl Facet {
             Self::Scale => scale::scaled(row, old, &body),
         }
     }
+
+    /// Like [`Self::merge`], for what a patch has made of the whole object: metadata that is missing there was removed. That is how a
+    /// cloud-controller-manager takes the last finalizer off a Service.
+    pub(super) fn merge_patched(self, row: &Resource, old: &Value, patched: Value) -> Result<Value, Status> {
+        let writes_metadata = matches!(self, Self::Status | Self::Finalize | Self::Approval);
+        let is_removed = |field: &&str| {
+            writes_metadata
+                && *field != "managedFields"
+                && old["metadata"].get(*field).is_some()
+                && patched["metadata"].get(*field).is_none()
+        };
+        let removed: Vec<&str> = WRITTEN_WITH_STATUS.into_iter().filter(is_removed).collect();
+        let mut new = self.merge(row, old, patched)?;
+        for field in removed {
+            take(&mut new, &["metadata", field]);
+        }
+        Ok(new)
+    }
 }
 
 /// What the body claims about the object, so that it is checked.

@@ -127,7 +127,7 @@ impl Patcher<'_> {
         }
         metadata::identify(self.row, self.target, &mut patched)?;
         self.facet.to_stored(self.row, &mut patched);
-        let object = self.facet.merge(self.row, old, patched)?;
+        let object = self.facet.merge_patched(self.row, old, patched)?;
         Ok(Proposal { object, warnings, applied: applied && self.facet != Facet::Scale })
     }
 

@@ -231,3 +231,18 @@ async fn a_node_registers_with_its_status_and_a_status_write_keeps_labels() {
         (&json!("a"), &json!("4"))
     );
 }
+
+#[tokio::test]
+async fn a_patch_of_the_status_can_remove_the_last_finalizer() {
+    let world = world().await;
+    let held =
+        json!({"metadata": {"name": "n1", "labels": {"zone": "a"}, "finalizers": ["example.com/cleanup"]}});
+    world.create("nodes", held).await.unwrap();
+    world.delete("nodes", "n1", json!({})).await.unwrap();
+    let status = at("nodes", "n1").subresource("status");
+    let kept = world.patch(&status, PatchBody::Merge(json!({"metadata": {"labels": null}}))).await.unwrap();
+    assert_eq!(kept["metadata"].get("labels"), None);
+    assert_eq!(kept["metadata"]["finalizers"], json!(["example.com/cleanup"]));
+    world.patch(&status, PatchBody::Strategic(json!({"metadata": {"finalizers": null}}))).await.unwrap();
+    assert_eq!(world.get("nodes", "n1").await.unwrap_err().code, 404);
+}
