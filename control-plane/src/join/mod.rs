@@ -93,7 +93,7 @@ pub fn hostname() -> String {
 
 /// Why a machine that has not joined cannot use `--join` alone.
 fn no_token() -> Error {
-    Error::Refused("joining needs a token too: `kontiki token create` on a server makes one".to_owned())
+    Error::Refused("joining needs --token too: `kontiki token create` on a server makes one".to_owned())
 }
 
 /// The text of a file, or `None` if there is no such file.

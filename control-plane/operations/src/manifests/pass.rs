@@ -202,14 +202,17 @@ fn resolve<'a>(manifest: &'a Manifest, discovery: &Discovery) -> Result<Resolved
 }
 
 fn reason_to_keep(key: &Key, object: &Value, holder: Option<&str>) -> Option<String> {
-    let managers = object["metadata"]["managedFields"].as_array();
+    let entries = object["metadata"]["managedFields"].as_array().into_iter().flatten();
+    // A manifest with nothing but a name, as of many ServiceAccounts, leaves no entry.
+    let managers: Vec<&Value> =
+        entries.filter(|entry| entry.get("subresource").is_none()).map(|entry| &entry["manager"]).collect();
     if let Some(server) = holder {
         Some(format!("the server {server} has it too"))
     } else if KEPT.contains(&(key.0.as_str(), key.1.as_str())) {
         Some("objects of this kind are only deleted by hand".to_owned())
     } else if meta::annotation(object, PRUNE) == Some("false") {
         Some(format!("it has the annotation {PRUNE}"))
-    } else if !managers.into_iter().flatten().any(|entry| entry["manager"] == FIELD_MANAGER) {
+    } else if !managers.is_empty() && !managers.iter().any(|manager| **manager == FIELD_MANAGER) {
         Some("none of its fields is from a manifest".to_owned())
     } else {
         None
