@@ -22,7 +22,10 @@ impl Run {
         let renew: Hook = Box::new(|supervisor, _| install::renew_kubeconfig(supervisor.config().clone()));
         let upgrade: Hook = Box::new(|supervisor, _| commands::upgrade::participate(supervisor));
         let hooks = vec![renew, upgrade];
-        program::block_on(async move { Ok(service::run(hooks, program::until_asked_to_stop()?).await?) })?
+        program::block_on(async move {
+            let stop = program::until_asked_to_stop()?;
+            Ok(service::run(commands::upgrade::binary_to_start, hooks, stop).await?)
+        })?
     }
 }
 

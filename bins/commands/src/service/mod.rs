@@ -33,7 +33,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use crate::config::{self, Config};
+use crate::config::{self, Config, Role};
 
 /// The binary of the service.
 pub const BINARY: &str = "/usr/local/bin/kontiki";
@@ -68,13 +68,19 @@ pub enum Error {
 }
 
 /// Runs the roles of this machine until `stop`, and then stops them. Containers go on.
+///
+/// `first_binary` names what a role is started from, if that is not the installed binary.
 #[boxed]
-pub async fn run(hooks: Vec<Hook>, stop: CancellationToken) -> Result<(), Error> {
+pub async fn run(
+    first_binary: fn(Role) -> Option<PathBuf>,
+    hooks: Vec<Hook>,
+    stop: CancellationToken,
+) -> Result<(), Error> {
     let config = Config::installed()?.ok_or_else(|| {
         Error::Refused(format!("there is no {}: `kontiki install` writes it", config::FILE))
     })?;
     let _lock = Lock::take("run")?;
-    let supervisor = Supervisor::new(config);
+    let supervisor = Supervisor::new(config, first_binary);
     supervisor.tend();
     let mut tasks = JoinSet::new();
     for hook in hooks {

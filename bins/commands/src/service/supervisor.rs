@@ -72,9 +72,9 @@ struct Process {
 }
 
 impl Supervisor {
-    pub(super) fn new(config: Config) -> Self {
+    pub(super) fn new(config: Config, first_binary: fn(Role) -> Option<PathBuf>) -> Self {
         let slot = |role| {
-            let binary = crate::upgrade::binary_to_start(role).unwrap_or_else(|| BINARY.into());
+            let binary = first_binary(role).unwrap_or_else(|| BINARY.into());
             let next_start = Instant::now();
             let state = State { role, binary, process: None, exits: 0, failures: 0, next_start };
             Slot { busy: tokio::sync::Mutex::new(()), state: Mutex::new(state) }

@@ -16,7 +16,7 @@ mod record;
 
 pub use administrator::{Administrator, Proposal};
 pub use participant::participate;
-pub(crate) use record::binary_to_start;
+pub use record::binary_to_start;
 
 /// Why an upgrade, or a step of it, cannot be done.
 #[derive(Debug, thiserror::Error)]

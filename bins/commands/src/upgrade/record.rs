@@ -56,7 +56,7 @@ impl Record {
 }
 
 /// The new binary, if this role has passed its trial and the upgrade is not finalized.
-pub(crate) fn binary_to_start(role: Role) -> Option<PathBuf> {
+pub fn binary_to_start(role: Role) -> Option<PathBuf> {
     let record = Record::read(role).filter(|record| record.report.state == State::Upgraded)?;
     binary::path(&record.instruction.spec).ok()
 }
