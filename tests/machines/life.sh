@@ -230,13 +230,13 @@ chapter_restore() {
 	book s4 'kubectl delete node % % %' s1 s2 s3
 }
 
-# What Kontiki could leave on a machine.
+# What Kontiki could leave on a machine. The machine's address may change.
 footprint() {
 	on "$1" 'find /etc /opt /root /run /usr/local /var /home /sys/fs/cgroup -ignore_readdir_race \( -ipath "*kontiki*" -o -ipath "*kube*" -o -path "/var/log/pods" -o -path /var/log/containers -o -path "*cni*" \) -prune -print | sort
 		ps -eo comm | grep -vxE "bash|timeout|ps|grep|sort|\(sd-pam\)|systemd.*" | sort
 		findmnt --raw --noheadings --output TARGET | grep -v ^/run/
 		ip -brief link; ip -4 route show table all; ip rule; ip netns; nft list tables; systemctl list-units --all --no-legend "kontiki*"' |
-		grep -vxE '/home/operator/.kube|/usr/local/bin/kubectl'
+		grep -vxE '/home/operator/.kube|/usr/local/bin/kubectl' | sed "s/\b$(address "$1")\b/ADDRESS/g"
 }
 
 chapter_uninstall() {
