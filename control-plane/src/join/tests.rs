@@ -171,7 +171,7 @@ async fn a_node_and_the_membership_follow_a_lone_server_to_its_new_address() {
         join_address: Some(server.url()),
         ..agent::Options::default()
     };
-    assert_says(node::prepare(options.clone(), None).await, "needs a token");
+    assert_says(node::prepare(options.clone(), None).await, "needs --token");
     let options = node::prepare(options, Some(Invitation { address: server.url(), token })).await.unwrap();
     assert!(super::signing::certifies_address(&options));
     assert!(!super::signing::certifies_address(&agent::Options {
