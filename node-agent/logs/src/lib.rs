@@ -1,0 +1,1 @@
+//! Logs that outlive their pod on a Kontiki node: kept, searched and forwarded.
