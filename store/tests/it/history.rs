@@ -15,7 +15,7 @@ use store::engine::{Engine, memory::MemoryEngine, rocks::RocksEngine};
 use store::history::{Error, Moment, Undelete};
 use store::machine::{GcStep, command::Command};
 use store::{Handle, Listeners, Options, Seams, Server};
-use store_client::testing::{list, put};
+use store_client::testing::{DEADLINE, list, put};
 use store_client::{KeyRange, Kv, Op, Range, Revision, Txn};
 
 use crate::cluster::{Cluster, bind, put_surely, wait_for};
@@ -414,10 +414,15 @@ async fn a_disk_holds_what_there_is_and_the_window_and_no_more() {
     }
     // Some seconds of the window, and of what is removed and not given back yet.
     assert!(most < 250 << 20, "{most}");
-    wait_for("the last of the past to go", || {
-        (bytes_of(&scratch.path().join("state")) < 60 << 20).then_some(())
-    })
-    .await;
+    // Not judged by bytes: the last tables mix values and deletions, and wait in level 0 for more of their kind.
+    let (last, until) = (kv.revision().0, tokio::time::Instant::now() + DEADLINE);
+    loop {
+        match kv.history().revision_at(1).await {
+            Err(Error::Before { oldest: Some(oldest), .. }) if oldest.revision == last => break,
+            other => assert!(tokio::time::Instant::now() < until, "the last of the past stays: {other:?}"),
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
     server.stop().await.unwrap();
 }
 
