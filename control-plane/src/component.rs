@@ -22,6 +22,12 @@ pub enum Component {
     Dns,
     /// The enforcement of NetworkPolicies.
     NetworkPolicy,
+    /// `kontiki history`, `diff`, `undelete` and `rollback`, and the console's pages for them.
+    History,
+    /// Metrics of objects, the day of charts, and the search of logs.
+    Monitoring,
+    /// The web console and its port.
+    Console,
 }
 
 impl Component {
@@ -30,7 +36,12 @@ impl Component {
         match self {
             Self::Ingress => &["ingress-status", "gateway-status"],
             Self::LocalStorage => &["local-volume"],
-            Self::LoadBalancer | Self::Dns | Self::NetworkPolicy => &[],
+            Self::LoadBalancer
+            | Self::Dns
+            | Self::NetworkPolicy
+            | Self::History
+            | Self::Monitoring
+            | Self::Console => &[],
         }
     }
 }

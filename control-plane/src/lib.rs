@@ -39,6 +39,9 @@
 //! | `testing` | `kontiki::testing`: a cluster for tests, with simulated nodes | kube, the node agent |
 //! | `node` | `Agent`: a node that runs containers; Linux only | container runtime, pod network, DNS, ingress |
 //! | `virtual-ip` | [`Options::virtual_ip`]; Linux only | netlink |
+//! | `history` | history of objects, differences between moments, undelete and rollback | |
+//! | `monitoring` | metrics of objects, a day of charts, the search of logs | |
+//! | `console` | the web console | |
 //! | `full` | all of these | |
 
 #[cfg(feature = "node")]
@@ -87,6 +90,7 @@ pub mod roles;
 #[doc(hidden)]
 pub mod rotation;
 mod scheduling;
+mod services;
 mod start;
 mod storage;
 #[cfg(feature = "node")]

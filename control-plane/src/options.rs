@@ -120,7 +120,7 @@ pub struct Options {
     /// Directory of manifests that are applied server-side and pruned. None by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub manifests_dir: Option<PathBuf>,
-    /// Built-in components to switch off: `ingress`, `servicelb`, `local-storage`, `dns`, `network-policy`.
+    /// Built-in components to switch off: `ingress`, `servicelb`, `local-storage`, `dns`, `network-policy`, `history`, `monitoring`, `console`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disable: Vec<Component>,
     /// URL of the proxy for HTTPS requests to OpenID Connect issuers and S3. Webhooks never use it.

@@ -27,7 +27,7 @@ use crate::{
     pki::Pki,
     plugins::{self, Hosting},
     presence::Presence,
-    ranges, storage,
+    ranges, services, storage,
     tasks::Tasks,
     upgrade,
 };
@@ -115,6 +115,16 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         let changed = changed.map(|moved| moved.map_or(Ok(()), |why| Err(Error::Address(why))));
         tasks.spawn("the check of the address", changed.boxed());
     }
+    services::start(services::Wiring {
+        options: &options,
+        api: &api,
+        access: api.access(),
+        tasks: &mut tasks,
+        address,
+        pki: &pki,
+        in_memory,
+        is_hosted: host.is_some(),
+    })?;
     tasks.spawn("the API server", server.run(stop.clone()).map_err(Error::from).boxed());
     #[cfg(feature = "virtual-ip")]
     if let (Some(address), Some(store)) = (options.virtual_ip, store.clone()) {

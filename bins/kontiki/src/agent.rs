@@ -80,7 +80,7 @@ pub struct Agent {
     /// Maximum number of pods on the node [default: 110]
     #[arg(long, value_name = "NUMBER")]
     max_pods: Option<u32>,
-    /// Built-in components to switch off: ingress, servicelb, local-storage, dns, network-policy. Give all machines the same
+    /// Built-in components to switch off: ingress, servicelb, local-storage, dns, network-policy, history, monitoring, console. Give all machines the same
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     disable: Vec<Component>,
     /// Proxy for image pulls over plain HTTP

@@ -84,6 +84,7 @@ impl Drop for Slot {
 #[derive(Debug)]
 pub struct Inflight {
     messages: Arc<Pool>,
+    streams: Arc<Pool>,
     // Apart, like their priority levels, so that tenants cannot take the places of what runs the cluster.
     node_watches: Arc<Pool>,
     system_watches: Arc<Pool>,
@@ -96,6 +97,7 @@ impl Default for Inflight {
         let watches = || Pool::with_share(limits::WATCHES_MAX + limits::WATCHES_RESERVED, fair);
         Self {
             messages: Pool::new(limits::GRPC_MESSAGES_MAX),
+            streams: Pool::new(limits::SERVICE_STREAMS_MAX),
             node_watches: Pool::with_share(
                 limits::WATCHES_OF_NODES_MAX,
                 Share::Fixed(limits::WATCHES_PER_NODE_MAX),
@@ -113,6 +115,11 @@ impl Inflight {
             return Ok(None);
         }
         self.messages.enter(&who.caller.user).map(Some).ok_or_else(refused)
+    }
+
+    /// Takes a place for the lasting answer of a service.
+    pub fn enter_stream(&self, who: &Identity) -> Result<Slot, Status> {
+        self.streams.enter(&who.caller.user).ok_or_else(refused)
     }
 
     /// Takes a place for a watch while it is open.

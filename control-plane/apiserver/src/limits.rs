@@ -218,6 +218,12 @@ pub const TUNNEL_BUFFER_BYTES: usize = 32 * 1024;
 /// Bytes of an in-memory channel in flight per direction.
 pub const LOCAL_CHANNEL_BYTES: usize = 1024 * 1024;
 
+/// Lasting answers of services that are open at once, such as logs that are followed and live tables: some hundred open consoles.
+pub const SERVICE_STREAMS_MAX: usize = 1024;
+
+/// Bytes of an answer that a service reads whole: a page of a list.
+pub const NESTED_ANSWER_BYTES_MAX: usize = 16 * 1024 * 1024;
+
 /// Bytes of an answer read from a node agent that is not streamed.
 pub const NODE_ANSWER_BYTES_MAX: usize = 1024 * 1024;
 

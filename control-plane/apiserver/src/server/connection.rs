@@ -38,6 +38,8 @@ pub struct Connection {
     pub node: Option<NodeCertificate>,
     /// The other end, if it came by network.
     pub remote: Option<SocketAddr>,
+    /// Whether its requests are made on behalf of another, which has passed priority and fairness.
+    pub is_nested: bool,
     permit: Option<ConnectionPermit>,
     close: Notify,
 }
@@ -50,6 +52,7 @@ impl Connection {
             certificate: None,
             node: None,
             remote: None,
+            is_nested: false,
             permit: None,
             close: Notify::new(),
         }
@@ -118,6 +121,7 @@ pub async fn serve_tls(
         certificate,
         node,
         remote: Some(remote),
+        is_nested: false,
         permit: Some(permit),
         close: Notify::new(),
     };

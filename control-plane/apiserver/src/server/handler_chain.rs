@@ -33,6 +33,7 @@ use crate::{
     context::Context,
     dialer::{self, Dialer},
     discovery,
+    endpoint::{Lasting, Services},
     filters::{self, Filters},
     flow_control::{Classification, FlowControl},
     grpc,
@@ -62,8 +63,13 @@ pub(crate) struct HandlerChain {
     pub(super) aggregator: Arc<Aggregator>,
     pub(super) rest: rest::Handler,
     pub(super) discovery: discovery::Handler,
+    pub(super) services: Services,
     pub(crate) grpc: Arc<grpc::Handler>,
 }
+
+/// Marks a request that takes no seat, because the one on whose behalf it is made has one.
+#[derive(Clone, Copy)]
+struct Nested;
 
 impl HandlerChain {
     /// Reads the files that the options name, and puts the stages together.
@@ -149,6 +155,7 @@ impl HandlerChain {
             aggregator,
             rest,
             discovery,
+            services: Services::default(),
             grpc,
         })
     }
@@ -161,6 +168,9 @@ impl HandlerChain {
         request.headers_mut().insert(audit::AUDIT_ID, id.clone());
         if let Some(node) = &from.node {
             request.extensions_mut().insert(node.clone());
+        }
+        if from.is_nested {
+            request.extensions_mut().insert(Nested);
         }
         let work = AssertUnwindSafe(self.with_authentication(from, request)).catch_unwind();
         let mut response = work.await.unwrap_or_else(|_| {
@@ -234,7 +244,9 @@ impl HandlerChain {
         let answer = self.with_filters(&context, &class, &entry, request).await;
         let (mut response, code, took) = match answer {
             Ok(response)
-                if what.is_long_running() || response.status() == StatusCode::SWITCHING_PROTOCOLS =>
+                if what.is_long_running()
+                    || is_lasting(&response)
+                    || response.status() == StatusCode::SWITCHING_PROTOCOLS =>
             {
                 let code = response.status().as_u16();
                 let (response, took) = entry.lasts(response);
@@ -270,7 +282,11 @@ impl HandlerChain {
         }
         let long = what.is_long_running();
         let allotted = crate::deadline::allotted(context.query.get("timeout").filter(|_| !long))?;
-        let seats = self.filters.with_priority_and_fairness(class, &context.who, what).await?;
+        let is_nested = request.extensions().get::<Nested>().is_some();
+        let seats = match is_nested {
+            true => None,
+            false => self.filters.with_priority_and_fairness(class, &context.who, what).await?,
+        };
         if is_open {
             return Ok(present(context, Box::pin(discovery::serve(&self.discovery, context)).await?));
         }
@@ -293,17 +309,24 @@ impl HandlerChain {
             }
             let answer = match what.is_resource() {
                 true => Box::pin(rest::dispatch(&self.rest, context, request)).await?,
+                false if self.services.has(&what.path) => {
+                    Box::pin(self.services.serve(&self.rest.inflight, context, request)).await?
+                }
                 false => Box::pin(discovery::serve(&self.discovery, context)).await?,
             };
-            Ok(if long { answer } else { present(context, answer) })
+            Ok(if long || is_lasting(&answer) { answer } else { present(context, answer) })
         };
         if long {
             return work.await;
         }
         let deadline = tokio::time::Instant::now() + allotted;
         let answer = self.filters.with_timeout(deadline, &what.namespace, std::pin::pin!(work)).await?;
-        Ok(reply::until(deadline, seats, answer))
+        Ok(if is_lasting(&answer) { answer } else { reply::until(deadline, seats, answer) })
     }
+}
+
+fn is_lasting(response: &Response) -> bool {
+    response.extensions().get::<Lasting>().is_some()
 }
 
 fn is_grpc(headers: &HeaderMap) -> bool {

@@ -1,5 +1,6 @@
 //! The listening server: accepts connections, learns who is at the other end, and hands requests to the handler chain.
 
+pub(crate) mod access;
 mod connection;
 mod connection_limits;
 mod gathered_writes;
@@ -251,6 +252,11 @@ impl Handle {
         let mut from = Connection::local(Identity { caller }.authenticated());
         from.remote = Some(remote);
         self.chain.lifecycle.tasks.spawn(connection::serve(self.chain.clone(), stream, from));
+    }
+
+    /// The way in for what serves paths of its own; see [`endpoint`](crate::endpoint).
+    pub fn access(&self) -> access::Access {
+        access::Access::new(&self.chain)
     }
 
     /// Adds metrics to `/metrics` and health checks to `/healthz/plugins`, for as long as the server lives.

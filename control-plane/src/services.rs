@@ -1,0 +1,55 @@
+//! Starts what stands on the API server's [`endpoint`](apiserver::endpoint): history, monitoring and the console. Each is a cargo feature,
+//! and a [`Component`](crate::Component) that can be switched off.
+
+#![allow(dead_code, unused_variables, unused_mut, reason = "what is used depends on the features")]
+
+use std::net::SocketAddr;
+
+use apiserver::endpoint::Access;
+
+use crate::{Error, Options, pki::Pki, tasks::Tasks};
+
+/// The parts of a server that is bound and does not answer yet.
+pub(crate) struct Wiring<'a> {
+    pub(crate) options: &'a Options,
+    pub(crate) api: &'a apiserver::Handle,
+    pub(crate) access: Access,
+    /// A task must not end before `tasks.stop`, or the server ends with it.
+    pub(crate) tasks: &'a mut Tasks,
+    /// Where the API server listens.
+    pub(crate) address: SocketAddr,
+    pub(crate) pki: &'a Pki,
+    /// Whether the server has no data directory.
+    pub(crate) in_memory: bool,
+    /// Whether the embedding program brings the connections, as a simulation does. Such a server opens no socket.
+    pub(crate) is_hosted: bool,
+}
+
+pub(crate) fn start(mut wiring: Wiring<'_>) -> Result<(), Error> {
+    #[cfg(feature = "history")]
+    if !wiring.options.disable.contains(&crate::Component::History) {
+        start_history(&wiring);
+    }
+    #[cfg(feature = "monitoring")]
+    if !wiring.options.disable.contains(&crate::Component::Monitoring) {
+        start_monitoring(&mut wiring)?;
+    }
+    #[cfg(feature = "console")]
+    if !wiring.options.disable.contains(&crate::Component::Console) {
+        start_console(&mut wiring)?;
+    }
+    Ok(())
+}
+
+#[cfg(feature = "history")]
+fn start_history(wiring: &Wiring<'_>) {}
+
+#[cfg(feature = "monitoring")]
+fn start_monitoring(wiring: &mut Wiring<'_>) -> Result<(), Error> {
+    Ok(())
+}
+
+#[cfg(feature = "console")]
+fn start_console(wiring: &mut Wiring<'_>) -> Result<(), Error> {
+    Ok(())
+}
