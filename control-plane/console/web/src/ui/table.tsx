@@ -1,0 +1,46 @@
+import type { ComponentChildren } from "preact";
+import { Icon } from "./icon";
+
+export interface Column<Row> {
+  title: string;
+  cell: (row: Row) => ComponentChildren;
+  /** `wrap` for prose, `number`, `mono`, `muted`. */
+  class?: string;
+  /** The view sorted by this column, if it can be. */
+  sortHref?: string;
+  sorted?: "ascending" | "descending";
+}
+
+/** Draws all of its rows: whoever has many passes one page of them. */
+export function Table<Row>(props: {
+  label: string;
+  columns: Column<Row>[];
+  rows: Row[];
+  rowKey?: (row: Row) => string;
+}) {
+  return (
+    <div class="table" tabIndex={0} role="group" aria-label={props.label}>
+      <table>
+        <thead>
+          <tr>
+            {props.columns.map(({ title, sortHref, sorted, class: classes }) => (
+              <th scope="col" class={classes === "number" ? classes : undefined} aria-sort={sorted}>
+                {sortHref ? <a href={sortHref}>{title}</a> : title}
+                {sorted && <Icon name={sorted === "ascending" ? "up" : "down"} />}
+              </th>
+            ))}
+          </tr>
+        </thead>
+        <tbody>
+          {props.rows.map((row, index) => (
+            <tr key={props.rowKey?.(row) ?? index}>
+              {props.columns.map((column) => (
+                <td class={column.class}>{column.cell(row)}</td>
+              ))}
+            </tr>
+          ))}
+        </tbody>
+      </table>
+    </div>
+  );
+}
