@@ -248,6 +248,42 @@ pub fn needs_renewal(certificate_pem: &str, now: jiff::Timestamp) -> Result<bool
     Ok(now.as_second() < from || to - now.as_second() < (to - from) / 3)
 }
 
+/// When a certificate is valid, in seconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Validity {
+    /// The first second.
+    pub from_s: i64,
+    /// The end.
+    pub until_s: i64,
+}
+
+impl Validity {
+    /// A certificate is reported this long before it expires, or in the last tenth of its life if that is less.
+    const WARNING_S: i64 = 30 * 24 * 3600;
+
+    /// Reads it from the first certificate of a PEM text. `None` if that is damaged.
+    pub fn of(pem: &[u8]) -> Option<Self> {
+        let (_, block) = parse_x509_pem(pem).ok()?;
+        let certificate = block.parse_x509().ok()?;
+        let validity = certificate.validity();
+        Some(Self { from_s: validity.not_before.timestamp(), until_s: validity.not_after.timestamp() })
+    }
+
+    /// Says what an operator should know, as the rest of a sentence about the certificate: `has expired`.
+    pub fn check(self, now_s: i64) -> Result<(), String> {
+        let Self { from_s, until_s } = self;
+        if now_s < from_s {
+            Err("is not valid yet, unless this machine's clock is behind".to_owned())
+        } else if now_s >= until_s {
+            Err("has expired".to_owned())
+        } else if until_s - now_s < Self::WARNING_S.min((until_s - from_s) / 10) {
+            Err(format!("expires in {} hours", (until_s - now_s) / 3600))
+        } else {
+            Ok(())
+        }
+    }
+}
+
 /// The certificates or keys of a PEM text, each as PEM.
 pub fn blocks(pem: &str) -> impl Iterator<Item = &str> {
     let starts: Vec<usize> = pem.match_indices("-----BEGIN ").map(|(start, _)| start).collect();

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use apiserver::pki::Validity;
 use client::error::chain;
 use kontiki::{PodEncryption, pki::Pki};
 use rustix::fs::{Mode, OFlags, statvfs};
@@ -27,8 +28,6 @@ const FREE_INODES_MIN: u64 = 5000;
 const SYNCS: usize = 15;
 /// Every write of the API waits for a sync, and the store's heartbeats are 100 ms apart.
 const SYNC_MAX: Duration = Duration::from_millis(100);
-/// A certificate is reported this long before it expires, in seconds, or in the last tenth of its life if that is less.
-const EXPIRY_WARNING_S: i64 = 30 * 24 * 3600;
 /// What the rules for pods and Services need of nftables.
 const NFT_PROBE: &str = "add table inet t; add chain inet t c { type nat hook postrouting priority 100; }; \
                          add rule inet t c ct state new fib saddr type local masquerade";
@@ -262,9 +261,11 @@ pub(super) fn certificates(subject: &Subject) -> Result<Verdict, String> {
     }
     let (now, mut ends) = (i64::try_from(now_unix_ms() / 1000).unwrap_or(i64::MAX), Vec::new());
     for (file, remedy) in files {
-        let problem = validity(&file).and_then(|(from, until)| {
-            ends.push(until);
-            check_validity(from, until, now)
+        let pem = fs::read(&file).map_err(|why| format!("cannot be read: {why}"));
+        let validity = pem.and_then(|pem| Validity::of(&pem).ok_or_else(|| "is damaged".to_owned()));
+        let problem = validity.and_then(|validity| {
+            ends.push(validity.until_s);
+            validity.check(now)
         });
         findings.extend(
             problem
@@ -282,27 +283,6 @@ pub(super) fn certificates(subject: &Subject) -> Result<Verdict, String> {
         days.map_or_else(|| "none yet".to_owned(), |days| format!("valid for {days} more days")),
         findings,
     ))
-}
-
-/// Start and end of the first certificate in a file, in seconds since 1970.
-fn validity(file: &Path) -> Result<(i64, i64), String> {
-    let bytes = fs::read(file).map_err(|why| format!("cannot be read: {why}"))?;
-    let (_, pem) = x509_parser::pem::parse_x509_pem(&bytes).map_err(|_| "is damaged".to_owned())?;
-    let certificate = pem.parse_x509().map_err(|_| "is damaged".to_owned())?;
-    let validity = certificate.validity();
-    Ok((validity.not_before.timestamp(), validity.not_after.timestamp()))
-}
-
-fn check_validity(from: i64, until: i64, now: i64) -> Result<(), String> {
-    if now < from {
-        Err("is not valid yet, unless this machine's clock is behind".to_owned())
-    } else if now >= until {
-        Err("has expired".to_owned())
-    } else if until - now < EXPIRY_WARNING_S.min((until - from) / 10) {
-        Err(format!("expires in {} hours", (until - now) / 3600))
-    } else {
-        Ok(())
-    }
 }
 
 pub(super) fn service(subject: &Subject) -> Result<Verdict, String> {
@@ -351,7 +331,11 @@ mod tests {
         for (days, today, is_fine) in
             [(365, -1, false), (365, 330, true), (365, 340, false), (365, 365, false), (10, 8, true)]
         {
-            assert_eq!(check_validity(0, days * DAY, today * DAY).is_ok(), is_fine, "day {today} of {days}");
+            assert_eq!(
+                Validity { from_s: 0, until_s: days * DAY }.check(today * DAY).is_ok(),
+                is_fine,
+                "day {today} of {days}"
+            );
         }
     }
 }
