@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{
-    Error, Options, Prober,
+    Error, LogArchive, Options, Prober,
     cpu::{self, Cpus, topology::Topology},
     credential_provider::Providers,
     cri, csi, device, dra,
@@ -49,6 +49,7 @@ pub struct Agent {
     pub(crate) objects: Arc<dyn Objects>,
     runtime: Arc<dyn cri::Runtime>,
     isolate: Option<Isolate>,
+    log_archive: Option<Arc<dyn LogArchive>>,
     prober: Option<Arc<dyn Prober>>,
     health_checks: Vec<HealthCheck>,
     readiness_checks: Vec<HealthCheck>,
@@ -143,6 +144,7 @@ impl Agent {
             objects,
             runtime,
             isolate: None,
+            log_archive: None,
             prober: None,
             health_checks: Vec::new(),
             readiness_checks: Vec::new(),
@@ -169,6 +171,12 @@ impl Agent {
     /// Starts containers only after this has said yes.
     pub fn isolated_by(mut self, isolate: Isolate) -> Self {
         self.isolate = Some(isolate);
+        self
+    }
+
+    /// Hands logs to this before it removes them, and serves its search as `/keptLogs`.
+    pub fn with_log_archive(mut self, archive: Arc<dyn LogArchive>) -> Self {
+        self.log_archive = Some(archive);
         self
     }
 
@@ -253,6 +261,7 @@ impl Agent {
             options: self.options,
             runtime: self.runtime,
             isolate: self.isolate,
+            log_archive: self.log_archive,
             health_checks: self.health_checks,
             readiness_checks: self.readiness_checks,
             metrics: self.metrics,
@@ -319,7 +328,7 @@ fn spawn_upkeep(
     spawn(parts, "cgroups", qos_cgroups::run(shared(), shutdown()));
     spawn(parts, "CPUs", cpu::reconcile::run(shared(), shutdown()));
     spawn(parts, "images", gc::images::run(shared(), shutdown()));
-    spawn(parts, "logs", gc::logs::run(shared(), shutdown()));
+    spawn(parts, "logs", gc::logs::run(shared(), pods.clone(), shutdown()));
     Ok(())
 }
 

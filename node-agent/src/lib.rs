@@ -59,6 +59,7 @@ pub mod host;
 pub mod host_paths;
 pub mod keyed_mutex;
 pub mod limits;
+mod log_archive;
 pub mod manifest;
 pub mod node;
 pub mod options;
@@ -81,6 +82,7 @@ pub use volume::csi;
 
 pub use agent::{Agent, Handle};
 pub use error::Error;
+pub use log_archive::LogArchive;
 pub use node::neighbors::{Neighbor, Prober, TcpProber};
 pub use options::{MemorySwap, Options, ServerTls};
 pub use plugin::AgentPlugin;

@@ -176,6 +176,8 @@ pub const ORDERS_MAX: usize = 64;
 
 /// How often log sizes are looked at.
 pub const LOG_CHECK: Duration = Duration::from_secs(10);
+/// How long the agent waits for the archive of logs, which only links files, before it goes on without.
+pub const LOG_ARCHIVE_WAIT: Duration = Duration::from_secs(5);
 /// How often a followed log looks for more.
 pub const LOG_POLL: Duration = Duration::from_millis(100);
 /// Bytes of one log line that are kept in memory; the runtime splits at 16 KiB.

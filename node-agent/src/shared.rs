@@ -49,6 +49,8 @@ pub struct Shared {
     pub readiness_checks: Vec<HealthCheck>,
     /// What `/metrics` shows besides the agent's own.
     pub metrics: Vec<WriteMetrics>,
+    /// What keeps logs beyond their container, if anything does.
+    pub log_archive: Option<Arc<dyn crate::LogArchive>>,
     /// The API.
     pub client: client::Client,
     /// Events for people.

@@ -14,6 +14,7 @@ pub mod identity;
 #[doc(hidden)]
 pub mod known_bugs;
 pub mod kubeconfig;
+pub mod log_search;
 pub mod meta;
 pub mod names;
 pub mod objects;

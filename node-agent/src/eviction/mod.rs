@@ -21,6 +21,7 @@ pub mod storage;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -42,7 +43,7 @@ use self::{
 };
 use crate::{
     cri::{Selector, labels, v1},
-    gc, limits,
+    gc, limits, log_archive,
     pod::{orphan, plan::Stop, supervisor::Order},
     resources::{self, Qos},
     server::stats::value,
@@ -120,8 +121,14 @@ impl Watchdog {
     async fn look(&mut self) -> Option<Evicted> {
         let now = self.clock.now();
         let (mut observed, image_fs) = self.observe().await;
-        let crossed =
+        let mut crossed =
             [signal::crossed(&self.thresholds, &observed), self.soft.observe(&observed, now)].concat();
+        // Logs that are only kept go first: they must neither evict a pod nor keep one away.
+        while self.concerns_logs(&crossed, image_fs.as_deref()) && log_archive::shrink(&self.shared).await {
+            observed = self.measure(image_fs.as_deref());
+            crossed =
+                [signal::crossed(&self.thresholds, &observed), self.soft.observe(&observed, now)].concat();
+        }
         self.report(&crossed, now);
         if let Some(evicted) = self.check_storage(now).await {
             return Some(evicted);
@@ -135,6 +142,16 @@ impl Watchdog {
             (threshold, grace_s) = self.most_urgent(&observed, now)?;
         }
         self.evict(&threshold, &observed, grace_s).await
+    }
+
+    /// Whether one of these thresholds is about the disk that has the logs.
+    fn concerns_logs(&self, crossed: &[Threshold], image_fs: Option<&Path>) -> bool {
+        let options = &self.shared.options;
+        let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
+        crossed.iter().filter(|threshold| threshold.signal.pressure() == Pressure::Disk).any(|threshold| {
+            let of_images = image_fs.filter(|_| threshold.signal.name().starts_with("imagefs"));
+            device(of_images.unwrap_or(options.root_dir.as_path())) == device(&options.logs_dir())
+        })
     }
 
     /// The threshold to evict a pod for, and the seconds that the pod has to end.

@@ -9,14 +9,16 @@ use std::{
     time::Duration,
 };
 
+use client::Informer;
 use jiff::{Timestamp, civil::DateTime, tz::Offset};
+use k8s_openapi::api::core::v1::Pod;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::log_links;
 use crate::{
     cri::{self, Selector, v1},
-    limits,
+    limits, log_archive,
     shared::Shared,
     sys::clock::after,
 };
@@ -25,9 +27,11 @@ use crate::{
 const ROTATED: &str = "%Y%m%d-%H%M%S";
 
 /// Looks at the logs of running containers now and then until shutdown.
-pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
+pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: CancellationToken) {
     let work = async {
         loop {
+            let statics: Vec<Arc<Pod>> = shared.statics.read().values().cloned().collect();
+            log_archive::describe(&shared, [pods.list(), statics].concat()).await;
             if let Err(e) = check(&shared).await {
                 debug!(error = %e, "logs could not be looked at");
             }
@@ -55,6 +59,10 @@ async fn check(shared: &Shared) -> cri::Result<()> {
         match moved {
             Ok(Ok(false)) => {}
             Ok(Ok(true)) => {
+                // A later rotation removes this file.
+                if let Some(dir) = path.ancestors().nth(2) {
+                    log_archive::keep(shared, dir).await;
+                }
                 if let Err(e) = shared.runtime.reopen_log(&container.id).await {
                     warn!(path = %path.display(), error = %e, "a rotated log was not reopened");
                     put_back(&path);

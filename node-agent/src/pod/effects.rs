@@ -11,7 +11,7 @@ use tracing::warn;
 use super::{cgroup, qos_cgroups, sandbox as sandbox_config, start, worker::Outcome};
 use crate::{
     cri::{self, v1},
-    dra, env,
+    dra, env, log_archive,
     references::Hold,
     shared::Shared,
     spec,
@@ -103,6 +103,10 @@ async fn make_sandbox(shared: &Shared, pod: &Pod, attempt: u32) -> cri::Result<(
         return Err(cri::Error::new(cri::Kind::Failed, why));
     }
     let resolv_conf = shared.host.prepare_sandbox(&shared.options, pod).await.map_err(failed)?;
+    if shared.log_archive.is_some() {
+        let described = Arc::new(Pod { metadata: pod.metadata.clone(), ..Pod::default() });
+        log_archive::describe(shared, vec![described]).await;
+    }
     let mut config = sandbox_config::config(pod, &shared.options, attempt, &resolv_conf, users);
     config.linux.get_or_insert_default().resources = Some(cgroup::of_pod(shared, pod));
     shared.runtime.run_sandbox(config, &handler).await?;
@@ -150,6 +154,7 @@ pub(super) async fn remove_container(
         let logs = options.pod_log_dir(spec::namespace(&pod), spec::name(&pod), spec::uid(&pod));
         let words = start::termination_file(&options.pod_dir(spec::uid(&pod)), &name, restarts);
         let log = logs.join(start::log_path(&name, restarts));
+        log_archive::keep(&shared, &logs).await;
         shared.host.remove_container_files(words, log).await;
     }
     Outcome::Removed(outcome)
@@ -168,7 +173,9 @@ pub(super) async fn discard(shared: Arc<Shared>, pod: Arc<Pod>, containers: Vec<
             warn!(pod = spec::full_name(&pod), %error, "a container could not be removed to free the disk");
         }
     }
-    shared.host.remove_dirs(vec![options.pod_log_dir(spec::namespace(&pod), spec::name(&pod), uid)]).await;
+    let logs = options.pod_log_dir(spec::namespace(&pod), spec::name(&pod), uid);
+    log_archive::keep(&shared, &logs).await;
+    shared.host.remove_dirs(vec![logs]).await;
     Outcome::Discarded
 }
 

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use super::effects;
 use crate::{
     cri::{self, Selector, labels, v1},
-    limits,
+    limits, log_archive,
     shared::Shared,
 };
 
@@ -43,6 +43,9 @@ pub async fn remove_all(shared: &Arc<Shared>, uid: &str, grace_s_max: i64) -> cr
     }
     for container in &containers {
         shared.runtime.remove_container(&container.id).await?;
+    }
+    for dir in &logs {
+        log_archive::keep(shared, dir).await;
     }
     remove_files(shared, uid, logs).await;
     Ok(())

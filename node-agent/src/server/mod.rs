@@ -6,6 +6,7 @@
 //! | path | answers |
 //! |---|---|
 //! | `/containerLogs/{ns}/{pod}/{container}` | a log, followed if so asked |
+//! | `/keptLogs?search={JSON}` | a page of the lines that the [`LogArchive`](crate::LogArchive) finds |
 //! | `/logs/{path}` | a file or a directory of the node's `/var/log` |
 //! | `/exec/...`, `/attach/...`, `/portForward/...` | an upgraded connection, passed on to the runtime as it is |
 //! | `/pods`, `/stats/summary`, `/metrics`, `/metrics/resource`, `/metrics/cadvisor`, `/configz`, `/healthz` | what is going on |

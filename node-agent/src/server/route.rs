@@ -151,6 +151,7 @@ impl Routes {
             ["logs", path @ ..] if get => {
                 node_logs::answer(host_paths::node_logs(&self.shared.options), path).await
             }
+            ["keptLogs"] if get => self.kept_logs(&Query::of(request.uri().query())).await,
             ["containerLogs", namespace, pod, container] if get => {
                 let query = Query::of(request.uri().query());
                 self.logs(namespace, pod, container, &query).await
@@ -219,6 +220,20 @@ impl Routes {
         let frames = ReceiverStream::new(receiver).map(|chunk| chunk.map(Frame::data));
         let mut answer = Response::new(BodyExt::boxed_unsync(StreamBody::new(frames)));
         answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        Ok(answer)
+    }
+
+    async fn kept_logs(&self, query: &Query) -> Result<Response<Body>, Fault> {
+        let Some(archive) = &self.shared.log_archive else {
+            return Err(Fault::new(StatusCode::NOT_FOUND, "this node keeps no logs"));
+        };
+        let search = serde_json::from_str(query.get("search").unwrap_or_default())
+            .map_err(|why| Fault::new(StatusCode::BAD_REQUEST, format!("invalid search: {why}")))?;
+        let failed = |why: String| Fault::new(StatusCode::INTERNAL_SERVER_ERROR, why);
+        let found = archive.search(search).await.map_err(failed)?;
+        let json = serde_json::to_vec(&found).map_err(|why| failed(why.to_string()))?;
+        let mut answer = Response::new(full(json));
+        answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         Ok(answer)
     }
 

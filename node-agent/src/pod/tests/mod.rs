@@ -108,6 +108,7 @@ impl Node {
             readiness_checks: Vec::new(),
             metrics: Vec::new(),
             client: self.client.clone(),
+            log_archive: None,
             recorder,
             progress_recorder,
             host: Arc::new(crate::host::Local),

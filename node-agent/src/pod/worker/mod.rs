@@ -390,6 +390,7 @@ impl Worker {
         }
         let options = &self.shared.options;
         let logs = options.pod_log_dir(spec::namespace(&self.pod), spec::name(&self.pod), &self.uid);
+        crate::log_archive::keep(&self.shared, &logs).await;
         self.shared.host.remove_dirs(vec![options.pod_dir(&self.uid), logs]).await;
         self.shared.reporter.forget(&self.uid);
         self.shared.release(&self.uid);
