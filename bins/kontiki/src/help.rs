@@ -3,6 +3,7 @@
 use clap::{Command, Subcommand as _};
 
 const LOCAL: &str = "A cluster on this machine";
+const LOOK: &str = "What happens in a cluster, and what happened";
 const MACHINES: &str = "Servers and nodes";
 const SECURITY: &str = "Credentials and encryption";
 const STORE: &str = "The key-value store (as etcd and etcdctl)";
@@ -11,6 +12,7 @@ const OTHER: &str = "Other";
 fn heading_of(command: &str) -> &'static str {
     match command {
         "up" | "down" | "status" | "image" => LOCAL,
+        "console" | "logs" | "history" | "diff" | "undelete" | "rollback" | "addon" => LOOK,
         "install" | "uninstall" | "config" | "run" => MACHINES,
         "backup" | "restore" | "upgrade" | "doctor" => MACHINES,
         "server" | "agent" | "simulate" | "leave" => MACHINES,
@@ -30,7 +32,7 @@ impl Grouped for Command {
         let (header, literal) = (*self.get_styles().get_header(), *self.get_styles().get_literal());
         let width = self.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
         let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
-        for heading in [LOCAL, MACHINES, SECURITY, STORE, OTHER] {
+        for heading in [LOCAL, LOOK, MACHINES, SECURITY, STORE, OTHER] {
             template += &format!("\n{header}{heading}:{header:#}\n");
             for command in self.get_subcommands().filter(|command| heading_of(command.get_name()) == heading)
             {

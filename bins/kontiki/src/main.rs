@@ -10,6 +10,7 @@ use crate::help::Grouped as _;
 mod agent;
 mod backup;
 mod certificate;
+mod cluster;
 mod config;
 mod doctor;
 mod down;
