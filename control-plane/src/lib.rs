@@ -73,6 +73,7 @@ pub mod join;
 #[cfg(feature = "kube")]
 mod kube_client;
 mod limits;
+mod metrics;
 mod options;
 #[cfg(feature = "node")]
 mod peers;

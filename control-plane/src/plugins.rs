@@ -1,11 +1,17 @@
 //! Hosts plugins in a server: each reaches the API over an in-memory channel under its own identity.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use client::{
     Connection, Identity, Leadership, Monitor, Plugin, Supervisor, election::Liveness, grpc::Remote,
+    metrics::Requests,
 };
-use futures::future::BoxFuture;
+use futures::{FutureExt as _, future::BoxFuture};
+use proto::prometheus::{Format, Kind, Page};
 use registry::Caller;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
@@ -14,6 +20,9 @@ use crate::Error;
 
 /// Threads of one runtime, so that a few long plans leave one for the informers.
 const THREADS: usize = 4;
+
+/// The sets of plugins that share threads and a page of metrics.
+const POOLS: [&str; 3] = ["scheduler", "controllers", "plugins"];
 
 /// How a server runs its plugins.
 pub(crate) struct Hosting {
@@ -39,22 +48,28 @@ pub(crate) fn host(
         ..Caller::default()
     };
     let own = api.clone();
-    let mut supervisor =
-        Supervisor::new(&hosting.name, Arc::new(Remote::from_channel(api.local_channel(server))))
-            .identities(move |identity: &Identity| {
-                let caller = Caller {
-                    user: identity.name().to_owned(),
-                    groups: identity.groups(),
-                    ..Caller::default()
-                };
-                Ok(Connection::in_memory(own.local_channel(caller)))
-            })
-            .lease_duration(Duration::from_secs(hosting.leadership_s))
-            .liveness(hosting.liveness);
+    let pool = |plugin: &Arc<dyn Plugin>| pool_of(&unit(&**plugin));
+    let pools = plugins.iter().map(|plugin| (plugin.name().to_owned(), pool(plugin))).collect();
+    let requests = BTreeMap::from(POOLS.map(|pool| (pool, Requests::default())));
+    let counts =
+        |plugin: &Arc<dyn Plugin>| (plugin.identity().name().to_owned(), requests[pool(plugin)].clone());
+    let requests_by_user: BTreeMap<String, Requests> = plugins.iter().map(counts).collect();
+    let mut supervisor = Supervisor::new(
+        &hosting.name,
+        Arc::new(Remote::from_channel(api.local_channel(server)).counted_in(requests["plugins"].clone())),
+    )
+    .identities(move |identity: &Identity| {
+        let caller =
+            Caller { user: identity.name().to_owned(), groups: identity.groups(), ..Caller::default() };
+        let requests = requests_by_user.get(identity.name()).cloned().unwrap_or_default();
+        Ok(Connection::in_memory_counted(own.local_channel(caller), requests))
+    })
+    .lease_duration(Duration::from_secs(hosting.leadership_s))
+    .liveness(hosting.liveness);
     let mut threads = Threads(Vec::new());
     if hosting.has_own_threads {
         let units: BTreeSet<String> = plugins.iter().map(|plugin| unit(&**plugin)).collect();
-        for pool in ["scheduler", "controllers", "plugins"] {
+        for pool in POOLS {
             let members: Vec<&String> = units.iter().filter(|name| pool_of(name) == pool).collect();
             if members.is_empty() {
                 continue;
@@ -69,7 +84,7 @@ pub(crate) fn host(
         }
     }
     let supervisor = supervisor.plugins(plugins);
-    api.add_report(Arc::new(Report(supervisor.monitor())));
+    api.add_report(Arc::new(Report { monitor: supervisor.monitor(), pools, requests }));
     let running = supervisor.prepare(stop).map_err(|why| Error::Options(why.to_string()))?;
     Ok(Box::pin(async move {
         let _threads = threads;
@@ -94,16 +109,46 @@ fn pool_of(unit: &str) -> &'static str {
     }
 }
 
-/// Shows the plugins at `/metrics` and `/healthz/plugins`.
-struct Report(Monitor);
+/// Shows the plugins at `/metrics` and `/healthz/plugins`, and the scheduler and the controllers on pages of their own.
+struct Report {
+    monitor: Monitor,
+    /// By plugin.
+    pools: BTreeMap<String, &'static str>,
+    /// By pool.
+    requests: BTreeMap<&'static str, Requests>,
+}
+
+impl Report {
+    /// Answers whether a plugin of the pool runs here.
+    fn write_pool(&self, pool: &str, text: &mut String) -> bool {
+        self.requests[pool].write(text);
+        self.monitor
+            .write_standard_metrics(&|plugin| self.pools.get(plugin).is_some_and(|of| *of == pool), text)
+    }
+}
 
 impl apiserver::Report for Report {
     fn metrics(&self, text: &mut String) {
-        self.0.write_metrics(text);
+        self.monitor.write_metrics(text);
+        self.write_pool("plugins", text);
+    }
+
+    fn component_metrics(&self, component: &str) -> Option<BoxFuture<'static, Option<String>>> {
+        let (pool, lease) = match component {
+            "scheduler" => ("scheduler", "kube-scheduler"),
+            "controller-manager" => ("controllers", "kube-controller-manager"),
+            _ => return None,
+        };
+        let (mut text, mut page) = (String::new(), Page::new(Format::Plain));
+        let is_leader = self.write_pool(pool, &mut text);
+        page.family("leader_election_master_status", Kind::Gauge, "Whether the component leads here.")
+            .value(&[("name", lease)], f64::from(u8::from(is_leader)));
+        text.push_str(&page.end());
+        Some(std::future::ready(Some(text)).boxed())
     }
 
     fn health(&self) -> Vec<(String, Result<(), String>)> {
-        self.0.health()
+        self.monitor.health()
     }
 }
 

@@ -89,6 +89,7 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     if let Some(backups) = backups {
         api.add_report(backups);
     }
+    api.add_report(Arc::new(crate::metrics::Report(etcd_api.as_ref().map(|(_, routes)| routes.clone()))));
     let rotating_ca = ca.as_ref().map(tokio::sync::watch::Sender::subscribe);
     if let (Some(ca), Some((member, etcd))) = (ca, etcd_api.clone()) {
         let (options, registry, api) = (options.clone(), registry.clone(), api.clone());

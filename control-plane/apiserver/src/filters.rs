@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use api::Status;
 use registry::{Registry, offload};
 use tokio::time::Instant;
+use tracing::Instrument as _;
 
 use crate::{
     audit::{Auditor, Entry, Origin},
@@ -14,6 +15,7 @@ use crate::{
     flow_control::{Classification, FlowControl, Seats},
     metrics::Metrics,
     request::Attributes,
+    traces,
 };
 
 /// The stages between authentication and a handler.
@@ -68,12 +70,19 @@ impl Filters {
         who: &Identity,
         what: &Attributes,
     ) -> Result<Option<Seats>, Status> {
-        self.flow_control.enter(&self.registry, class, who, what).await
+        let span = traces::stage("priority and fairness");
+        let seats = self.flow_control.enter(&self.registry, class, who, what).instrument(span).await;
+        seats.inspect_err(|_| _ = self.metrics.rejected.inc())
     }
 
     /// Authorizes the user and the attributes of an audit entry, and notes the decision there.
     pub async fn with_authorization(&self, entry: &Entry<'_>) -> Result<(), Status> {
-        entry.authorized(self.authorizer.authorize(entry.user(), entry.attributes()).await)
+        entry.authorized(
+            self.authorizer
+                .authorize(entry.user(), entry.attributes())
+                .instrument(traces::stage("authorization"))
+                .await,
+        )
     }
 
     /// Runs the handler of an action until the deadline.
@@ -85,7 +94,10 @@ impl Filters {
     ) -> Result<T, Status> {
         match tokio::time::timeout_at(deadline, self.offload.run(namespace, handler)).await {
             Ok(outcome) => outcome,
-            Err(_) => Err(Status::timeout("request did not complete within the allotted timeout")),
+            Err(_) => {
+                self.metrics.timed_out.inc();
+                Err(Status::timeout("request did not complete within the allotted timeout"))
+            }
         }
     }
 

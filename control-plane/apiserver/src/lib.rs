@@ -78,6 +78,7 @@ mod served;
 mod server;
 mod tables;
 mod token_request;
+mod traces;
 mod type_checking;
 mod watch_pacing;
 mod webhook;
@@ -85,6 +86,7 @@ mod websocket;
 
 pub use audit::{Error as AuditError, Options as AuditOptions};
 pub use authn::delegated::Options as DelegatedAuthenticationOptions;
+pub use discovery::KUBERNETES_VERSION;
 pub use http_proxy::HttpProxy;
 pub use options::{ClientCertificate, Options, Pem, PemError, StaticToken};
 pub use report::Report;

@@ -426,3 +426,7 @@ pub const REVOCATIONS_RETRY: Duration = Duration::from_millis(50);
 
 /// How long a request waits until the day of use is written to the Secret of its token. The label is a hint, and not worth more.
 pub const TOKEN_USE_RECORD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Combinations of verb, resource, scope and code that `/metrics` tells apart. A busy cluster has some hundreds. Custom resources
+/// come and go, so further ones are counted without their resource.
+pub const METRIC_SERIES_MAX: usize = 4096;

@@ -1,7 +1,8 @@
 //! Counters in the Prometheus text format, under kube-apiserver's names.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
+use parking_lot::RwLock;
 use prometheus_client::{
     encoding::{EncodeLabelSet, text},
     metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
@@ -9,24 +10,42 @@ use prometheus_client::{
 };
 use registry::Registry;
 
-use crate::{flow_control, request::Attributes};
+use crate::{flow_control, limits, request::Attributes};
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct RequestLabels {
+/// Upstream's buckets for its objectives. Rules name the bounds 1, 5 and 30.
+const SLI_BOUNDS_S: [f64; 21] = [
+    0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0,
+    45.0, 60.0,
+];
+
+/// Upstream's buckets for what is left of a certificate, in hours.
+const EXPIRY_BOUNDS_H: [f64; 14] =
+    [0.0, 0.5, 1.0, 2.0, 6.0, 12.0, 24.0, 48.0, 96.0, 168.0, 720.0, 2160.0, 4320.0, 8640.0];
+
+type Histograms = Family<Operation, Histogram, fn() -> Histogram>;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct Operation {
     verb: &'static str,
     group: String,
     version: String,
     resource: String,
     subresource: String,
-    code: u16,
+    scope: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct LatencyLabels {
-    verb: &'static str,
-    group: String,
-    resource: String,
-    subresource: String,
+struct RequestLabels {
+    code: u16,
+    #[prometheus(flatten)]
+    operation: Operation,
+}
+
+/// All that a request counts in, so that it looks up once.
+struct Series {
+    requests: Counter,
+    /// None for what lasts, such as a watch.
+    durations: Option<[Histogram; 2]>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -38,7 +57,14 @@ struct PluginLabels {
 pub struct Metrics {
     registry: Metered,
     requests: Family<RequestLabels, Counter>,
-    latency: Family<LatencyLabels, Histogram, fn() -> Histogram>,
+    /// With our buckets, and with those of upstream's objectives.
+    durations: [Histograms; 2],
+    series: RwLock<HashMap<RequestLabels, Series>>,
+    expiry: Histogram,
+    /// Requests that got no seat.
+    pub rejected: Counter,
+    /// Requests that were ended at their deadline.
+    pub timed_out: Counter,
     /// Seats and queues.
     pub flow_control: flow_control::Metrics,
     /// Watches that are open.
@@ -68,10 +94,30 @@ impl Metrics {
         let mut registry = Metered::default();
         let requests = Family::default();
         registry.register("apiserver_request", "Requests by verb, resource and code", requests.clone());
-        let latency: Family<LatencyLabels, Histogram, fn() -> Histogram> =
-            Family::new_with_constructor(buckets);
+        let latency = Histograms::new_with_constructor(buckets);
         let help = "Time from the request to the begin of its answer";
         registry.register_with_unit("apiserver_request_duration", help, Unit::Seconds, latency.clone());
+        let sli = Histograms::new_with_constructor(|| Histogram::new(SLI_BOUNDS_S));
+        registry.register_with_unit("apiserver_request_sli_duration", help, Unit::Seconds, sli.clone());
+        for scope in ["resource", "namespace", "cluster"] {
+            // Rules add the three scopes up, and have no result while one is missing.
+            drop(sli.get_or_create_owned(&Operation { verb: "LIST", scope, ..Operation::default() }));
+        }
+        let expiry = Histogram::new(EXPIRY_BOUNDS_H.map(|hours| hours * 3600.0));
+        let help = "What is left of the client certificate of a request";
+        registry.register_with_unit(
+            "apiserver_client_certificate_expiration",
+            help,
+            Unit::Seconds,
+            expiry.clone(),
+        );
+        let ended = Family::<[(&'static str, &'static str); 1], Counter>::default();
+        let [rejected, timed_out] = ["429", "504"].map(|code| ended.get_or_create_owned(&[("code", code)]));
+        registry.register(
+            "apiserver_request_terminations",
+            "Requests that the server ended to protect itself",
+            ended,
+        );
         let flow_control = flow_control::Metrics::new(&mut registry);
         let watches = Gauge::default();
         registry.register("apiserver_longrunning_requests", "Open watches", watches.clone());
@@ -88,7 +134,21 @@ impl Metrics {
         let audit_lost = Family::default();
         let help = "Audit records that were lost, by what could not take them";
         registry.register("apiserver_audit_error", help, audit_lost.clone());
-        Self { registry, requests, latency, flow_control, watches, tunnels, panics, audit_events, audit_lost }
+        Self {
+            registry,
+            requests,
+            durations: [latency, sli],
+            series: RwLock::default(),
+            expiry,
+            rejected,
+            timed_out,
+            flow_control,
+            watches,
+            tunnels,
+            panics,
+            audit_events,
+            audit_lost,
+        }
     }
 
     /// Counts the audit records that `plugin` could not take.
@@ -96,37 +156,77 @@ impl Metrics {
         self.audit_lost.get_or_create(&PluginLabels { plugin }).clone()
     }
 
-    /// Counts a finished request. Labels come from closed sets only: what is not served counts as `other`.
+    /// Counts a finished request. Labels come from closed sets only: what is not served counts without a resource.
     pub fn request(&self, known: &Registry, what: &Attributes, code: u16, took: Duration) {
-        let row = known.catalog().get(&what.gvr()).cloned();
-        let (group, version, resource, subresource) = match row {
-            Some(row) => {
-                let subresource =
-                    row.subresource(&what.subresource).map(|s| s.name.clone()).unwrap_or_default();
-                (row.group.clone(), row.version.clone(), row.plural.clone(), subresource)
-            }
-            None => (String::new(), String::new(), String::new(), String::new()),
-        };
-        let verb = verb(&what.verb);
-        let latency = LatencyLabels {
-            verb,
-            group: group.clone(),
-            resource: resource.clone(),
-            subresource: subresource.clone(),
-        };
-        if !what.is_long_running() {
-            self.latency.get_or_create(&latency).observe(took.as_secs_f64());
+        let mut operation = Operation { verb: verb(&what.verb), ..Operation::default() };
+        if let Some(row) = known.catalog().get(&what.gvr()) {
+            operation.subresource =
+                row.subresource(&what.subresource).map(|s| s.name.clone()).unwrap_or_default();
+            operation.group.clone_from(&row.group);
+            operation.version.clone_from(&row.version);
+            operation.resource.clone_from(&row.plural);
+            operation.scope = scope(what);
         }
-        self.requests
-            .get_or_create(&RequestLabels { verb, group, version, resource, subresource, code })
-            .inc();
+        self.count(RequestLabels { code, operation }, (!what.is_long_running()).then_some(took));
     }
 
-    /// The text of `/metrics`.
+    fn count(&self, mut labels: RequestLabels, took: Option<Duration>) {
+        let known = self.series.read();
+        if let Some(series) = known.get(&labels) {
+            return series.count(took);
+        }
+        if known.len() >= limits::METRIC_SERIES_MAX {
+            let Operation { verb, scope, .. } = labels.operation;
+            labels.operation = Operation { verb, scope, ..Operation::default() };
+            // A pod behind a proxy answers with any code.
+            labels.code = labels.code.min(500) / 100 * 100;
+            if let Some(series) = known.get(&labels) {
+                return series.count(took);
+            }
+        }
+        drop(known);
+        let series = self.series_of(&labels, took.is_some());
+        self.series.write().entry(labels).or_insert(series).count(took);
+    }
+
+    fn series_of(&self, labels: &RequestLabels, is_timed: bool) -> Series {
+        let timed = |family: &Histograms| family.get_or_create_owned(&labels.operation);
+        Series {
+            requests: self.requests.get_or_create_owned(labels),
+            durations: is_timed.then(|| self.durations.each_ref().map(timed)),
+        }
+    }
+
+    /// Notes when the client certificate of a request expires.
+    pub fn client_certificate(&self, not_after: jiff::Timestamp) {
+        self.expiry.observe((not_after.as_second() - jiff::Timestamp::now().as_second()).max(0) as f64);
+    }
+
+    /// The text of `/metrics`, without `# EOF`.
     pub fn text(&self) -> String {
         let mut out = String::new();
-        text::encode(&mut out, &self.registry).expect("writing to a String does not fail");
+        text::encode_registry(&mut out, &self.registry).expect("writing to a String does not fail");
         out
+    }
+}
+
+impl Series {
+    fn count(&self, took: Option<Duration>) {
+        self.requests.inc();
+        if let (Some(took), Some(durations)) = (took, &self.durations) {
+            durations.iter().for_each(|histogram| histogram.observe(took.as_secs_f64()));
+        }
+    }
+}
+
+/// How much a request is about. Each scope has its own objective for latency.
+fn scope(what: &Attributes) -> &'static str {
+    if !what.name.is_empty() || what.verb == "create" {
+        "resource"
+    } else if what.namespace.is_empty() {
+        "cluster"
+    } else {
+        "namespace"
     }
 }
 
@@ -142,4 +242,23 @@ fn verb(verb: &str) -> &'static str {
         ("deletecollection", "DELETECOLLECTION"),
     ];
     VERBS.iter().find(|(word, _)| *word == verb).map_or("OTHER", |(_, shown)| shown)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resources_that_come_and_go_cannot_make_series_without_end() {
+        let metrics = Metrics::new();
+        for number in 0..limits::METRIC_SERIES_MAX + 500 {
+            let operation = Operation { verb: "GET", resource: format!("r{number}"), ..Operation::default() };
+            metrics.count(RequestLabels { code: 404, operation }, None);
+        }
+        let text = metrics.text();
+        let counters: Vec<_> =
+            text.lines().filter(|line| line.starts_with("apiserver_request_total{")).collect();
+        assert_eq!(counters.len(), limits::METRIC_SERIES_MAX + 1);
+        assert!(counters.iter().any(|line| line.contains(r#"code="400""#) && line.ends_with(" 500")));
+    }
 }

@@ -47,6 +47,7 @@ pub mod isolation;
 pub mod labels;
 pub mod limits;
 pub mod local_volumes;
+pub mod metrics;
 pub mod neighbors;
 pub mod nodes;
 pub mod peers;

@@ -16,7 +16,11 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
-use crate::{backoff::Backoff, limits};
+use crate::{
+    backoff::Backoff,
+    limits,
+    metrics::{Durations, QueueSample},
+};
 
 /// What can wait in a queue.
 pub trait Key: Clone + Eq + Hash + Ord + Send + Sync + std::fmt::Debug + 'static {}
@@ -45,13 +49,15 @@ struct State<K> {
     /// Taken from the end. A key that is not in `deferred` any more is skipped.
     backlog: Vec<K>,
     deferred: HashSet<K>,
-    /// In `ready` or `deferred`, or to be put into `ready` once its worker is done.
-    dirty: HashSet<K>,
-    working: HashSet<K>,
+    /// In `ready` or `deferred`, or to be put into `ready` once its worker is done; and since when.
+    dirty: HashMap<K, Instant>,
+    working: HashMap<K, Instant>,
     failures: HashMap<K, u32>,
     due: HashMap<K, Instant>,
     by_time: BTreeMap<(Instant, K), ()>,
     metrics: Metrics,
+    waited: Durations,
+    worked: Durations,
     closed: bool,
 }
 
@@ -83,12 +89,14 @@ impl<K: Key> Queue<K> {
             ready: VecDeque::new(),
             backlog: Vec::new(),
             deferred: HashSet::new(),
-            dirty: HashSet::new(),
-            working: HashSet::new(),
+            dirty: HashMap::new(),
+            working: HashMap::new(),
             failures: HashMap::new(),
             due: HashMap::new(),
             by_time: BTreeMap::new(),
             metrics: Metrics::default(),
+            waited: Durations::default(),
+            worked: Durations::default(),
             closed: false,
         };
         Self { shared: Arc::new(Shared { state: Mutex::new(state), changed: Notify::new(), backoff }) }
@@ -204,11 +212,19 @@ impl<K: Key> Queue<K> {
         let state = self.shared.state.lock();
         Metrics { depth: state.depth(), ..state.metrics }
     }
+
+    /// The same with times, for `workqueue_*`.
+    pub(crate) fn sample(&self) -> QueueSample {
+        let counts = self.metrics();
+        let state = self.shared.state.lock();
+        let longest_work = state.working.values().min().map(Instant::elapsed).unwrap_or_default();
+        QueueSample { counts, waited: state.waited, worked: state.worked, longest_work }
+    }
 }
 
 impl<K: Key> State<K> {
     fn add(&mut self, key: K) {
-        if self.dirty.contains(&key) {
+        if self.dirty.contains_key(&key) {
             if self.deferred.remove(&key) {
                 self.ready.push_back(key);
             }
@@ -219,10 +235,10 @@ impl<K: Key> State<K> {
             return;
         }
         self.metrics.added += 1;
-        if !self.working.contains(&key) {
+        if !self.working.contains_key(&key) {
             self.ready.push_back(key.clone());
         }
-        self.dirty.insert(key);
+        self.dirty.insert(key, Instant::now());
     }
 
     /// Answers whether the key is due earlier than it was.
@@ -263,8 +279,11 @@ impl<K: Key> State<K> {
         let is_turn = (self.metrics.started + 1).is_multiple_of(limits::QUEUE_BACKLOG_TURN);
         let deferred = if is_turn || self.ready.is_empty() { self.take_deferred() } else { None };
         let key = deferred.or_else(|| self.ready.pop_front())?;
-        self.dirty.remove(&key);
-        self.working.insert(key.clone());
+        let now = Instant::now();
+        if let Some(since) = self.dirty.remove(&key) {
+            self.waited.observe(now - since);
+        }
+        self.working.insert(key.clone(), now);
         self.metrics.started += 1;
         Some(key)
     }
@@ -283,8 +302,10 @@ impl<K: Key> State<K> {
     }
 
     fn done(&mut self, key: &K) {
-        self.working.remove(key);
-        if self.dirty.contains(key) {
+        if let Some(since) = self.working.remove(key) {
+            self.worked.observe(since.elapsed());
+        }
+        if self.dirty.contains_key(key) {
             self.ready.push_back(key.clone());
         }
     }

@@ -51,6 +51,10 @@ pub(crate) struct Placed {
     /// What plugins have reserved for it.
     pub(crate) reserved: Reservations,
     pub(crate) binder: BoundBy,
+    /// When its cycle began.
+    pub(crate) begun: tokio::time::Instant,
+    /// When its first cycle began.
+    pub(crate) first_tried: tokio::time::Instant,
 }
 
 impl Placed {

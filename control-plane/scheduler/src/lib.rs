@@ -44,6 +44,7 @@ mod images;
 mod known;
 mod label_index;
 pub mod limits;
+mod metrics;
 mod plugins;
 mod pod;
 mod post_filter;

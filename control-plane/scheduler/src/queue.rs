@@ -60,6 +60,8 @@ struct Waiting {
     failures: u32,
     /// Something helpful happened while the pod was taken: do not park it on what was true before.
     helped: bool,
+    /// When its first cycle began.
+    since: Option<Instant>,
 }
 
 /// The queue.
@@ -92,7 +94,10 @@ impl Queue {
             }
             None => {
                 let place = SubQueue::Taken;
-                self.waiting.insert(uid.to_owned(), Waiting { place, priority, failures: 0, helped: false });
+                self.waiting.insert(
+                    uid.to_owned(),
+                    Waiting { place, priority, failures: 0, helped: false, since: None },
+                );
                 self.activate(uid);
             }
         }
@@ -133,6 +138,11 @@ impl Queue {
         if self.waiting.get(uid).is_some_and(|waiting| waiting.place.due().is_some()) {
             self.activate(uid);
         }
+    }
+
+    /// Since when a pod is being scheduled: the `now` of the first call for it.
+    pub fn since(&mut self, uid: &str, now: Instant) -> Instant {
+        self.waiting.get_mut(uid).map_or(now, |waiting| *waiting.since.get_or_insert(now))
     }
 
     /// Whether a pod was tried in vain before.

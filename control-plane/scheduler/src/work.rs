@@ -28,6 +28,7 @@ use crate::{
     evict::{Evicted, Eviction},
     extender::Consultation,
     gang::{Gangs, PodGroup},
+    metrics::{Metrics, Outcome},
     pod::Pod,
     profile::Profile,
     queue::Queue,
@@ -55,6 +56,7 @@ pub(crate) struct Work {
     /// UID of each known pod by key, since a deletion delivers only the key.
     uids: HashMap<ObjectKey, String>,
     reporter: Reporter,
+    metrics: Metrics,
     client: Client,
     /// Pods whose claims are being bound.
     claiming: usize,
@@ -91,6 +93,7 @@ impl Work {
                 .then(|| context.informers.select(Selection::of_fields("spec.nodeName="))),
             reporter: Reporter::new(context, &options.profiles, caches.pods.clone()),
             client: context.client.clone(),
+            metrics: Metrics::new(context),
             schedulers,
             queue: Queue::new(options.backoff),
             options,
@@ -149,6 +152,7 @@ impl Work {
         for (victim, outcome) in victims {
             match outcome {
                 Ok(()) => {
+                    self.metrics.victims.inc();
                     let message = format!("Preempted by pod {} on node {node}", preemptor.uid);
                     self.reporter.event(
                         &preemptor.scheduler,
@@ -182,6 +186,7 @@ impl Work {
             self.devices_changed();
         }
         let Err(why) = outcome else { return Some(placed) };
+        self.metrics.attempted(Outcome::Error, placed.begun.elapsed());
         let pod = &placed.pod;
         warn!(pod = %pod.key(), node = placed.node, why, "a pod could not be prepared for its binding");
         if !self.is_confirmed(pod) {
@@ -201,10 +206,13 @@ impl Work {
             self.help_those_who_count_others();
         }
         for (placed, outcome) in outcomes {
-            let Placed { pod, node, reserved, .. } = placed;
+            let Placed { pod, node, reserved, begun, first_tried, .. } = placed;
+            let result = if outcome.is_ok() { Outcome::Scheduled } else { Outcome::Error };
+            self.metrics.attempted(result, begun.elapsed());
             match outcome {
                 Ok(()) => {
                     reserved.post_bind();
+                    self.metrics.pod.observe(first_tried.elapsed().as_secs_f64());
                     self.waiting.remove(&pod.uid);
                     self.queue.remove(&pod.uid);
                     let message = format!("Successfully assigned {} to {node}", pod.key());

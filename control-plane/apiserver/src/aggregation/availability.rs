@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use api::{Status, objects::Target};
 use futures::{StreamExt as _, stream};
+use proto::prometheus::{Format, Kind, Page};
 use registry::{Caller, WriteOptions, bootstrap};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
@@ -92,6 +93,43 @@ async fn changed(aggregator: &Aggregator, seen: &Revisions) {
     }
 }
 
+/// The times at which an extension server did not answer.
+#[derive(Default)]
+pub(super) struct Outages {
+    is_unavailable: bool,
+    by_reason: BTreeMap<&'static str, u32>,
+}
+
+impl Outages {
+    fn note(&mut self, reason: Option<&'static str>) {
+        if let Some(reason) = reason.filter(|_| !self.is_unavailable) {
+            *self.by_reason.entry(reason).or_default() += 1;
+        }
+        self.is_unavailable = reason.is_some();
+    }
+}
+
+impl Aggregator {
+    /// Appends `aggregator_unavailable_apiservice` and its count.
+    pub fn write_metrics(&self, text: &mut String) {
+        let (all, mut page) = (self.outages.lock(), Page::new(Format::Plain));
+        let help = "Whether an extension server does not answer.";
+        let mut family = page.family("aggregator_unavailable_apiservice", Kind::Gauge, help);
+        for (name, outages) in all.iter() {
+            family.value(&[("name", name)], f64::from(u8::from(outages.is_unavailable)));
+        }
+        // As a counter, its family would have the gauge's name in OpenMetrics.
+        let help = "How often an extension server ceased to answer.";
+        let mut family = page.family("aggregator_unavailable_apiservice_total", Kind::Gauge, help);
+        for (name, outages) in all.iter() {
+            for (reason, count) in &outages.by_reason {
+                family.value(&[("name", name), ("reason", reason)], f64::from(*count));
+            }
+        }
+        text.push_str(&page.end());
+    }
+}
+
 /// An APIService that names an extension server.
 struct Registered {
     api_service: Value,
@@ -116,9 +154,13 @@ fn registered(aggregator: &Aggregator) -> Option<Vec<Registered>> {
 async fn look(aggregator: &Aggregator, seen: &mut Revisions) -> bool {
     let Some(all) = registered(aggregator) else { return false };
     aggregator.asked.lock().retain(|key, _| all.iter().any(|one| one.key == *key));
+    let name = |one: &Registered| api::meta::name(&one.api_service).to_owned();
+    aggregator.outages.lock().retain(|known, _| all.iter().any(|one| name(one) == *known));
     let look_at = |one: Registered| async move {
         // Discovery has the answer before anybody reads the condition.
         let learned = learn(aggregator, &one).await;
+        let reason = learned.as_ref().err().map(|(reason, _)| *reason);
+        aggregator.outages.lock().entry(name(&one)).or_default().note(reason);
         let written = match &learned {
             Ok(()) => tell(aggregator, one.api_service, "True", "Passed", "all checks passed").await,
             Err((reason, why)) => tell(aggregator, one.api_service, "False", reason, why).await,

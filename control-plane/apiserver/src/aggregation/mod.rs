@@ -42,6 +42,8 @@ pub struct Aggregator {
     identity: ArcSwap<Option<FrontProxy>>,
     /// What came of the last question to each server, by group and version.
     asked: Mutex<BTreeMap<(String, String), DiscoveryResult>>,
+    /// How often each APIService that exists became unavailable, by its name and the reason; and whether it is now.
+    outages: Mutex<BTreeMap<String, availability::Outages>>,
 }
 
 /// What came of asking an extension server.
@@ -79,6 +81,7 @@ impl Aggregator {
             clients: Clients::new(Arc::new(Endpoints::new(registry.downgrade())), dialer),
             identity: ArcSwap::from_pointee(None),
             asked: Mutex::default(),
+            outages: Mutex::default(),
         }
     }
 }

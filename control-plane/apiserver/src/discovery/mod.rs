@@ -83,6 +83,7 @@ pub async fn serve(handler: &Handler, context: &Context) -> Result<Response, Sta
         ["version"] => Ok(reply::json(200, &version())),
         ["metrics"] => Ok(metrics(handler)),
         ["metrics", "slis"] => Ok(health::indicators(&handler.readiness).await),
+        ["metrics", component] => component_metrics(handler, component).await,
         ["api"] => aggregated::or(&handler.aggregator, context, groups::core_versions, true),
         ["apis"] => aggregated::or(&handler.aggregator, context, groups::group_list, false),
         ["api", "v1"] => groups::resources(context, "", "v1"),
@@ -176,13 +177,23 @@ fn platform() -> &'static str {
 }
 
 fn metrics(handler: &Handler) -> Response {
-    const END: &str = "# EOF\n";
     let mut text = handler.metrics.text();
-    text.truncate(text.trim_end_matches(END).len());
+    handler.aggregator.write_metrics(&mut text);
     for report in handler.reports.read().iter() {
         report.metrics(&mut text);
     }
-    text.push_str(END);
+    exposition(text)
+}
+
+/// The page of another component in this process. Collectors know each as a job of its own.
+async fn component_metrics(handler: &Handler, component: &str) -> Result<Response, Status> {
+    let page = handler.reports.read().iter().find_map(|report| report.component_metrics(component));
+    let text = page.ok_or_else(Status::no_such_resource)?.await;
+    text.map(exposition).ok_or_else(|| Status::unavailable("the component gave no metrics"))
+}
+
+fn exposition(mut text: String) -> Response {
+    text.push_str("# EOF\n");
     reply::bytes(200, "application/openmetrics-text; version=1.0.0; charset=utf-8", text)
 }
 

@@ -24,6 +24,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use proto::objects::objects_server::ObjectsServer;
 use registry::{AuditAnnotations, Registry};
 use tower::ServiceExt;
+use tracing::Instrument as _;
 
 use crate::{
     aggregation::{self, Aggregator, Elsewhere},
@@ -39,7 +40,7 @@ use crate::{
     reply::{BoxError, Response},
     request::Attributes,
     resource_metrics::ResourceMetrics,
-    served,
+    served, traces,
     watch_pacing::WatchPacing,
 };
 
@@ -265,15 +266,23 @@ impl Call {
     ) -> Result<T, Status> {
         let filters = &self.handler.filters;
         let class = filters.classify(&self.who, what);
-        let seats = filters.with_priority_and_fairness(&class, &self.who, what).await?;
-        filters.with_authorization(entry).await?;
-        let server = self.route(what).await?;
+        let span = traces::request(&self.who, what, None);
+        let failed = |status: &Status| _ = span.record("code", status.code);
+        let seats = filters
+            .with_priority_and_fairness(&class, &self.who, what)
+            .instrument(span.clone())
+            .await
+            .inspect_err(failed)?;
+        filters.with_authorization(entry).instrument(span.clone()).await.inspect_err(failed)?;
+        let server = self.route(what).await.inspect_err(failed)?;
         // A watch has its seat until it begins. Nobody knows when another server lets it begin.
         let _seats = seats.filter(|_| !(what.is_long_running() && server.is_some()));
         filters::assert_authorized(entry, &self.who, what);
         let deadline = tokio::time::Instant::now() + limits::REQUEST_TIMEOUT;
         let action = std::pin::pin!(action(server));
-        filters.with_timeout(deadline, &what.namespace, action).await
+        let outcome = filters.with_timeout(deadline, &what.namespace, action).instrument(span.clone()).await;
+        span.record("code", outcome.as_ref().err().map_or(200, |status| status.code));
+        outcome
     }
 
     fn ended<T>(

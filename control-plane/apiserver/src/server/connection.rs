@@ -34,6 +34,8 @@ pub struct Connection {
     pub peer: Peer,
     /// The client certificate, if one was shown.
     pub certificate: Option<Certificate>,
+    /// When that certificate expires.
+    pub not_after: Option<jiff::Timestamp>,
     /// Set if the certificate is a node's and the connection can be upgraded.
     pub node: Option<NodeCertificate>,
     /// The other end, if it came by network.
@@ -50,6 +52,7 @@ impl Connection {
         Self {
             peer: Peer::Fixed(who),
             certificate: None,
+            not_after: None,
             node: None,
             remote: None,
             is_nested: false,
@@ -115,10 +118,12 @@ pub async fn serve_tls(
         None => std::future::pending().boxed(),
     };
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
-    let node = if is_http2 { None } else { node_certificate(&peer, stream.get_ref().1.peer_certificates()) };
+    let not_after = expiry(stream.get_ref().1.peer_certificates());
+    let node = if is_http2 { None } else { node_certificate(&peer, not_after) };
     let connection = Connection {
         peer,
         certificate,
+        not_after,
         node,
         remote: Some(remote),
         is_nested: false,
@@ -138,12 +143,15 @@ pub async fn serve_tls(
     flusher.drive(serving.as_mut()).await;
 }
 
-fn node_certificate(peer: &Peer, chain: Option<&[CertificateDer<'_>]>) -> Option<NodeCertificate> {
+fn node_certificate(peer: &Peer, not_after: Option<jiff::Timestamp>) -> Option<NodeCertificate> {
     let Peer::Certificate(who) = peer else { return None };
-    let node = who.node()?.to_owned();
+    Some(NodeCertificate { node: who.node()?.to_owned(), not_after: not_after? })
+}
+
+fn expiry(chain: Option<&[CertificateDer<'_>]>) -> Option<jiff::Timestamp> {
     let (_, leaf) = x509_parser::parse_x509_certificate(chain?.first()?).ok()?;
     let not_after = jiff::Timestamp::from_second(leaf.validity().not_after.timestamp());
-    Some(NodeCertificate { node, not_after: not_after.unwrap_or(jiff::Timestamp::MAX) })
+    Some(not_after.unwrap_or(jiff::Timestamp::MAX))
 }
 
 /// Waits for the client's first bytes, and says whether it has closed the connection since. A busy server that signed handshakes for

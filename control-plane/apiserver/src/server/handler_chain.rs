@@ -20,6 +20,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version, header}
 use hyper::body::Incoming;
 use registry::Registry;
 use tokio::sync::watch;
+use tracing::Instrument as _;
 
 use super::{Error, connection::Connection};
 use crate::{
@@ -47,7 +48,7 @@ use crate::{
     reply::{self, Response},
     request::{self, Attributes},
     resource_metrics::ResourceMetrics,
-    rest, served, webhook,
+    rest, served, traces, webhook,
 };
 
 /// The stages of a request, and the handlers at their end.
@@ -207,6 +208,9 @@ impl HandlerChain {
                 Err(status) => return refused(&Identity::default(), &status),
             };
         from.belongs_to(&sender);
+        if let Some(not_after) = from.not_after {
+            self.discovery.metrics.client_certificate(not_after);
+        }
         let is_acting = !sender.is_anonymous() && impersonate::is_asked(&headers);
         let acting = match is_acting {
             false => None,
@@ -241,7 +245,8 @@ impl HandlerChain {
         let entry = self.filters.with_audit(&sender, acting.as_ref(), what, &origin).await;
         context.audit = entry.objects();
         let class = self.filters.classify(&context.who, what);
-        let answer = self.with_filters(&context, &class, &entry, request).await;
+        let span = traces::request(&context.who, what, Some(&context.headers));
+        let answer = self.with_filters(&context, &class, &entry, request).instrument(span.clone()).await;
         let (mut response, code, took) = match answer {
             Ok(response)
                 if what.is_long_running()
@@ -262,6 +267,7 @@ impl HandlerChain {
                 (response, code, entry.answered(code, Some(&status)))
             }
         };
+        span.record("code", code);
         self.filters.count(what, code, took);
         class.tell(response.headers_mut());
         response

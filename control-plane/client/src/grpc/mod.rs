@@ -51,7 +51,7 @@ use self::{
     endpoints::{Endpoints, Fault, Route},
     multiplex::SharedStream,
 };
-use crate::limits;
+use crate::{limits, metrics::Requests};
 
 /// The verbs on a remote API server. Cheap to clone.
 ///
@@ -75,6 +75,7 @@ pub struct Remote {
     shared_stream: Arc<Mutex<Weak<SharedStream>>>,
     /// The last answer of discovery, so that an unchanged one is not sent again.
     discovered: Arc<parking_lot::Mutex<Option<Arc<Discovery>>>>,
+    requests: Requests,
 }
 
 impl Remote {
@@ -133,12 +134,23 @@ impl Remote {
         self.endpoints.replace(endpoints, tls)
     }
 
+    /// The counts of its calls, and of those of the clients that share its connections.
+    pub fn metrics(&self) -> Requests {
+        self.requests.clone()
+    }
+
+    /// The same client, which counts its calls together with others.
+    pub fn counted_in(self, requests: Requests) -> Self {
+        Self { requests, ..self }
+    }
+
     fn of(endpoints: Endpoints) -> Self {
         Self {
             credentials: None,
             endpoints: Arc::new(endpoints),
             shared_stream: Arc::default(),
             discovered: Arc::default(),
+            requests: Requests::default(),
         }
     }
 
@@ -178,13 +190,23 @@ impl Remote {
         Ok(stream::Watch { requests, incoming, endpoints, route, silence_max })
     }
 
-    async fn call<T, F, Fut>(&self, repeatable: Repeatable, call: F) -> Result<T, Status>
+    /// Makes a call, and counts it as the HTTP `method` that would do the same.
+    async fn call<T, F, Fut>(
+        &self,
+        method: &'static str,
+        repeatable: Repeatable,
+        call: F,
+    ) -> Result<T, Status>
     where
         F: Fn(ObjectsClient<Transport>) -> Fut + Send + Sync,
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
         T: Send,
     {
-        Ok(self.call_routed(repeatable, call).await?.0)
+        let begun = tokio::time::Instant::now();
+        let answer = self.call_routed(repeatable, call).await;
+        let code = answer.as_ref().err().map_or(200, |status| status.code);
+        self.requests.count(method, code, begun.elapsed());
+        Ok(answer?.0)
     }
 
     /// Makes a call; also says which server answered it.
@@ -254,7 +276,7 @@ impl Objects for Remote {
             let request = wire::DiscoverRequest { tag: tag.clone() };
             async move { client.discover(request).await }
         };
-        let mut response = self.call(Repeatable::Always, send).await;
+        let mut response = self.call("GET", Repeatable::Always, send).await;
         if response.as_ref().is_err_and(|status| status.is(Reason::MethodNotAllowed)) {
             // During an upgrade another server may have this call already.
             let headers = self.headers().await?;
@@ -281,7 +303,7 @@ impl Objects for Remote {
             let request = request.clone();
             async move { client.get(request).await }
         };
-        Ok(self.call(Repeatable::Always, send).await?.body)
+        Ok(self.call("GET", Repeatable::Always, send).await?.body)
     }
 
     async fn read(&self, path: &str) -> Result<Bytes, Status> {
@@ -290,7 +312,7 @@ impl Objects for Remote {
             let request = request.clone();
             async move { client.read(request).await }
         };
-        Ok(self.call(Repeatable::Proxied, send).await?.body)
+        Ok(self.call("GET", Repeatable::Proxied, send).await?.body)
     }
 
     async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<List, Status> {
@@ -302,7 +324,7 @@ impl Objects for Remote {
                 Ok(tonic::Response::new(stream::gather(response.into_inner()).await?))
             }
         };
-        self.call(Repeatable::Always, send).await
+        self.call("GET", Repeatable::Always, send).await
     }
 
     async fn watch(&self, scope: &Scope, options: &WatchOptions) -> Result<WatchStream, Status> {
@@ -326,7 +348,7 @@ impl Objects for Remote {
             let request = request.clone();
             async move { client.create(request).await }
         };
-        Ok(self.call(Repeatable::IfNeverSent, send).await?.body)
+        Ok(self.call("POST", Repeatable::IfNeverSent, send).await?.body)
     }
 
     async fn update(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {
@@ -335,7 +357,7 @@ impl Objects for Remote {
             let request = request.clone();
             async move { client.update(request).await }
         };
-        Ok(self.call(Repeatable::IfNeverSent, send).await?.body)
+        Ok(self.call("PUT", Repeatable::IfNeverSent, send).await?.body)
     }
 
     async fn patch(
@@ -350,7 +372,7 @@ impl Objects for Remote {
             let request = request.clone();
             async move { client.patch(request).await }
         };
-        Ok(self.call(Repeatable::IfNeverSent, send).await?.body)
+        Ok(self.call("PATCH", Repeatable::IfNeverSent, send).await?.body)
     }
 
     async fn delete(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {
@@ -359,7 +381,7 @@ impl Objects for Remote {
             let request = request.clone();
             async move { client.delete(request).await }
         };
-        Ok(self.call(Repeatable::IfNeverSent, send).await?.body)
+        Ok(self.call("DELETE", Repeatable::IfNeverSent, send).await?.body)
     }
 
     async fn delete_collection(
@@ -374,7 +396,7 @@ impl Objects for Remote {
             let request = request.clone();
             async move { client.delete_collection(request).await }
         };
-        self.call(Repeatable::IfNeverSent, send).await.map(|_| ())
+        self.call("DELETE", Repeatable::IfNeverSent, send).await.map(|_| ())
     }
 
     async fn batch(
@@ -388,7 +410,7 @@ impl Objects for Remote {
             let request = request.clone();
             async move { client.batch(request).await }
         };
-        let response = self.call(Repeatable::IfNeverSent, send).await?;
+        let response = self.call("POST", Repeatable::IfNeverSent, send).await?;
         Ok(response.outcomes.into_iter().map(convert::outcome).collect())
     }
 }

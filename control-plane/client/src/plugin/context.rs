@@ -148,7 +148,8 @@ impl Context {
         controller: R,
         queue: Queue<R::Key>,
     ) {
-        let failed = queue.clone();
+        let (failed, sampled) = (queue.clone(), queue.clone());
+        self.run.report.queues.lock().push((name, Box::new(move || sampled.sample())));
         let controller: Arc<dyn Reconcile<Key = R::Key>> = Arc::new(controller);
         let work = driver::run(name, controller, queue, workers, self.shutdown.clone());
         self.spawn_driver(Box::pin(work), Box::new(move || failed.retry_now()));
@@ -171,6 +172,11 @@ impl Context {
     /// Exports a metric as `PLUGIN_name` while this run lasts. Register each name once per run.
     pub fn register_metric(&self, name: &str, help: &str, metric: impl Metric) {
         self.run.report.metrics.lock().register(name, help, metric);
+    }
+
+    /// Exports a metric under exactly this name, for a plugin that stands in for a component of Kubernetes. No other plugin may use the name.
+    pub fn register_standard_metric(&self, name: &str, help: &str, metric: impl Metric) {
+        self.run.report.standard_metrics.lock().register(name, help, metric);
     }
 
     /// Says whether the plugin can do its work, or why not. A run begins healthy. Being unhealthy restarts nothing.

@@ -9,6 +9,9 @@ use prometheus_client::{
     registry::Registry,
 };
 
+use crate::metrics::{self, QueueSample};
+
+type Sampler = Box<dyn Fn() -> QueueSample + Send>;
 type Labels = [(&'static str, String); 1];
 
 /// Health and metrics of the plugins of a [`Supervisor`](super::Supervisor). Cheap to clone.
@@ -30,6 +33,10 @@ pub(super) struct State {
 pub(super) struct Report {
     pub(super) health: Mutex<Result<(), String>>,
     pub(super) metrics: Mutex<Registry>,
+    /// Those without the plugin's prefix.
+    pub(super) standard_metrics: Mutex<Registry>,
+    /// By the name of their controller.
+    pub(super) queues: Mutex<Vec<(&'static str, Sampler)>>,
 }
 
 impl Report {
@@ -37,7 +44,12 @@ impl Report {
         // The name of a metric has no dashes and does not begin with a digit.
         let guard = if plugin.starts_with(|first: char| first.is_ascii_digit()) { "_" } else { "" };
         let prefix = format!("{guard}{}", plugin.replace('-', "_"));
-        Self { health: Mutex::new(Ok(())), metrics: Mutex::new(Registry::with_prefix(prefix)) }
+        Self {
+            health: Mutex::new(Ok(())),
+            metrics: Mutex::new(Registry::with_prefix(prefix)),
+            standard_metrics: Mutex::default(),
+            queues: Mutex::default(),
+        }
     }
 }
 
@@ -73,6 +85,27 @@ impl Monitor {
         registry.register("restarts", "Runs of the plugin that ended with an error or a panic", restarts);
         // Writing to a string does not fail.
         let _ = encode_registry(text, &registry);
+    }
+
+    /// Appends `workqueue_*` and the [standard metrics](super::Context::register_standard_metric) of the plugins whose names are
+    /// chosen. Answers whether one of them runs here.
+    pub fn write_standard_metrics(&self, is_chosen: &dyn Fn(&str) -> bool, text: &mut String) -> bool {
+        let (mut queues, mut is_running) = (BTreeMap::new(), false);
+        for (plugin, state) in self.all() {
+            let Some(report) = state.current.lock().clone().filter(|_| is_chosen(&plugin)) else { continue };
+            is_running = true;
+            let mut own = String::new();
+            if encode_registry(&mut own, &report.standard_metrics.lock()).is_ok() {
+                text.push_str(&own);
+            }
+            for (name, sample) in report.queues.lock().iter() {
+                let name =
+                    if queues.contains_key(*name) { format!("{plugin}/{name}") } else { (*name).to_owned() };
+                queues.insert(name, sample());
+            }
+        }
+        metrics::write_queues(&queues, text);
+        is_running
     }
 
     pub(super) fn state(&self, plugin: &str) -> Arc<State> {

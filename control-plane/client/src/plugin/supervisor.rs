@@ -74,6 +74,12 @@ impl Connection {
     pub fn in_memory(channel: Channel) -> Self {
         Self { objects: Arc::new(Remote::from_channel(channel.clone())), channel: Some(channel) }
     }
+
+    /// The same, with its calls counted in `requests`.
+    pub fn in_memory_counted(channel: Channel, requests: crate::metrics::Requests) -> Self {
+        let remote = Remote::from_channel(channel.clone()).counted_in(requests);
+        Self { objects: Arc::new(remote), channel: Some(channel) }
+    }
 }
 
 /// Why a supervisor cannot start.

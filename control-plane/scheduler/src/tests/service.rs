@@ -184,6 +184,8 @@ async fn bind_claim(api: &Api, name: &str, decision: Decision) -> Result<(), Str
         timeout: Duration::from_secs(60),
     };
     let placed = Placed {
+        first_tried: tokio::time::Instant::now(),
+        begun: tokio::time::Instant::now(),
         pod: crate::pod::Pod::read(&pod).unwrap(),
         node: "n".to_owned(),
         claims: vec![(ObjectKey::new("ns", name), decision)],

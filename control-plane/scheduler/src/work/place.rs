@@ -15,6 +15,7 @@ use crate::{
     extender::{Consultation, Verdict},
     framework::ClaimReservations,
     limits::{PRE_BINDING_MAX, ROUND_MAX},
+    metrics::Outcome,
     pod::Pod,
     post_filter::Candidate,
     reservations::Reservations,
@@ -56,6 +57,7 @@ impl Work {
                 }
             }
         }
+        self.metrics.pending.set(i64::try_from(self.waiting.len()).unwrap_or(i64::MAX));
         round
     }
 
@@ -109,6 +111,8 @@ impl Work {
             }
             return;
         }
+        let begun = Instant::now();
+        let first_tried = self.queue.since(&pod.uid, begun);
         let extenders = self.options.extenders.iter().filter(|one| one.judges() && one.cares_for(&pod));
         let extenders: Vec<_> = extenders.cloned().collect();
         let chosen = match answer {
@@ -129,13 +133,19 @@ impl Work {
                 Err(refused) => Err(refused),
             },
         };
+        let took = begun.elapsed();
+        self.metrics.algorithm.observe(took.as_secs_f64());
         match chosen {
-            Ok(slot) => self.place(pod, slot, round),
-            Err(refused) => self.refuse(&pod, &refused, round),
+            Ok(slot) => self.place(pod, slot, (first_tried, begun), round),
+            Err(refused) => {
+                let outcome = if refused.error.is_some() { Outcome::Error } else { Outcome::Unschedulable };
+                self.metrics.attempted(outcome, took);
+                self.refuse(&pod, &refused, round);
+            }
         }
     }
 
-    fn place(&mut self, pod: Pod, slot: Slot, round: &mut Round) {
+    fn place(&mut self, pod: Pod, slot: Slot, (first_tried, begun): (Instant, Instant), round: &mut Round) {
         let (node, uid) = (&self.cluster.nodes[slot], pod.uid.clone());
         let scheduler = &self.schedulers[&pod.scheduler];
         let extender =
@@ -157,6 +167,8 @@ impl Work {
             devices,
             reserved,
             binder,
+            begun,
+            first_tried,
         });
         // A gang may be larger than the bound, and would never be placed if it had to keep it.
         let has_room = self.claiming < self.options.claiming_max || self.attempt.is_some();

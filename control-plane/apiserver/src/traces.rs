@@ -1,0 +1,36 @@
+//! The spans of a request. They cost a comparison unless a subscriber of `tracing` wants the target `kontiki::trace`.
+
+use http::HeaderMap;
+use tracing::{Span, field::Empty};
+
+use crate::{authn::Identity, request::Attributes};
+
+/// The groups whose `traceparent` decides whether a request is traced, as in kube-apiserver.
+const TRUSTED: [&str; 2] = ["system:masters", "system:monitoring"];
+
+/// The span of an authenticated action. It has no query, which may hold a command's secrets.
+pub fn request(who: &Identity, what: &Attributes, headers: Option<&HeaderMap>) -> Span {
+    let header = |name: &str| headers?.get(name)?.to_str().ok();
+    tracing::debug_span!(
+        target: "kontiki::trace",
+        parent: None,
+        "request",
+        traceparent = header("traceparent"),
+        is_trusted = who.caller.groups.iter().any(|group| TRUSTED.contains(&group.as_str())),
+        audit_id = header("audit-id"),
+        user = who.caller.user.as_str(),
+        verb = what.verb.as_str(),
+        group = what.group.as_str(),
+        resource = what.resource.as_str(),
+        subresource = what.subresource.as_str(),
+        namespace = what.namespace.as_str(),
+        object = what.name.as_str(),
+        path = what.path.as_str(),
+        code = Empty,
+    )
+}
+
+/// The span of a part of the current request.
+pub fn stage(stage: &'static str) -> Span {
+    tracing::debug_span!(target: "kontiki::trace", "stage", stage)
+}
