@@ -93,4 +93,4 @@ pub use report::Report;
 // The tests of representations encode their bodies with it.
 #[doc(hidden)]
 pub use rest::cbor;
-pub use server::{Error, Handle, Server, Transport};
+pub use server::{Error, Handle, Server, Transport, frontend};

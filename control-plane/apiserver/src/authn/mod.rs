@@ -158,6 +158,11 @@ impl Authenticator {
         self.others.store(Arc::new(issuers));
     }
 
+    /// The first of the other issuers whose tokens may be meant for this audience.
+    pub fn provider(&self, audience: &str) -> Option<jwt::Provider> {
+        self.others.load().provider(audience)
+    }
+
     /// The issuer of service account tokens, if there is one.
     pub fn issuer(&self) -> Option<&token::Issuer> {
         self.issuer.as_ref()
@@ -298,7 +303,8 @@ pub fn unauthorized() -> Status {
     Status::failure(Reason::Unauthorized, "Unauthorized")
 }
 
-fn bearer(headers: &HeaderMap) -> Result<Option<String>, Status> {
+/// The bearer token of a request, if it has one.
+pub fn bearer(headers: &HeaderMap) -> Result<Option<String>, Status> {
     if let Some(value) = headers.get(header::AUTHORIZATION) {
         let text = value.to_str().map_err(|_| unauthorized())?.trim();
         let (scheme, token) = text.split_once(' ').unwrap_or((text, ""));

@@ -20,7 +20,7 @@ use super::{
     connection::{self, Connection},
 };
 use crate::{
-    authn::{Identity, Peer, unauthorized},
+    authn::Identity,
     connect::node,
     endpoint::Service,
     limits,
@@ -166,36 +166,6 @@ impl Access {
         request.headers_mut().insert(header::HOST, HeaderValue::try_from(host).map_err(Status::internal)?);
         let mut sender = nodes.connect(&address).await?;
         Ok(node::send(&mut sender, request.map(http_client::full)).await?.map(boxed_body))
-    }
-
-    /// The user of a bearer token, or 401.
-    #[boxed]
-    pub async fn authenticate(&self, token: &str) -> Result<Caller, Status> {
-        let chain = self.chain()?;
-        let (who, _) = chain.authenticator.token(token, &[]).await.map_err(|_| unauthorized())?;
-        Ok(who.caller)
-    }
-
-    /// Answers a request that came to another port as one to the server's own, upgrades included. It is of `caller`, whom the
-    /// embedding program has authenticated; without one, the bearer token of the request decides.
-    #[boxed]
-    pub async fn handle(
-        &self,
-        caller: Option<Caller>,
-        remote: SocketAddr,
-        mut request: Request<Incoming>,
-    ) -> http::Response<Body> {
-        let Ok(chain) = self.chain() else { return reply::status(&stopping()) };
-        let mut from = Connection::local(Identity::anonymous());
-        from.remote = Some(remote);
-        from.peer = match caller {
-            Some(caller) => {
-                request.headers_mut().remove(header::AUTHORIZATION);
-                Peer::Fixed(identity(&caller))
-            }
-            None => Peer::Unknown,
-        };
-        chain.handle(&from, request).await
     }
 
     fn chain(&self) -> Result<Arc<HandlerChain>, Status> {

@@ -42,6 +42,10 @@ pub struct Connection {
     pub remote: Option<SocketAddr>,
     /// Whether its requests are made on behalf of another, which has passed priority and fairness.
     pub is_nested: bool,
+    /// The client certificate with its intermediates, if one was shown.
+    pub chain: Option<Arc<[CertificateDer<'static>]>>,
+    /// Whether it came through a [`frontend`](super::frontend).
+    pub is_browser: bool,
     permit: Option<ConnectionPermit>,
     close: Notify,
 }
@@ -56,6 +60,8 @@ impl Connection {
             node: None,
             remote: None,
             is_nested: false,
+            chain: None,
+            is_browser: false,
             permit: None,
             close: Notify::new(),
         }
@@ -127,6 +133,8 @@ pub async fn serve_tls(
         node,
         remote: Some(remote),
         is_nested: false,
+        chain: stream.get_ref().1.peer_certificates().map(Arc::from),
+        is_browser: false,
         permit: Some(permit),
         close: Notify::new(),
     };

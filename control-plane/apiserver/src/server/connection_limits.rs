@@ -62,8 +62,13 @@ impl State {
 
 impl Connections {
     /// Places for so many strangers, and for the known what is left of [`limits::CONNECTIONS_MAX`].
-    pub fn new(strangers_max: usize) -> Arc<Self> {
-        let known_max = limits::CONNECTIONS_MAX.saturating_sub(strangers_max).max(1);
+    pub(crate) fn new(strangers_max: usize) -> Arc<Self> {
+        Self::with_limits(strangers_max, limits::CONNECTIONS_MAX.saturating_sub(strangers_max).max(1))
+    }
+
+    /// Places for so many connections of strangers, and so many of users. A new stranger takes the place of the oldest one of the
+    /// address that has most.
+    pub fn with_limits(strangers_max: usize, known_max: usize) -> Arc<Self> {
         Arc::new(Self { strangers_max, known_max, state: Mutex::default() })
     }
 

@@ -22,7 +22,7 @@ use registry::Registry;
 use tokio::sync::watch;
 use tracing::Instrument as _;
 
-use super::{Error, connection::Connection};
+use super::{Error, connection::Connection, frontend};
 use crate::{
     aggregation::{self, Aggregator},
     audit::{self, Auditor, Origin},
@@ -184,7 +184,7 @@ impl HandlerChain {
     }
 
     /// Reads the request line once, waits until the server is ready, and finds the user.
-    async fn with_authentication(&self, from: &Connection, request: Request<Incoming>) -> Response {
+    async fn with_authentication(&self, from: &Connection, mut request: Request<Incoming>) -> Response {
         let headers = request.headers().clone();
         let origin = Origin::new(request.uri(), &headers, from.remote);
         let query = Query::parse(request.uri().query().unwrap_or_default());
@@ -231,6 +231,17 @@ impl HandlerChain {
         }
         if !is_path {
             return refused(&sender, &Status::no_such_resource());
+        }
+        if from.is_browser
+            && let Err(status) = frontend::confine(&what)
+        {
+            return refused(&sender, &status);
+        }
+        if acting.is_none()
+            && self.services.has(&what.path)
+            && let Some(credential) = frontend::credential(from, &headers)
+        {
+            request.extensions_mut().insert(credential);
         }
         let (mut who, remote) = (who.clone(), from.remote.map(|remote| remote.ip()));
         if what.resource == "certificatesigningrequests" && who.node().is_some() {
@@ -335,7 +346,7 @@ fn is_lasting(response: &Response) -> bool {
     response.extensions().get::<Lasting>().is_some()
 }
 
-fn is_grpc(headers: &HeaderMap) -> bool {
+pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
     headers.get(header::CONTENT_TYPE).is_some_and(|v| v.as_bytes().starts_with(b"application/grpc"))
 }
 

@@ -10,14 +10,15 @@ use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A stream on which reads and writes fail once a future has ended.
-pub(super) struct Revocable<S> {
+pub struct Revocable<S> {
     stream: S,
     /// `None` once it has ended.
     revoked: Option<BoxFuture<'static, ()>>,
 }
 
 impl<S: Unpin> Revocable<S> {
-    pub(super) fn new(stream: S, revoked: BoxFuture<'static, ()>) -> Self {
+    /// Passes bytes through until `revoked` ends.
+    pub fn new(stream: S, revoked: BoxFuture<'static, ()>) -> Self {
         Self { stream, revoked: Some(revoked) }
     }
 

@@ -6,10 +6,11 @@ use api::certificates::Certificate;
 use arc_swap::ArcSwap;
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
+    client::verify_server_name,
     crypto::{CryptoProvider, aws_lc_rs},
-    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::{ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier},
 };
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
@@ -72,6 +73,9 @@ impl Reloadable {
 pub struct Settings {
     /// Performs handshakes.
     pub acceptor: TlsAcceptor,
+    /// The same without client certificates.
+    pub anonymous_acceptor: TlsAcceptor,
+    certificate: CertificateDer<'static>,
     front_proxy: Option<FrontProxy>,
     verifier: Arc<dyn ClientCertVerifier>,
     /// The settings that have replaced these.
@@ -94,6 +98,21 @@ impl Settings {
         match Certificate::read(leaf) {
             Ok(read) => (self.holder(x509::identity(&read.subject), leaf, intermediates), Some(read)),
             Err(_) => (Peer::Ambiguous, None),
+        }
+    }
+
+    /// Whether a handshake would accept these certificates now.
+    pub fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
+        chain.split_first().is_some_and(|(leaf, intermediates)| {
+            self.verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).is_ok()
+        })
+    }
+
+    /// Whether the server's certificate is valid for a DNS name or an IP address.
+    pub fn has_name(&self, host: &str) -> bool {
+        match (ParsedCertificate::try_from(&self.certificate), ServerName::try_from(host)) {
+            (Ok(certificate), Ok(name)) => verify_server_name(&certificate, &name).is_ok(),
+            (Err(_), _) | (_, Err(_)) => false,
         }
     }
 
@@ -155,16 +174,23 @@ fn settings(options: &Options) -> Result<Arc<Settings>, super::Error> {
         }
     };
     let verifier = verifier(&format!("{users}\n{}", proxies.unwrap_or_default()))?;
-    let mut config = ServerConfig::builder_with_provider(provider())
-        .with_safe_default_protocol_versions()
-        .map_err(Error::from)?
-        .with_client_cert_verifier(verifier.clone())
-        .with_single_cert(certificates, key)
-        .map_err(Error::from)?;
-    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    let (acceptor, next, is_replaced) =
-        (TlsAcceptor::from(Arc::new(config)), OnceLock::new(), CancellationToken::new());
-    Ok(Arc::new(Settings { acceptor, front_proxy, verifier, next, is_replaced }))
+    let accepting = |verifier: Arc<dyn ClientCertVerifier>| -> Result<TlsAcceptor, Error> {
+        let mut config = ServerConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()?
+            .with_client_cert_verifier(verifier)
+            .with_single_cert(certificates.clone(), key.clone_key())?;
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        Ok(TlsAcceptor::from(Arc::new(config)))
+    };
+    Ok(Arc::new(Settings {
+        acceptor: accepting(verifier.clone())?,
+        anonymous_acceptor: accepting(WebPkiClientVerifier::no_client_auth())?,
+        certificate: certificates[0].clone(),
+        front_proxy,
+        verifier,
+        next: OnceLock::new(),
+        is_replaced: CancellationToken::new(),
+    }))
 }
 
 fn verifier(authorities: &str) -> Result<Arc<dyn ClientCertVerifier>, Error> {

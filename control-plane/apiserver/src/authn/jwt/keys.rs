@@ -61,6 +61,15 @@ impl Keys {
         })
     }
 
+    /// Where the issuer is, and how it is reached.
+    pub fn provider(&self) -> super::Provider {
+        super::Provider {
+            issuer: self.issuer.clone(),
+            discovery: self.discovery.clone(),
+            http: self.http.clone(),
+        }
+    }
+
     /// Checks the signature, and answers what the token says.
     pub async fn verify(&self, token: &str) -> Result<Claims, String> {
         let failed = |why: &dyn std::fmt::Display| format!("oidc: verify token: {why}");

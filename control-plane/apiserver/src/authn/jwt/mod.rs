@@ -33,6 +33,17 @@ struct Issuer {
     mapping: Mapping,
 }
 
+/// An issuer as the clients of OpenID Connect need it.
+#[derive(Clone)]
+pub struct Provider {
+    /// Its name, as its tokens have it.
+    pub issuer: String,
+    /// The URL of its discovery document.
+    pub discovery: String,
+    /// A client that trusts its CA, and speaks only HTTPS.
+    pub http: http_client::Client,
+}
+
 /// All issuers of a file. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Issuers(Arc<[Issuer]>);
@@ -50,6 +61,12 @@ impl Issuers {
             Ok(Issuer { url: issuer.url, audiences: issuer.audiences, keys, mapping })
         });
         issuers.collect::<Result<Vec<_>, _>>().map(|issuers| Self(issuers.into()))
+    }
+
+    /// The first whose tokens may be meant for this audience.
+    pub fn provider(&self, audience: &str) -> Option<Provider> {
+        let issuer = self.0.iter().find(|issuer| issuer.audiences.iter().any(|own| own == audience))?;
+        Some(issuer.keys.provider())
     }
 
     /// Whose token it is; none when its issuer is not one of these.
@@ -99,7 +116,7 @@ fn check_times(claims: &Claims, now: i64) -> Result<(), String> {
 }
 
 /// What a token says before anybody checked it: only good for finding out who has to.
-fn unverified(token: &str) -> Option<Claims> {
+pub fn unverified(token: &str) -> Option<Claims> {
     let payload = token.split('.').nth(1)?;
     match api::schema::parse_json(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?.value {
         Value::Object(claims) => Some(claims),
