@@ -36,6 +36,7 @@ pub(crate) fn plugins(
             external_cloud_provider: options.cloud_provider.is_some()
                 || options.disable.contains(&Component::LoadBalancer),
             node_eviction: options.node_eviction,
+            local_volume_grace_seconds: options.local_volume_grace_s,
             ..controller_options(options.cluster_cidr, options.node_grace_s, pki.ca().to_owned())
         };
         let all = if is_generic { controllers::generic(settings) } else { controllers::all(settings) };

@@ -104,6 +104,8 @@ pub struct Options {
     pub leadership_s: u64,
     /// Node monitor grace period: seconds without a renewal of its Lease after which a node is not ready.
     pub node_grace_s: u64,
+    /// Seconds that a local volume keeps its data after its claim was deleted, so that `kontiki undelete` can bring both back.
+    pub local_volume_grace_s: u64,
     /// Eviction rates for nodes that are not ready. The defaults are upstream's.
     pub node_eviction: controllers::NodeEviction,
     /// Defaults and exemptions of Pod Security admission, as a `PodSecurityConfiguration`. By default all is allowed.
@@ -168,6 +170,7 @@ impl Default for Options {
             apis: Apis::Kubernetes,
             leadership_s: 10,
             node_grace_s: 40,
+            local_volume_grace_s: 3600,
             node_eviction: controllers::NodeEviction::default(),
             pod_security: registry::pod_security::PodSecurityConfiguration::default(),
             cloud_provider: None,

@@ -48,6 +48,8 @@ pub struct Shared {
     pub leadership_s: u64,
     /// Node monitor grace period: seconds without a renewal of its Lease after which a node is not ready.
     pub node_grace_s: u64,
+    /// Seconds that a local volume keeps its data after its claim was deleted, so that `kontiki undelete` can bring both back.
+    pub local_volume_grace_s: u64,
     /// Eviction rates for nodes that are not ready.
     pub node_eviction: controllers::NodeEviction,
 }
@@ -59,6 +61,7 @@ impl Default for Shared {
             cluster_cidr: defaults.cluster_cidr,
             leadership_s: 3,
             node_grace_s: defaults.node_grace_s,
+            local_volume_grace_s: defaults.local_volume_grace_s,
             node_eviction: defaults.node_eviction,
         }
     }
@@ -119,6 +122,7 @@ pub async fn controllers(options: Options, stop: CancellationToken) -> Result<()
     let settings = controllers::Options {
         external_cloud_provider: options.cloud_provider.is_some(),
         node_eviction: shared.node_eviction,
+        local_volume_grace_seconds: shared.local_volume_grace_s,
         ..built_in::controller_options(shared.cluster_cidr, shared.node_grace_s, ca)
     };
     let all = controllers::all(settings).map_err(|why| Error::Options(why.to_string()))?;

@@ -97,6 +97,8 @@ pub struct Options {
     /// Seconds that a deleted ServiceCIDR stays at least, so that every server has stopped taking addresses from it.
     /// Default 10, as upstream.
     pub service_cidr_grace_seconds: u64,
+    /// Seconds that a local volume keeps its data after its claim was deleted. Default 0.
+    pub local_volume_grace_seconds: u64,
     /// Certificates of the cluster CA as PEM, published in every namespace; empty publishes none.
     pub root_ca: String,
     /// Private key of one of those certificates as PEM, to sign requests for certificates; empty signs none.
@@ -125,6 +127,7 @@ impl Default for Options {
             autoscaler_tolerance: 0.1,
             external_cloud_provider: false,
             service_cidr_grace_seconds: 10,
+            local_volume_grace_seconds: 0,
             root_ca: String::new(),
             signing_key: Secret::default(),
             rotating_ca: None,

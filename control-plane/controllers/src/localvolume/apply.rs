@@ -1,7 +1,7 @@
 //! Makes and removes volumes. Everything here may happen twice.
 
 use client::{
-    Error,
+    Error, clock,
     driver::After,
     local_volumes, refs,
     typed::Deletion,
@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::{
     Controller,
-    plan::{self, FINALIZER, Provision, Retire},
+    plan::{self, FINALIZER, Provision, Reprieve, Retire},
 };
 use crate::limits;
 
@@ -60,6 +60,9 @@ impl Controller {
         match plan::retire(&volume) {
             Retire::Nothing => return Ok(After::Change),
             Retire::Remove if !refs::is_terminating(&volume) => {
+                if let Some(after) = self.reprieve(&volume).await? {
+                    return Ok(after);
+                }
                 let deletion = Deletion {
                     resource_version: volume.metadata.resource_version.clone(),
                     ..Deletion::of_uid(refs::uid(&volume))
@@ -92,6 +95,28 @@ impl Controller {
             _ => Ok(After::Change),
         }
     }
+
+    /// When to look again at a released volume that is not to go yet.
+    async fn reprieve(&self, volume: &PersistentVolume) -> Result<Option<After>, Error> {
+        let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+        let key =
+            reference.and_then(|reference| reference.namespace.as_deref().zip(reference.name.as_deref()));
+        let claim = match key {
+            Some((namespace, name)) => self.client.find::<PersistentVolumeClaim>(namespace, name).await?,
+            None => None,
+        };
+        let node = self.nodes.list().into_iter().find(|node| plan::is_on(volume, node));
+        Ok(match plan::reprieve(volume, claim.as_ref(), node.as_deref(), self.grace, clock::now()) {
+            Reprieve::None => None,
+            Reprieve::Wait(left) => Some(After::Delay(left)),
+            Reprieve::Rebind(uid) => {
+                let patch = json!({"spec": {"claimRef": {"uid": uid, "resourceVersion": null}}});
+                self.client.merge_seen(volume, patch).await?;
+                Some(After::Change)
+            }
+            Reprieve::Rebound => Some(After::Change),
+        })
+    }
 }
 
 #[cfg(test)]
@@ -119,6 +144,7 @@ mod tests {
             volumes: informers.get(),
             classes: informers.get(),
             nodes: informers.get(),
+            grace: std::time::Duration::ZERO,
         };
         informers.wait_synced().await;
         let terms = json!([{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n"]}]}]);

@@ -7,10 +7,15 @@
 //! node agent's, and [`client::local_volumes`] says how it learns what to remove. A volume is gone as soon as its Node
 //! says that the data must go, so nothing waits for an agent that is down.
 //!
+//! A released volume first waits for [`Options::local_volume_grace_seconds`], so that its claim can be undeleted: a claim of the same
+//! namespace and name that asks for the volume gets it back. It does not wait on a node with `DiskPressure`, nor if it is deleted itself.
+//!
 //! All access modes are served: the volume can only be reached from its node, so the scheduler puts all pods there that use it.
 
 mod apply;
 mod plan;
+
+use std::time::Duration;
 
 use async_trait::async_trait;
 use client::{
@@ -39,6 +44,7 @@ struct Controller {
     volumes: Informer<PersistentVolume>,
     classes: Informer<StorageClass>,
     nodes: Informer<Node>,
+    grace: Duration,
 }
 
 pub(crate) fn rights() -> Rights {
@@ -49,7 +55,7 @@ pub(crate) fn rights() -> Rights {
         .allow(&["patch"], "", &["persistentvolumeclaims", "nodes"])
 }
 
-pub(crate) fn start(context: &Context, _: &Options) {
+pub(crate) fn start(context: &Context, options: &Options) {
     let controller = Controller {
         client: context.client.clone(),
         recorder: context.recorder("local-volume-provisioner"),
@@ -57,11 +63,29 @@ pub(crate) fn start(context: &Context, _: &Options) {
         volumes: context.informers.get(),
         classes: context.informers.get(),
         nodes: context.informers.get(),
+        grace: Duration::from_secs(options.local_volume_grace_seconds),
     };
     let queue = Queue::default();
     controller.claims.on_change({
         let queue = queue.clone();
-        move |change| queue.add(Item::Claim(change.key()))
+        move |change| {
+            queue.add(Item::Claim(change.key()));
+            if let Some(volume) = change.object().spec.as_ref().and_then(|spec| spec.volume_name.as_deref()) {
+                queue.add(Item::Volume(ObjectKey::new("", volume)));
+            }
+        }
+    });
+    controller.nodes.on_change({
+        let (queue, volumes) = (queue.clone(), controller.volumes.clone());
+        move |change| {
+            if change.new.as_deref().is_some_and(plan::lacks_disk)
+                && !change.old.as_deref().is_some_and(plan::lacks_disk)
+            {
+                let waiting =
+                    volumes.list().into_iter().filter(|volume| plan::retire(volume) == plan::Retire::Remove);
+                waiting.for_each(|volume| queue.add(Item::Volume(ObjectKey::of(&volume.metadata))));
+            }
+        }
     });
     controller.volumes.on_change({
         let queue = queue.clone();

@@ -1,10 +1,13 @@
 //! Which volume a claim gets, and when one is to go. Pure.
 
+use std::time::Duration;
+
 use client::{
     local_volumes::{self, PROVISIONER},
     refs,
     volumes::{self, PROVISIONED_BY, SELECTED_NODE, annotation},
 };
+use jiff::Timestamp;
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
     storage::v1::StorageClass,
@@ -13,6 +16,8 @@ use serde_json::json;
 
 /// Keeps a volume until its node knows that the data must go.
 pub(super) const FINALIZER: &str = "kontiki.io/local-volume";
+/// Marks the volume of a claim that lives and dies with a pod. Nobody undeletes that, so its data does not wait.
+const EPHEMERAL: &str = "kontiki.io/ephemeral";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// What to do for a claim.
@@ -70,7 +75,7 @@ pub(super) fn provision(
     let name = format!("pvc-{}", refs::uid(claim));
     let mut reference = refs::object_reference(claim);
     reference.field_path = None;
-    let volume = json!({
+    let mut volume = json!({
         "metadata": {"name": name, "annotations": {PROVISIONED_BY: PROVISIONER}, "finalizers": [FINALIZER]},
         "spec": {
             "capacity": {"storage": volumes::requested_text(claim)},
@@ -84,6 +89,9 @@ pub(super) fn provision(
                 {"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [hostname]}]}]}},
         },
     });
+    if refs::controller_of(&claim.metadata).is_some_and(|owner| owner.kind == "Pod") {
+        volume["metadata"]["annotations"][EPHEMERAL] = "true".into();
+    }
     Provision::Make(Box::new(serde_json::from_value(volume).expect("a volume made of constants and strings")))
 }
 
@@ -112,6 +120,57 @@ pub(super) fn retire(volume: &PersistentVolume) -> Retire {
         _ if is_ending => Retire::Forget,
         _ => Retire::Nothing,
     }
+}
+
+/// What keeps a released volume that is to be removed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Reprieve {
+    /// Nothing.
+    None,
+    /// Its claim may still be undeleted, for so long.
+    Wait(Duration),
+    /// Its claim is back, with this UID.
+    Rebind(String),
+    /// It names the claim that is back, and the binder does the rest.
+    Rebound,
+}
+
+/// `claim` has the name that the volume remembers, and `node` holds the data.
+pub(super) fn reprieve(
+    volume: &PersistentVolume,
+    claim: Option<&PersistentVolumeClaim>,
+    node: Option<&Node>,
+    grace: Duration,
+    now: Timestamp,
+) -> Reprieve {
+    if refs::is_terminating(volume) {
+        return Reprieve::None;
+    }
+    let names_volume = |claim: &&PersistentVolumeClaim| {
+        claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()) == Some(refs::name(volume))
+            && !refs::is_terminating(*claim)
+    };
+    if let Some(claim) = claim.filter(names_volume) {
+        let remembered = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
+        let uid = refs::uid(claim);
+        return if remembered == Some(uid) { Reprieve::Rebound } else { Reprieve::Rebind(uid.to_owned()) };
+    }
+    if node.is_some_and(lacks_disk) || annotation(&volume.metadata, EPHEMERAL).is_some() {
+        return Reprieve::None;
+    }
+    let Some(released) = volume.status.as_ref().and_then(|status| status.last_phase_transition_time.as_ref())
+    else {
+        return Reprieve::None;
+    };
+    let waited = Duration::try_from(now.duration_since(released.0)).unwrap_or_default();
+    let left = grace.saturating_sub(waited);
+    if left.is_zero() { Reprieve::None } else { Reprieve::Wait(left) }
+}
+
+/// Whether the node has the condition `DiskPressure`.
+pub(super) fn lacks_disk(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "DiskPressure" && condition.status == "True")
 }
 
 /// Whether the volume is on this node.
@@ -178,6 +237,29 @@ mod tests {
         assert_eq!(of(from("populators.example.com"), Some(&n1)), Provision::Nothing);
         assert_eq!(of(json!({"/spec|volumeName": "v"}), Some(&n1)), Provision::Nothing);
         assert_eq!(of(json!({asked: "example.com/disk"}), Some(&n1)), Provision::Nothing);
+    }
+
+    #[test]
+    fn a_released_volume_waits_for_its_claim_unless_the_disk_is_full() {
+        let released: PersistentVolume = serde_json::from_value(json!({
+            "metadata": {"name": "v"}, "spec": {"claimRef": {"namespace": "ns", "name": "data", "uid": "old"}},
+            "status": {"phase": "Released", "lastPhaseTransitionTime": "1970-01-01T00:00:00Z"}}))
+        .unwrap();
+        let full: Node = serde_json::from_value(json!({"metadata": {"name": "n"},
+            "status": {"conditions": [{"type": "DiskPressure", "status": "True"}]}}))
+        .unwrap();
+        let of = |claim: Option<&PersistentVolumeClaim>, node: Option<&Node>, second: i64| {
+            reprieve(&released, claim, node, Duration::from_secs(60), Timestamp::from_second(second).unwrap())
+        };
+        assert_eq!(of(None, None, 20), Reprieve::Wait(Duration::from_secs(40)));
+        assert_eq!(of(None, None, 60), Reprieve::None);
+        assert_eq!(of(None, Some(&full), 20), Reprieve::None);
+        // A claim of the same name that does not ask for the volume is a new one.
+        assert_eq!(of(Some(&claim(json!({}))), None, 60), Reprieve::None);
+        let back = claim(json!({"/spec|volumeName": "v"}));
+        assert_eq!(of(Some(&back), Some(&full), 90), Reprieve::Rebind("u".into()));
+        let rebound = claim(json!({"/spec|volumeName": "v", "/metadata|uid": "old"}));
+        assert_eq!(of(Some(&rebound), None, 90), Reprieve::Rebound);
     }
 
     #[test]
