@@ -1,0 +1,119 @@
+//! Nodes with their use, and disks and volumes that fill up.
+
+use api::quantity::Quantity;
+use serde::Serialize;
+
+use super::{
+    limits::FULL_PERCENT,
+    object::{Object, text, time},
+    problem::{Kind, Problem, Reference, Severity},
+};
+
+/// How much of something is in use: cores, bytes or pods.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub struct Gauge {
+    /// `None` if it was not measured.
+    pub used: Option<f64>,
+    /// How much there is; 0 if that is not known.
+    pub capacity: f64,
+}
+
+impl Gauge {
+    pub(super) fn percent(self) -> f64 {
+        self.used.filter(|_| self.capacity > 0.0).map_or(0.0, |used| 100.0 * used / self.capacity)
+    }
+}
+
+/// A row of the table of nodes.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Node {
+    pub(super) name: String,
+    pub(super) ready: bool,
+    pub(super) cordoned: bool,
+    pub(super) pods: Gauge,
+    pub(super) cpu: Gauge,
+    pub(super) memory: Gauge,
+    pub(super) disk: Gauge,
+}
+
+impl Node {
+    /// The row without measurements.
+    pub(super) fn of(node: &Object, pods: usize) -> Self {
+        let gauge = |resource: &str| {
+            let capacity = text(&node.status["capacity"][resource]).parse::<Quantity>();
+            Gauge { used: None, capacity: capacity.map_or(0.0, Quantity::approximate) }
+        };
+        Self {
+            name: node.metadata.name.clone(),
+            ready: node.condition("Ready", "True").is_some(),
+            cordoned: node.spec.unschedulable,
+            pods: Gauge { used: Some(pods as f64), ..gauge("pods") },
+            cpu: gauge("cpu"),
+            memory: gauge("memory"),
+            disk: Gauge::default(),
+        }
+    }
+}
+
+/// The rule for a node.
+pub(super) fn problem(node: &Object, disk: Gauge) -> Option<Problem> {
+    let object = node.reference(Kind::NODE);
+    let conditions = [
+        ("Ready", "False", "NodeNotReady", "is not ready"),
+        ("Ready", "Unknown", "NodeNotReady", "does not answer"),
+        ("DiskPressure", "True", "DiskFull", "has a full disk and evicts pods"),
+        ("MemoryPressure", "True", "NodePressure", "is short of memory and evicts pods"),
+        ("PIDPressure", "True", "NodePressure", "is short of process IDs and evicts pods"),
+    ];
+    let found = conditions.into_iter().find_map(|(kind, status, reason, verb)| {
+        let condition = node.condition(kind, status)?;
+        let problem = Problem::of(object.clone(), Severity::Critical, reason, format!("{object} {verb}."));
+        Some(problem.because(text(&condition["message"])).since(time(&condition["lastTransitionTime"])))
+    });
+    found.or_else(|| fullness(object, disk))
+}
+
+/// The rule for the disk of a node and for the volume of a claim.
+pub(super) fn fullness(object: Reference, space: Gauge) -> Option<Problem> {
+    let percent = space.percent();
+    if percent < FULL_PERCENT.0 {
+        return None;
+    }
+    let severity = if percent < FULL_PERCENT.1 { Severity::Warning } else { Severity::Critical };
+    let (reason, what) = if object.kind == Kind::NODE { ("DiskFull", "disk") } else { ("VolumeFull", "volume") };
+    let summary = format!("The {what} of {object} is {:.0} % full.", percent.floor());
+    let size_mib = space.capacity / f64::from(1 << 20);
+    let cause = format!("It has {size_mib:.0} MiB, and runs out of space or inodes.");
+    Some(Problem::of(object, severity, reason, summary).because(&cause))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_node_is_reported_for_the_worst_that_ails_it() {
+        for (ready, pressure, used, expected) in [
+            ("True", "False", None, ""),
+            ("True", "False", Some(89.0), ""),
+            ("True", "False", Some(91.5), "The disk of Node a is 91 % full."),
+            ("True", "True", Some(99.0), "Node a has a full disk and evicts pods."),
+            ("Unknown", "True", None, "Node a does not answer."),
+        ] {
+            let conditions = json!([{"type": "DiskPressure", "status": pressure}, {"type": "Ready", "status": ready}]);
+            let node = Object::of(json!({"metadata": {"name": "a"}, "status": {"conditions": conditions}}));
+            let found = problem(&node, Gauge { used, capacity: 100.0 });
+            assert_eq!(found.map(|problem| problem.summary).unwrap_or_default(), expected);
+        }
+    }
+
+    #[test]
+    fn a_volume_of_unknown_size_is_not_full() {
+        let of = |capacity| fullness(Kind::CLAIM.named("n", "c"), Gauge { used: Some(98.0), capacity });
+        assert_eq!(of(0.0), None);
+        assert_eq!(of(100.0).unwrap().severity, Severity::Critical);
+    }
+}

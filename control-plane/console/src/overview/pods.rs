@@ -1,0 +1,277 @@
+//! What is wrong with a pod, and the sentence for all pods of a workload.
+
+use std::{collections::BTreeSet, sync::LazyLock};
+
+use jiff::Timestamp;
+use regex::bytes::Regex;
+use serde_json::Value;
+
+use super::{
+    limits::{CRASH_MEMORY_S, SCHEDULING_GRACE_S, START_GRACE_S, USES_MAX},
+    object::{Object, age_s, items, text, time},
+    problem::{Kind, Problem, Reference, Severity},
+};
+
+/// The ways in which a pod fails. Of those in one workload the first is reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Symptom {
+    Crashes,
+    CannotPull,
+    CannotStart,
+    Unschedulable,
+    Waits,
+    NotReady,
+}
+
+/// How one pod fails, and how many of its workload fail in the same way.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Fault {
+    pub(super) symptom: Symptom,
+    pub(super) cause: String,
+    pub(super) since: Option<Timestamp>,
+    pub(super) pod: String,
+    pub(super) count: usize,
+}
+
+/// Whether a pod is worth parsing. Nearly all are not, and this is what makes a survey quick.
+pub(super) fn is_suspect(phase: &str, json: &[u8]) -> bool {
+    // Stored JSON has no white space, and quotes inside of strings are escaped.
+    static SIGNS: LazyLock<[Regex; 2]> = LazyLock::new(|| {
+        [r#"deletionTimestamp":"#, r#"deletionTimestamp":|status":"False"|lastState":\{"terminated"#]
+            .map(|pattern| Regex::new(pattern).expect("the pattern is a constant"))
+    });
+    match phase {
+        "Succeeded" | "Failed" => SIGNS[0].is_match(json),
+        "Running" => SIGNS[1].is_match(json),
+        _ => true,
+    }
+}
+
+/// The rule for a pod that has not ended and is not being deleted.
+pub(super) fn fault(pod: &Object, now: Timestamp) -> Option<Fault> {
+    let created = pod.metadata.creation_timestamp;
+    let unready = pod.condition("Ready", "False");
+    let since = unready.and_then(|condition| time(&condition["lastTransitionTime"])).or(created);
+    let found = |(symptom, cause)| Fault { symptom, cause, since, pod: pod.metadata.name.clone(), count: 1 };
+    let containers =
+        || items(&pod.status["initContainerStatuses"]).chain(items(&pod.status["containerStatuses"]));
+    if let Some(worst) = containers().filter_map(|container| of_container(container, now)).min() {
+        return Some(found(worst));
+    }
+    if let Some(condition) = pod.condition("PodScheduled", "False") {
+        let is_late = age_s(created, now) >= SCHEDULING_GRACE_S && condition["reason"] != "SchedulingGated";
+        return is_late.then(|| found((Symptom::Unschedulable, text(&condition["message"]).to_owned())));
+    }
+    if age_s(since, now) < START_GRACE_S {
+        return None;
+    }
+    if pod.status["phase"] == "Pending" {
+        let waiting = containers().map(|container| &container["state"]["waiting"]).find(|it| it.is_object());
+        let cause = match waiting {
+            Some(waiting) => format!("{} {}", text(&waiting["reason"]), text(&waiting["message"])),
+            None if pod.spec.node_name.is_empty() => "No scheduler has taken it.".to_owned(),
+            None => format!("The node {} has not begun to start it.", pod.spec.node_name),
+        };
+        return Some(found((Symptom::Waits, cause)));
+    }
+    unready.map(|condition| found((Symptom::NotReady, text(&condition["message"]).to_owned())))
+}
+
+fn of_container(container: &Value, now: Timestamp) -> Option<(Symptom, String)> {
+    let (name, state) = (text(&container["name"]), &container["state"]);
+    let message = text(&state["waiting"]["message"]);
+    let reason = text(&state["waiting"]["reason"]);
+    match reason {
+        "ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName" => {
+            return Some((Symptom::CannotPull, format!("{}: {message}", text(&container["image"]))));
+        }
+        "CreateContainerConfigError" | "CreateContainerError" | "RunContainerError" => {
+            return Some((Symptom::CannotStart, format!("Container {name}: {message}")));
+        }
+        _ => {}
+    }
+    let has_ended = state["terminated"].is_object();
+    let end = if has_ended { &state["terminated"] } else { &container["lastState"]["terminated"] };
+    let (code, restarts) = (end["exitCode"].as_i64()?, container["restartCount"].as_u64().unwrap_or(0));
+    let is_killed = end["reason"] == "OOMKilled";
+    let is_recent = has_ended || age_s(time(&end["finishedAt"]), now) < CRASH_MEMORY_S;
+    // One that runs again after its first failure has probably recovered.
+    let repeats = restarts >= if has_ended { 1 } else { 2 };
+    if reason != "CrashLoopBackOff" && !(code != 0 && is_recent && (repeats || is_killed)) {
+        return None;
+    }
+    let how = if is_killed { "ran out of memory".to_owned() } else { format!("exited with code {code}") };
+    let times = if restarts == 1 { "once".to_owned() } else { format!("{restarts} times") };
+    let cause = format!("Container {name} {how} and was restarted {times}. {}", text(&end["message"]));
+    Some((Symptom::Crashes, cause.trim_end().to_owned()))
+}
+
+/// What a person would call the pod's workload; the pod itself if no built-in controller owns it.
+pub(super) fn workload(pod: &Object) -> Reference {
+    let owned = pod.metadata.owner_references.iter().find(|owner| owner.controller).and_then(|owner| {
+        let kinds = [Kind::REPLICA_SET, Kind::STATEFUL_SET, Kind::DAEMON_SET, Kind::JOB];
+        let group = owner.api_version.split('/').next();
+        let kind = kinds.into_iter().find(|kind| kind.kind == owner.kind && Some(kind.group) == group)?;
+        let base = owner.name.strip_suffix(&pod.metadata.labels.pod_template_hash);
+        Some(match base.and_then(|base| base.strip_suffix('-')).filter(|_| kind == Kind::REPLICA_SET) {
+            Some(deployment) => Kind::DEPLOYMENT.named(&pod.metadata.namespace, deployment),
+            None => kind.named(&pod.metadata.namespace, &owner.name),
+        })
+    });
+    owned.unwrap_or_else(|| pod.reference(Kind::POD))
+}
+
+/// The ConfigMaps and Secrets that the spec of a pod names.
+pub(super) fn uses(pod: &Value) -> Vec<Reference> {
+    let spec = &pod["spec"];
+    let mut names = Vec::new();
+    for volume in items(&spec["volumes"]) {
+        names.push((Kind::CONFIG_MAP, &volume["configMap"]["name"]));
+        names.push((Kind::SECRET, &volume["secret"]["secretName"]));
+    }
+    for container in items(&spec["initContainers"]).chain(items(&spec["containers"])) {
+        for source in items(&container["envFrom"]) {
+            names.push((Kind::CONFIG_MAP, &source["configMapRef"]["name"]));
+            names.push((Kind::SECRET, &source["secretRef"]["name"]));
+        }
+        for variable in items(&container["env"]) {
+            names.push((Kind::CONFIG_MAP, &variable["valueFrom"]["configMapKeyRef"]["name"]));
+            names.push((Kind::SECRET, &variable["valueFrom"]["secretKeyRef"]["name"]));
+        }
+    }
+    let namespace = api::meta::namespace(pod);
+    let named = names.into_iter().filter_map(|(kind, name)| Some(kind.named(namespace, name.as_str()?)));
+    named.collect::<BTreeSet<_>>().into_iter().take(USES_MAX).collect()
+}
+
+impl Fault {
+    /// Adds the fault of another pod of the same workload.
+    pub(super) fn merge(&mut self, other: Self) {
+        if other.symptom < self.symptom {
+            *self = other;
+        } else if other.symptom == self.symptom {
+            self.count += other.count;
+            self.since = self.since.into_iter().chain(other.since).min();
+        }
+    }
+
+    /// Such as `crashes` or `crash`.
+    fn verb(&self) -> &'static str {
+        let (one, many) = match self.symptom {
+            Symptom::Crashes => ("crashes", "crash"),
+            Symptom::CannotPull => ("cannot pull its image", "cannot pull their image"),
+            Symptom::CannotStart => ("cannot start", "cannot start"),
+            Symptom::Unschedulable => ("fits on no node", "fit on no node"),
+            Symptom::Waits => ("is still waiting to start", "are still waiting to start"),
+            Symptom::NotReady => ("is not ready", "are not ready"),
+        };
+        if self.count == 1 { one } else { many }
+    }
+
+    fn pods(&self) -> String {
+        format!("{} {}", self.count, if self.count == 1 { "pod" } else { "pods" })
+    }
+
+    /// Such as `2 pods crash`.
+    pub(super) fn clause(&self) -> String {
+        format!("{} {}", self.pods(), self.verb())
+    }
+
+    pub(super) fn problem(&self, workload: Reference) -> Problem {
+        let summary = match workload.kind == Kind::POD {
+            true => format!("{workload} {}.", self.verb()),
+            false => format!("{} of {workload} {}.", self.pods(), self.verb()),
+        };
+        let (severity, reason) = match self.symptom {
+            Symptom::Crashes => (Severity::Critical, "Crashing"),
+            Symptom::CannotPull => (Severity::Critical, "ImagePull"),
+            Symptom::CannotStart => (Severity::Critical, "CannotStart"),
+            Symptom::Unschedulable => (Severity::Warning, "Unschedulable"),
+            Symptom::Waits => (Severity::Warning, "Waiting"),
+            Symptom::NotReady => (Severity::Warning, "NotReady"),
+        };
+        let problem = Problem::of(workload, severity, reason, summary).because(&self.cause).since(self.since);
+        Problem { pod: Some(self.pod.clone()), sources: vec![Kind::POD], ..problem }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const CREATED: &str = "2026-01-01T00:00:00Z";
+
+    fn symptom(status: &Value, age_s: i64) -> Option<Symptom> {
+        let pod = json!({"metadata": {"name": "p", "creationTimestamp": CREATED}, "status": status});
+        let now = Timestamp::from_second(CREATED.parse::<Timestamp>().unwrap().as_second() + age_s).unwrap();
+        let found = fault(&Object::of(pod.clone()), now).map(|fault| fault.symptom);
+        let is_parsed = is_suspect(text(&status["phase"]), pod.to_string().as_bytes());
+        assert!(found.is_none() || is_parsed, "the survey would miss {status}");
+        found
+    }
+
+    #[test]
+    fn pods_are_reported_when_they_fail_and_not_while_they_start() {
+        let of = |container: Value| json!({"phase": "Running", "containerStatuses": [container]});
+        let ended = |code: i64| json!({"terminated": {"exitCode": code, "finishedAt": CREATED}});
+        let runs = |restarts: u64| of(json!({"lastState": ended(1), "restartCount": restarts}));
+        let waits = |reason: &str| json!({"phase": "Pending", "containerStatuses": [{"state": {"waiting": {"reason": reason}}}]});
+        let lacks = |phase: &str, kind: &str, reason: &str| json!({"phase": phase, "conditions": [{"type": kind, "status": "False", "reason": reason}]});
+        let backs_off = json!({"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": ended(0)});
+        let initialized = json!({"phase": "Running", "initContainerStatuses": [{"state": ended(0), "restartCount": 3}]});
+        for (status, age_s, expected) in [
+            (of(json!({"state": {"running": {}}})), 9999, None),
+            (of(backs_off), 9999, Some(Symptom::Crashes)),
+            (runs(1), 5, None),
+            (runs(2), 5, Some(Symptom::Crashes)),
+            (runs(2), CRASH_MEMORY_S, None),
+            (initialized, 5, None),
+            (waits("ImagePullBackOff"), 1, Some(Symptom::CannotPull)),
+            (waits("CreateContainerConfigError"), 1, Some(Symptom::CannotStart)),
+            (waits("ContainerCreating"), 1, None),
+            (waits("ContainerCreating"), START_GRACE_S, Some(Symptom::Waits)),
+            (lacks("Pending", "PodScheduled", "Unschedulable"), 1, None),
+            (lacks("Pending", "PodScheduled", "Unschedulable"), 60, Some(Symptom::Unschedulable)),
+            (lacks("Pending", "PodScheduled", "SchedulingGated"), 9999, None),
+            (lacks("Running", "Ready", ""), 1, None),
+            (lacks("Running", "Ready", ""), START_GRACE_S, Some(Symptom::NotReady)),
+        ] {
+            assert_eq!(symptom(&status, age_s), expected, "{status} after {age_s} s");
+        }
+    }
+
+    #[test]
+    fn a_pod_belongs_to_the_workload_that_people_wrote() {
+        for (api_version, kind, owner, hash, expected) in [
+            ("apps/v1", "ReplicaSet", "web-5d4", "5d4", "Deployment shop/web"),
+            ("apps/v1", "ReplicaSet", "web-5d4", "", "ReplicaSet shop/web-5d4"),
+            ("apps/v1", "StatefulSet", "db", "", "StatefulSet shop/db"),
+            ("apps.kruise.io/v1", "StatefulSet", "db", "", "Pod shop/p"),
+        ] {
+            let owner = json!({"apiVersion": api_version, "kind": kind, "name": owner, "controller": true});
+            let metadata = json!({"namespace": "shop", "name": "p", "labels": {"pod-template-hash": hash}, "ownerReferences": [owner]});
+            assert_eq!(workload(&Object::of(json!({"metadata": metadata}))).to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn the_worst_symptom_of_a_workload_is_counted() {
+        let one = |symptom| Fault { symptom, cause: "x".repeat(999), since: None, pod: "p".into(), count: 1 };
+        let mut all = one(Symptom::NotReady);
+        for symptom in [Symptom::Crashes, Symptom::Waits, Symptom::Crashes] {
+            all.merge(one(symptom));
+        }
+        let problem = all.problem(Kind::DEPLOYMENT.named("shop", "web"));
+        assert_eq!(problem.summary, "2 pods of Deployment shop/web crash.");
+        assert!(problem.cause.len() < 500 && problem.cause.ends_with('…'));
+    }
+
+    #[test]
+    fn configuration_is_named_once() {
+        let container = json!({"envFrom": [{"configMapRef": {"name": "a"}}], "env": [{"valueFrom": {"secretKeyRef": {"name": "b"}}}]});
+        let pod = json!({"metadata": {"namespace": "n"}, "spec": {"volumes": [{"configMap": {"name": "a"}}], "containers": [container]}});
+        assert_eq!(uses(&pod), [Kind::CONFIG_MAP.named("n", "a"), Kind::SECRET.named("n", "b")]);
+    }
+}

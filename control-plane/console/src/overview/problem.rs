@@ -1,0 +1,118 @@
+//! What the rules of the overview produce.
+
+use api::GroupVersionResource;
+use jiff::Timestamp;
+use serde::Serialize;
+
+use super::limits::CAUSE_CHARS_MAX;
+
+/// A built-in kind that the rules read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+pub(super) struct Kind {
+    pub(super) group: &'static str,
+    pub(super) kind: &'static str,
+    pub(super) resource: &'static str,
+}
+
+impl Kind {
+    pub(super) const CLAIM: Self = Self::new("", "PersistentVolumeClaim", "persistentvolumeclaims");
+    pub(super) const CONFIG_MAP: Self = Self::new("", "ConfigMap", "configmaps");
+    pub(super) const DAEMON_SET: Self = Self::new("apps", "DaemonSet", "daemonsets");
+    pub(super) const DEPLOYMENT: Self = Self::new("apps", "Deployment", "deployments");
+    pub(super) const EVENT: Self = Self::new("", "Event", "events");
+    pub(super) const JOB: Self = Self::new("batch", "Job", "jobs");
+    pub(super) const NAMESPACE: Self = Self::new("", "Namespace", "namespaces");
+    pub(super) const NODE: Self = Self::new("", "Node", "nodes");
+    pub(super) const POD: Self = Self::new("", "Pod", "pods");
+    pub(super) const REPLICA_SET: Self = Self::new("apps", "ReplicaSet", "replicasets");
+    pub(super) const SECRET: Self = Self::new("", "Secret", "secrets");
+    pub(super) const STATEFUL_SET: Self = Self::new("apps", "StatefulSet", "statefulsets");
+    pub(super) const VOLUME: Self = Self::new("", "PersistentVolume", "persistentvolumes");
+
+    const fn new(group: &'static str, kind: &'static str, resource: &'static str) -> Self {
+        Self { group, kind, resource }
+    }
+
+    pub(super) fn resource(self) -> GroupVersionResource {
+        GroupVersionResource::new(self.group, "v1", self.resource)
+    }
+
+    pub(super) fn named(self, namespace: &str, name: &str) -> Reference {
+        Reference { kind: self, namespace: namespace.to_owned(), name: name.to_owned() }
+    }
+}
+
+/// Names an object.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+pub(super) struct Reference {
+    #[serde(flatten)]
+    pub(super) kind: Kind,
+    pub(super) namespace: String,
+    pub(super) name: String,
+}
+
+impl std::fmt::Display for Reference {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let separator = if self.namespace.is_empty() { "" } else { "/" };
+        write!(f, "{} {}{separator}{}", self.kind.kind, self.namespace, self.name)
+    }
+}
+
+/// How urgent a problem is. The order is that of the page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Severity {
+    Critical,
+    Warning,
+}
+
+/// One thing that is wrong.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Problem {
+    pub(super) severity: Severity,
+    /// The rule that found it, in one word.
+    pub(super) reason: &'static str,
+    /// What is wrong, in a sentence.
+    pub(super) summary: String,
+    /// Why, in a sentence; empty if that is not known.
+    pub(super) cause: String,
+    pub(super) since: Option<Timestamp>,
+    /// What it is about, unless that is a server.
+    pub(super) object: Option<Reference>,
+    /// One of the pods that have it.
+    pub(super) pod: Option<String>,
+    /// The ConfigMaps and Secrets of that pod: a change of these may be the cause, too.
+    pub(super) uses: Vec<Reference>,
+    /// What it was read from. Only those who may list all of these in its namespace see it.
+    #[serde(skip)]
+    pub(super) sources: Vec<Kind>,
+}
+
+impl Problem {
+    /// A problem of a server, which is shown to those who may see the nodes.
+    pub(super) fn of_server(severity: Severity, reason: &'static str, summary: String) -> Self {
+        let (cause, uses, sources) = (String::new(), Vec::new(), vec![Kind::NODE]);
+        Self { severity, reason, summary, cause, since: None, object: None, pod: None, uses, sources }
+    }
+
+    /// A problem that was read from the object itself.
+    pub(super) fn of(object: Reference, severity: Severity, reason: &'static str, summary: String) -> Self {
+        Self { sources: vec![object.kind], object: Some(object), ..Self::of_server(severity, reason, summary) }
+    }
+
+    pub(super) fn because(self, cause: &str) -> Self {
+        let mut characters = cause.trim().chars();
+        let mut cause: String = characters.by_ref().take(CAUSE_CHARS_MAX).collect();
+        cause.extend(characters.next().map(|_| '…'));
+        Self { cause, ..self }
+    }
+
+    pub(super) fn since(self, since: Option<Timestamp>) -> Self {
+        Self { since, ..self }
+    }
+
+    pub(super) fn namespace(&self) -> &str {
+        self.object.as_ref().map_or("", |object| &object.namespace)
+    }
+}

@@ -1,0 +1,184 @@
+//! One pass of all rules over the watch cache. It knows no caller.
+
+use std::collections::{BTreeMap, HashMap};
+
+use apiserver::pki::Validity;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use jiff::Timestamp;
+use registry::{Encoded, Registry, Snapshot};
+
+use super::{
+    Usage,
+    limits::{NODES_SHOWN_MAX, PROBLEMS_MAX, PROBLEMS_PER_NAMESPACE_MAX},
+    nodes::{self, Gauge, Node},
+    object::{Object, text},
+    pods::{self, Fault},
+    problem::{Kind, Problem, Reference},
+    servers::{self, ControlPlane},
+    workloads,
+};
+
+const WORKLOADS: [Kind; 4] = [Kind::DEPLOYMENT, Kind::STATEFUL_SET, Kind::DAEMON_SET, Kind::JOB];
+/// Of these only the deletions are looked at.
+const DELETABLE: [Kind; 3] = [Kind::NAMESPACE, Kind::CLAIM, Kind::VOLUME];
+
+/// The kinds whose caches must be filled first. That of Events is started only when a workload lacks pods, and that of Secrets
+/// stays empty while a key service is down.
+pub(super) fn needed() -> impl Iterator<Item = Kind> {
+    [Kind::POD, Kind::NODE].into_iter().chain(WORKLOADS).chain(DELETABLE)
+}
+
+/// All that is wrong in the cluster, at one moment.
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    /// The most urgent first. An object may have several; the first says most.
+    pub(super) problems: Vec<Problem>,
+    /// How many problems there are of each namespace, also those that were not kept.
+    pub(super) problem_counts: HashMap<String, usize>,
+    /// Pods that have not ended, and how many of them fail, by namespace.
+    pub(super) pods: HashMap<String, (usize, usize)>,
+    pub(super) nodes: Vec<Node>,
+    /// All nodes, and those that are ready.
+    pub(super) node_counts: (usize, usize),
+    pub(super) control_plane: ControlPlane,
+}
+
+impl Survey {
+    /// Blocks for as long as it takes to read every pod once.
+    pub(super) fn take(registry: &Registry, control_plane: ControlPlane, usage: &Usage, now: Timestamp) -> Self {
+        let cached = |kind: Kind| registry.cached(&kind.resource());
+        let mut survey = Self::default();
+        servers::problems(&control_plane, now).into_iter().for_each(|problem| survey.add(Some(problem)));
+        survey.control_plane = control_plane;
+        let pods = cached(Kind::POD);
+        let (faults, pods_by_node) = survey.read_pods(pods.as_ref(), now);
+        survey.read_nodes(cached(Kind::NODE).as_ref(), &pods_by_node, usage);
+        let uses = |namespace: &str, pod: &str| {
+            let pod = pods.as_ref().and_then(|pods| pods.get(namespace, pod)?.tree().ok());
+            pod.map(|pod| pods::uses(&pod)).unwrap_or_default()
+        };
+        let mut refusals = None;
+        for kind in WORKLOADS {
+            for workload in objects(cached(kind).as_ref()) {
+                let refusal = workloads::lacks_pods(kind, &workload).then(|| {
+                    let all = refusals.get_or_insert_with(|| read_refusals(cached(Kind::EVENT).as_ref()));
+                    all.get(&workload.metadata.uid).map(|(_, message)| message.clone())
+                });
+                let fault = faults.get(&workload.reference(kind));
+                let problem = workloads::deletion(kind, &workload, now)
+                    .or_else(|| workloads::problem(kind, &workload, fault, refusal.flatten().as_deref(), now));
+                survey.add(problem);
+            }
+        }
+        for (workload, fault) in faults {
+            survey.add(Some(fault.problem(workload)));
+        }
+        for kind in DELETABLE {
+            objects(cached(kind).as_ref()).for_each(|object| survey.add(workloads::deletion(kind, &object, now)));
+        }
+        for (namespace, claim, space) in &usage.claims {
+            survey.add(nodes::fullness(Kind::CLAIM.named(namespace, claim), *space));
+        }
+        for secret in cached(Kind::SECRET).iter().flat_map(Snapshot::iter) {
+            let name = || Kind::SECRET.named(&secret.namespace, &secret.name);
+            survey.add(validity(secret).and_then(|validity| servers::secret(name(), validity, now)));
+        }
+        for problem in &mut survey.problems {
+            problem.uses = problem.pod.as_ref().map(|pod| uses(problem.namespace(), pod)).unwrap_or_default();
+        }
+        // Stable, so causes stay before their effects: servers, nodes, rollouts, pods.
+        survey.problems.sort_by_key(|problem| problem.severity);
+        survey
+    }
+
+    fn add(&mut self, problem: Option<Problem>) {
+        let Some(problem) = problem else { return };
+        let count = self.problem_counts.entry(problem.namespace().to_owned()).or_default();
+        *count += 1;
+        if *count <= PROBLEMS_PER_NAMESPACE_MAX && self.problems.len() < PROBLEMS_MAX {
+            self.problems.push(problem);
+        }
+    }
+
+    /// Gives the faults by workload, and the number of pods by node.
+    fn read_pods<'a>(
+        &mut self,
+        pods: Option<&'a Snapshot>,
+        now: Timestamp,
+    ) -> (BTreeMap<Reference, Fault>, HashMap<&'a str, usize>) {
+        let (mut faults, mut by_node) = (BTreeMap::<Reference, Fault>::new(), HashMap::new());
+        let mut by_namespace = HashMap::<&str, (usize, usize)>::new();
+        for encoded in pods.into_iter().flat_map(Snapshot::iter) {
+            let phase = encoded.fields.get("status.phase").unwrap_or_default();
+            let has_ended = matches!(phase, "Succeeded" | "Failed");
+            let counts = by_namespace.entry(&encoded.namespace).or_default();
+            if !has_ended {
+                counts.0 += 1;
+                *by_node.entry(encoded.fields.get("spec.nodeName").unwrap_or_default()).or_default() += 1;
+            }
+            let json = encoded.json.bytes();
+            if !pods::is_suspect(phase, &json) {
+                continue;
+            }
+            let Ok(pod) = serde_json::from_slice::<Object>(&json) else { continue };
+            if pod.metadata.deletion_timestamp.is_some() {
+                self.add(workloads::deletion(Kind::POD, &pod, now));
+            } else if let Some(fault) = pods::fault(&pod, now) {
+                counts.1 += 1;
+                let workload = pods::workload(&pod);
+                match faults.get_mut(&workload) {
+                    Some(others) => others.merge(fault),
+                    None => drop(faults.insert(workload, fault)),
+                }
+            }
+        }
+        self.pods = by_namespace.into_iter().map(|(namespace, counts)| (namespace.to_owned(), counts)).collect();
+        (faults, by_node)
+    }
+
+    fn read_nodes(&mut self, nodes: Option<&Snapshot>, pods: &HashMap<&str, usize>, usage: &Usage) {
+        for node in objects(nodes) {
+            let mut row = Node::of(&node, pods.get(node.metadata.name.as_str()).copied().unwrap_or(0));
+            if let Some(measured) = usage.nodes.get(&row.name) {
+                (row.cpu.used, row.memory.used, row.disk) = (measured.cores, measured.memory_bytes, measured.disk);
+            }
+            self.add(nodes::problem(&node, row.disk));
+            self.nodes.push(row);
+        }
+        self.node_counts = (self.nodes.len(), self.nodes.iter().filter(|node| node.ready).count());
+        let load = |node: &Node| [node.cpu, node.memory, node.disk].map(Gauge::percent).into_iter().fold(0.0, f64::max);
+        self.nodes.sort_by(|a, b| a.ready.cmp(&b.ready).then(load(b).total_cmp(&load(a))));
+        self.nodes.truncate(NODES_SHOWN_MAX);
+        self.nodes.shrink_to_fit();
+        self.nodes.sort_by(|a, b| (a.ready, &a.name).cmp(&(b.ready, &b.name)));
+    }
+}
+
+fn objects(snapshot: Option<&Snapshot>) -> impl Iterator<Item = Object> {
+    snapshot.into_iter().flat_map(Snapshot::iter).filter_map(|encoded| Object::read(encoded))
+}
+
+/// The revision and message of the newest `FailedCreate` Event, by the UID of its object.
+fn read_refusals(events: Option<&Snapshot>) -> HashMap<String, (i64, String)> {
+    let mut newest = HashMap::<String, (i64, String)>::new();
+    let events = events.into_iter().flat_map(Snapshot::iter);
+    for event in events.filter(|event| event.fields.get("reason") == Some("FailedCreate")) {
+        let Ok(tree) = event.tree() else { continue };
+        // Anybody can write an Event that names an object of another namespace.
+        if tree["involvedObject"]["namespace"] != event.namespace.as_str() {
+            continue;
+        }
+        let kept = newest.entry(text(&tree["involvedObject"]["uid"]).to_owned()).or_default();
+        if event.revision > kept.0 {
+            *kept = (event.revision, text(&tree["message"]).to_owned());
+        }
+    }
+    newest
+}
+
+fn validity(secret: &Encoded) -> Option<Validity> {
+    if secret.fields.get("type") != Some("kubernetes.io/tls") {
+        return None;
+    }
+    Validity::of(&STANDARD.decode(secret.tree().ok()?["data"]["tls.crt"].as_str()?).ok()?)
+}
