@@ -75,6 +75,8 @@ mod kube_client;
 mod limits;
 mod metrics;
 mod options;
+#[cfg(feature = "console")]
+mod overview;
 #[cfg(feature = "node")]
 mod peers;
 pub mod pki;

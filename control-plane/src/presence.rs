@@ -35,6 +35,9 @@ const LONE_LIFETIME_S: u64 = 50;
 /// Time between looks at the other servers, and how long each has to take a connection.
 const PROBE: Duration = Duration::from_secs(1);
 
+/// The annotation of the leader's Lease with its [`lags`], as JSON. The other servers cannot know them.
+const LAGS: &str = "kontiki.dev/lags";
+
 /// One server's part in this.
 pub(crate) struct Presence {
     registry: Registry,
@@ -43,6 +46,7 @@ pub(crate) struct Presence {
     annotations: Value,
     settings: Settings,
     rotating_ca: Option<watch::Receiver<ClusterCa>>,
+    member: Option<store::Handle>,
     connect: Connect,
     renewed: Option<Instant>,
     renewals: Renewals,
@@ -69,10 +73,16 @@ impl Presence {
             settings: Settings::new(options, ca, address),
             connect,
             rotating_ca: None,
+            member: None,
             renewed: None,
             renewals: Renewals::default(),
             is_published: false,
         }
+    }
+
+    /// Publishes how far the other members of the store are behind, while this one leads.
+    pub(crate) fn reporting(self, member: Option<store::Handle>) -> Self {
+        Self { member, ..self }
     }
 
     /// Publishes the cluster CA anew when it is rotated.
@@ -121,7 +131,7 @@ impl Presence {
 
     async fn renew(&self, lifetime_s: u64) -> Result<(), Status> {
         let name = lease_name(&self.name);
-        let lease = json!({
+        let mut lease = json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
             "metadata": {"name": name, "namespace": NAMESPACE, "labels": {SERVER_LEASE: "true"}, "annotations": self.annotations},
             "spec": {
@@ -130,6 +140,9 @@ impl Presence {
                 "renewTime": Timestamp::now().strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string(),
             },
         });
+        let lags = self.member.as_ref().and_then(|member| lags(&member.raft().status()));
+        lease["metadata"]["annotations"][LAGS] =
+            lags.map(|lags| json!(lags).to_string()).unwrap_or_default().into();
         upsert(&self.registry, leases(), lease).await
     }
 
@@ -150,6 +163,24 @@ impl Presence {
         addresses.dedup();
         Ok(addresses)
     }
+}
+
+/// On the leader: by how many log entries each member that answers is behind it.
+pub(crate) fn lags(status: &store::raft::Status) -> Option<BTreeMap<String, u64>> {
+    let answering =
+        status.members.iter().filter(|(id, _)| **id == status.id || status.answering.contains(*id));
+    let lags = answering.map(|(id, (member, _))| {
+        let held = status.matched.get(id).filter(|_| *id != status.id).unwrap_or(&status.committed);
+        (member.name.clone(), status.committed.0.saturating_sub(held.0))
+    });
+    (status.leader == Some(status.id)).then(|| lags.collect())
+}
+
+/// The [`lags`] that the leader wrote when it last renewed its Lease.
+#[cfg(feature = "console")]
+pub(crate) fn published_lags(registry: &Registry, leader: &str) -> Option<BTreeMap<String, u64>> {
+    let lease = registry.cached(&leases())?.get(NAMESPACE, &lease_name(leader))?.tree().ok()?;
+    serde_json::from_str(api::meta::annotation(&lease, LAGS)?).ok()
 }
 
 /// Deletes the Lease of a server that leaves.

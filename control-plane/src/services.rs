@@ -14,6 +14,8 @@ pub(crate) struct Wiring<'a> {
     pub(crate) options: &'a Options,
     pub(crate) api: &'a apiserver::Handle,
     pub(crate) access: Access,
+    /// The server's member of the store, unless the store is elsewhere.
+    pub(crate) member: Option<store::Handle>,
     /// A task must not end before `tasks.stop`, or the server ends with it.
     pub(crate) tasks: &'a mut Tasks,
     /// Where the API server listens.
@@ -36,6 +38,7 @@ pub(crate) fn start(mut wiring: Wiring<'_>) -> Result<(), Error> {
     }
     #[cfg(feature = "console")]
     if !wiring.options.disable.contains(&crate::Component::Console) {
+        crate::overview::serve(&wiring);
         start_console(&mut wiring)?;
     }
     Ok(())

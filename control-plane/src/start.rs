@@ -120,6 +120,7 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         options: &options,
         api: &api,
         access: api.access(),
+        member: store.clone(),
         tasks: &mut tasks,
         address,
         pki: &pki,
@@ -159,8 +160,9 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     tasks.spawn("the plugins", plugins.map(Ok).boxed());
 
     let advertised = SocketAddr::new(options.advertise, options.listen_shared.unwrap_or(address).port());
-    let presence =
-        Presence::new(registry.clone(), &options, pki.ca(), advertised, connect).following(rotating_ca);
+    let presence = Presence::new(registry.clone(), &options, pki.ca(), advertised, connect)
+        .following(rotating_ca)
+        .reporting(store.clone());
     let dns_address =
         (!options.disable.contains(&Component::Dns)).then(|| ranges::dns_address(options.service_cidr));
     let (own_api, done) = (api.clone(), is_bootstrapped.clone());

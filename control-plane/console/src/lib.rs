@@ -1,1 +1,3 @@
 //! The web console of a Kontiki cluster.
+
+pub mod overview;

@@ -102,7 +102,8 @@ impl Overview {
         // The lock goes with the work, so that a caller who leaves does not let a second survey begin beside it.
         let taken = tokio::task::spawn_blocking(move || {
             let began = Instant::now();
-            let survey = Arc::new(Survey::take(&registry, source.control_plane(), &source.usage(), Timestamp::now()));
+            let survey =
+                Arc::new(Survey::take(&registry, source.control_plane(), &source.usage(), Timestamp::now()));
             let reuse = (began.elapsed() * limits::SURVEY_REUSE_FACTOR).max(limits::SURVEY_REUSE_MIN);
             *last = Some((Instant::now() + reuse, Arc::clone(&survey)));
             survey
@@ -115,11 +116,15 @@ impl Overview {
 impl Service for Overview {
     async fn serve(&self, call: Call) -> Result<Answer, Status> {
         if call.method != "GET" || !call.path.is_empty() {
-            return Err(Status::failure(Reason::MethodNotAllowed, "the overview is read with GET /kontiki/v1/overview"));
+            return Err(Status::failure(
+                Reason::MethodNotAllowed,
+                "the overview is read with GET /kontiki/v1/overview",
+            ));
         }
         let (survey, namespace) = (self.survey().await?, call.query.get("namespace").unwrap_or_default());
         let mut rights = Rights { access: &self.access, caller: &call.caller, answers: HashMap::new() };
-        let (sees_pods, sees_nodes) = (rights.may_list(Kind::POD, namespace).await, rights.may_list(Kind::NODE, "").await);
+        let (sees_pods, sees_nodes) =
+            (rights.may_list(Kind::POD, namespace).await, rights.may_list(Kind::NODE, "").await);
         let is_in_scope = |of: &str| namespace.is_empty() || of.is_empty() || of == namespace;
         let mut visible = Vec::new();
         for problem in &survey.problems {
@@ -127,7 +132,9 @@ impl Service for Overview {
                 visible.push(problem);
             }
         }
-        let overflows = |problem: &&Problem| survey.problem_counts.get(problem.namespace()) > Some(&PROBLEMS_PER_NAMESPACE_MAX);
+        let overflows = |problem: &&Problem| {
+            survey.problem_counts.get(problem.namespace()) > Some(&PROBLEMS_PER_NAMESPACE_MAX)
+        };
         let is_cut = visible.iter().any(overflows) || rights.answers.len() >= AUTHORIZATIONS_MAX;
         let mut problems = one_per_object(visible);
         let has_more = is_cut || problems.len() > PROBLEMS_SHOWN_MAX;
@@ -174,7 +181,13 @@ impl Rights<'_> {
         if self.answers.len() >= AUTHORIZATIONS_MAX {
             return false;
         }
-        let action = Action { verb: "list", group: kind.group, resource: kind.resource, namespace, ..Action::default() };
+        let action = Action {
+            verb: "list",
+            group: kind.group,
+            resource: kind.resource,
+            namespace,
+            ..Action::default()
+        };
         let answer = self.access.may(self.caller, action).await;
         self.answers.insert(key, answer);
         answer
@@ -194,10 +207,12 @@ mod tests {
 
     #[test]
     fn an_object_has_one_sentence_and_the_servers_any_number() {
-        let of = |reason| Problem::of(Kind::DEPLOYMENT.named("n", "w"), Severity::Critical, reason, String::new());
+        let of =
+            |reason| Problem::of(Kind::DEPLOYMENT.named("n", "w"), Severity::Critical, reason, String::new());
         let server = |reason| Problem::of_server(Severity::Critical, reason, String::new());
         let all = [server("NoLeader"), server("Certificate"), of("RolloutStuck"), of("Crashing")];
-        let reasons: Vec<_> = one_per_object(all.iter().collect()).iter().map(|problem| problem.reason).collect();
+        let reasons: Vec<_> =
+            one_per_object(all.iter().collect()).iter().map(|problem| problem.reason).collect();
         assert_eq!(reasons, ["NoLeader", "Certificate", "RolloutStuck"]);
     }
 }

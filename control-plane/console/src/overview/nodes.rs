@@ -81,7 +81,8 @@ pub(super) fn fullness(object: Reference, space: Gauge) -> Option<Problem> {
         return None;
     }
     let severity = if percent < FULL_PERCENT.1 { Severity::Warning } else { Severity::Critical };
-    let (reason, what) = if object.kind == Kind::NODE { ("DiskFull", "disk") } else { ("VolumeFull", "volume") };
+    let (reason, what) =
+        if object.kind == Kind::NODE { ("DiskFull", "disk") } else { ("VolumeFull", "volume") };
     let summary = format!("The {what} of {object} is {:.0} % full.", percent.floor());
     let size_mib = space.capacity / f64::from(1 << 20);
     let cause = format!("It has {size_mib:.0} MiB, and runs out of space or inodes.");
@@ -103,7 +104,8 @@ mod tests {
             ("True", "True", Some(99.0), "Node a has a full disk and evicts pods."),
             ("Unknown", "True", None, "Node a does not answer."),
         ] {
-            let conditions = json!([{"type": "DiskPressure", "status": pressure}, {"type": "Ready", "status": ready}]);
+            let conditions =
+                json!([{"type": "DiskPressure", "status": pressure}, {"type": "Ready", "status": ready}]);
             let node = Object::of(json!({"metadata": {"name": "a"}, "status": {"conditions": conditions}}));
             let found = problem(&node, Gauge { used, capacity: 100.0 });
             assert_eq!(found.map(|problem| problem.summary).unwrap_or_default(), expected);

@@ -220,7 +220,8 @@ mod tests {
         let waits = |reason: &str| json!({"phase": "Pending", "containerStatuses": [{"state": {"waiting": {"reason": reason}}}]});
         let lacks = |phase: &str, kind: &str, reason: &str| json!({"phase": phase, "conditions": [{"type": kind, "status": "False", "reason": reason}]});
         let backs_off = json!({"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": ended(0)});
-        let initialized = json!({"phase": "Running", "initContainerStatuses": [{"state": ended(0), "restartCount": 3}]});
+        let initialized =
+            json!({"phase": "Running", "initContainerStatuses": [{"state": ended(0), "restartCount": 3}]});
         for (status, age_s, expected) in [
             (of(json!({"state": {"running": {}}})), 9999, None),
             (of(backs_off), 9999, Some(Symptom::Crashes)),

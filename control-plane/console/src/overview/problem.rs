@@ -98,7 +98,11 @@ impl Problem {
 
     /// A problem that was read from the object itself.
     pub(super) fn of(object: Reference, severity: Severity, reason: &'static str, summary: String) -> Self {
-        Self { sources: vec![object.kind], object: Some(object), ..Self::of_server(severity, reason, summary) }
+        Self {
+            sources: vec![object.kind],
+            object: Some(object),
+            ..Self::of_server(severity, reason, summary)
+        }
     }
 
     pub(super) fn because(self, cause: &str) -> Self {

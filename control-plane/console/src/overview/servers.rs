@@ -57,7 +57,8 @@ pub(super) fn problems(plane: &ControlPlane, now: Timestamp) -> Vec<Problem> {
     let warning = |reason, summary| Problem::of_server(Severity::Warning, reason, summary);
     let (own, mut problems) = (&plane.server, Vec::new());
     if !plane.servers.is_empty() && !plane.servers.iter().any(|server| server.leads) {
-        let cause = format!("{own} reaches no majority: nothing can be written, and this page may be out of date.");
+        let cause =
+            format!("{own} reaches no majority: nothing can be written, and this page may be out of date.");
         problems.push(critical("NoLeader", "The servers have no leader.").because(&cause));
     }
     if plane.is_store_full {
@@ -71,7 +72,10 @@ pub(super) fn problems(plane: &ControlPlane, now: Timestamp) -> Vec<Problem> {
             let cause = format!("{left} of {all} servers are left; the cluster needs {}.", all / 2 + 1);
             problems.push(critical("ServerDown", &format!("Server {name} does not answer.")).because(&cause));
         } else if let Some(lag) = lag.filter(|lag| *lag > LAG_ENTRIES_MAX) {
-            problems.push(warning("ServerLags", format!("Server {name} is {lag} log entries behind the leader.")));
+            problems.push(warning(
+                "ServerLags",
+                format!("Server {name} is {lag} log entries behind the leader."),
+            ));
         }
     }
     for (file, validity) in &plane.certificates {
@@ -104,7 +108,8 @@ mod tests {
 
     #[test]
     fn each_fault_of_the_control_plane_has_its_sentence() {
-        let server = |name: &str| Server { name: name.into(), leads: name == "a", votes: true, ..Server::default() };
+        let server =
+            |name: &str| Server { name: name.into(), leads: name == "a", votes: true, ..Server::default() };
         let healthy = ControlPlane {
             server: "a".into(),
             servers: vec![server("a"), server("b"), server("c")],
@@ -124,7 +129,13 @@ mod tests {
         check(|it| it.servers[1].answers = Some(false), "Server b does not answer.");
         check(|it| it.servers[2].lag = Some(9000), "Server c is 9000 log entries behind the leader.");
         check(|it| it.is_store_full = true, "The store refuses writes.");
-        check(|it| it.certificates[0].1.until_s = 1_007_200, "The certificate ca.crt of a expires in 2 hours.");
-        check(|it| it.backup = Some(Backup { is_overdue: true, ..Backup::default() }), "Server a has no backup.");
+        check(
+            |it| it.certificates[0].1.until_s = 1_007_200,
+            "The certificate ca.crt of a expires in 2 hours.",
+        );
+        check(
+            |it| it.backup = Some(Backup { is_overdue: true, ..Backup::default() }),
+            "Server a has no backup.",
+        );
     }
 }

@@ -45,7 +45,12 @@ pub(super) struct Survey {
 
 impl Survey {
     /// Blocks for as long as it takes to read every pod once.
-    pub(super) fn take(registry: &Registry, control_plane: ControlPlane, usage: &Usage, now: Timestamp) -> Self {
+    pub(super) fn take(
+        registry: &Registry,
+        control_plane: ControlPlane,
+        usage: &Usage,
+        now: Timestamp,
+    ) -> Self {
         let cached = |kind: Kind| registry.cached(&kind.resource());
         let mut survey = Self::default();
         servers::problems(&control_plane, now).into_iter().for_each(|problem| survey.add(Some(problem)));
@@ -65,8 +70,9 @@ impl Survey {
                     all.get(&workload.metadata.uid).map(|(_, message)| message.clone())
                 });
                 let fault = faults.get(&workload.reference(kind));
-                let problem = workloads::deletion(kind, &workload, now)
-                    .or_else(|| workloads::problem(kind, &workload, fault, refusal.flatten().as_deref(), now));
+                let problem = workloads::deletion(kind, &workload, now).or_else(|| {
+                    workloads::problem(kind, &workload, fault, refusal.flatten().as_deref(), now)
+                });
                 survey.add(problem);
             }
         }
@@ -74,7 +80,8 @@ impl Survey {
             survey.add(Some(fault.problem(workload)));
         }
         for kind in DELETABLE {
-            objects(cached(kind).as_ref()).for_each(|object| survey.add(workloads::deletion(kind, &object, now)));
+            objects(cached(kind).as_ref())
+                .for_each(|object| survey.add(workloads::deletion(kind, &object, now)));
         }
         for (namespace, claim, space) in &usage.claims {
             survey.add(nodes::fullness(Kind::CLAIM.named(namespace, claim), *space));
@@ -132,7 +139,8 @@ impl Survey {
                 }
             }
         }
-        self.pods = by_namespace.into_iter().map(|(namespace, counts)| (namespace.to_owned(), counts)).collect();
+        self.pods =
+            by_namespace.into_iter().map(|(namespace, counts)| (namespace.to_owned(), counts)).collect();
         (faults, by_node)
     }
 
@@ -140,13 +148,16 @@ impl Survey {
         for node in objects(nodes) {
             let mut row = Node::of(&node, pods.get(node.metadata.name.as_str()).copied().unwrap_or(0));
             if let Some(measured) = usage.nodes.get(&row.name) {
-                (row.cpu.used, row.memory.used, row.disk) = (measured.cores, measured.memory_bytes, measured.disk);
+                (row.cpu.used, row.memory.used, row.disk) =
+                    (measured.cores, measured.memory_bytes, measured.disk);
             }
             self.add(nodes::problem(&node, row.disk));
             self.nodes.push(row);
         }
         self.node_counts = (self.nodes.len(), self.nodes.iter().filter(|node| node.ready).count());
-        let load = |node: &Node| [node.cpu, node.memory, node.disk].map(Gauge::percent).into_iter().fold(0.0, f64::max);
+        let load = |node: &Node| {
+            [node.cpu, node.memory, node.disk].map(Gauge::percent).into_iter().fold(0.0, f64::max)
+        };
         self.nodes.sort_by(|a, b| a.ready.cmp(&b.ready).then(load(b).total_cmp(&load(a))));
         self.nodes.truncate(NODES_SHOWN_MAX);
         self.nodes.shrink_to_fit();

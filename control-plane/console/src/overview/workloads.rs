@@ -31,11 +31,15 @@ pub(super) fn problem(
     let cannot_create = || critical("CannotCreatePods", format!("{object} cannot create pods."));
     if let Some(failed) = workload.condition("Failed", "True").filter(|_| kind == Kind::JOB) {
         let since = time(&failed["lastTransitionTime"]);
-        let problem = Problem::of(object.clone(), Severity::Warning, "JobFailed", format!("{object} has failed."));
-        return (age_s(since, now) < JOB_MEMORY_S).then(|| problem.because(text(&failed["message"])).since(since));
+        let problem =
+            Problem::of(object.clone(), Severity::Warning, "JobFailed", format!("{object} has failed."));
+        return (age_s(since, now) < JOB_MEMORY_S)
+            .then(|| problem.because(text(&failed["message"])).since(since));
     }
     if let Some(failure) = workload.condition("ReplicaFailure", "True") {
-        return Some(cannot_create().because(text(&failure["message"])).since(time(&failure["lastTransitionTime"])));
+        return Some(
+            cannot_create().because(text(&failure["message"])).since(time(&failure["lastTransitionTime"])),
+        );
     }
     // A StatefulSet also lacks pods while it waits for one that fails, and its Event may be an old one.
     if let Some(refusal) = refusal.filter(|_| fault.is_none() && lacks_pods(kind, workload)) {
@@ -44,11 +48,14 @@ pub(super) fn problem(
     let is_rolling = match kind {
         Kind::DEPLOYMENT => workload.count("updatedReplicas") < workload.count("replicas"),
         Kind::STATEFUL_SET => workload.status["currentRevision"] != workload.status["updateRevision"],
-        Kind::DAEMON_SET => workload.count("updatedNumberScheduled") < workload.count("currentNumberScheduled"),
+        Kind::DAEMON_SET => {
+            workload.count("updatedNumberScheduled") < workload.count("currentNumberScheduled")
+        }
         _ => false,
     };
     if let Some(fault) = fault.filter(|_| is_rolling) {
-        let problem = critical("RolloutStuck", format!("The rollout of {object} is stuck: {}.", fault.clause()));
+        let problem =
+            critical("RolloutStuck", format!("The rollout of {object} is stuck: {}.", fault.clause()));
         let problem = problem.because(&fault.cause).since(fault.since);
         return Some(Problem { pod: Some(fault.pod.clone()), sources: vec![kind, Kind::POD], ..problem });
     }
@@ -63,11 +70,14 @@ pub(super) fn deletion(kind: Kind, object: &Object, now: Timestamp) -> Option<Pr
     if age_s(since, now) < DELETION_GRACE_S {
         return None;
     }
-    let remaining = items(&object.status["conditions"]).filter(|it| kind == Kind::NAMESPACE && it["status"] == "True");
+    let remaining =
+        items(&object.status["conditions"]).filter(|it| kind == Kind::NAMESPACE && it["status"] == "True");
     let remaining: Vec<&str> = remaining.map(|condition| text(&condition["message"])).collect();
     let cause = match object.metadata.finalizers.as_slice() {
         _ if !remaining.is_empty() => remaining.join(". "),
-        [] if kind == Kind::POD => format!("The node {} has not confirmed that it has stopped.", object.spec.node_name),
+        [] if kind == Kind::POD => {
+            format!("The node {} has not confirmed that it has stopped.", object.spec.node_name)
+        }
         [] => String::new(),
         [only] if only == "kubernetes.io/pvc-protection" => "A pod still uses it.".to_owned(),
         finalizers => format!("It waits for the finalizers {}.", finalizers.join(", ")),
@@ -91,23 +101,57 @@ mod tests {
 
     #[test]
     fn a_rollout_is_stuck_as_soon_as_its_pods_fail() {
-        let crash = Fault { symptom: Symptom::Crashes, cause: "exit".into(), since: None, pod: "p".into(), count: 1 };
+        let crash =
+            Fault { symptom: Symptom::Crashes, cause: "exit".into(), since: None, pod: "p".into(), count: 1 };
         let has = |kind: &str, status: &str| json!({"conditions": [{"type": kind, "status": status, "message": "why", "lastTransitionTime": THEN}]});
-        let (rolling, rolled) = (json!({"replicas": 3, "updatedReplicas": 1}), json!({"replicas": 2, "updatedReplicas": 2}));
+        let (rolling, rolled) =
+            (json!({"replicas": 3, "updatedReplicas": 1}), json!({"replicas": 2, "updatedReplicas": 2}));
         let cases: [(Kind, Value, Option<&Fault>, Option<&str>, &str); 10] = [
             (Kind::DEPLOYMENT, rolling.clone(), None, None, ""),
-            (Kind::DEPLOYMENT, rolling, Some(&crash), None, "The rollout of Deployment n/w is stuck: 1 pod crashes. exit"),
+            (
+                Kind::DEPLOYMENT,
+                rolling,
+                Some(&crash),
+                None,
+                "The rollout of Deployment n/w is stuck: 1 pod crashes. exit",
+            ),
             (Kind::DEPLOYMENT, rolled.clone(), Some(&crash), None, ""),
-            (Kind::DEPLOYMENT, has("Progressing", "False"), None, None, "The rollout of Deployment n/w is stuck. why"),
-            (Kind::DEPLOYMENT, has("ReplicaFailure", "True"), None, None, "Deployment n/w cannot create pods. why"),
-            (Kind::STATEFUL_SET, json!({"replicas": 1}), None, Some("quota"), "StatefulSet n/w cannot create pods. quota"),
+            (
+                Kind::DEPLOYMENT,
+                has("Progressing", "False"),
+                None,
+                None,
+                "The rollout of Deployment n/w is stuck. why",
+            ),
+            (
+                Kind::DEPLOYMENT,
+                has("ReplicaFailure", "True"),
+                None,
+                None,
+                "Deployment n/w cannot create pods. why",
+            ),
+            (
+                Kind::STATEFUL_SET,
+                json!({"replicas": 1}),
+                None,
+                Some("quota"),
+                "StatefulSet n/w cannot create pods. quota",
+            ),
             (Kind::STATEFUL_SET, json!({"replicas": 1}), None, None, ""),
             (Kind::STATEFUL_SET, rolled, None, Some("quota"), ""),
-            (Kind::DAEMON_SET, json!({"desiredNumberScheduled": 1}), None, Some("no"), "DaemonSet n/w cannot create pods. no"),
+            (
+                Kind::DAEMON_SET,
+                json!({"desiredNumberScheduled": 1}),
+                None,
+                Some("no"),
+                "DaemonSet n/w cannot create pods. no",
+            ),
             (Kind::JOB, has("Failed", "True"), None, None, "Job n/w has failed. why"),
         ];
         for (kind, status, fault, refusal, expected) in cases {
-            let workload = Object::of(json!({"metadata": {"namespace": "n", "name": "w"}, "spec": {"replicas": 2}, "status": status}));
+            let workload = Object::of(
+                json!({"metadata": {"namespace": "n", "name": "w"}, "spec": {"replicas": 2}, "status": status}),
+            );
             let found = problem(kind, &workload, fault, refusal, at(60));
             assert_eq!(found.map(|it| format!("{} {}", it.summary, it.cause)).unwrap_or_default(), expected);
             assert!(kind != Kind::JOB || problem(kind, &workload, None, None, at(JOB_MEMORY_S)).is_none());
@@ -116,7 +160,9 @@ mod tests {
 
     #[test]
     fn a_deletion_that_takes_long_names_what_it_waits_for() {
-        let object = Object::of(json!({"metadata": {"name": "v", "deletionTimestamp": THEN, "finalizers": ["a.io/b"]}}));
+        let object = Object::of(
+            json!({"metadata": {"name": "v", "deletionTimestamp": THEN, "finalizers": ["a.io/b"]}}),
+        );
         assert_eq!(deletion(Kind::VOLUME, &object, at(DELETION_GRACE_S - 1)), None);
         let problem = deletion(Kind::VOLUME, &object, at(DELETION_GRACE_S)).unwrap();
         assert_eq!(problem.cause, "It waits for the finalizers a.io/b.");

@@ -1,0 +1,81 @@
+//! Tells the console's overview what is in no object: the members of the store, certificates, backups and measurements.
+
+use std::sync::Arc;
+
+use apiserver::pki::Validity;
+use console::overview::{Backup, ControlPlane, Overview, Server, Source, Usage};
+use jiff::Timestamp;
+use registry::Registry;
+
+use crate::{Options, backup, certificates::CertificateRole, presence, services::Wiring};
+
+pub(crate) fn serve(wiring: &Wiring<'_>) {
+    let source = OwnServer {
+        options: wiring.options.clone(),
+        in_memory: wiring.in_memory,
+        registry: wiring.access.registry().clone(),
+        member: wiring.member.clone(),
+    };
+    wiring.access.serve("overview", Arc::new(Overview::new(wiring.access.clone(), Arc::new(source))));
+}
+
+struct OwnServer {
+    options: Options,
+    in_memory: bool,
+    registry: Registry,
+    member: Option<store::Handle>,
+}
+
+impl Source for OwnServer {
+    fn control_plane(&self) -> ControlPlane {
+        ControlPlane {
+            server: self.options.name.clone(),
+            servers: self.member.as_ref().map(|member| self.servers(member)).unwrap_or_default(),
+            is_store_full: self.member.as_ref().is_some_and(|member| member.maintenance().no_space()),
+            certificates: if self.in_memory { Vec::new() } else { self.certificates() },
+            backup: if self.in_memory { None } else { self.backup() },
+        }
+    }
+
+    fn usage(&self) -> Usage {
+        Usage::default()
+    }
+}
+
+impl OwnServer {
+    fn servers(&self, member: &store::Handle) -> Vec<Server> {
+        let status = member.raft().status();
+        let leader = status.leader.and_then(|id| status.members.get(&id)).map(|(leader, _)| &leader.name);
+        let lags = presence::lags(&status).or_else(|| presence::published_lags(&self.registry, leader?));
+        let servers = status.members.iter().map(|(id, (member, votes))| Server {
+            name: member.name.clone(),
+            leads: status.leader == Some(*id),
+            votes: *votes,
+            answers: lags.as_ref().map(|lags| lags.contains_key(&member.name)),
+            lag: lags.as_ref().and_then(|lags| lags.get(&member.name).copied()),
+        });
+        let mut servers: Vec<Server> = servers.collect();
+        servers.sort_by(|a, b| a.name.cmp(&b.name));
+        servers
+    }
+
+    fn certificates(&self) -> Vec<(String, Validity)> {
+        let authorities = ["ca.crt", "store-ca.crt"].map(|name| self.options.authorities().join(name));
+        let own = CertificateRole::by(&self.options).map(|role| role.files(&self.options).certificate);
+        let read = |file: std::path::PathBuf| {
+            let validity = Validity::of(&std::fs::read(&file).ok()?)?;
+            Some((file.file_name()?.to_string_lossy().into_owned(), validity))
+        };
+        authorities.into_iter().chain(own).filter_map(read).collect()
+    }
+
+    fn backup(&self) -> Option<Backup> {
+        let status = backup::status(&self.options.data_dir).ok().flatten()?;
+        let made = |last: &backup::Made| Timestamp::from_millisecond(last.unix_ms.try_into().ok()?).ok();
+        Some(Backup {
+            last: status.last.as_ref().and_then(made),
+            is_overdue: status.is_overdue(store::clock::now_unix_ms()),
+            failure: status.failure,
+        })
+    }
+}
