@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{
-    Component, dns_process, image_import, ingress_proxy,
+    Component, agent_metrics, dns_process, image_import, ingress_proxy,
     join::upkeep::{self, Upkeep},
     peers, ranges, resolver, tunnel,
 };
@@ -114,6 +114,10 @@ impl Agent {
 
         let informers = Informers::new(objects.clone(), stop.clone());
         let (upkeep, of, ending) = (Upkeep::new(&options, objects.clone())?, informers.clone(), stop.clone());
+        let certificates = agent_metrics::Certificates {
+            files: [options.client_certificate.clone(), options.server_certificate.clone()],
+            failed_renewals: upkeep.failed_renewals.clone(),
+        };
         parts
             .spawn(async move { ("certificate renewal", upkeep.run(of, ending).await.map_err(Error::from)) });
         let own_address = crate::join::node::own_address(&options)?;
@@ -137,7 +141,7 @@ impl Agent {
             network::address::remove(dns_address).await?;
         }
         let health = proxy::Health::default();
-        let outages = health.outages();
+        let (outages, proxy_health) = (health.outages(), health.clone());
         let serving = health.clone().serve(options.name.clone(), informers.clone(), stop.clone());
         parts.spawn(async move {
             serving.await;
@@ -226,11 +230,16 @@ impl Agent {
         });
         let health: node_agent::HealthCheck = Arc::new(move || outages.describe());
         let readiness: node_agent::HealthCheck = Arc::new(move || own_address.as_ref()?.fault());
+        let of_dns: node_agent::WriteMetrics =
+            Arc::new(move |text| dns_feed.iter().for_each(|feed| feed.write_metrics(text)));
+        let of_ingress: node_agent::WriteMetrics =
+            Arc::new(move |text| text.push_str(&ingress_metrics.to_string()));
+        let of_proxy: node_agent::WriteMetrics = Arc::new(move |text| proxy_health.write_metrics(text));
+        let requests = objects.metrics();
         let metrics: node_agent::WriteMetrics = Arc::new(move |text| {
-            if let Some(feed) = &dns_feed {
-                feed.write_metrics(text);
-            }
-            text.push_str(&ingress_metrics.to_string());
+            crate::metrics::write_process(text);
+            requests.write(text);
+            certificates.write(client::clock::now().as_second(), text);
             monitor.write_metrics(text);
             counted.write_metrics(text);
         });
@@ -241,7 +250,10 @@ impl Agent {
             Ok(agent
                 .with_health_check(health.clone())
                 .with_readiness_check(readiness.clone())
-                .with_metrics(metrics.clone()))
+                .with_metrics(metrics.clone())
+                .with_metrics_at("dns", of_dns.clone())
+                .with_metrics_at("ingress", of_ingress.clone())
+                .with_metrics_at("proxy", of_proxy.clone()))
         }))?;
         let handle = agent.handle();
         let (port, ending) = (handle.server_port(), stop.clone());

@@ -47,6 +47,8 @@
 #[cfg(feature = "node")]
 pub mod agent;
 #[cfg(feature = "node")]
+mod agent_metrics;
+#[cfg(feature = "node")]
 mod agent_options;
 pub mod backup;
 mod builder;

@@ -28,6 +28,7 @@ use crate::{
     host_paths,
     keyed_mutex::KeyedMutex,
     limits,
+    measurements::Measurements,
     node::{self, lease, register::Registrar},
     plugin_watcher,
     pod::{
@@ -53,7 +54,8 @@ pub struct Agent {
     prober: Option<Arc<dyn Prober>>,
     health_checks: Vec<HealthCheck>,
     readiness_checks: Vec<HealthCheck>,
-    metrics: Vec<WriteMetrics>,
+    metrics: Vec<(&'static str, WriteMetrics)>,
+    measurements: Measurements,
     host: Arc<dyn Host>,
     /// The host is not this machine, so nothing here is to be watched or cleaned up.
     is_simulated: bool,
@@ -121,7 +123,9 @@ impl Agent {
             Some(tls) => Some(Server::bind(options.server_addr, tls)?),
             None => None,
         };
-        Ok(Self { credential_providers, server, ..Self::with(options, objects, runtime, cpus) })
+        let measurements = Measurements::kept();
+        let runtime = Arc::new(cri::measured::Measured { runtime, measurements: measurements.clone() });
+        Ok(Self { credential_providers, server, measurements, ..Self::with(options, objects, runtime, cpus) })
     }
 
     /// An agent on another host than this machine. It has no server, no plugins and no static pods, and evicts nothing.
@@ -149,6 +153,7 @@ impl Agent {
             health_checks: Vec::new(),
             readiness_checks: Vec::new(),
             metrics: Vec::new(),
+            measurements: Measurements::default(),
             host: Arc::new(host::Local),
             is_simulated: false,
             cluster_informers: None,
@@ -199,8 +204,13 @@ impl Agent {
     }
 
     /// Shows these under `/metrics` too.
-    pub fn with_metrics(mut self, metrics: WriteMetrics) -> Self {
-        self.metrics.push(metrics);
+    pub fn with_metrics(self, metrics: WriteMetrics) -> Self {
+        self.with_metrics_at("", metrics)
+    }
+
+    /// Shows these under `/metrics/{page}`, so that Prometheus can scrape them as a job of their own.
+    pub fn with_metrics_at(mut self, page: &'static str, metrics: WriteMetrics) -> Self {
+        self.metrics.push((page, metrics));
         self
     }
 
@@ -265,6 +275,7 @@ impl Agent {
             health_checks: self.health_checks,
             readiness_checks: self.readiness_checks,
             metrics: self.metrics,
+            measurements: self.measurements,
             cpus: self.cpus,
             credential_providers: self.credential_providers,
             host: self.host,

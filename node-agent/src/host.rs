@@ -142,7 +142,16 @@ impl Host for Local {
         works: Vec<(Volume, Work)>,
     ) -> Result<(), Failure> {
         let (pod_dir, now) = (shared.options.pod_dir(spec::uid(pod)), shared.clock.now());
-        volume::set_up(Arc::clone(&shared.kernel), Arc::clone(pod), pod_dir, works, now).await
+        // One that cannot be set up keeps no other from it.
+        let mut outcome = Ok(());
+        for work in works {
+            let plugin = volume::plugin_name(&work.0);
+            let one =
+                volume::set_up(Arc::clone(&shared.kernel), Arc::clone(pod), pod_dir.clone(), vec![work], now);
+            let one = shared.measurements.storage_operation("volume_mount", plugin, one).await;
+            outcome = outcome.and(one);
+        }
+        outcome
     }
 
     async fn volumes_over_limit(&self, shared: &Shared, uid: &str) -> Vec<String> {
@@ -150,7 +159,9 @@ impl Host for Local {
     }
 
     async fn take_volumes_away(&self, shared: &Arc<Shared>, uid: &str) -> Result<(), String> {
-        volume::take_away(shared, uid).await
+        // All volumes of a pod go at once, whatever their plugins.
+        let all = Box::pin(volume::take_away(shared, uid));
+        shared.measurements.storage_operation("volume_unmount", "", all).await
     }
 
     async fn volumes_in_use(&self, shared: &Shared) -> Option<Vec<String>> {

@@ -61,6 +61,7 @@ pub mod keyed_mutex;
 pub mod limits;
 mod log_archive;
 pub mod manifest;
+pub mod measurements;
 pub mod node;
 pub mod options;
 mod plugin;

@@ -184,6 +184,8 @@ pub const LOG_POLL: Duration = Duration::from_millis(100);
 pub const LOG_LINE_BYTES_MAX: usize = 256 << 10;
 /// Entries of a directory that `/logs` shows: several times the containers of a full node.
 pub const LOG_LISTING_ENTRIES_MAX: usize = 10_000;
+/// How long the file systems of claims have to say how full they are. One that is on another machine may never.
+pub const VOLUME_FILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Series of `terminated_containers_total`. Pods choose their exit codes; ends of further kinds are not counted.
 pub const TERMINATION_SERIES_MAX: usize = 1_024;
 /// Chunks of a log on their way to a reader.

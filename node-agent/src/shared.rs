@@ -14,6 +14,7 @@ use crate::{
     host::Host,
     keyed_mutex::KeyedMutex,
     limits, manifest,
+    measurements::Measurements,
     options::Options,
     pod::{
         allocation::{Allocations, Amount},
@@ -47,8 +48,10 @@ pub struct Shared {
     pub health_checks: Vec<HealthCheck>,
     /// The Node is not ready while one of them finds a fault.
     pub readiness_checks: Vec<HealthCheck>,
-    /// What `/metrics` shows besides the agent's own.
-    pub metrics: Vec<WriteMetrics>,
+    /// The metrics of other parts of the node, each with its path below `/metrics`. Those without one are shown beside the agent's own.
+    pub metrics: Vec<(&'static str, WriteMetrics)>,
+    /// How long the agent's work takes.
+    pub measurements: Measurements,
     /// What keeps logs beyond their container, if anything does.
     pub log_archive: Option<Arc<dyn crate::LogArchive>>,
     /// The API.

@@ -1,6 +1,14 @@
 //! Keeps a running node in touch with its cluster: renews its certificates, and follows which servers there are.
 
-use std::{fs::File, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    fs::File,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use client::{Informers, error::chain, grpc::Remote, informer::Selection};
 use http::Method;
@@ -44,6 +52,8 @@ pub(crate) struct Upkeep {
     remote: Arc<Remote>,
     /// Nodes that have not joined, such as those of `kontiki up`, keep the servers that they were given.
     joined: Option<Mutex<Joined>>,
+    /// Of the client certificate, and of the serving one.
+    pub(crate) failed_renewals: Arc<[AtomicU64; 2]>,
 }
 
 /// Keeps a second agent, and `kontiki leave`, out of the directory of a node that has joined.
@@ -62,6 +72,7 @@ impl Upkeep {
             joined: Joined::read(&options.data_dir)?.map(Mutex::new),
             options: Mutex::new(options.clone()),
             remote,
+            failed_renewals: Arc::default(),
         })
     }
 
@@ -88,9 +99,11 @@ impl Upkeep {
     /// Renews the certificates that are due at `now`. The agent's server reads its files again by itself.
     pub(super) async fn renew(&self, now: Timestamp) -> Result<(), Error> {
         let options = self.options.lock().clone();
-        for usage in [Usage::Client, Usage::Serving] {
+        for (at, usage) in [Usage::Client, Usage::Serving].into_iter().enumerate() {
             if usage.is_due(&options, now)? {
-                usage.renew(&options).await?;
+                let renewed = usage.renew(&options).await;
+                self.failed_renewals[at].fetch_add(renewed.is_err().into(), Ordering::Relaxed);
+                renewed?;
                 self.reconnect()?;
                 info!(?usage, "a certificate of the node was renewed");
             }

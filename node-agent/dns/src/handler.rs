@@ -53,6 +53,8 @@ impl Handler {
         if asked.message_type != MessageType::Query {
             return None;
         }
+        // Only over TCP may an answer be as long as its length can say.
+        let protocol = if bytes_max == u16::MAX { "tcp" } else { "udp" };
         let mut response = Message::response(asked.id, asked.op_code);
         response.metadata = Metadata::response_from_request(&asked);
         response.queries = Message::from_vec(message).map(|message| message.queries).unwrap_or_default();
@@ -60,7 +62,8 @@ impl Handler {
             [query] if asked.op_code == OpCode::Query => {
                 let (begin, kind) = (Instant::now(), query.query_type());
                 let reply = self.reply(client, &query.name().to_lowercase(), kind).await;
-                self.metrics.answered(kind, reply.code, reply.authoritative, begin.elapsed());
+                self.metrics.asked(kind, protocol, client);
+                self.metrics.answered(reply.code, reply.authoritative, begin.elapsed());
                 debug!(%client, name = %query.name(), %kind, code = %reply.code, "answered");
                 reply
             }
@@ -72,9 +75,11 @@ impl Handler {
         response.metadata.recursion_available = true;
         (response.answers, response.authorities) = (reply.answers, reply.authorities);
         response.additionals = reply.additionals;
-        encode(&response, bytes_max).or_else(|| {
+        let answer = encode(&response, bytes_max).or_else(|| {
             encode(&Message::error_msg(asked.id, asked.op_code, ResponseCode::ServFail), bytes_max)
-        })
+        })?;
+        self.metrics.exchanged(protocol, message.len(), answer.len());
+        Some(answer)
     }
 
     async fn reply(&self, client: IpAddr, name: &Name, kind: RecordType) -> Reply {

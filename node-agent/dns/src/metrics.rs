@@ -1,6 +1,6 @@
 //! Counters in the Prometheus text format, under CoreDNS's names.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use hickory_server::proto::{op::ResponseCode, rr::RecordType};
 use prometheus_client::{
@@ -16,11 +16,20 @@ use prometheus_client::{
 /// Every value of a label is a constant, so no client can make the number of series grow.
 type Labels<const N: usize> = [(&'static str, &'static str); N];
 
+/// Lengths of messages, by protocol.
+type Sizes = Family<Labels<1>, Histogram, fn() -> Histogram>;
+
+/// CoreDNS's buckets for them.
+const SIZES: [f64; 14] =
+    [0.0, 100.0, 200.0, 300.0, 400.0, 511.0, 1023.0, 2047.0, 4095.0, 8291.0, 16e3, 32e3, 48e3, 64e3];
+
 /// What the server has answered. Cheap to clone.
 #[derive(Clone)]
 pub struct Metrics {
     registry: Arc<Registry>,
-    requests: Family<Labels<1>, Counter>,
+    requests: Family<Labels<3>, Counter>,
+    request_bytes: Sizes,
+    response_bytes: Sizes,
     responses: Family<Labels<2>, Counter>,
     duration: Family<Labels<1>, Histogram, fn() -> Histogram>,
     pub(crate) autopath: Counter,
@@ -32,7 +41,13 @@ impl Metrics {
         // From a quarter of a millisecond to eight seconds, as CoreDNS.
         let buckets: fn() -> Histogram = || Histogram::new(exponential_buckets(0.000_25, 2.0, 16));
         let duration = Family::new_with_constructor(buckets);
-        let mut registry = Registry::with_prefix("coredns");
+        let sizes = || Sizes::new_with_constructor(|| Histogram::new(SIZES));
+        let (request_bytes, response_bytes) = (sizes(), sizes());
+        // There is one server and one zone. Dashboards group by both.
+        let place = [("server", "dns://:53"), ("zone", ".")].map(|(name, value)| (name.into(), value.into()));
+        let mut registry = Registry::with_prefix_and_labels("coredns", place.into_iter());
+        registry.register("dns_request_size_bytes", "Length of questions", request_bytes.clone());
+        registry.register("dns_response_size_bytes", "Length of answers", response_bytes.clone());
         registry.register("dns_requests", "Questions, by type of record", requests.clone());
         registry.register(
             "dns_responses",
@@ -45,10 +60,28 @@ impl Metrics {
             "Questions that were answered from the search path",
             autopath.clone(),
         );
-        Self { registry: Arc::new(registry), requests, responses, duration, autopath }
+        Self {
+            registry: Arc::new(registry),
+            requests,
+            request_bytes,
+            response_bytes,
+            responses,
+            duration,
+            autopath,
+        }
     }
 
-    pub(crate) fn answered(&self, kind: RecordType, code: ResponseCode, by_cluster: bool, took: Duration) {
+    pub(crate) fn asked(&self, kind: RecordType, protocol: &'static str, client: IpAddr) {
+        let family = if client.to_canonical().is_ipv4() { "1" } else { "2" };
+        self.requests.get_or_create(&[("family", family), ("proto", protocol), ("type", kind.into())]).inc();
+    }
+
+    pub(crate) fn exchanged(&self, protocol: &'static str, request_bytes: usize, response_bytes: usize) {
+        self.request_bytes.get_or_create(&[("proto", protocol)]).observe(request_bytes as f64);
+        self.response_bytes.get_or_create(&[("proto", protocol)]).observe(response_bytes as f64);
+    }
+
+    pub(crate) fn answered(&self, code: ResponseCode, by_cluster: bool, took: Duration) {
         let code = match code {
             ResponseCode::NoError => "NOERROR",
             ResponseCode::NXDomain => "NXDOMAIN",
@@ -57,7 +90,6 @@ impl Metrics {
             _ => "other",
         };
         let plugin = ("plugin", if by_cluster { "kubernetes" } else { "forward" });
-        self.requests.get_or_create(&[("type", kind.into())]).inc();
         self.responses.get_or_create(&[("rcode", code), plugin]).inc();
         self.duration.get_or_create(&[plugin]).observe(took.as_secs_f64());
     }

@@ -139,7 +139,10 @@ async fn a_service_created_while_running_is_found_in_both_families() {
     assert_eq!(dns.ask(&reverse, RecordType::PTR).await.1, [name]);
     let counted = async {
         let mut metrics = String::new();
-        while !metrics.contains("coredns_dns_requests_total{type=\"AAAA\"} 1\n") {
+        while !metrics
+            .lines()
+            .any(|line| line.starts_with("coredns_dns_requests_total{") && line.ends_with("type=\"AAAA\"} 1"))
+        {
             tokio::task::yield_now().await;
             metrics.clear();
             dns.feed.write_metrics(&mut metrics);

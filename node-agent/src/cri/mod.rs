@@ -3,6 +3,7 @@
 
 pub mod fake;
 pub mod labels;
+pub mod measured;
 
 pub use cri_client::{
     Error, Events, Kind, PullProgress, Reference, Remote, Result, Runtime, Selector, exec_output, image_name,

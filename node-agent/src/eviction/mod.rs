@@ -44,6 +44,7 @@ use self::{
 use crate::{
     cri::{Selector, labels, v1},
     gc, limits, log_archive,
+    measurements::EVICTIONS,
     pod::{orphan, plan::Stop, supervisor::Order},
     resources::{self, Qos},
     server::stats::value,
@@ -51,6 +52,9 @@ use crate::{
     spec,
     sys::{Clock, Pressure, cgroup, clock::after},
 };
+
+/// The kubelet's signal for a pod that has written more than its own limit.
+const OWN_LIMIT: &str = "ephemeralpodfs.limit";
 
 /// Watches over the node.
 pub struct Watchdog {
@@ -84,6 +88,9 @@ impl Watchdog {
     ) -> Self {
         let clock = shared.clock.monotonic();
         let storage_due = clock.now();
+        for signal in thresholds.iter().map(|threshold| threshold.signal.name()).chain([OWN_LIMIT]) {
+            shared.measurements.count(&EVICTIONS, &[signal], 0);
+        }
         Self {
             shared,
             pods,
@@ -255,6 +262,7 @@ impl Watchdog {
         for candidate in &chosen {
             self.order(&candidate.pod, rank::message(candidate, threshold, observed), grace_s, is_disk)
                 .await?;
+            self.shared.measurements.count(&EVICTIONS, &[signal.name()], (!candidate.has_ended).into());
         }
         Some(Evicted {
             pods: chosen.into_iter().map(|candidate| candidate.pod).collect(),
@@ -312,6 +320,7 @@ impl Watchdog {
             let layers = layers.get(spec::uid(&pod)).cloned().unwrap_or_default();
             if let Some(message) = storage::excess(&self.shared.options, &pod, layers).await {
                 self.order(&pod, message, limits::EVICTION_GRACE_S, true).await?;
+                self.shared.measurements.count(&EVICTIONS, &[OWN_LIMIT], 1);
                 return Some(Evicted { pods: vec![pod], discards_files: true });
             }
         }

@@ -14,6 +14,7 @@ use tracing::warn;
 
 use super::resources::{self, Qos};
 use crate::{
+    measurements,
     options::Options,
     shared::Shared,
     sys::{Facts, cgroup::Limits},
@@ -33,11 +34,13 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
 
 /// Sets the limits. A new sandbox needs this too: the runtime removes these cgroups with their last pod, and makes them anew with defaults.
 pub fn apply(shared: &Shared) {
+    let began = tokio::time::Instant::now();
     for (group, limits) in plan(&shared.options, &shared.facts, shared.allocations.burstable_cpu_millis()) {
         if let Err(error) = shared.kernel.limit_cgroup(&group, limits) {
             warn!(group, %error, "the limits of a cgroup could not be set");
         }
     }
+    shared.measurements.observe(&measurements::CGROUPS, &["update"], began.elapsed());
 }
 
 fn plan(options: &Options, facts: &Facts, burstable_cpu_millis: i64) -> [(String, Limits); 3] {

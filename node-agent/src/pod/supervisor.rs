@@ -25,6 +25,7 @@ use super::{
 use crate::{
     cri, limits,
     manifest::{ManifestDirectory, mirror},
+    measurements,
     shared::Shared,
     spec,
 };
@@ -50,6 +51,8 @@ pub struct Supervisor {
     names: HashMap<String, (String, String)>,
     orphans: HashSet<String>,
     inventory: Inventory,
+    /// When the last listing of the runtime began.
+    relisted_at: Option<Instant>,
     events: Option<cri::Events>,
     orders: mpsc::Receiver<Order>,
     manifests: Option<ManifestDirectory>,
@@ -79,6 +82,7 @@ impl Supervisor {
             names: HashMap::new(),
             orphans: HashSet::new(),
             inventory: Inventory::default(),
+            relisted_at: None,
             events: None,
         }
     }
@@ -287,7 +291,13 @@ impl Supervisor {
 
     /// Looks at everything in the runtime: whoever changed is told, whoever is unknown is removed.
     async fn relist(&mut self, shutdown: &CancellationToken) {
-        let inventory = match Inventory::take(&*self.shared.runtime).await {
+        let began = Instant::now();
+        if let Some(before) = self.relisted_at.replace(began) {
+            self.shared.measurements.observe(&measurements::RELIST_INTERVAL, &[], began - before);
+        }
+        let inventory = Inventory::take(&*self.shared.runtime).await;
+        self.shared.measurements.observe(&measurements::RELIST, &[], began.elapsed());
+        let inventory = match inventory {
             Ok(inventory) => inventory,
             Err(e) => {
                 warn!(error = %e, "the runtime cannot list sandboxes and containers");

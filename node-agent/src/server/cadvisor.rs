@@ -1,29 +1,62 @@
-//! `/metrics/cadvisor`: CPU and memory of containers under the names and labels of cAdvisor, which common dashboards and alerts ask for.
+//! `/metrics/cadvisor`: what containers use, under the names and labels of cAdvisor, which common dashboards and alerts ask for.
+//!
+//! CPU and memory come from the runtime. What CRI does not report is read from the containers' cgroups and from `/proc`.
 
-use std::collections::HashMap;
+use std::{
+    collections::{BTreeMap, HashMap},
+    fs,
+    path::Path,
+};
 
 use proto::prometheus::{Format, Kind, Page};
 
 use crate::{
     cri::{self, Selector, labels, v1},
+    resources::{self, Qos},
     shared::Shared,
+    sys::{
+        cgroup,
+        counters::{self, Group, INTERFACE_COLUMNS},
+    },
 };
 
-/// Name, type, help and value of a figure about a container.
-type Figure = (&'static str, Kind, &'static str, fn(&v1::ContainerStats) -> Option<f64>);
+/// What is known of one container.
+struct Container {
+    stats: v1::ContainerStats,
+    /// Queries tell containers from whole pods by `image!=""`.
+    image: String,
+    group: Group,
+}
 
-const FIGURES: [Figure; 4] = [
-    ("container_cpu_usage_seconds_total", Kind::Counter, "CPU time that was used, in seconds.", |stats| {
-        Some(stats.cpu.as_ref()?.usage_core_nano_seconds.as_ref()?.value as f64 / 1e9)
+/// Name, type, help and value of a figure about a container.
+type Figure = (&'static str, Kind, &'static str, fn(&Container) -> Option<f64>);
+
+const FIGURES: [Figure; 10] = [
+    ("container_cpu_usage_seconds_total", Kind::Counter, "CPU time that was used, in seconds.", |c| {
+        Some(c.stats.cpu.as_ref()?.usage_core_nano_seconds.as_ref()?.value as f64 / 1e9)
     }),
-    ("container_memory_working_set_bytes", Kind::Gauge, "Memory that cannot be given back.", |stats| {
-        Some(stats.memory.as_ref()?.working_set_bytes.as_ref()?.value as f64)
+    ("container_cpu_cfs_periods_total", Kind::Counter, "Periods of the CPU quota in which it ran.", |c| {
+        Some(c.group.throttling?[0])
     }),
-    ("container_memory_usage_bytes", Kind::Gauge, "All memory, with the cache of files.", |stats| {
-        Some(stats.memory.as_ref()?.usage_bytes.as_ref()?.value as f64)
+    ("container_cpu_cfs_throttled_periods_total", Kind::Counter, "Periods in which it was throttled.", |c| {
+        Some(c.group.throttling?[1])
     }),
-    ("container_memory_rss", Kind::Gauge, "Memory that is in no file, in bytes.", |stats| {
-        Some(stats.memory.as_ref()?.rss_bytes.as_ref()?.value as f64)
+    ("container_cpu_cfs_throttled_seconds_total", Kind::Counter, "Time for which it was throttled.", |c| {
+        Some(c.group.throttling?[2])
+    }),
+    ("container_memory_working_set_bytes", Kind::Gauge, "Memory that cannot be given back.", |c| {
+        Some(c.stats.memory.as_ref()?.working_set_bytes.as_ref()?.value as f64)
+    }),
+    ("container_memory_usage_bytes", Kind::Gauge, "All memory, with the cache of files.", |c| {
+        Some(c.stats.memory.as_ref()?.usage_bytes.as_ref()?.value as f64)
+    }),
+    ("container_memory_rss", Kind::Gauge, "Memory that is in no file, in bytes.", |c| {
+        Some(c.stats.memory.as_ref()?.rss_bytes.as_ref()?.value as f64)
+    }),
+    ("container_memory_cache", Kind::Gauge, "The cache of files, in bytes.", |c| c.group.cache_bytes),
+    ("container_memory_swap", Kind::Gauge, "Swap in use, in bytes.", |c| c.group.swap_bytes),
+    ("container_fs_usage_bytes", Kind::Gauge, "What it has written over its image.", |c| {
+        Some(c.stats.writable_layer.as_ref()?.used_bytes.as_ref()?.value as f64)
     }),
 ];
 
@@ -33,52 +66,149 @@ pub async fn of_containers(shared: &Shared) -> String {
         tokio::join!(shared.runtime.container_stats(), shared.runtime.list_containers(Selector::new()));
     let images =
         listed.unwrap_or_default().into_iter().filter_map(|c| Some((c.id, cri::image_name(c.image?))));
-    write(&stats.unwrap_or_default(), &images.collect())
+    let mut images: HashMap<String, String> = images.collect();
+    let root = shared.options.cgroup_root.clone();
+    let machine = [shared.facts.cpus, shared.facts.memory_bytes];
+    let read = move || {
+        let container = |stats: v1::ContainerStats| {
+            let of = stats.attributes.as_ref()?;
+            let uid = of.labels.get(labels::POD_UID)?;
+            let pods = [Qos::Burstable, Qos::BestEffort, Qos::Guaranteed]
+                .map(|class| format!("{}/pod{uid}", resources::class_cgroup(&root, class)));
+            let group = Group::of_container(Path::new(cgroup::MOUNT), &pods, &of.id).unwrap_or_default();
+            Some(Container { image: images.remove(&of.id).unwrap_or_default(), group, stats })
+        };
+        let all: Vec<Container> = stats.unwrap_or_default().into_iter().filter_map(container).collect();
+        write(&all, Path::new("/proc"), machine)
+    };
+    tokio::task::spawn_blocking(read).await.unwrap_or_default()
 }
 
-/// `images` are by the ids of containers. Queries tell containers from whole pods by `image!=""`.
-fn write(all: &[v1::ContainerStats], images: &HashMap<String, String>) -> String {
+impl Container {
+    fn labels(&self) -> [(&'static str, &str); 5] {
+        let of = self.stats.attributes.as_ref();
+        let label = |key: &str| of.and_then(|of| of.labels.get(key)).map_or("", String::as_str);
+        [
+            ("container", label(labels::CONTAINER_NAME)),
+            ("image", self.image.as_str()),
+            ("name", of.map_or("", |of| of.id.as_str())),
+            ("namespace", label(labels::POD_NAMESPACE)),
+            ("pod", label(labels::POD_NAME)),
+        ]
+    }
+}
+
+fn write(all: &[Container], proc: &Path, [cpus, memory_bytes]: [u64; 2]) -> String {
     let mut page = Page::new(Format::Plain);
+    page.family("machine_cpu_cores", Kind::Gauge, "CPUs of the node.").value(&[], cpus as f64);
+    page.family("machine_memory_bytes", Kind::Gauge, "Memory of the node.").value(&[], memory_bytes as f64);
     for (name, kind, help, value) in FIGURES {
         let mut family = page.family(name, kind, help);
-        for stats in all {
-            let (Some(of), Some(value)) = (&stats.attributes, value(stats)) else { continue };
-            let label = |key: &str| of.labels.get(key).map_or("", String::as_str);
-            let labels = [
-                ("container", label(labels::CONTAINER_NAME)),
-                ("image", images.get(&of.id).map_or("", String::as_str)),
-                ("name", of.id.as_str()),
-                ("namespace", label(labels::POD_NAMESPACE)),
-                ("pod", label(labels::POD_NAME)),
-            ];
-            family.value(&labels, value);
+        for container in all {
+            if let Some(value) = value(container) {
+                family.value(&container.labels(), value);
+            }
         }
     }
+    disks(&mut page, all, proc);
+    network(&mut page, all, proc);
     page.end()
+}
+
+fn disks(page: &mut Page, all: &[Container], proc: &Path) {
+    let disks = counters::disks(proc);
+    for (at, name) in ["reads", "writes", "reads_bytes", "writes_bytes"].iter().enumerate() {
+        let name = format!("container_fs_{name}_total");
+        let mut family = page.family(&name, Kind::Counter, "Input and output of a container on a disk.");
+        for container in all {
+            for (number, counts) in &container.group.disks {
+                let device = disks.get(number).map_or(number.clone(), |(name, _)| format!("/dev/{name}"));
+                let labels = [&container.labels()[..], &[("device", device.as_str())]].concat();
+                family.value(&labels, counts[at]);
+            }
+        }
+    }
+}
+
+/// The containers of a pod share their interfaces, so these are told once. A pod on the node's network has none of its own.
+fn network(page: &mut Page, all: &[Container], proc: &Path) {
+    let node = fs::read_link(proc.join("thread-self/ns/net")).ok();
+    let mut pods = BTreeMap::new();
+    for container in all {
+        let [.., namespace, pod] = container.labels();
+        let Some(process) = container.group.process.map(|pid| proc.join(pid.to_string())) else { continue };
+        if !pods.contains_key(&(namespace, pod))
+            && fs::read_link(process.join("ns/net")).is_ok_and(|its| Some(its) != node)
+        {
+            pods.insert((namespace, pod), counters::interfaces(&process));
+        }
+    }
+    for (at, _, name) in INTERFACE_COLUMNS {
+        let name = format!("container_network_{name}_total");
+        let mut family = page.family(&name, Kind::Counter, "Traffic of a pod on an interface.");
+        for ((namespace, pod), interfaces) in &pods {
+            for (interface, row) in interfaces.iter().filter(|(name, _)| name != "lo") {
+                let labels = [("interface", interface.as_str()), *namespace, *pod];
+                family.value(&labels, row.get(at).copied().unwrap_or(0.0));
+            }
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sys::counters::tests::tree;
 
-    #[test]
-    fn a_container_has_the_labels_that_dashboards_select_by() {
+    fn container(pod: &str, id: &str, group: Group) -> Container {
         let labels =
-            [(labels::POD_NAMESPACE, "ns"), (labels::POD_NAME, "p"), (labels::CONTAINER_NAME, "web")];
+            [(labels::POD_NAMESPACE, "ns"), (labels::POD_NAME, pod), (labels::CONTAINER_NAME, "web")];
         let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         let stats = v1::ContainerStats {
-            attributes: Some(v1::ContainerAttributes { id: "1".into(), labels, ..Default::default() }),
+            attributes: Some(v1::ContainerAttributes { id: id.into(), labels, ..Default::default() }),
             memory: Some(v1::MemoryUsage {
                 rss_bytes: Some(v1::UInt64Value { value: 9 }),
                 ..Default::default()
             }),
             ..Default::default()
         };
-        let text = write(&[stats], &[("1".to_owned(), "web:1".to_owned())].into());
-        let series: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
+        Container { stats, image: "web:1".into(), group }
+    }
+
+    #[test]
+    fn a_container_has_the_labels_that_dashboards_select_by() {
+        let proc = tree(&[("diskstats", " 8 0 sda 0\n")]);
+        let disks = [("8:0".to_owned(), [1.0, 2.0, 512.0, 1024.0])].into();
+        let group = Group { throttling: Some([10.0, 4.0, 0.5]), disks, ..Group::default() };
+        let text = write(&[container("p", "1", group)], proc.path(), [2, 4096]);
+        let labels = r#"container="web",image="web:1",name="1",namespace="ns",pod="p""#;
+        for line in [
+            format!("container_memory_rss{{{labels}}} 9"),
+            format!("container_cpu_cfs_throttled_periods_total{{{labels}}} 4"),
+            format!("container_fs_writes_bytes_total{{{labels},device=\"/dev/sda\"}} 1024"),
+        ] {
+            assert!(text.lines().any(|known| known == line), "{line}\n{text}");
+        }
+        assert!(!text.contains("container_memory_cache{"), "what is not known is left out");
+    }
+
+    #[test]
+    fn traffic_is_told_once_for_a_pod_and_not_for_one_on_the_nodes_network() {
+        let (proc, table) = (tree(&[]), "lo: 1\neth0: 900 9\n");
+        for (process, namespace) in [("thread-self", "node"), ("1", "pod"), ("2", "pod"), ("3", "node")] {
+            let process = proc.path().join(process);
+            ["ns", "net"].iter().for_each(|name| fs::create_dir_all(process.join(name)).unwrap());
+            std::os::unix::fs::symlink(namespace, process.join("ns/net")).unwrap();
+            fs::write(process.join("net/dev"), table).unwrap();
+        }
+        let all = [("p", 1), ("p", 2), ("host", 3)].map(|(pod, pid)| {
+            container(pod, &pid.to_string(), Group { process: Some(pid), ..Group::default() })
+        });
+        let text = write(&all, proc.path(), [2, 4096]);
+        let received = text.lines().filter(|line| line.starts_with("container_network_receive_bytes_total"));
         assert_eq!(
-            series,
-            [r#"container_memory_rss{container="web",image="web:1",name="1",namespace="ns",pod="p"} 9"#]
+            received.collect::<Vec<_>>(),
+            [r#"container_network_receive_bytes_total{interface="eth0",namespace="ns",pod="p"} 900"#]
         );
     }
 }

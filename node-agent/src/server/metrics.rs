@@ -1,6 +1,9 @@
 //! `/metrics` and `/metrics/resource`, as Prometheus reads them.
 
-use std::collections::{BTreeMap, HashMap};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+};
 
 use client::Informer;
 use jiff::Timestamp;
@@ -13,17 +16,24 @@ use crate::{
     shared::Shared,
     spec,
     sys::facts::Consumption,
+    volume,
 };
 
 /// What the agent does.
 pub async fn of_agent(shared: &Shared, pods: &Informer<Pod>) -> String {
     let containers = shared.runtime.list_containers(Selector::new()).await.unwrap_or_default();
+    let mut sandboxes = shared.runtime.list_sandboxes(Selector::new()).await.unwrap_or_default();
+    sandboxes.retain(|sandbox| sandbox.state == v1::PodSandboxState::SandboxReady as i32);
     let of = |state: v1::ContainerState| containers.iter().filter(|c| c.state == state as i32).count();
     let mut page = Page::new(Format::Plain);
     page.family("kubelet_node_name", Kind::Gauge, "The node's name. The count is always 1.")
         .value(&[("node", &shared.options.node_name)], 1.0);
     page.family("kubelet_desired_pods", Kind::Gauge, "Number of pods the API wants on this node.")
         .value(&[], count(pods.len()));
+    page.family("kubelet_running_pods", Kind::Gauge, "Number of pods whose sandbox is ready.")
+        .value(&[], count(sandboxes.len()));
+    let help = "Always 0: an agent whose configuration is wrong does not start.";
+    page.family("kubelet_node_config_error", Kind::Gauge, help).value(&[], 0.0);
     let mut family =
         page.family("kubelet_running_containers", Kind::Gauge, "Number of containers currently in a state.");
     for (name, state) in [
@@ -50,15 +60,42 @@ pub async fn of_agent(shared: &Shared, pods: &Informer<Pod>) -> String {
     let names =
         pods.list().into_iter().map(|pod| (spec::uid(&pod).to_owned(), spec::namespace(&pod).to_owned()));
     volumes(&mut page, &shared.csi.usages(), &names.collect());
-    let mut text = page.end();
-    shared.metrics.iter().for_each(|write| write(&mut text));
+    volumes_by_plugin(&mut page, &pods.list(), &sandboxes);
+    shared.measurements.write(&mut page);
+    page.end() + &of_parts(shared, "")
+}
+
+/// What other parts of the node show on a page.
+pub fn of_parts(shared: &Shared, page: &str) -> String {
+    let mut text = String::new();
+    shared.metrics.iter().filter(|(known, _)| *known == page).for_each(|(_, write)| write(&mut text));
     text
 }
 
-/// How full the volumes behind claims are. `namespaces` are those of pods, by UID.
+/// A pod gets its sandbox when all its volumes are set up.
+fn volumes_by_plugin(page: &mut Page, pods: &[Arc<Pod>], sandboxes: &[v1::PodSandbox]) {
+    let running: HashSet<&str> =
+        sandboxes.iter().filter_map(|s| Some(s.metadata.as_ref()?.uid.as_str())).collect();
+    let mut counts = BTreeMap::<&str, [usize; 2]>::new();
+    for pod in pods.iter().filter(|pod| !spec::is_terminal(pod)) {
+        for volume in spec::of(pod).volumes.iter().flatten() {
+            let [actual, desired] = counts.entry(volume::plugin_name(volume)).or_default();
+            *actual += usize::from(running.contains(spec::uid(pod)));
+            *desired += 1;
+        }
+    }
+    let help = "Volumes that pods want, and those that running pods have.";
+    let mut family = page.family("volume_manager_total_volumes", Kind::Gauge, help);
+    for (plugin, [actual, desired]) in counts {
+        family.value(&[("plugin_name", plugin), ("state", "actual_state_of_world")], count(actual));
+        family.value(&[("plugin_name", plugin), ("state", "desired_state_of_world")], count(desired));
+    }
+}
+
 /// Name, help and value of a figure about a volume.
 type Figure = (&'static str, &'static str, fn(&Usage) -> i64);
 
+/// How full the volumes behind claims are. `namespaces` are those of pods, by UID.
 fn volumes(page: &mut Page, usages: &Usages, namespaces: &BTreeMap<String, String>) {
     // Pods that share a claim say the same.
     let mut claims = BTreeMap::new();

@@ -9,12 +9,13 @@
 //! | `/keptLogs?search={JSON}` | a page of the lines that the [`LogArchive`](crate::LogArchive) finds |
 //! | `/logs/{path}` | a file or a directory of the node's `/var/log` |
 //! | `/exec/...`, `/attach/...`, `/portForward/...` | an upgraded connection, passed on to the runtime as it is |
-//! | `/pods`, `/stats/summary`, `/metrics`, `/metrics/resource`, `/metrics/cadvisor`, `/configz`, `/healthz` | what is going on |
+//! | `/pods`, `/stats/summary`, `/metrics`, `/metrics/{resource,cadvisor,node}`, the metrics of other parts of the node, `/configz`, `/healthz` | what is going on |
 
 mod bearer;
 mod cadvisor;
 mod find;
 pub mod logs;
+mod machine;
 mod metrics;
 mod node_logs;
 mod route;

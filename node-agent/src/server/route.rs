@@ -20,7 +20,7 @@ use super::{
     cadvisor,
     find::{self, Fault},
     logs::{self, LogOptions},
-    metrics, node_logs,
+    machine, metrics, node_logs,
     stats::{self, Sampler},
     stream,
     tls::Caller,
@@ -144,6 +144,14 @@ impl Routes {
             }
             ["metrics", "resource"] if get => {
                 Ok(text(StatusCode::OK, metrics::of_resources(&self.shared).await))
+            }
+            ["metrics", "node"] if get => {
+                let now = self.shared.clock.now();
+                let read = tokio::task::spawn_blocking(move || machine::read("/proc".as_ref(), now));
+                Ok(text(StatusCode::OK, read.await.unwrap_or_default()))
+            }
+            ["metrics", page] if get && self.shared.metrics.iter().any(|(known, _)| known == page) => {
+                Ok(text(StatusCode::OK, metrics::of_parts(&self.shared, page)))
             }
             ["stats", "summary"] if get => {
                 Ok(json_answer(&stats::summary(&self.shared, &self.sampler).await))

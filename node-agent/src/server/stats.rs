@@ -15,6 +15,7 @@ use crate::{
     shared::Shared,
     sys::{
         clock::from_nanos,
+        counters,
         facts::{self, Consumption},
     },
 };
@@ -91,7 +92,7 @@ pub async fn summary(shared: &Shared, sampler: &Sampler) -> Value {
     })
 }
 
-/// Adds how full the pods' volumes are, as far as their drivers say so.
+/// Adds how full the pods' volumes are, as far as that is known.
 fn with_volumes(shared: &Shared, time: &str, mut pods: Vec<Value>) -> Vec<Value> {
     let usages = shared.csi.usages();
     for pod in &mut pods {
@@ -136,6 +137,10 @@ fn node(shared: &Shared, sampler: &Sampler, now: Timestamp) -> Value {
             "workingSetBytes": used.working_set_bytes,
             "rssBytes": used.rss_bytes,
         },
+        "network": counters::main_interface(Path::new("/proc/thread-self")).map(|(name, row)| {
+            let bytes = |at: usize| row.get(at).map(|bytes| *bytes as u64);
+            json!({"time": time, "name": name, "rxBytes": bytes(0), "txBytes": bytes(8)})
+        }),
         "fs": file_system(&shared.options.root_dir, &time),
     })
 }

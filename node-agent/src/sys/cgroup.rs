@@ -18,7 +18,7 @@ pub struct Limits {
 }
 
 /// The directory of a cgroup for a controller, and whether that is of version 2.
-fn directory(mount: &Path, controller: &str, group: &str) -> (PathBuf, bool) {
+pub(super) fn directory(mount: &Path, controller: &str, group: &str) -> (PathBuf, bool) {
     let is_v2 = mount.join("cgroup.controllers").exists();
     let tree = if is_v2 { mount.to_owned() } else { mount.join(controller) };
     (tree.join(group.trim_start_matches('/')), is_v2)

@@ -4,6 +4,7 @@
 pub mod authority;
 pub mod cgroup;
 pub mod clock;
+pub mod counters;
 mod disk;
 pub mod facts;
 pub mod kernel;

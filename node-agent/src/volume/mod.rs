@@ -6,6 +6,7 @@
 
 pub mod atomic;
 pub mod csi;
+mod fill;
 pub mod host;
 pub mod mounts;
 pub mod payload;
@@ -156,6 +157,21 @@ pub fn root(pod_dir: &Path, volume: &Volume) -> PathBuf {
     // A hostPath may be a link itself, which is the runtime's to follow.
     let link = (plugin(volume) == persistent::PLUGIN).then(|| fs::read_link(&at).ok()).flatten();
     link.unwrap_or(at)
+}
+
+/// What metrics call the kind of a volume.
+pub fn plugin_name(volume: &Volume) -> &'static str {
+    match plugin(volume) {
+        _ if volume.host_path.is_some() => "kubernetes.io/host-path",
+        _ if volume.image.is_some() => "kubernetes.io/image",
+        "configmap" => "kubernetes.io/configmap",
+        "secret" => "kubernetes.io/secret",
+        "projected" => "kubernetes.io/projected",
+        "downward-api" => "kubernetes.io/downward-api",
+        "nfs" => "kubernetes.io/nfs",
+        persistent::PLUGIN => "kubernetes.io/persistent-volume-claim",
+        _ => "kubernetes.io/empty-dir",
+    }
 }
 
 fn plugin(volume: &Volume) -> &'static str {

@@ -126,15 +126,25 @@ async fn provide(
     cancel: &CancellationToken,
 ) -> Result<Source, String> {
     if let Some(of_driver) = csi::volume::Volume::of_pod(pod, volume) {
-        return csi::mount::give(shared, pod, &of_driver, cancel).await;
+        return of_csi(shared, pod, &of_driver, cancel).await;
     }
     let claim = volumes::claim_of(pod, volume).unwrap_or_default();
     let found = tokio::time::timeout(limits::REFERENCE_TIMEOUT, find(shared, pod, volume, &claim)).await;
     let found = found.map_err(|_| format!("PVC {claim}: timed out waiting for the condition"))??;
     match csi::volume::Volume::of_persistent(&found, super::is_read_only(volume)) {
-        Some(of_driver) => csi::mount::give(shared, pod, &of_driver, cancel).await,
+        Some(of_driver) => of_csi(shared, pod, &of_driver, cancel).await,
         None => source(&found, &shared.options.volumes_dir()),
     }
+}
+
+async fn of_csi(
+    shared: &Shared,
+    pod: &Arc<Pod>,
+    volume: &csi::volume::Volume,
+    cancel: &CancellationToken,
+) -> Result<Source, String> {
+    let given = Box::pin(csi::mount::give(shared, pod, volume, cancel));
+    shared.measurements.storage_operation("volume_mount", "kubernetes.io/csi", given).await
 }
 
 fn is_settled(kernel: &dyn Kernel, at: &Path) -> bool {

@@ -16,6 +16,7 @@ use serde_json::json;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::metrics::Metrics;
 use crate::{
     Family, Outages, limits,
     probes::{self, Answer},
@@ -37,7 +38,10 @@ struct State {
     updated: Option<Time>,
     /// Since when the rules of a family wait to be loaded.
     behind: BTreeMap<Family, Instant>,
+    /// Since when a change of endpoints waits for the rules of a family.
+    changed: BTreeMap<Family, Instant>,
     outages: Outages,
+    metrics: Metrics,
 }
 
 impl Health {
@@ -63,6 +67,16 @@ impl Health {
         self.0.lock().outages.clone()
     }
 
+    /// Appends how long it took until rules were in force, in Prometheus' text format.
+    pub fn write_metrics(&self, to: &mut String) {
+        let metrics = self.0.lock().metrics.clone();
+        metrics.write(to);
+    }
+
+    pub(super) fn endpoints_changed(&self, family: Family) {
+        self.0.lock().changed.entry(family).or_insert_with(Instant::now);
+    }
+
     pub(super) fn lost(&self, family: Family) {
         self.outages().begin(rules_of(family));
     }
@@ -73,7 +87,12 @@ impl Health {
 
     pub(super) fn loaded(&self, family: Family) {
         let mut state = self.0.lock();
-        state.behind.remove(&family);
+        if let Some(since) = state.behind.remove(&family) {
+            state.metrics.synced(family, since.elapsed());
+        }
+        if let Some(since) = state.changed.remove(&family) {
+            state.metrics.programmed(family, since.elapsed());
+        }
         state.outages.end(rules_of(family));
         state.updated = Some(clock::time());
     }
@@ -132,6 +151,26 @@ mod tests {
         assert!(!health.is_healthy(), "rules that are gone count at once");
         health.loaded(Family::V4);
         assert!(health.is_healthy());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_changes_of_endpoints_count_as_network_programming() {
+        let health = Health::default();
+        health.endpoints_changed(Family::V4);
+        for _ in 0..2 {
+            tokio::time::advance(std::time::Duration::from_secs(1)).await;
+            health.loading(Family::V4);
+            tokio::time::advance(std::time::Duration::from_secs(2)).await;
+            health.loaded(Family::V4);
+        }
+        let mut text = String::new();
+        health.write_metrics(&mut text);
+        for line in [
+            r#"kubeproxy_sync_proxy_rules_duration_seconds_sum{ip_family="IPv4"} 4.0"#,
+            r#"kubeproxy_network_programming_duration_seconds_sum{ip_family="IPv4"} 3.0"#,
+        ] {
+            assert!(text.lines().any(|known| known == line), "{line}\n{text}");
+        }
     }
 
     #[test]

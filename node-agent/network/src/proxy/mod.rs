@@ -63,6 +63,7 @@ pub mod flows;
 mod health;
 mod isolation;
 pub mod machine;
+mod metrics;
 pub mod nft;
 pub mod plan;
 
@@ -221,7 +222,10 @@ impl Proxy {
                         let changed = planner.put(&current(keys, &services), &[]);
                         part = (!look_at_machine(&mut planner).await).then_some(changed);
                     }
-                    keys = slice_changes.next_batch() => part = Some(planner.put(&[], &current(keys, &slices))),
+                    keys = slice_changes.next_batch() => {
+                        self.health.endpoints_changed(self.options.family());
+                        part = Some(planner.put(&[], &current(keys, &slices)));
+                    }
                 }
                 if let Some(part) = part
                     && let Some(whole) = self.apply_part(part, &mut applied).await

@@ -36,6 +36,30 @@ async fn a_pod_starts_and_becomes_ready() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_start_is_measured_once_and_not_again_by_the_next_agent() {
+    let mut node = Node::start().await;
+    let volumes = json!([{"name": "scratch", "emptyDir": {}}]);
+    node.create(json!({"containers": [{"name": "web", "image": "web:1"}], "volumes": volumes})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    node.stop_agent().await;
+    node.start_agent();
+    tokio::time::sleep(limits::RELIST_SLOW * 3).await;
+    let mut page = proto::prometheus::Page::new(proto::prometheus::Format::Plain);
+    node.measurements.write(&mut page);
+    let text = page.end();
+    for series in [
+        "kubelet_pod_start_duration_seconds_count 1\n",
+        r#"kubelet_pod_worker_duration_seconds_count{operation_type="create"} 2"#,
+        r#"kubelet_cgroup_manager_duration_seconds_count{operation_type="update"}"#,
+        "kubelet_pleg_relist_duration_seconds_count ",
+        "kubelet_pleg_relist_interval_seconds_count ",
+        r#"storage_operation_errors_total{operation_name="volume_mount",volume_plugin="kubernetes.io/empty-dir"} 0"#,
+    ] {
+        assert!(text.contains(series), "{series}\n{text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn policies_hold_before_anything_runs() {
     let node = Node::start().await;
     node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;

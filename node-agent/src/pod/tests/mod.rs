@@ -27,6 +27,7 @@ use crate::{
     csi, device, dra,
     keyed_mutex::KeyedMutex,
     limits,
+    measurements::Measurements,
     pod::{
         allocation::{Allocations, Amount},
         report, status,
@@ -54,6 +55,7 @@ struct Node {
     agent: Option<(CancellationToken, TaskTracker)>,
     orders: Option<mpsc::Sender<Order>>,
     isolated: Isolated,
+    measurements: Measurements,
 }
 
 /// Pods whose policies were asked for, with their addresses and what ran then.
@@ -74,6 +76,7 @@ impl Node {
             agent: None,
             orders: None,
             isolated: Isolated::default(),
+            measurements: Measurements::kept(),
             objects,
             client,
             clock,
@@ -107,6 +110,7 @@ impl Node {
             health_checks: Vec::new(),
             readiness_checks: Vec::new(),
             metrics: Vec::new(),
+            measurements: self.measurements.clone(),
             client: self.client.clone(),
             log_archive: None,
             recorder,

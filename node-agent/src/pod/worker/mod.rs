@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     task::{Id, JoinSet},
+    time::Instant,
 };
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -33,7 +34,7 @@ use super::{
     start, status,
 };
 use crate::{
-    cri, device, limits, probe,
+    cri, device, limits, measurements, probe,
     references::{self, Hold},
     shared::Shared,
     spec,
@@ -162,7 +163,10 @@ impl Worker {
     }
 
     async fn work(&mut self) {
+        let mut starting_since = self.is_pending().then(Instant::now);
+        let mut operation = "create";
         loop {
+            let began = Instant::now();
             self.take_input();
             if self.memory.resize.pending.is_some() {
                 self.grant();
@@ -186,6 +190,14 @@ impl Worker {
             for action in plan.actions {
                 self.act(action, &observed);
             }
+            let done = if plan.stopping { "kill" } else { std::mem::replace(&mut operation, "sync") };
+            self.shared.measurements.observe(&measurements::POD_WORKER, &[done], began.elapsed());
+            // A pod that was refused, or deleted before it ran, has not started.
+            if let Some(since) = starting_since.take_if(|_| !self.is_pending())
+                && !observed.containers.is_empty()
+            {
+                self.shared.measurements.observe(&measurements::POD_START, &[], since.elapsed());
+            }
             if plan.finished {
                 self.shared.release(&self.uid);
             }
@@ -201,6 +213,10 @@ impl Worker {
             drop((observed, pod));
             self.wait(plan.wake.map_or(resync, |wake| wake.min(resync))).await;
         }
+    }
+
+    fn is_pending(&self) -> bool {
+        matches!(self.last.phase.as_deref(), None | Some("Pending"))
     }
 
     fn take_input(&mut self) {

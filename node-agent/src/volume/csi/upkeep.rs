@@ -22,7 +22,7 @@ use super::{
     registration,
     volume::{Lifecycle, Mode, Volume},
 };
-use crate::{events::Events, limits, shared::Shared, spec};
+use crate::{events::Events, limits, shared::Shared, spec, volume::fill::Looks};
 
 /// States of a claim whose file system is to grow on the node.
 const GROWING: [&str; 2] = ["NodeResizePending", "NodeResizeInProgress"];
@@ -49,6 +49,7 @@ pub type Usages = BTreeMap<String, Vec<Usage>>;
 /// Looks after all volumes now and then, until shutdown.
 pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: CancellationToken) {
     let work = async {
+        let mut looks = Looks::default();
         loop {
             tokio::time::sleep(limits::VOLUME_UPKEEP).await;
             let used = pods.list().into_iter().flat_map(|pod| of_pod(&shared, &pod));
@@ -58,6 +59,7 @@ pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: Cancellatio
             for (uid, usage) in kept.into_iter().flatten() {
                 usages.entry(uid).or_default().push(usage);
             }
+            looks.add(&shared.options, &pods.list(), &mut usages).await;
             *shared.csi.usages.write() = Arc::new(usages);
         }
     };

@@ -1,0 +1,232 @@
+//! How long the agent's work takes and how often it fails, under the kubelet's names and in its buckets.
+//!
+//! Every value of a label is a constant, so nobody can make the number of series grow.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use proto::prometheus::{Kind, Page};
+
+/// A family of series. One without buckets is a counter.
+#[derive(Debug)]
+pub struct Metric {
+    name: &'static str,
+    help: &'static str,
+    labels: &'static [&'static str],
+    /// Upper bounds, in seconds.
+    buckets: &'static [f64],
+}
+
+const USUAL: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+const OPERATION: &[&str] = &["operation_type"];
+
+/// From the first sight of a pod until it runs.
+pub const POD_START: Metric = Metric {
+    name: "kubelet_pod_start_duration_seconds",
+    help: "Time from the first sight of a pod until it runs.",
+    labels: &[],
+    buckets: &[
+        0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 45.0, 60.0, 120.0, 180.0, 240.0, 300.0,
+        360.0, 480.0, 600.0, 900.0, 1200.0, 1800.0, 2700.0, 3600.0,
+    ],
+};
+/// One turn of a pod's worker.
+pub const POD_WORKER: Metric = Metric {
+    name: "kubelet_pod_worker_duration_seconds",
+    help: "Time to observe a pod, plan, and begin the actions.",
+    labels: OPERATION,
+    buckets: USUAL,
+};
+/// Setting the limits of the cgroups above pods.
+pub const CGROUPS: Metric = Metric {
+    name: "kubelet_cgroup_manager_duration_seconds",
+    help: "Time to set the limits of cgroups.",
+    labels: OPERATION,
+    buckets: USUAL,
+};
+/// One listing of everything in the runtime.
+pub const RELIST: Metric = Metric {
+    name: "kubelet_pleg_relist_duration_seconds",
+    help: "Time to list all sandboxes and containers.",
+    labels: &[],
+    buckets: USUAL,
+};
+/// From one such listing to the next.
+pub const RELIST_INTERVAL: Metric = Metric {
+    name: "kubelet_pleg_relist_interval_seconds",
+    help: "Time between two listings of all sandboxes and containers.",
+    labels: &[],
+    buckets: USUAL,
+};
+/// Evicted pods, by signal.
+pub const EVICTIONS: Metric = Metric {
+    name: "kubelet_evictions",
+    help: "Pods that were evicted.",
+    labels: &["eviction_signal"],
+    buckets: &[],
+};
+const RUNTIME_CALLS: Metric = Metric {
+    name: "kubelet_runtime_operations_total",
+    help: "Calls to the container runtime.",
+    labels: OPERATION,
+    buckets: &[],
+};
+const RUNTIME_ERRORS: Metric = Metric {
+    name: "kubelet_runtime_operations_errors_total",
+    help: "Calls to the container runtime that failed.",
+    labels: OPERATION,
+    buckets: &[],
+};
+const RUNTIME_TIME: Metric = Metric {
+    name: "kubelet_runtime_operations_duration_seconds",
+    help: "Time of calls to the container runtime.",
+    labels: OPERATION,
+    buckets: &[
+        0.005,
+        0.0125,
+        0.03125,
+        0.078125,
+        0.1953125,
+        0.48828125,
+        1.220703125,
+        3.0517578125,
+        7.62939453125,
+        19.073486328125,
+        47.6837158203125,
+        119.20928955078125,
+        298.0232238769531,
+        745.0580596923828,
+    ],
+};
+const STORAGE_TIME: Metric = Metric {
+    name: "storage_operation_duration_seconds",
+    help: "Time to mount and unmount volumes.",
+    labels: &["operation_name", "volume_plugin", "status"],
+    buckets: &[0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 15.0, 25.0, 50.0, 120.0, 300.0, 600.0],
+};
+const STORAGE_ERRORS: Metric = Metric {
+    name: "storage_operation_errors_total",
+    help: "Mounts and unmounts of volumes that failed.",
+    labels: &["operation_name", "volume_plugin"],
+    buckets: &[],
+};
+
+/// What was measured. Cheap to clone. The default keeps nothing, for nodes that nobody can scrape.
+#[derive(Clone, Debug, Default)]
+pub struct Measurements(Option<Arc<Mutex<BTreeMap<&'static str, Family>>>>);
+
+#[derive(Debug)]
+struct Family {
+    metric: &'static Metric,
+    series: BTreeMap<Vec<&'static str>, Series>,
+}
+
+#[derive(Debug)]
+struct Series {
+    /// Not cumulative; the last is for all that took longer, and is the value of a counter.
+    counts: Vec<u64>,
+    seconds: f64,
+}
+
+impl Measurements {
+    /// Measurements that are kept.
+    pub fn kept() -> Self {
+        Self(Some(Arc::default()))
+    }
+
+    /// Adds a duration to a histogram. `values` are those of its labels.
+    pub fn observe(&self, metric: &'static Metric, values: &[&'static str], took: Duration) {
+        self.add(metric, values, 1, took.as_secs_f64());
+    }
+
+    /// Adds to a counter. Adding 0 shows the series, without which Prometheus misses its first increase.
+    pub fn count(&self, metric: &'static Metric, values: &[&'static str], more: u64) {
+        self.add(metric, values, more, 0.0);
+    }
+
+    /// A call to the runtime has ended.
+    pub fn runtime_operation(&self, operation: &'static str, took: Duration, has_failed: bool) {
+        self.observe(&RUNTIME_TIME, &[operation], took);
+        self.count(&RUNTIME_CALLS, &[operation], 1);
+        self.count(&RUNTIME_ERRORS, &[operation], has_failed.into());
+    }
+
+    /// Runs and measures a mount or an unmount.
+    pub async fn storage_operation<T, E>(
+        &self,
+        operation: &'static str,
+        plugin: &'static str,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let began = tokio::time::Instant::now();
+        let outcome = work.await;
+        let status = if outcome.is_ok() { "success" } else { "fail-unknown" };
+        self.observe(&STORAGE_TIME, &[operation, plugin, status], began.elapsed());
+        self.count(&STORAGE_ERRORS, &[operation, plugin], outcome.is_err().into());
+        outcome
+    }
+
+    /// Writes all series.
+    pub fn write(&self, page: &mut Page) {
+        let Some(families) = &self.0 else { return };
+        for Family { metric, series } in families.lock().values() {
+            let kind = if metric.buckets.is_empty() { Kind::Counter } else { Kind::Histogram };
+            let mut family = page.family(metric.name, kind, metric.help);
+            for (values, Series { counts, seconds }) in series {
+                let labels: Vec<_> = metric.labels.iter().copied().zip(values.iter().copied()).collect();
+                let bounds = metric.buckets.iter().copied().chain([f64::INFINITY]);
+                let buckets: Vec<(f64, u64)> = bounds.zip(counts.iter().copied()).collect();
+                match buckets.as_slice() {
+                    [(_, total)] => family.value(&labels, *total as f64),
+                    buckets => family.histogram(&labels, buckets, *seconds),
+                }
+            }
+        }
+    }
+
+    fn add(&self, metric: &'static Metric, values: &[&'static str], more: u64, seconds: f64) {
+        let Some(families) = &self.0 else { return };
+        let mut families = families.lock();
+        let family = families.entry(metric.name).or_insert(Family { metric, series: BTreeMap::new() });
+        let empty = || Series { counts: vec![0; metric.buckets.len() + 1], seconds: 0.0 };
+        let series = family.series.entry(values.to_vec()).or_insert_with(empty);
+        series.counts[metric.buckets.partition_point(|bound| *bound < seconds)] += more;
+        series.seconds += seconds;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::prometheus::Format;
+
+    use super::*;
+
+    fn text(measurements: &Measurements) -> String {
+        measurements.runtime_operation("start_container", Duration::from_millis(10), false);
+        measurements.runtime_operation("start_container", Duration::from_secs(1000), true);
+        measurements.count(&EVICTIONS, &["memory.available"], 0);
+        let mut page = Page::new(Format::Plain);
+        measurements.write(&mut page);
+        page.end()
+    }
+
+    #[test]
+    fn series_have_the_kubelets_names_and_buckets() {
+        let text = text(&Measurements::kept());
+        for line in [
+            r#"kubelet_evictions{eviction_signal="memory.available"} 0"#,
+            r#"kubelet_runtime_operations_total{operation_type="start_container"} 2"#,
+            r#"kubelet_runtime_operations_errors_total{operation_type="start_container"} 1"#,
+            r#"kubelet_runtime_operations_duration_seconds_bucket{operation_type="start_container",le="0.005"} 0"#,
+            r#"kubelet_runtime_operations_duration_seconds_bucket{operation_type="start_container",le="0.0125"} 1"#,
+            r#"kubelet_runtime_operations_duration_seconds_bucket{operation_type="start_container",le="+Inf"} 2"#,
+        ] {
+            assert!(text.lines().any(|known| known == line), "{line}\n{text}");
+        }
+    }
+
+    #[test]
+    fn a_simulated_node_keeps_nothing() {
+        assert_eq!(text(&Measurements::default()), "");
+    }
+}

@@ -1,0 +1,185 @@
+//! The kernel's counters of cgroups, network interfaces and disks. What cannot be read is left out.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use super::cgroup::directory;
+
+/// What a container's cgroup has counted, beyond what CRI reports.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Group {
+    /// Periods of the CPU quota, those in which it was used up, and the seconds of waiting. `None` without a quota.
+    pub throttling: Option<[f64; 3]>,
+    /// Page cache, in bytes.
+    pub cache_bytes: Option<f64>,
+    /// Swap, in bytes.
+    pub swap_bytes: Option<f64>,
+    /// Reads, writes, bytes read and bytes written, by `major:minor` of the disk.
+    pub disks: BTreeMap<String, [f64; 4]>,
+    /// One of its processes.
+    pub process: Option<u32>,
+}
+
+impl Group {
+    /// Reads the cgroup of a container, which is in one of `pods`. Every runtime has the container's id in its name.
+    pub fn of_container(mount: &Path, pods: &[String], id: &str) -> Option<Self> {
+        pods.iter().find_map(|pod| {
+            let entries = fs::read_dir(directory(mount, "memory", pod).0).ok()?.flatten();
+            let mut names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+            let name = names.find(|name| name.contains(id) && !name.contains("conmon"))?;
+            Some(Self::read(mount, &format!("{pod}/{name}")))
+        })
+    }
+
+    fn read(mount: &Path, group: &str) -> Self {
+        let file = |controller: &str, name: &str| text(directory(mount, controller, group).0.join(name));
+        let (cpu, memory) = (file("cpu", "cpu.stat"), file("memory", "memory.stat"));
+        let waited = keyed(&cpu, "throttled_usec").map(|micros| micros / 1e6);
+        let waited = waited.or(keyed(&cpu, "throttled_time").map(|nanos| nanos / 1e9));
+        let periods = keyed(&cpu, "nr_periods").filter(|periods| *periods > 0.0);
+        let mut disks = BTreeMap::<String, [f64; 4]>::new();
+        for row in file("io", "io.stat").lines() {
+            let Some((disk, pairs)) = row.split_once(' ') else { continue };
+            let of = |key: &str| pairs.split(' ').find_map(|pair| pair.strip_prefix(key)?.parse().ok());
+            let numbers = ["rios=", "wios=", "rbytes=", "wbytes="].map(|key| of(key).unwrap_or(0.0));
+            disks.insert(disk.to_owned(), numbers);
+        }
+        for (first, name) in [(0, "blkio.throttle.io_serviced"), (2, "blkio.throttle.io_service_bytes")] {
+            for row in file("blkio", name).lines() {
+                let (disk, at, number) = match row.split(' ').collect::<Vec<_>>()[..] {
+                    [disk, "Read", number] => (disk, first, number),
+                    [disk, "Write", number] => (disk, first + 1, number),
+                    _ => continue,
+                };
+                disks.entry(disk.to_owned()).or_default()[at] = number.parse().unwrap_or(0.0);
+            }
+        }
+        let swap = file("memory", "memory.swap.current").trim().parse().ok();
+        Self {
+            throttling: periods
+                .map(|periods| [periods, keyed(&cpu, "nr_throttled").unwrap_or(0.0), waited.unwrap_or(0.0)]),
+            cache_bytes: keyed(&memory, "total_cache").or(keyed(&memory, "file")),
+            // A kernel that does not account swap has neither file.
+            swap_bytes: swap.or(keyed(&memory, "total_swap")).or((!memory.is_empty()).then_some(0.0)),
+            disks,
+            process: file("memory", "cgroup.procs").lines().next().and_then(|pid| pid.parse().ok()),
+        }
+    }
+}
+
+/// A name and the numbers after it.
+pub type Row = (String, Vec<f64>);
+
+/// The columns of `net/dev` that are shown, with node_exporter's and cAdvisor's names for them.
+pub const INTERFACE_COLUMNS: [(usize, &str, &str); 8] = [
+    (0, "receive_bytes", "receive_bytes"),
+    (1, "receive_packets", "receive_packets"),
+    (2, "receive_errs", "receive_errors"),
+    (3, "receive_drop", "receive_packets_dropped"),
+    (8, "transmit_bytes", "transmit_bytes"),
+    (9, "transmit_packets", "transmit_packets"),
+    (10, "transmit_errs", "transmit_errors"),
+    (11, "transmit_drop", "transmit_packets_dropped"),
+];
+
+/// The interfaces that a process sees. `process` is its directory in `/proc`.
+pub fn interfaces(process: &Path) -> Vec<Row> {
+    let table = text(process.join("net/dev"));
+    let rows = table.lines().filter_map(|line| line.split_once(':'));
+    rows.map(|(name, rest)| (name.trim().to_owned(), numbers(rest))).collect()
+}
+
+/// The interface of the default route, or else the first that has a route.
+pub fn main_interface(process: &Path) -> Option<Row> {
+    let table = text(process.join("net/route"));
+    let routes = table.lines().skip(1).filter_map(|line| line.split_once('\t'));
+    let (name, _) = routes.min_by_key(|(_, rest)| !rest.starts_with("00000000"))?;
+    interfaces(process).into_iter().find(|(known, _)| known == name)
+}
+
+/// The disks by `major:minor`, with the columns of `diskstats`.
+pub fn disks(proc: &Path) -> BTreeMap<String, Row> {
+    let row = |line: &str| {
+        let mut words = line.split_whitespace();
+        let (major, minor, name) = (words.next()?, words.next()?, words.next()?);
+        let numbers = words.map(|word| word.parse().unwrap_or(0.0)).collect();
+        Some((format!("{major}:{minor}"), (name.to_owned(), numbers)))
+    };
+    text(proc.join("diskstats")).lines().filter_map(row).collect()
+}
+
+/// The text of a file; empty if it cannot be read.
+pub fn text(path: PathBuf) -> String {
+    fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
+}
+
+/// The words of a text as numbers.
+pub fn numbers(text: &str) -> Vec<f64> {
+    text.split_whitespace().map(|word| word.parse().unwrap_or(0.0)).collect()
+}
+
+/// The number in the line `key number`.
+pub fn keyed(table: &str, key: &str) -> Option<f64> {
+    table.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.trim().parse().ok())
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// A directory with these files.
+    pub(crate) fn tree(files: &[(&str, &str)]) -> tempfile::TempDir {
+        let root = tempfile::tempdir().unwrap();
+        for (file, content) in files {
+            let path = root.path().join(file);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, content).unwrap();
+        }
+        root
+    }
+
+    #[test]
+    fn both_versions_of_cgroups_say_the_same() {
+        let v1 = [
+            ("cpu/pod/c1/cpu.stat", "nr_periods 10\nnr_throttled 4\nthrottled_time 500000000\n"),
+            ("memory/pod/c1/memory.stat", "cache 1\ntotal_cache 30\ntotal_swap 7\n"),
+            ("memory/pod/c1/cgroup.procs", "42\n43\n"),
+            ("blkio/pod/c1/blkio.throttle.io_serviced", "8:0 Read 1\n8:0 Write 2\n8:0 Total 3\nTotal 3\n"),
+            ("blkio/pod/c1/blkio.throttle.io_service_bytes", "8:0 Read 512\n8:0 Write 1024\n"),
+        ];
+        let v2 = [
+            ("cgroup.controllers", ""),
+            ("pod/crio-conmon-c1/cgroup.procs", "9\n"),
+            ("pod/crio-c1/cpu.stat", "nr_periods 10\nnr_throttled 4\nthrottled_usec 500000\n"),
+            ("pod/crio-c1/memory.stat", "file_mapped 1\nfile 30\n"),
+            ("pod/crio-c1/memory.swap.current", "7\n"),
+            ("pod/crio-c1/cgroup.procs", "42\n"),
+            ("pod/crio-c1/io.stat", "8:0 rbytes=512 wbytes=1024 rios=1 wios=2 dbytes=0 dios=0\n"),
+        ];
+        let expect = Group {
+            throttling: Some([10.0, 4.0, 0.5]),
+            cache_bytes: Some(30.0),
+            swap_bytes: Some(7.0),
+            disks: [("8:0".to_owned(), [1.0, 2.0, 512.0, 1024.0])].into(),
+            process: Some(42),
+        };
+        let pods = ["/burstable/pod".to_owned(), "/pod".to_owned()];
+        for files in [&v1[..], &v2[..]] {
+            let mount = tree(files);
+            assert_eq!(Group::of_container(mount.path(), &pods, "c1").as_ref(), Some(&expect));
+            assert_eq!(Group::of_container(mount.path(), &pods, "c2"), None);
+        }
+    }
+
+    #[test]
+    fn the_main_interface_has_the_default_route() {
+        let process = tree(&[
+            ("net/route", "Iface\tDestination\nveth0\t0000F40A\t0\neth0\t00000000\t1\n"),
+            ("net/dev", "Inter-| Receive\n veth0: 1 2\n  eth0: 3 4\n"),
+        ]);
+        assert_eq!(main_interface(process.path()), Some(("eth0".to_owned(), vec![3.0, 4.0])));
+    }
+}

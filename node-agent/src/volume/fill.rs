@@ -1,0 +1,89 @@
+//! How full the volumes behind claims are that have no storage driver to say so.
+//!
+//! The figures are those of the file system: of the volume alone where that has a quota for it, else of all that shares the disk.
+
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+
+use client::volumes;
+use k8s_openapi::api::core::v1::Pod;
+use tokio::{task::JoinHandle, time::Instant};
+
+use super::csi::{
+    layout,
+    upkeep::{Usage, Usages},
+};
+use crate::{limits, options::Options, spec};
+
+/// Available, in all and in use: bytes, then inodes.
+type Figures = ([i64; 3], [i64; 3]);
+
+/// The looks that have not ended, by the place of their volume. A server that is gone never answers, and must not get a thread each time.
+#[derive(Default)]
+pub(super) struct Looks(BTreeMap<PathBuf, JoinHandle<Option<Figures>>>);
+
+impl Looks {
+    /// Adds the claims of these pods.
+    pub(super) async fn add(&mut self, options: &Options, pods: &[Arc<Pod>], usages: &mut Usages) {
+        self.0.retain(|_, look| !look.is_finished());
+        let mut begun = Vec::new();
+        for pod in pods {
+            for volume in spec::of(pod).volumes.iter().flatten() {
+                let Some(claim) = volumes::claim_of(pod, volume) else { continue };
+                let place = super::path(&options.pod_dir(spec::uid(pod)), volume);
+                if !self.0.contains_key(&place) {
+                    let at = place.clone();
+                    begun.push((pod, volume, claim, place, tokio::task::spawn_blocking(move || read(&at))));
+                }
+            }
+        }
+        let deadline = Instant::now() + limits::VOLUME_FILL_TIMEOUT;
+        for (pod, volume, claim, place, mut look) in begun {
+            match tokio::time::timeout_at(deadline, &mut look).await {
+                Ok(Ok(Some((bytes, inodes)))) => {
+                    let usage = Usage { volume: volume.name.clone(), claim: Some(claim), bytes, inodes };
+                    usages.entry(spec::uid(pod).to_owned()).or_default().push(usage);
+                }
+                Ok(_) => {}
+                Err(_) => drop(self.0.insert(place, look)),
+            }
+        }
+    }
+}
+
+fn read(place: &std::path::Path) -> Option<Figures> {
+    if std::fs::read_link(place).is_ok_and(|target| layout::is_of_driver(&target)) || !place.is_dir() {
+        return None;
+    }
+    let stat = rustix::fs::statvfs(place).ok()?;
+    let number = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
+    let blocks = [stat.f_bavail, stat.f_blocks, stat.f_blocks.saturating_sub(stat.f_bfree)];
+    let inodes = [stat.f_ffree, stat.f_files, stat.f_files.saturating_sub(stat.f_ffree)];
+    Some((blocks.map(|blocks| number(blocks.saturating_mul(stat.f_frsize))), inodes.map(number)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_claims_that_are_set_up_are_measured() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = Options { root_dir: dir.path().to_owned(), ..Options::default() };
+        let claim = |name: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
+        let volumes = [claim("data"), claim("late"), json!({"name": "scratch", "emptyDir": {}})];
+        let pod = json!({"metadata": {"uid": "u"}, "spec": {"containers": [], "volumes": volumes}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        for volume in spec::of(&pod).volumes.iter().flatten().filter(|volume| volume.name != "late") {
+            std::fs::create_dir_all(crate::volume::path(&options.pod_dir("u"), volume)).unwrap();
+        }
+        let mut usages = Usages::new();
+        Looks::default().add(&options, &[Arc::new(pod)], &mut usages).await;
+        let [usage] = &usages["u"][..] else { panic!("{usages:?}") };
+        assert!(
+            usage.claim.as_deref() == Some("data") && usage.bytes[1] >= usage.bytes[0].max(1),
+            "{usage:?}"
+        );
+    }
+}
