@@ -184,6 +184,17 @@ impl Page {
         }
     }
 
+    /// Says that lines are missing from this position on. It and what is beyond it leave the page, which has no gap.
+    pub fn cut(&mut self, edge: Position) {
+        if self.edge.as_ref().is_some_and(|known| self.is_beyond(&edge, known)) {
+            return;
+        }
+        let newest = self.newest;
+        self.lines.retain(|position, _| if newest { *position > edge } else { *position < edge });
+        self.bytes = self.lines.values().map(Line::bytes).sum();
+        self.edge = Some(edge);
+    }
+
     /// The nearest line that did not fit, if any. Nothing beyond it gets into the page.
     pub fn edge(&self) -> Option<&Position> {
         self.edge.as_ref()
@@ -220,6 +231,15 @@ mod tests {
         assert!(kept(Page::new(0, true), &short).is_empty());
         let long = [(1, PAGE_BYTES_MAX / 2), (2, PAGE_BYTES_MAX), (3, 1)];
         assert_eq!(kept(Page::new(9, false), &long), [1]);
+    }
+
+    #[test]
+    fn nothing_beyond_a_cut_gets_in() {
+        for (newest, expected) in [(false, vec![1]), (true, vec![3])] {
+            let mut page = Page::new(9, newest);
+            page.cut(Position::before(Timestamp::from_second(2).unwrap()));
+            assert_eq!(kept(page, &[(1, 1), (2, 1), (3, 1)]), expected);
+        }
     }
 
     #[test]
