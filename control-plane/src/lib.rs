@@ -134,6 +134,8 @@ pub use controllers;
 pub use k8s_openapi;
 #[cfg(feature = "kube")]
 pub use kube;
+#[cfg(feature = "monitoring")]
+pub use monitoring;
 pub use registry::{
     Apis, Caller, Encoded, Resource,
     admission::{self, AdmissionPlugin},

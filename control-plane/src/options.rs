@@ -128,6 +128,10 @@ pub struct Options {
     /// URL of the proxy for HTTPS requests to OpenID Connect issuers and S3. Webhooks never use it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub https_proxy: Option<String>,
+    /// An existing Prometheus, for the console's alerts and longer charts: a URL, or `NAMESPACE/SERVICE:PORT` for one in the cluster.
+    /// By default that of `kontiki addon enable prometheus`, while it is enabled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prometheus: Option<String>,
     /// Domains, addresses and CIDRs that are reached without the proxy, besides those of the cluster.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub no_proxy: Vec<String>,
@@ -180,6 +184,7 @@ impl Default for Options {
             manifests_dir: None,
             disable: Vec::new(),
             https_proxy: None,
+            prometheus: None,
             no_proxy: Vec::new(),
         }
     }
@@ -201,6 +206,10 @@ impl Options {
             return Err(Error::Options(format!(
                 "--tls-san: {wrong:?} is neither a lower-case DNS name nor an IP address"
             )));
+        }
+        #[cfg(feature = "monitoring")]
+        if let Some(text) = &self.prometheus {
+            text.parse::<monitoring::prometheus::Location>().map_err(Error::Options)?;
         }
         http_proxy::check(self.https_proxy.as_deref()).map_err(Error::Options)?;
         if self.virtual_ip.is_some() && !cfg!(feature = "virtual-ip") {

@@ -49,6 +49,13 @@ fn start_history(wiring: &Wiring<'_>) {}
 
 #[cfg(feature = "monitoring")]
 fn start_monitoring(wiring: &mut Wiring<'_>) -> Result<(), Error> {
+    use monitoring::{prometheus::Alerts, state};
+
+    let location =
+        wiring.options.prometheus.as_deref().map(str::parse).transpose().map_err(Error::Options)?;
+    let prometheus = monitoring::Prometheus::new(wiring.access.clone(), location);
+    wiring.access.serve(state::PATH, std::sync::Arc::new(state::State::new(wiring.access.clone())));
+    wiring.access.serve("alerts", std::sync::Arc::new(Alerts(prometheus.clone())));
     Ok(())
 }
 

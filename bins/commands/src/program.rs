@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+#[cfg(feature = "cluster")]
+use kontiki::monitoring::traces;
 use kontiki::store::{self, stderr};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::de::DeserializeOwned;
@@ -73,6 +75,12 @@ pub fn start_log_at(filter: &str, json: bool) {
         eprintln!("there will be no log: {error}");
         return;
     }
+    #[cfg(feature = "cluster")]
+    match traces::Options::from_variables(&|name| std::env::var(name).ok()) {
+        Ok(Some(options)) if !json => return start_log_with_traces(filter, options),
+        Ok(_) => {}
+        Err(why) => complain(&format!("there will be no traces: {why}\n")),
+    }
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(stderr::lines);
     let log = log.with_span_events(FmtSpan::CLOSE);
     // Started twice only by a mistake of ours, which costs nothing but the second one.
@@ -80,6 +88,16 @@ pub fn start_log_at(filter: &str, json: bool) {
         true => log.json().flatten_event(true).try_init(),
         false => log.with_ansi(stderr::is_coloured()).try_init(),
     };
+}
+
+/// The filter is that of the log alone, so that the spans of traces are made whatever is logged.
+#[cfg(feature = "cluster")]
+fn start_log_with_traces(filter: EnvFilter, options: traces::Options) {
+    use tracing_subscriber::{Layer as _, layer::SubscriberExt as _, util::SubscriberInitExt as _};
+
+    let log = tracing_subscriber::fmt::layer().with_writer(stderr::lines).with_ansi(stderr::is_coloured());
+    let log = log.with_span_events(FmtSpan::CLOSE).with_filter(filter);
+    let _ = tracing_subscriber::registry().with(log).with(traces::layer(options)).try_init();
 }
 
 /// Adds directives for the targets that log each request, unless the filter names them. Audit records have a file of their own, and the DNS

@@ -7,6 +7,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::help::Grouped as _;
 
+mod addon;
 mod agent;
 mod backup;
 mod certificate;
@@ -55,6 +56,7 @@ enum Command {
     Up(up::Up),
     Down(down::Down),
     Status(status::Status),
+    Addon(addon::Addon),
     Install(install::Install),
     Uninstall(install::Uninstall),
     #[command(subcommand)]
@@ -111,6 +113,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Up(up) => up.run(),
         Command::Down(down) => down.run(),
         Command::Status(status) => status.run(),
+        Command::Addon(addon) => addon.run(),
         Command::Install(install) => install.run(),
         Command::Uninstall(uninstall) => uninstall.run(),
         Command::Config(config) => config.run(),

@@ -77,6 +77,9 @@ pub struct Server {
     /// Built-in components to switch off: ingress, servicelb, local-storage, dns, network-policy, history, monitoring, console. Give all machines the same
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     disable: Vec<Component>,
+    /// An existing Prometheus for the console: a URL, or NAMESPACE/SERVICE:PORT [default: that of `kontiki addon`, if enabled]
+    #[arg(long, value_name = "LOCATION")]
+    prometheus: Option<String>,
     /// Proxy for HTTPS requests to OpenID Connect issuers and S3
     #[arg(long, value_name = "URL")]
     https_proxy: Option<String>,
@@ -236,6 +239,7 @@ impl Server {
         options.manifests_dir = self.manifests_dir.or(options.manifests_dir);
         options.tls_san.extend(self.tls_san);
         options.disable.extend(self.disable);
+        options.prometheus = self.prometheus.or(options.prometheus);
         options.https_proxy = self.https_proxy.or(options.https_proxy);
         options.no_proxy.extend(self.no_proxy);
         options.pki_dir = self.pki_dir.or(options.pki_dir);

@@ -22,7 +22,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("controllers", &["api", "client", "routes"]),
     ("operations", &["api", "client"]),
     ("history", &["api", "registry", "apiserver"]),
-    ("monitoring", &["http-client", "api", "client", "registry", "apiserver"]),
+    ("monitoring", &["http-client", "proto", "api", "client", "registry", "apiserver"]),
     ("console", &["http-client", "api", "registry", "apiserver", "monitoring"]),
     ("pod-logs", &["http-client", "api"]),
     ("cri-client", &["proto"]),

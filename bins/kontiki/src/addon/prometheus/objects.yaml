@@ -1,0 +1,72 @@
+# The objects of the add-on, by kind. The command adds kinds, names, files, image and sizes.
+ClusterRole:
+  apiVersion: rbac.authorization.k8s.io/v1
+  rules:
+    - nonResourceURLs: [/metrics, /metrics/controller-manager, /metrics/etcd, /metrics/scheduler, /metrics/state]
+      verbs: [get]
+    - apiGroups: [""]
+      resources: [nodes/metrics]
+      verbs: [get]
+    # For the discovery of targets. Prometheus does not start that of endpoints without pods and services.
+    - apiGroups: [""]
+      resources: [nodes, pods, services]
+      verbs: [list, watch]
+    - apiGroups: [discovery.k8s.io]
+      resources: [endpointslices]
+      verbs: [list, watch]
+ClusterRoleBinding:
+  apiVersion: rbac.authorization.k8s.io/v1
+  roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: kontiki-prometheus}
+  subjects: [{kind: ServiceAccount, namespace: kube-system, name: kontiki-prometheus}]
+ServiceAccount:
+  apiVersion: v1
+# Prometheus answers whoever reaches it. Nodes do, and so the API server's proxy; pods only from namespaces with the label.
+NetworkPolicy:
+  apiVersion: networking.k8s.io/v1
+  spec:
+    podSelector: {matchLabels: {app.kubernetes.io/name: kontiki-prometheus}}
+    policyTypes: [Ingress]
+    ingress:
+      - from: [{namespaceSelector: {matchLabels: {kontiki.io/prometheus-client: "true"}}}]
+ConfigMap:
+  apiVersion: v1
+PersistentVolumeClaim:
+  apiVersion: v1
+  spec:
+    accessModes: [ReadWriteOnce]
+Deployment:
+  apiVersion: apps/v1
+  spec:
+    replicas: 1
+    strategy: {type: Recreate}
+    selector: {matchLabels: {app.kubernetes.io/name: kontiki-prometheus}}
+    template:
+      metadata:
+        labels: {app.kubernetes.io/name: kontiki-prometheus}
+      spec:
+        serviceAccountName: kontiki-prometheus
+        securityContext:
+          runAsNonRoot: true
+          runAsUser: 65534
+          runAsGroup: 65534
+          fsGroup: 65534
+          fsGroupChangePolicy: OnRootMismatch
+          seccompProfile: {type: RuntimeDefault}
+        containers:
+          - name: prometheus
+            command: [/bin/prometheus]
+            ports: [{name: http, containerPort: 9090}]
+            readinessProbe: {httpGet: {path: /-/ready, port: http}, periodSeconds: 5, timeoutSeconds: 3}
+            resources: {requests: {cpu: 50m, memory: 200Mi}}
+            securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+            volumeMounts:
+              - {name: configuration, mountPath: /etc/prometheus, readOnly: true}
+              - {name: data, mountPath: /prometheus}
+        volumes:
+          - {name: configuration, configMap: {name: kontiki-prometheus}}
+          - {name: data, persistentVolumeClaim: {claimName: kontiki-prometheus}}
+Service:
+  apiVersion: v1
+  spec:
+    selector: {app.kubernetes.io/name: kontiki-prometheus}
+    ports: [{name: http, port: 9090, targetPort: http}]

@@ -1,0 +1,99 @@
+//! The state of objects as metrics, under the names of kube-state-metrics.
+//!
+//! Nothing is computed or kept between scrapes. The format wants all series of a family together, and parsing an object is what
+//! costs. So each object is parsed once, and each family collects its text compressed, as one member of a gzip stream.
+//!
+//! Whoever may `get` the non-resource URL [`PATH`] reads it. So a collector needs no right to list workloads, which would show it their
+//! environment variables.
+
+mod families;
+mod limits;
+mod render;
+
+use std::{
+    io::{Cursor, Read as _},
+    sync::Arc,
+};
+
+use api::{
+    GroupVersionResource, Reason, Status,
+    objects::{ListOptions, Scope},
+};
+use apiserver::endpoint::{Access, Answer, Call, Service};
+use async_trait::async_trait;
+use bytes::Bytes;
+use flate2::read::MultiGzDecoder;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use http::{HeaderValue, Method, header};
+use proto::prometheus::Format;
+use tokio::sync::Semaphore;
+
+/// Where it is served. All servers answer the same, so a collector asks one.
+pub const PATH: &str = "/metrics/state";
+
+/// Serves `kube_*` at [`PATH`].
+pub struct State {
+    access: Access,
+    scrapes: Arc<Semaphore>,
+}
+
+impl State {
+    /// Reads the objects of this server.
+    pub fn new(access: Access) -> Self {
+        Self { access, scrapes: Arc::new(Semaphore::new(limits::SCRAPES_MAX)) }
+    }
+}
+
+#[async_trait]
+impl Service for State {
+    async fn serve(&self, call: Call) -> Result<Answer, Status> {
+        if call.method != Method::GET {
+            return Err(Status::failure(Reason::MethodNotAllowed, "metrics are read by GET"));
+        }
+        let busy = |_| Status::too_many_requests("too many scrapes of the state are under way", 1);
+        let permit = Arc::new(self.scrapes.clone().try_acquire_owned().map_err(busy)?);
+        let (registry, mut lists) = (self.access.registry(), Vec::new());
+        for (index, table) in families::TABLES.iter().enumerate() {
+            let resource = GroupVersionResource::new(table.group, table.version, table.resource);
+            // A generic control plane has few of them.
+            if registry.catalog().get(&resource).is_some() {
+                // A consistent list, so that a server which is cut off fails and does not show old states as new.
+                let scope = Scope { resource, namespace: String::new() };
+                lists.push((index, registry.list(&scope, &ListOptions::default()).await?.items));
+            }
+        }
+        let rendered = stream::iter(lists).then(move |(index, objects)| {
+            let permit = permit.clone();
+            async move {
+                let work = tokio::task::spawn_blocking(move || {
+                    let _held = permit;
+                    render::compressed(&families::TABLES[index], objects.iter().map(|one| one.json.bytes()))
+                });
+                work.await.map_err(Status::internal)?.map_err(Status::internal)
+            }
+        });
+        let content_type = Format::Plain.content_type();
+        let accepted = call.headers.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
+        if accepted.is_some_and(|accepted| accepted.split(',').any(|coding| coding.trim() == "gzip")) {
+            let answer = Answer::stream(content_type, rendered.map_ok(Bytes::from));
+            return Ok(answer.with_header(header::CONTENT_ENCODING, HeaderValue::from_static("gzip")));
+        }
+        Ok(Answer::stream(content_type, rendered.map_ok(|gzip| stream::iter(inflated(gzip))).try_flatten()))
+    }
+}
+
+/// The text of gzip members, a piece at a time.
+fn inflated(gzip: Vec<u8>) -> impl Iterator<Item = Result<Bytes, Status>> + Send {
+    let mut text = MultiGzDecoder::new(Cursor::new(gzip));
+    std::iter::from_fn(move || {
+        let mut piece = Vec::new();
+        match (&mut text).take(limits::PIECE_BYTES).read_to_end(&mut piece) {
+            Ok(0) => None,
+            Ok(_) => Some(Ok(Bytes::from(piece))),
+            Err(why) => Some(Err(Status::internal(why))),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,178 @@
+//! Turns the objects of one resource into text, as a table of families says.
+
+use std::io::{self, Write as _};
+
+use bytes::Bytes;
+use flate2::{Compression, write::GzEncoder};
+use proto::prometheus::{self, Format, Kind, Labels, Page};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use super::limits::BATCH_OBJECTS;
+
+/// The families of one resource.
+pub(super) struct Table {
+    pub(super) group: &'static str,
+    pub(super) version: &'static str,
+    pub(super) resource: &'static str,
+    /// What follows `kube_` in the names.
+    pub(super) kind: &'static str,
+    /// The label that has the object's name.
+    pub(super) label: &'static str,
+    /// The end of each name, and where its series come from.
+    pub(super) families: &'static [(&'static str, Source)],
+}
+
+/// Where the series of a family come from. A path is the names of fields, with dots between them.
+pub(super) enum Source {
+    /// A number or a boolean; 0 if it is absent.
+    Number(&'static str),
+    /// A time, in seconds since 1970; no series if it is absent.
+    Time(&'static str),
+    /// The value 1, with labels from these paths.
+    Info(&'static [(&'static str, &'static str)]),
+    /// For each of these states whether the field has it: the label, the path, the states.
+    States(&'static str, &'static str, &'static [&'static str]),
+    /// Anything else, with its help text.
+    Computed(&'static str, fn(&Value, &mut Series<'_, '_>)),
+}
+
+/// Takes the series of one object.
+pub(super) struct Series<'a, 'b> {
+    family: &'a mut prometheus::Family<'b>,
+    identity: &'a [(&'a str, &'a str)],
+}
+
+impl Series<'_, '_> {
+    pub(super) fn add(&mut self, labels: Labels<'_>, value: f64) {
+        self.family.value(&[self.identity, labels].concat(), value);
+    }
+
+    pub(super) fn flag(&mut self, labels: Labels<'_>, is: bool) {
+        self.add(labels, f64::from(u8::from(is)));
+    }
+}
+
+/// An object without its managed fields and annotations, which are often most of it.
+#[derive(Deserialize)]
+struct Object {
+    metadata: Metadata,
+    #[serde(default)]
+    spec: Value,
+    #[serde(default)]
+    status: Value,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Metadata {
+    namespace: Value,
+    name: Value,
+    uid: Value,
+    generation: Value,
+    labels: Value,
+    owner_references: Value,
+    creation_timestamp: Value,
+    deletion_timestamp: Value,
+}
+
+fn parse(json: &[u8]) -> Option<Value> {
+    let Object { metadata, spec, status } = serde_json::from_slice(json).ok()?;
+    let parts = [("metadata", serde_json::to_value(metadata).ok()?), ("spec", spec), ("status", status)];
+    Some(Value::Object(parts.into_iter().map(|(name, part)| (name.to_owned(), part)).collect::<Map<_, _>>()))
+}
+
+/// The text of all families, each as a gzip member. An object that cannot be read is left out (invariant C5).
+pub(super) fn compressed(table: &Table, objects: impl Iterator<Item = Bytes>) -> io::Result<Vec<u8>> {
+    let encoder = |_| GzEncoder::new(Vec::new(), Compression::fast());
+    let mut encoders: Vec<_> = table.families.iter().map(encoder).collect();
+    let (mut objects, mut is_first) = (objects.filter_map(|json| parse(&json)), true);
+    loop {
+        let batch: Vec<Value> = objects.by_ref().take(BATCH_OBJECTS).collect();
+        for ((ending, source), encoder) in table.families.iter().zip(&mut encoders) {
+            let text = family(table, ending, source, &batch);
+            // The first two lines are the help and the type.
+            let text = if is_first { text.as_str() } else { text.splitn(3, '\n').nth(2).unwrap_or_default() };
+            encoder.write_all(text.as_bytes())?;
+        }
+        if batch.len() < BATCH_OBJECTS {
+            break;
+        }
+        is_first = false;
+    }
+    let mut all = Vec::new();
+    for encoder in encoders {
+        all.extend(encoder.finish()?);
+    }
+    Ok(all)
+}
+
+fn family(table: &Table, ending: &str, source: &Source, objects: &[Value]) -> String {
+    let name = if ending.is_empty() {
+        format!("kube_{}", table.kind)
+    } else {
+        format!("kube_{}_{ending}", table.kind)
+    };
+    let kind = if ending.ends_with("_total") { Kind::Counter } else { Kind::Gauge };
+    let mut page = Page::new(Format::Plain);
+    let mut family = page.family(&name, kind, &source.help());
+    for object in objects {
+        let identity =
+            [("namespace", text(object, "metadata.namespace")), (table.label, text(object, "metadata.name"))];
+        let identity = &identity[usize::from(identity[0].1.is_empty())..];
+        source.write(object, &mut Series { family: &mut family, identity });
+    }
+    page.end()
+}
+
+impl Source {
+    fn help(&self) -> String {
+        match self {
+            Self::Number(path) => format!("The field {path}."),
+            Self::Time(path) => format!("The field {path}, in seconds since 1970."),
+            Self::Info(_) => "Always 1; the labels describe the object.".to_owned(),
+            Self::States(label, path, _) => format!("Whether {path} is this {label}."),
+            Self::Computed(help, _) => (*help).to_owned(),
+        }
+    }
+
+    fn write(&self, object: &Value, series: &mut Series<'_, '_>) {
+        match self {
+            Self::Number(path) => series.add(&[], number(object, path)),
+            Self::Time(path) => {
+                if let Ok(time) = text(object, path).parse::<jiff::Timestamp>() {
+                    series.add(&[], time.as_second() as f64);
+                }
+            }
+            Self::Info(paths) => {
+                let labels: Vec<(&str, &str)> =
+                    paths.iter().map(|(label, path)| (*label, text(object, path))).collect();
+                series.add(&labels, 1.0);
+            }
+            Self::States(label, path, states) => {
+                for state in *states {
+                    series.flag(&[(*label, *state)], text(object, path) == *state);
+                }
+            }
+            Self::Computed(_, compute) => compute(object, series),
+        }
+    }
+}
+
+/// Null if there is no such field.
+pub(super) fn at<'a>(value: &'a Value, path: &str) -> &'a Value {
+    path.split('.').fold(value, |value, field| &value[field])
+}
+
+pub(super) fn text<'a>(value: &'a Value, path: &str) -> &'a str {
+    at(value, path).as_str().unwrap_or_default()
+}
+
+pub(super) fn number(value: &Value, path: &str) -> f64 {
+    let value = at(value, path);
+    value.as_f64().unwrap_or_else(|| f64::from(u8::from(value.as_bool() == Some(true))))
+}
+
+pub(super) fn items<'a>(value: &'a Value, path: &str) -> &'a [Value] {
+    at(value, path).as_array().map(Vec::as_slice).unwrap_or_default()
+}

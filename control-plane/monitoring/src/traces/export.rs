@@ -1,0 +1,54 @@
+//! Sends finished spans to a collector, as OTLP over HTTP with JSON bodies.
+
+use std::sync::Arc;
+
+use http::{Request, header};
+use http_client::{BoxError, Client, tls::Trust};
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+
+use super::{Options, limits};
+
+/// Starts the thread that sends. It ends when the answered sender is dropped.
+pub(super) fn start(options: Options) -> mpsc::Sender<Value> {
+    let (sender, spans) = mpsc::channel(limits::QUEUE_SPANS_MAX);
+    // Without a thread the queue is closed, and spans are dropped. Nothing may be logged here: this runs inside the subscriber.
+    let _ = std::thread::Builder::new().name("traces".to_owned()).spawn(move || {
+        match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => runtime.block_on(Box::pin(run(options, spans))),
+            Err(why) => tracing::warn!(%why, "traces cannot be exported"),
+        }
+    });
+    sender
+}
+
+async fn run(options: Options, mut spans: mpsc::Receiver<Value>) {
+    let trust = if options.url.scheme_str() == Some("https") { Trust::system() } else { Trust::nobody() };
+    let client = Client::builder(Arc::new(trust.anonymous())).build();
+    let (mut batch, mut is_failing) = (Vec::new(), false);
+    while spans.recv_many(&mut batch, limits::BATCH_SPANS_MAX).await > 0 {
+        let is_full = batch.len() == limits::BATCH_SPANS_MAX;
+        let sending = send(&client, &options, std::mem::take(&mut batch));
+        let sent = tokio::time::timeout(limits::EXPORT_TIMEOUT, sending)
+            .await
+            .unwrap_or_else(|late| Err(late.into()));
+        if let (Err(why), false) = (&sent, is_failing) {
+            tracing::warn!(%why, "traces are dropped until the collector takes them again");
+        }
+        is_failing = sent.is_err();
+        if !is_full || is_failing {
+            tokio::time::sleep(limits::BATCH_PAUSE).await;
+        }
+    }
+}
+
+async fn send(client: &Client, options: &Options, spans: Vec<Value>) -> Result<(), BoxError> {
+    let service = json!({"key": "service.name", "value": {"stringValue": options.service}});
+    let scope = json!({"scope": {"name": "kontiki"}, "spans": spans});
+    let body = json!({"resourceSpans": [{"resource": {"attributes": [service]}, "scopeSpans": [scope]}]});
+    let request = Request::post(options.url.clone()).header(header::CONTENT_TYPE, "application/json");
+    let mut request = request.body(http_client::full(body.to_string().into()))?;
+    request.headers_mut().extend(options.headers.clone());
+    let code = client.request(request).await?.status();
+    if code.is_success() { Ok(()) } else { Err(format!("status {code}").into()) }
+}

@@ -1,0 +1,246 @@
+//! Traces of API requests: a layer for `tracing` that exports the API server's spans by OTLP.
+//!
+//! Whether a request is traced is decided once, at its root span, which begins after authentication. The `traceparent` of an
+//! administrator or of `system:monitoring` decides; of anybody else it only gives the identifiers, and chance decides.
+
+mod export;
+mod limits;
+
+use std::{collections::BTreeMap, fmt::Debug, sync::OnceLock};
+
+use http::{HeaderMap, HeaderName, HeaderValue, Uri};
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tracing::{
+    Subscriber,
+    field::{Field, Visit},
+    level_filters::LevelFilter,
+    span::{Attributes, Id, Record},
+};
+use tracing_subscriber::{Layer, filter::filter_fn, layer::Context, registry::LookupSpan};
+
+/// The targets whose spans are exported: the API server's, and the waits in a store of the same process.
+const TARGETS: [&str; 2] = ["kontiki::trace", "kontiki_store::metrics::request_context"];
+
+/// Where traces go, and how many.
+#[derive(Clone)]
+pub struct Options {
+    url: Uri,
+    headers: HeaderMap,
+    service: String,
+    /// The share of requests that are traced by chance.
+    ratio: f64,
+}
+
+impl Options {
+    /// Reads OpenTelemetry's environment variables through `variable`. `None` if they name no collector.
+    ///
+    /// ```
+    /// let options = kontiki_monitoring::traces::Options::from_variables(&|name| std::env::var(name).ok());
+    /// ```
+    pub fn from_variables(variable: &dyn Fn(&str) -> Option<String>) -> Result<Option<Self>, String> {
+        let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
+        let general =
+            || Some(format!("{}/v1/traces", variable("OTEL_EXPORTER_OTLP_ENDPOINT")?.trim_end_matches('/')));
+        let Some(url) = variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").or_else(general) else {
+            return Ok(None);
+        };
+        let url = url.parse::<Uri>().ok().filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
+        let url = url.ok_or("the OTLP endpoint is not an http or https URL")?;
+        let ratio = variable("OTEL_TRACES_SAMPLER_ARG").map_or(Some(0.01), |text| text.parse::<f64>().ok());
+        let ratio = ratio
+            .filter(|ratio| (0.0..=1.0).contains(ratio))
+            .ok_or("OTEL_TRACES_SAMPLER_ARG is not between 0 and 1")?;
+        let mut headers = HeaderMap::new();
+        for pair in variable("OTEL_EXPORTER_OTLP_HEADERS").unwrap_or_default().split_terminator(',') {
+            let (name, value) =
+                header(pair).ok_or("OTEL_EXPORTER_OTLP_HEADERS is not a list of name=value")?;
+            headers.insert(name, value);
+        }
+        let service = variable("OTEL_SERVICE_NAME").unwrap_or_else(|| "kontiki".to_owned());
+        Ok(Some(Self { url, headers, service, ratio }))
+    }
+}
+
+fn header(pair: &str) -> Option<(HeaderName, HeaderValue)> {
+    let (name, value) = pair.split_once('=')?;
+    Some((name.trim().parse().ok()?, apiserver::endpoint::decode(value.trim(), false).parse().ok()?))
+}
+
+/// The layer, with its own filter. Its thread starts with the first span that is exported.
+pub fn layer<S: Subscriber + for<'a> LookupSpan<'a>>(options: Options) -> impl Layer<S> {
+    filtered(Exporting { options, queue: OnceLock::new() })
+}
+
+fn filtered<S: Subscriber + for<'a> LookupSpan<'a>>(layer: Exporting) -> impl Layer<S> {
+    let filter = filter_fn(|metadata| metadata.is_span() && TARGETS.contains(&metadata.target()));
+    layer.with_filter(filter.with_max_level_hint(LevelFilter::DEBUG))
+}
+
+struct Exporting {
+    options: Options,
+    queue: OnceLock<mpsc::Sender<Value>>,
+}
+
+/// A span that will be exported.
+struct Open {
+    trace: u128,
+    id: u64,
+    parent: Option<u64>,
+    begun: jiff::Timestamp,
+    fields: Fields,
+}
+
+#[derive(Default)]
+struct Fields(BTreeMap<&'static str, String>);
+
+impl Visit for Fields {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        if !value.is_empty() {
+            self.0.insert(field.name(), value.chars().take(limits::ATTRIBUTE_CHARS_MAX).collect());
+        }
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
+        self.record_str(field, &format!("{value:?}"));
+    }
+}
+
+/// The trace, the parent span and the flag `sampled` of a W3C `traceparent`.
+fn parent_of(header: &str) -> Option<(u128, u64, bool)> {
+    let parts: Vec<&str> = header.split('-').collect();
+    let ["00", trace, span, flags] = parts[..] else { return None };
+    let is_valid = (trace.len(), span.len(), flags.len()) == (32, 16, 2);
+    let (trace, span) = (u128::from_str_radix(trace, 16).ok()?, u64::from_str_radix(span, 16).ok()?);
+    (is_valid && trace != 0 && span != 0).then_some((
+        trace,
+        span,
+        u8::from_str_radix(flags, 16).ok()? & 1 == 1,
+    ))
+}
+
+impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for Exporting {
+    fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
+        let Some(span) = context.span(id) else { return };
+        let mut fields = Fields::default();
+        let (trace, parent) = if span.name() == "request" {
+            attributes.record(&mut fields);
+            let parent = fields.0.remove("traceparent").as_deref().and_then(parent_of);
+            let is_trusted = fields.0.remove("is_trusted").as_deref() == Some("true");
+            let asked = parent.filter(|_| is_trusted).map(|(_, _, is_sampled)| is_sampled);
+            if !asked.unwrap_or_else(|| rand::random::<f64>() < self.options.ratio) {
+                return;
+            }
+            parent.map_or_else(|| (rand::random::<u128>(), None), |(trace, span, _)| (trace, Some(span)))
+        } else {
+            let Some(parent) = span.parent() else { return };
+            let extensions = parent.extensions();
+            let Some(open) = extensions.get::<Open>() else { return };
+            attributes.record(&mut fields);
+            (open.trace, Some(open.id))
+        };
+        span.extensions_mut().insert(Open {
+            trace,
+            id: rand::random(),
+            parent,
+            begun: jiff::Timestamp::now(),
+            fields,
+        });
+    }
+
+    fn on_record(&self, id: &Id, values: &Record<'_>, context: Context<'_, S>) {
+        let Some(span) = context.span(id) else { return };
+        let mut extensions = span.extensions_mut();
+        if let Some(open) = extensions.get_mut::<Open>() {
+            values.record(&mut open.fields);
+        }
+    }
+
+    fn on_close(&self, id: Id, context: Context<'_, S>) {
+        let Some(span) = context.span(&id) else { return };
+        let Some(open) = span.extensions_mut().remove::<Open>() else { return };
+        let queue = self.queue.get_or_init(|| export::start(self.options.clone()));
+        if let Ok(place) = queue.try_reserve() {
+            place.send(open.into_otlp(jiff::Timestamp::now()));
+        }
+    }
+}
+
+impl Open {
+    fn into_otlp(mut self, ended: jiff::Timestamp) -> Value {
+        const INTERNAL: u8 = 1;
+        const SERVER: u8 = 2;
+        const ERROR: u8 = 2;
+        let stage = self.fields.0.remove("stage");
+        let field = |name: &str| self.fields.0.get(name).map_or("", String::as_str);
+        let (name, kind) = match stage {
+            Some(stage) => (stage, INTERNAL),
+            None => (format!("{} {}", field("verb"), field("resource")).trim().to_owned(), SERVER),
+        };
+        let status = if field("code").starts_with('5') { ERROR } else { 0 };
+        let attributes: Vec<Value> = self
+            .fields
+            .0
+            .iter()
+            .map(|(key, value)| json!({"key": key, "value": {"stringValue": value}}))
+            .collect();
+        json!({
+            "traceId": format!("{:032x}", self.trace), "spanId": format!("{:016x}", self.id),
+            "parentSpanId": self.parent.map(|parent| format!("{parent:016x}")).unwrap_or_default(),
+            "name": name, "kind": kind, "attributes": attributes, "status": {"code": status},
+            "startTimeUnixNano": self.begun.as_nanosecond().to_string(), "endTimeUnixNano": ended.as_nanosecond().to_string(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing_subscriber::layer::SubscriberExt as _;
+
+    use super::*;
+
+    const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+
+    /// The spans of so many requests that a queue of four takes.
+    fn exported(ratio: f64, traceparent: &str, is_trusted: bool, requests: usize) -> Vec<Value> {
+        let (sender, mut spans) = mpsc::channel(4);
+        let options =
+            Options { url: Uri::default(), headers: HeaderMap::new(), service: String::new(), ratio };
+        let subscriber = tracing_subscriber::registry()
+            .with(filtered(Exporting { options, queue: OnceLock::from(sender) }));
+        tracing::subscriber::with_default(subscriber, || {
+            for _ in 0..requests {
+                let span = tracing::debug_span!(target: "kontiki::trace", "request", traceparent, is_trusted, verb = "get");
+                span.in_scope(|| {
+                    drop(tracing::debug_span!(target: "kontiki::trace", "stage", stage = "authorization"))
+                });
+            }
+        });
+        std::iter::from_fn(|| spans.try_recv().ok()).collect()
+    }
+
+    #[test]
+    fn only_a_trusted_traceparent_decides() {
+        assert!(exported(0.0, PARENT, false, 1).is_empty());
+        assert!(exported(1.0, &PARENT.replace("-01", "-00"), true, 1).is_empty());
+        assert!(exported(0.0, "00-0-0-01", true, 1).is_empty());
+        let spans = exported(0.0, PARENT, true, 1);
+        assert_eq!((&spans[0]["name"], &spans[1]["name"]), (&json!("authorization"), &json!("get")));
+        assert_eq!(spans[0]["parentSpanId"], spans[1]["spanId"]);
+        assert_eq!(spans[0]["traceId"], "0af7651916cd43dd8448eb211c80319c");
+        assert_eq!(spans[1]["parentSpanId"], "b7ad6b7169203331");
+    }
+
+    #[test]
+    fn a_full_queue_drops_spans_and_holds_nobody_up() {
+        assert_eq!(exported(1.0, "", false, 10).len(), 4);
+    }
+
+    #[test]
+    fn without_an_endpoint_nothing_is_traced() {
+        assert!(Options::from_variables(&|_| None).unwrap().is_none());
+        let general =
+            |name: &str| (name == "OTEL_EXPORTER_OTLP_ENDPOINT").then(|| "http://c:4318/".to_owned());
+        assert_eq!(Options::from_variables(&general).unwrap().unwrap().url, "http://c:4318/v1/traces");
+    }
+}
