@@ -125,3 +125,12 @@ export async function discover(signal: AbortSignal): Promise<Kind[]> {
   }
   return [...found.values()];
 }
+
+/** Whether somebody who types `text` may mean this kind. */
+export function matches(kind: Kind, text: string): boolean {
+  const word = text.toLowerCase().replaceAll(" ", "");
+  return (
+    kind.shortNames.includes(word) ||
+    `${kind.kind.toLowerCase()} ${kind.resource}.${kind.group}`.includes(word)
+  );
+}

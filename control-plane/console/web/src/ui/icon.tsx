@@ -3,6 +3,7 @@
 const PATHS = {
   alert: "M8 2 1.5 13.5h13zM8 6.5v3M8 11.5v.1",
   check: "m3 8.5 3.5 3.5L13 4.5",
+  chevron: "m4.5 6.5 3.5 3.5 3.5-3.5",
   clock: "M8 1.75a6.25 6.25 0 1 0 0 12.5A6.25 6.25 0 0 0 8 1.75M8 4.5V8l2.5 1.5",
   close: "m4 4 8 8M12 4l-8 8",
   down: "M8 3v10M4.5 9.5 8 13l3.5-3.5",
@@ -24,5 +25,13 @@ export type IconName = keyof typeof PATHS;
 export const Icon = ({ name }: { name: IconName }) => (
   <svg class="icon" viewBox="0 0 16 16" aria-hidden="true">
     <path d={PATHS[name]} />
+  </svg>
+);
+
+export const Logo = () => (
+  <svg class="logo" viewBox="0 0 32 32" aria-hidden="true">
+    <rect width="32" height="32" rx="7" fill="#0d6b74" />
+    <path d="M9 7h14c2 4 2 8 0 12H9c2-4 2-8 0-12z" fill="#fff" />
+    <path d="M6 24h20" stroke="#f3c178" stroke-width="3" stroke-linecap="round" />
   </svg>
 );
