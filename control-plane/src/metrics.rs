@@ -77,3 +77,111 @@ pub(crate) fn write_process(text: &mut String) {
     page.family("kubernetes_build_info", Kind::Gauge, "The version, in the labels.").value(&labels, 1.0);
     text.push_str(page.end().trim_end_matches("# EOF\n"));
 }
+
+#[cfg(all(test, feature = "monitoring", feature = "kube"))]
+mod tests {
+    use std::{collections::BTreeSet, time::Duration};
+
+    use k8s_openapi::api::core::v1::{Node, Pod};
+    use serde_json::json;
+
+    use crate::ControlPlane;
+
+    /// Each page with beginnings of lines that kubernetes-mixin selects.
+    const PAGES: [(&str, &[&str]); 5] = [
+        (
+            "/metrics",
+            &[
+                r#"apiserver_request_total{code="200",verb="POST",group="",version="v1",resource="nodes",subresource="",scope="resource"}"#,
+                r#"apiserver_request_sli_duration_seconds_bucket{le="5.0",verb="LIST",group="",version="",resource="",subresource="",scope="namespace"}"#,
+                "apiserver_request_terminations_total{",
+                "apiserver_client_certificate_expiration_seconds_count ",
+                "process_cpu_seconds_total ",
+                "process_resident_memory_bytes ",
+                "kubernetes_build_info{",
+            ],
+        ),
+        (
+            "/metrics/scheduler",
+            &[
+                r#"scheduler_scheduling_attempt_duration_seconds_count{result="scheduled"} 1"#,
+                "scheduler_scheduling_algorithm_duration_seconds_bucket{",
+                "scheduler_pod_scheduling_sli_duration_seconds_count 1",
+                r#"rest_client_requests_total{code="200",method="POST"}"#,
+                r#"leader_election_master_status{name="kube-scheduler"} 1"#,
+            ],
+        ),
+        (
+            "/metrics/controller-manager",
+            &[
+                "workqueue_adds_total{",
+                "workqueue_depth{",
+                "workqueue_queue_duration_seconds_bucket{",
+                "rest_client_request_duration_seconds_bucket{",
+            ],
+        ),
+        ("/metrics/etcd", &["etcd_server_has_leader 1", "etcd_disk_wal_fsync_duration_seconds_bucket{"]),
+        (
+            "/metrics/state",
+            &[
+                r#"kube_pod_info{namespace="default",pod="p""#,
+                r#"kube_node_status_allocatable{node="n",resource="pods""#,
+            ],
+        ),
+    ];
+
+    async fn get(client: &kube::Client, path: &str) -> kube::Result<String> {
+        client.request_text(http::Request::get(path).body(Vec::new()).unwrap()).await
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn each_component_has_its_names_on_a_page_of_its_own_for_those_who_may_read_it() {
+        let server = ControlPlane::builder().in_memory().start().await.unwrap();
+        let status = json!({"allocatable": {"pods": "9", "cpu": "1", "memory": "1Gi"}, "conditions": [{"type": "Ready", "status": "True"}]});
+        let node: Node =
+            serde_json::from_value(json!({"metadata": {"name": "n"}, "status": status})).unwrap();
+        let spec =
+            json!({"containers": [{"name": "c", "image": "i"}], "tolerations": [{"operator": "Exists"}]});
+        let pod: Pod =
+            serde_json::from_value(json!({"metadata": {"namespace": "default", "name": "p"}, "spec": spec}))
+                .unwrap();
+        server.client().create(&node).await.unwrap();
+        let (client, mut missing) = (server.kube_client(), Vec::<&&str>::new());
+        let all_are_there = async {
+            loop {
+                // Refused until the namespace has its service account, and again once the pod exists.
+                let _ = server.client().create(&pod).await;
+                missing.clear();
+                for (path, lines) in PAGES {
+                    let page = get(&client, path).await.unwrap();
+                    missing
+                        .extend(lines.iter().filter(|line| !page.lines().any(|one| one.starts_with(**line))));
+                }
+                if missing.is_empty() {
+                    break;
+                }
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        };
+        let waited = tokio::time::timeout(Duration::from_secs(90), Box::pin(all_are_there)).await;
+        assert!(waited.is_ok(), "missing: {missing:?}");
+
+        let (stranger, mut families) = (server.kube_client_as("stranger", &[]), BTreeSet::new());
+        for (path, _) in PAGES {
+            assert!(
+                matches!(get(&stranger, path).await, Err(kube::Error::Api(status)) if status.code == 403),
+                "{path}"
+            );
+            for line in get(&client, path).await.unwrap().lines().filter(|line| line.starts_with("# TYPE ")) {
+                // These have other series for each component.
+                let is_shared =
+                    ["rest_client_", "workqueue_", "leader_election_"].iter().any(|name| line.contains(name));
+                assert!(families.insert(line.to_owned()) || is_shared, "{line} again at {path}");
+            }
+        }
+        assert_eq!(
+            get(&stranger, "/kontiki/v1/alerts").await.unwrap().parse::<serde_json::Value>().unwrap()["prometheus"],
+            false
+        );
+    }
+}

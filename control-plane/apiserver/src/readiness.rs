@@ -96,6 +96,11 @@ impl Readiness {
             };
             Box::pin(catch_up).await?;
         }
-        if self.registry.readiness().is_stale && what.path != "/metrics" { Err(STALE) } else { Ok(()) }
+        // These say why the server is stale. The state of objects would be old.
+        let is_metrics = matches!(
+            what.path.as_str(),
+            "/metrics" | "/metrics/etcd" | "/metrics/scheduler" | "/metrics/controller-manager"
+        );
+        if self.registry.readiness().is_stale && !is_metrics { Err(STALE) } else { Ok(()) }
     }
 }
