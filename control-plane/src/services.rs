@@ -56,6 +56,13 @@ fn start_monitoring(wiring: &mut Wiring<'_>) -> Result<(), Error> {
     let prometheus = monitoring::Prometheus::new(wiring.access.clone(), location);
     wiring.access.serve(state::PATH, std::sync::Arc::new(state::State::new(wiring.access.clone())));
     wiring.access.serve("alerts", std::sync::Arc::new(Alerts(prometheus.clone())));
+    let charts = monitoring::charts::Charts::default();
+    charts.serve(&wiring.access, prometheus);
+    if !wiring.is_hosted {
+        let file = (!wiring.in_memory).then(|| wiring.options.data_dir.join("charts"));
+        let sampling = charts.clone().run(wiring.access.clone(), file, wiring.tasks.stop.clone());
+        wiring.tasks.spawn("the charts", Box::pin(futures::FutureExt::map(sampling, Ok)));
+    }
     Ok(())
 }
 

@@ -1,0 +1,311 @@
+//! The figures of one node, workload or pod over a day. When a series may have fewer points, neighbors are merged.
+
+use std::io::{self, Read};
+
+use serde::Serialize;
+
+use super::limits::DAY_MINUTES;
+
+/// Cores in use.
+pub const CPU: usize = 0;
+/// Bytes of the working set.
+pub const MEMORY: usize = 1;
+/// Bytes per second.
+pub const RECEIVE: usize = 2;
+/// Bytes per second.
+pub const TRANSMIT: usize = 3;
+/// Restarts of containers. The one column that is summed over time; the others are averaged.
+pub const RESTARTS: usize = 4;
+/// Cores requested.
+pub const CPU_REQUEST: usize = 5;
+/// Bytes requested.
+pub const MEMORY_REQUEST: usize = 6;
+/// How many columns there are.
+pub const COLUMNS: usize = 7;
+
+/// The figures of one moment or step; `None` where one is not known.
+pub type Sample = [Option<f64>; COLUMNS];
+
+/// The same, as logarithms with 1,024 steps to a doubling: an error of 0.04 %. Restarts are counted exactly.
+type Point = [u16; COLUMNS];
+
+/// Bytes of a point.
+pub const POINT_BYTES: usize = size_of::<Point>();
+const UNKNOWN: u16 = u16::MAX;
+const GAP: Point = [UNKNOWN; COLUMNS];
+/// Steps are at most 2 to the power of this, in minutes.
+const SHIFT_MAX: u8 = 7;
+
+/// Points without holes, the oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Series {
+    /// The minute since 1970 of the last sample.
+    pub seen: u32,
+    /// A step is 2 to the power of this, in minutes.
+    shift: u8,
+    /// Samples in the last point.
+    samples: u8,
+    /// The last is that of the step with `seen`.
+    points: Vec<Point>,
+}
+
+/// What the endpoint answers: columns of equal length.
+#[derive(Debug, Default, PartialEq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Chart {
+    pub source: &'static str,
+    pub step_seconds: i64,
+    pub times: Vec<i64>,
+    pub cpu: Vec<Option<f64>>,
+    pub memory: Vec<Option<f64>>,
+    pub receive: Vec<Option<f64>>,
+    pub transmit: Vec<Option<f64>>,
+    pub restarts: Vec<Option<f64>>,
+    pub cpu_request: Vec<Option<f64>>,
+    pub memory_request: Vec<Option<f64>>,
+}
+
+impl Chart {
+    /// From samples with their times.
+    pub fn new(source: &'static str, step_seconds: i64, rows: &[(i64, Sample)]) -> Self {
+        let column = |at: usize| -> Vec<Option<f64>> {
+            rows.iter().map(|(_, sample)| sample[at].filter(|value| value.is_finite()).map(rounded)).collect()
+        };
+        Self {
+            source,
+            step_seconds,
+            times: rows.iter().map(|(time, _)| *time).collect(),
+            cpu: column(CPU),
+            memory: column(MEMORY),
+            receive: column(RECEIVE),
+            transmit: column(TRANSMIT),
+            restarts: column(RESTARTS),
+            cpu_request: column(CPU_REQUEST),
+            memory_request: column(MEMORY_REQUEST),
+        }
+    }
+}
+
+/// Three digits are what a point knows, and a request of 100m is shown as 0.1.
+fn rounded(value: f64) -> f64 {
+    if value >= 1000.0 { value.round() } else { format!("{value:.2e}").parse().unwrap_or(value) }
+}
+
+impl Series {
+    /// Adds a sample. When the clock was set back, what now lies in the future is dropped.
+    pub fn record(&mut self, minute: u32, sample: &Sample, points_max: usize) {
+        let (last, step) = (self.seen >> self.shift, minute >> self.shift);
+        let new: Point = std::array::from_fn(|at| encode(at, sample[at]));
+        if minute.abs_diff(self.seen) > DAY_MINUTES {
+            self.points.clear();
+        }
+        match self.points.last_mut() {
+            Some(point) if step == last => {
+                *point = merge(point, f64::from(self.samples), &new);
+                self.samples = self.samples.saturating_add(1);
+            }
+            Some(_) => {
+                let before = (self.points.len() + step as usize).saturating_sub(last as usize + 1);
+                self.points.reserve_exact((before + 1).saturating_sub(self.points.len()));
+                self.points.resize(before, GAP);
+                self.points.push(new);
+                self.samples = 1;
+            }
+            None => (self.points, self.samples) = (vec![new], 1),
+        }
+        self.seen = minute;
+        self.fit(points_max);
+    }
+
+    /// Drops what is older than a day, and takes the finest step with which the rest has at most so many points.
+    pub fn fit(&mut self, points_max: usize) {
+        loop {
+            let day = (DAY_MINUTES as usize).div_ceil(1 << self.shift) + 1;
+            self.points.drain(..self.points.len().saturating_sub(day));
+            if self.points.len() > points_max && self.shift < SHIFT_MAX {
+                self.coarsen();
+            } else if self.shift > 0 && self.points.len() * 3 <= points_max {
+                self.refine();
+            } else {
+                return self.points.shrink_to_fit();
+            }
+        }
+    }
+
+    fn coarsen(&mut self) {
+        if self.first_step() % 2 == 1 {
+            self.points.insert(0, GAP);
+        }
+        let pair = |pair: &[Point]| merge(&pair[0], 1.0, pair.get(1).unwrap_or(&GAP));
+        if self.points.len().is_multiple_of(2) {
+            self.samples = self.samples.saturating_add(1 << self.shift);
+        }
+        self.points = self.points.chunks(2).map(pair).collect();
+        self.shift += 1;
+    }
+
+    /// There is room again. What was merged stays flat, and new samples have the finer step.
+    fn refine(&mut self) {
+        let halves = |point: &Point| {
+            let mut second = *point;
+            second[RESTARTS] = if point[RESTARTS] == UNKNOWN { UNKNOWN } else { 0 };
+            [*point, second]
+        };
+        self.points = self.points.iter().flat_map(halves).collect();
+        self.shift -= 1;
+        if (self.seen >> self.shift).is_multiple_of(2) {
+            self.points.pop();
+        }
+        self.samples = self.samples.min(1 << self.shift);
+    }
+
+    fn first_step(&self) -> u32 {
+        ((self.seen >> self.shift) + 1).saturating_sub(self.points.len() as u32)
+    }
+
+    /// The steps that touch a range of seconds since 1970, each with the time at which it begins.
+    pub fn chart(&self, start_s: i64, end_s: i64) -> Chart {
+        let step_s = 60_i64 << self.shift;
+        let times = (i64::from(self.first_step())..).map(|step| step * step_s);
+        let rows = times.zip(&self.points).filter(|(time, _)| time + step_s > start_s && *time <= end_s);
+        let rows: Vec<(i64, Sample)> =
+            rows.map(|(time, point)| (time, std::array::from_fn(|at| decode(at, point[at])))).collect();
+        Chart::new("builtin", step_s, &rows)
+    }
+
+    /// How many points there are.
+    pub fn points(&self) -> usize {
+        self.points.len()
+    }
+
+    /// Bytes of the points.
+    #[cfg(test)]
+    pub fn bytes(&self) -> usize {
+        self.points.capacity() * POINT_BYTES
+    }
+
+    /// Appends the series, little-endian.
+    ///
+    /// | offset | bytes | what |
+    /// |---|---|---|
+    /// | 0 | 4 | `seen` |
+    /// | 4 | 1 | `shift` |
+    /// | 5 | 1 | `samples` |
+    /// | 6 | 2 | number of points |
+    /// | 8 | 14 each | points |
+    pub fn write(&self, to: &mut Vec<u8>) {
+        to.extend(self.seen.to_le_bytes());
+        to.extend([self.shift, self.samples]);
+        to.extend((self.points.len() as u16).to_le_bytes());
+        to.extend(self.points.iter().flatten().flat_map(|number| number.to_le_bytes()));
+    }
+
+    /// Reads what [`Self::write`] wrote.
+    pub fn read(from: &mut impl Read) -> io::Result<Self> {
+        let mut head = [0; 8];
+        from.read_exact(&mut head)?;
+        let [a, b, c, d, shift, samples, low, high] = head;
+        let (seen, count) = (u32::from_le_bytes([a, b, c, d]), u16::from_le_bytes([low, high]));
+        if shift > SHIFT_MAX || u32::from(count) > DAY_MINUTES + 1 || seen > u32::MAX / 2 {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let mut bytes = vec![0; usize::from(count) * POINT_BYTES];
+        from.read_exact(&mut bytes)?;
+        let point = |bytes: &[u8]| -> Point {
+            std::array::from_fn(|at| u16::from_le_bytes([bytes[2 * at], bytes[2 * at + 1]]))
+        };
+        Ok(Self { seen, shift, samples, points: bytes.chunks(POINT_BYTES).map(point).collect() })
+    }
+}
+
+/// `weight` is that of the first point, where the second has 1.
+fn merge(first: &Point, weight: f64, second: &Point) -> Point {
+    std::array::from_fn(|at| match (decode(at, first[at]), decode(at, second[at])) {
+        (Some(first), Some(second)) if at == RESTARTS => encode(at, Some(first + second)),
+        (Some(first), Some(second)) => encode(at, Some((first * weight + second) / (weight + 1.0))),
+        (first, second) => encode(at, first.or(second)),
+    })
+}
+
+/// Cores are kept in millionths.
+fn scale(column: usize) -> f64 {
+    if column == CPU || column == CPU_REQUEST { 1e6 } else { 1.0 }
+}
+
+fn encode(column: usize, value: Option<f64>) -> u16 {
+    let Some(value) = value.filter(|value| *value >= 0.0) else { return UNKNOWN };
+    let number = if column == RESTARTS { value } else { (1.0 + value * scale(column)).log2() * 1024.0 };
+    (number.round() as u16).min(UNKNOWN - 1)
+}
+
+fn decode(column: usize, number: u16) -> Option<f64> {
+    match number {
+        UNKNOWN => None,
+        _ if column == RESTARTS => Some(f64::from(number)),
+        _ => Some(((f64::from(number) / 1024.0).exp2() - 1.0) / scale(column)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A minute at which every step begins.
+    const START: u32 = 128 * 200_000;
+    const ALL: usize = DAY_MINUTES as usize + 1;
+
+    fn of(samples: &[(u32, f64)], points_max: usize) -> Series {
+        let mut series = Series::default();
+        for (minute, cpu) in samples {
+            series.record(START + minute, &[Some(*cpu), None, None, None, Some(1.0), None, None], points_max);
+        }
+        series
+    }
+
+    /// Minutes after the start, and CPU.
+    fn shown(series: &Series) -> Vec<(i64, Option<f64>)> {
+        let chart = series.chart(0, i64::MAX);
+        chart.times.iter().map(|time| time / 60 - i64::from(START)).zip(chart.cpu).collect()
+    }
+
+    fn restarts(series: &Series) -> f64 {
+        series.chart(0, i64::MAX).restarts.into_iter().flatten().sum()
+    }
+
+    #[test]
+    fn a_minute_without_a_sample_is_a_gap() {
+        let series = of(&[(0, 0.1), (2, 0.0)], ALL);
+        assert_eq!(shown(&series), [(0, Some(0.1)), (1, None), (2, Some(0.0))]);
+        let from = i64::from(START + 2) * 60;
+        assert_eq!(series.chart(from, from).cpu, [Some(0.0)]);
+    }
+
+    #[test]
+    fn neighbors_are_averaged_and_their_restarts_summed() {
+        let mut series = of(&[(1, 0.1), (2, 0.2), (3, 0.4), (4, 0.5), (5, 0.7)], 3);
+        assert_eq!(shown(&series), [(0, Some(0.1)), (2, Some(0.3)), (4, Some(0.6))]);
+        assert_eq!(restarts(&series), 5.0);
+        series.fit(ALL);
+        assert_eq!(shown(&series)[3..], [(3, Some(0.3)), (4, Some(0.6)), (5, Some(0.6))]);
+        assert_eq!(restarts(&series), 5.0);
+    }
+
+    #[test]
+    fn a_whole_day_fits_whatever_the_number_of_points() {
+        let samples: Vec<_> = (0..2 * DAY_MINUTES).map(|minute| (minute, 0.25)).collect();
+        for points_max in [super::super::limits::POINTS_MIN, 24, 100, ALL] {
+            let series = of(&samples, points_max);
+            let shown = shown(&series);
+            assert!(series.bytes() <= points_max * POINT_BYTES, "{points_max}");
+            assert!((1440 - 256..1440).contains(&shown[0].0), "{points_max}: {shown:?}");
+            assert!(shown.iter().all(|(_, cpu)| *cpu == Some(0.25)), "{shown:?}");
+        }
+    }
+
+    #[test]
+    fn a_clock_that_jumps_loses_only_what_cannot_be_placed() {
+        assert_eq!(shown(&of(&[(0, 0.1), (9, 0.2), (1, 0.3)], ALL)), [(0, Some(0.1)), (1, Some(0.3))]);
+        assert_eq!(shown(&of(&[(9, 0.2), (1, 0.3)], ALL)), [(1, Some(0.3))]);
+        assert_eq!(shown(&of(&[(0, 0.2), (9_000_000, 0.3)], ALL)), [(9_000_000, Some(0.3))]);
+    }
+}

@@ -1,0 +1,143 @@
+//! `/kontiki/v1/charts` and `/kontiki/v1/usage`.
+
+use std::collections::BTreeMap;
+
+use api::{Status, names};
+use apiserver::endpoint::{Access, Action, Answer, Call, Query, Service};
+use async_trait::async_trait;
+use http::Method;
+use jiff::Timestamp;
+
+use super::{Charts, Usage, day::key, limits, queries, series::Chart};
+use crate::Prometheus;
+
+/// The resources with a namespace that have charts, and their groups.
+const RESOURCES: [(&str, &str); 7] = [
+    ("pods", ""),
+    ("deployments", "apps"),
+    ("replicasets", "apps"),
+    ("statefulsets", "apps"),
+    ("daemonsets", "apps"),
+    ("jobs", "batch"),
+    ("cronjobs", "batch"),
+];
+
+/// What a chart is about. Its names have no character with a meaning in PromQL's strings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Subject<'a> {
+    pub group: &'a str,
+    pub resource: &'a str,
+    pub namespace: &'a str,
+    pub name: &'a str,
+}
+
+impl<'a> Subject<'a> {
+    /// From `nodes/NAME` or `namespaces/NAMESPACE/RESOURCE/NAME`.
+    pub fn of(path: &'a str) -> Option<Self> {
+        let subject = match path.split('/').collect::<Vec<_>>()[..] {
+            ["nodes", name] => Self { group: "", resource: "nodes", namespace: "", name },
+            ["namespaces", namespace, resource, name] if names::is_dns_label(namespace) => {
+                let (resource, group) = RESOURCES.into_iter().find(|(known, _)| *known == resource)?;
+                Self { group, resource, namespace, name }
+            }
+            _ => return None,
+        };
+        names::is_dns_subdomain(subject.name).then_some(subject)
+    }
+}
+
+/// Answers the chart of an object to who may `get` it.
+pub struct OfObject {
+    pub charts: Charts,
+    pub access: Access,
+    pub prometheus: Prometheus,
+}
+
+#[async_trait]
+impl Service for OfObject {
+    async fn serve(&self, call: Call) -> Result<Answer, Status> {
+        let subject = Subject::of(&call.path).filter(|_| call.method == Method::GET);
+        let subject = subject.ok_or_else(Status::no_such_resource)?;
+        let Subject { group, resource, namespace, name } = subject;
+        let action = Action { verb: "get", group, resource, namespace, name, ..Action::default() };
+        self.access.require(&call.caller, action).await?;
+        let (start_s, end_s) = range(&call.query, Timestamp::now().as_second())?;
+        if let Some(chart) = queries::chart(&self.prometheus, &subject, start_s, end_s).await {
+            return Answer::json(&chart);
+        }
+        let series = self.charts.0.day.lock().get(&key(resource, namespace, name)).cloned();
+        let chart = series.map(|series| series.chart(start_s, end_s));
+        Answer::json(&chart.unwrap_or_else(|| Chart::new("builtin", 60, &[])))
+    }
+}
+
+/// Start and end, in seconds since 1970.
+fn range(query: &Query, now_s: i64) -> Result<(i64, i64), Status> {
+    let number = |name: &str, default: i64| match query.get(name).map(str::parse::<i64>) {
+        None => Ok(default),
+        Some(Ok(number)) if number > 0 => Ok(number),
+        Some(_) => Err(Status::bad_request(format!("{name} must be a positive whole number of seconds"))),
+    };
+    let end_s = number("end", now_s)?.min(now_s);
+    let seconds = number("seconds", i64::from(limits::DAY_MINUTES) * 60)?.min(limits::RANGE_S_MAX);
+    Ok(((end_s - seconds).max(0), end_s))
+}
+
+/// Answers the last round: the nodes and the volumes that the caller may list.
+pub struct OfCluster {
+    pub charts: Charts,
+    pub access: Access,
+}
+
+#[async_trait]
+impl Service for OfCluster {
+    async fn serve(&self, call: Call) -> Result<Answer, Status> {
+        if !call.path.is_empty() || call.method != Method::GET {
+            return Err(Status::no_such_resource());
+        }
+        let all = self.charts.usage();
+        let list = Action { verb: "list", ..Action::default() };
+        let mut shown = Usage { time: all.time, ..Usage::default() };
+        if self.access.may(&call.caller, Action { resource: "nodes", ..list }).await {
+            shown.nodes.clone_from(&all.nodes);
+        }
+        let mut allowed = BTreeMap::new();
+        for volume in &all.volumes {
+            let namespace = volume.namespace.as_str();
+            let may = match allowed.get(namespace) {
+                Some(may) => *may,
+                None => {
+                    let claims = Action { resource: "persistentvolumeclaims", namespace, ..list };
+                    self.access.may(&call.caller, claims).await
+                }
+            };
+            allowed.insert(namespace, may);
+            shown.volumes.extend(may.then(|| volume.clone()));
+        }
+        Answer::json(&shown)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_plain_names_of_known_resources_are_subjects() {
+        let web = Subject { group: "apps", resource: "deployments", namespace: "a", name: "web" };
+        assert_eq!(Subject::of("namespaces/a/deployments/web"), Some(web));
+        assert_eq!(Subject::of("nodes/n1.example").map(|node| node.namespace), Some(""));
+        for path in [
+            "",
+            "nodes/",
+            "nodes/n1/more",
+            "namespaces//pods/p",
+            "namespaces/a/nodes/n1",
+            "namespaces/a/secrets/s",
+            r#"namespaces/a/pods/p"}or{a=""#,
+            "namespaces/a/pods/p%22",
+        ] {
+            assert_eq!(Subject::of(path), None, "{path}");
+        }
+    }
+}
