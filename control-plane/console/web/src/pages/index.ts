@@ -2,6 +2,24 @@
 import type { ComponentChildren } from "preact";
 import type { Kind, KubeObject, Target } from "../api/kinds";
 import type { IconName } from "../ui/icon";
+import { lazy } from "../ui/states";
+import { HistoryPage, HistoryTab } from "./history";
+import { OverviewPage } from "./overview";
+import { Slider } from "./slider";
+
+const WORKLOADS = [
+  "/pods",
+  "apps/deployments",
+  "apps/statefulsets",
+  "apps/daemonsets",
+  "apps/replicasets",
+  "batch/jobs",
+  "batch/cronjobs",
+];
+const oneOf =
+  (...names: string[]) =>
+  (kind: Kind) =>
+    names.includes(`${kind.group}/${kind.resource}`);
 
 export interface Page {
   path: string;
@@ -27,10 +45,36 @@ export interface Tab {
 }
 
 /** In the order of the navigation. */
-export const PAGES: Page[] = [];
+export const PAGES: Page[] = [
+  { path: "/", title: "Overview", icon: "pulse", View: OverviewPage },
+  { path: "/history", title: "History", icon: "clock", View: HistoryPage },
+  { path: "/logs", title: "Logs", icon: "lines", View: lazy(async () => (await import("./logs")).LogsPage) },
+];
 
 /** After the summary and the YAML, which every object has. */
-export const TABS: Tab[] = [];
+export const TABS: Tab[] = [
+  { id: "history", title: "History", outlives: true, View: HistoryTab },
+  {
+    id: "logs",
+    title: "Logs",
+    applies: oneOf(...WORKLOADS),
+    outlives: true,
+    View: lazy(async () => (await import("./logs")).LogsTab),
+  },
+  {
+    id: "charts",
+    title: "Charts",
+    applies: oneOf("/nodes", ...WORKLOADS),
+    outlives: true,
+    View: lazy(async () => (await import("./charts")).ChartsTab),
+  },
+  {
+    id: "shell",
+    title: "Shell",
+    applies: oneOf("/pods"),
+    View: lazy(async () => (await import("./shell")).ShellTab),
+  },
+];
 
 /** Shown in the bar above every page. */
-export const BAR: ((props: object) => ComponentChildren)[] = [];
+export const BAR: ((props: object) => ComponentChildren)[] = [Slider];

@@ -2,23 +2,35 @@ import { signal } from "@preact/signals";
 import { Icon } from "./icon";
 
 const SHOWN_MS = 6_000;
+/** One with a button stays until the user has seen what the action did. */
+const OFFERED_MS = 30_000;
 const SHOWN_MAX = 4;
 
-const toasts = signal<{ text: string; tone: "good" | "bad" }[]>([]);
+interface Toast {
+  text: string;
+  tone: "good" | "bad";
+  action?: { label: string; run: () => unknown };
+}
+
+const toasts = signal<Toast[]>([]);
+const remove = (toast: Toast) => (toasts.value = toasts.value.filter((each) => each !== toast));
 
 /** Says for a few seconds how an action ended. */
-export function toast(text: string, tone: "good" | "bad" = "good") {
-  const added = { text, tone };
+export function toast(text: string, tone: Toast["tone"] = "good", action?: Toast["action"]) {
+  const added = { text, tone, action };
   toasts.value = [...toasts.value, added].slice(-SHOWN_MAX);
-  setTimeout(() => (toasts.value = toasts.value.filter((each) => each !== added)), SHOWN_MS);
+  setTimeout(() => remove(added), action ? OFFERED_MS : SHOWN_MS);
 }
 
 export const Toasts = () => (
   <div class="toasts" role="status">
-    {toasts.value.map(({ text, tone }) => (
-      <p class={tone}>
-        <Icon name={tone === "good" ? "check" : "alert"} />
-        {text}
+    {toasts.value.map((each) => (
+      <p class={each.tone}>
+        <Icon name={each.tone === "good" ? "check" : "alert"} />
+        {each.text}
+        {each.action && (
+          <button onClick={() => (remove(each), each.action?.run())}>{each.action.label}</button>
+        )}
       </p>
     ))}
   </div>

@@ -1,0 +1,125 @@
+// A revision as a line of text with its changed fields, and the dialog that restores.
+import type { ComponentChildren } from "preact";
+import { useState } from "preact/hooks";
+import {
+  type Changed,
+  type Operation,
+  restore,
+  type Revision,
+  type Step,
+  steps,
+  describe,
+} from "../api/history";
+import { useLoad } from "../api/load";
+import { count } from "../format";
+import type { Query } from "../location";
+import { Dialog } from "../ui/dialog";
+import { Age, Badge, ObjectLink, type Tone } from "../ui/parts";
+import { Await } from "../ui/states";
+import { toast } from "../ui/toast";
+import "./changes.css";
+
+/** Fields that are shown before the user asks for all. */
+const FIELDS_SHOWN = 4;
+/** Steps of a dry run that are listed. */
+const STEPS_SHOWN = 200;
+const STEP_TONES: Record<Step["action"], Tone> = {
+  create: "good",
+  update: "accent",
+  delete: "bad",
+  skip: "neutral",
+};
+
+const show = (value: unknown) => (typeof value === "string" && value ? value : JSON.stringify(value));
+
+function Fields({ of: { changes = [], omitted = 0 } }: { of: Changed }) {
+  const [isWhole, setWhole] = useState(false);
+  const shown = isWhole ? changes : changes.slice(0, FIELDS_SHOWN);
+  if (!changes.length) return null;
+  return (
+    <ul class="fields mono">
+      {shown.map((change) => (
+        <li>
+          <span>{change.path}</span>
+          {change.hidden && <span class="muted">changed; you may not see its values</span>}
+          {change.old !== undefined && <del class="bad">{show(change.old)}</del>}
+          {change.old !== undefined && <span class="muted">→</span>}
+          {change.new !== undefined && <ins class="good">{show(change.new)}</ins>}
+          {change.old !== undefined && change.new === undefined && <span class="muted">removed</span>}
+        </li>
+      ))}
+      {shown.length < changes.length ? (
+        <li>
+          <button type="button" class="quiet" onClick={() => setWhole(true)}>
+            Show {count(changes.length - shown.length, "more field")}
+          </button>
+        </li>
+      ) : (
+        omitted > 0 && <li class="muted">and {count(omitted, "more field")}</li>
+      )}
+    </ul>
+  );
+}
+
+/** Who did what to which object, and when. The children are its buttons. */
+export const Change = ({ of, children }: { of: Revision; children?: ComponentChildren }) => (
+  <div class="change">
+    <div class="grow">
+      <p>
+        <strong>{of.user || "Somebody"}</strong> {of.action === "updated" ? "changed" : of.action}{" "}
+        <ObjectLink {...of} tab="history">
+          {describe(of)}
+        </ObjectLink>{" "}
+        <span class="muted">{of.time && <Age time={of.time} suffix=" ago" />}</span>
+      </p>
+      <Fields of={of} />
+    </div>
+    <div class="row">{children}</div>
+  </div>
+);
+
+export interface Restoration {
+  title: string;
+  confirm: string;
+  operation: Operation;
+  query: Query;
+}
+
+/** Shows the dry run of a rollback or undelete, and then carries it out. */
+export function Restore({
+  title,
+  confirm,
+  operation,
+  query,
+  onClose,
+}: Restoration & { onClose: () => void }) {
+  const plan = useLoad((signal) => steps(operation, { ...query, dryRun: true }, signal), [operation, query]);
+  const writes = (all: Step[]) => all.filter((step) => step.action !== "skip").length;
+  const run = async () => toast(`Restored ${count(writes(await restore(operation, query)), "object")}.`);
+  return (
+    <Dialog wide {...{ title, confirm, onClose }} onConfirm={run} disabled={!writes(plan.value ?? [])}>
+      <Await of={plan}>
+        {(all) => (
+          <>
+            <p class="muted">
+              {writes(all)
+                ? "Nothing has been changed yet. A dry run gave these steps:"
+                : "There is nothing to do."}
+            </p>
+            <ol class="steps">
+              {all.slice(0, STEPS_SHOWN).map((step) => (
+                <li>
+                  <Badge tone={STEP_TONES[step.action]}>{step.action}</Badge> {describe(step)}{" "}
+                  <span class="muted">{step.note}</span>
+                  {step.error && <p class="notice bad">{step.error}</p>}
+                  <Fields of={step} />
+                </li>
+              ))}
+            </ol>
+            {all.length > STEPS_SHOWN && <p>And {count(all.length - STEPS_SHOWN, "more step")}.</p>}
+          </>
+        )}
+      </Await>
+    </Dialog>
+  );
+}
