@@ -69,6 +69,7 @@ const STEPS: &[Step] = &[
             plain: "test --release --package simulation-tests --quiet --tests",
         },
     },
+    Step { name: "console", check: Check::Function(console) },
     step("a crate outside the workspace", "xtask embedder"),
     step("documentation tests", "test --release --workspace --exclude simulation-tests --quiet --doc"),
     Step { name: "cargo doc", check: Check::Function(documentation) },
@@ -198,6 +199,29 @@ fn deny() -> anyhow::Result<bool> {
 fn documentation() -> anyhow::Result<bool> {
     let command = "doc --release --workspace --exclude simulation-tests --lib --no-deps --quiet";
     passes_with(&[("RUSTDOCFLAGS", "-D warnings")], &arguments(command)?)
+}
+
+/// Whether a browser gets through the story of `tests/console`.
+fn console() -> anyhow::Result<bool> {
+    const WHAT: &str = "the console in a browser";
+    if !is_root() {
+        return skip("root", WHAT).map(|()| true);
+    }
+    if let Some(tool) = ["chromium", "node", "npm", "kubectl"].into_iter().find(|tool| !has(&[tool])) {
+        return skip(tool, WHAT).map(|()| true);
+    }
+    let sources = std::env::var("CARGO_MANIFEST_DIR").context("cargo runs xtask")?;
+    let xtask = std::env::current_exe()?;
+    let target = xtask.ancestors().nth(2).context("xtask is in TARGET/PROFILE")?;
+    let mut story = Command::new(format!("{sources}/../../tests/console/run.sh"));
+    // The paths of the cluster's sockets must be short.
+    let work = std::env::temp_dir().join(format!("kontiki-story-{}", std::process::id()));
+    let passed =
+        story.arg(target.join("release/kontiki")).arg(&work).status().context("running run.sh")?.success();
+    if passed {
+        drop(std::fs::remove_dir_all(work));
+    }
+    Ok(passed)
 }
 
 /// Whether the book builds.

@@ -1,0 +1,231 @@
+// One night with the console. Bob breaks things, Alice is woken and mends them, and Vera may only look. run.sh starts this.
+import assert from "node:assert/strict";
+import { fileURLToPath } from "node:url";
+import { examine, kontiki, kubectl, signIn, tell, until, user } from "./harness.mjs";
+
+const FIRST_LOAD_BYTES_MAX = 300_000;
+const WEB = "/r/apps/deployments/shop/web";
+const FIELD = /containers\[web\]\.env.*DATABASE_HOST/;
+const LAST_WORDS = "fatal: no such host: db.oders";
+const ROWS = "1 anchor\n2 balsa\n3 rope";
+
+/** Bob has kubectl; the others are tabs of the browser. */
+let bob, alice, vera;
+let brokenAt;
+
+const button = (scope, name) => scope.getByRole("button", { name, exact: true });
+const entry = (page, text) => page.getByRole("listitem").filter({ hasText: text });
+const problem = (page) => entry(page, /The rollout of Deployment shop\/web is stuck: 1 pod crashes/);
+const host = () =>
+  kubectl(
+    "-n",
+    "shop",
+    "get",
+    "deployment/web",
+    "-o",
+    "jsonpath={.spec.template.spec.containers[0].env[0].value}",
+  );
+const rolledOut = (namespace, workload) =>
+  kubectl("-n", namespace, "rollout", "status", workload, "--timeout=20s");
+const rows = () => kubectl("-n", "orders", "exec", "db-0", "--", "cat", "/data/rows");
+
+/** A request with the session of a tab, past whatever its buttons offer. */
+const send = (page, method, path) =>
+  page.evaluate(
+    async ([method, path]) => {
+      const answer = await fetch(path, {
+        method,
+        headers: { "X-Kontiki-Session": localStorage.getItem("token") },
+      });
+      return { code: answer.status, body: await answer.json() };
+    },
+    [method, path],
+  );
+
+/** Opens a view and waits for the answer to whether the user may write, after which a button would be there. */
+async function visitAndAwaitRights(page, path, verb, resource) {
+  const isReview = (answer) =>
+    answer.ok() &&
+    [`"${verb}"`, `"${resource}"`].every((word) => answer.request().postData()?.includes(word));
+  const [review] = await Promise.all([page.waitForResponse(isReview), page.visit(path)]);
+  await review.finished();
+}
+
+await tell({
+  async "a shop runs, and the overview finds nothing"() {
+    await kubectl("apply", "-f", fileURLToPath(new URL("shop.yaml", import.meta.url)));
+    bob = await user("bob", "cluster-admin");
+    const users = [await user("alice", "cluster-admin"), await user("vera", "view")];
+    await rolledOut("shop", "deployment/web");
+    await rolledOut("orders", "statefulset/db");
+    alice = await signIn(users[0]);
+    await alice.getByRole("heading", { name: "What is wrong" }).waitFor();
+    console.log(`         the first load took ${Math.ceil(alice.loadedBytes / 1000)} kB`);
+    assert.ok(alice.loadedBytes > 10_000 && alice.loadedBytes < FIRST_LOAD_BYTES_MAX);
+    await alice.getByRole("group", { name: "Servers" }).getByText("Leader").waitFor();
+    await alice.getByText("2 of 2 nodes ready").waitFor();
+    // The machine that runs this may have a full disk, so not every problem counts.
+    await until("no workload is reported", async () => !(await entry(alice, /shop\/|orders\//).count()));
+    await examine(alice, "healthy");
+    vera = await signIn(users[1]);
+    await vera.getByText("Nothing is wrong with what you may see").waitFor();
+    const { body } = await send(vera, "GET", "/kontiki/v1/overview");
+    assert.deepEqual([body.nodes, body.servers], [null, null]);
+  },
+
+  async "rows are typed into the database's shell"() {
+    await alice.visit("/r/core/pods/orders/db-0?tab=shell");
+    await button(alice, "Open a shell").click();
+    await alice.locator(".xterm-rows").getByText("#").waitFor();
+    await alice.keyboard.type(`printf '${ROWS.replaceAll("\n", "\\n")}\\n' > /data/rows; cat /data/rows\n`);
+    await until("the rows are written", async () => (await rows()) === ROWS);
+    await examine(alice, "shell");
+    await vera.visit("/r/core/pods/orders/db-0?tab=shell");
+    await vera.getByText("You may not open a shell").waitFor();
+  },
+
+  async "a rollout breaks, and the overview says who changed what, and what the pod said"() {
+    await alice.visit("/");
+    await bob.kubectl("-n", "shop", "set", "env", "deployment/web", "DATABASE_HOST=db.oders");
+    await problem(alice).waitFor();
+    brokenAt = new Date().toISOString();
+    await visitAndAwaitRights(vera, "/", "update", "deployments");
+    for (const page of [alice, vera]) {
+      for (const text of ["exited with code 1", "bob changed Deployment shop/web", FIELD, LAST_WORDS]) {
+        await problem(page).getByText(text).waitFor();
+      }
+    }
+    await button(problem(alice), "Take it back").waitFor();
+    await examine(alice, "overview");
+  },
+
+  async "who may only view is offered nothing, and refused"() {
+    await examine(vera, "overview-of-a-viewer");
+    assert.equal(await button(vera, "Take it back").count(), 0);
+    const { code } = await send(
+      vera,
+      "POST",
+      "/kontiki/v1/rollback?resource=deployments.apps&namespace=shop&name=web",
+    );
+    assert.equal(code, 403);
+    assert.equal(await host(), "db.oders");
+  },
+
+  async "the leader is killed, and the open page says so"() {
+    const leader = await until("a server leads", async () =>
+      JSON.parse(await kontiki("status", "-o", "json")).servers.find((server) => server.leader),
+    );
+    process.kill(leader.pid, "SIGKILL");
+    await alice.getByText(`Server ${leader.name} does not answer.`).waitFor();
+    await kubectl("-n", "default", "label", "serviceaccount/default", "survived=yes", "--overwrite");
+    await examine(alice, "leader-killed");
+  },
+
+  async "history names the user and the field"() {
+    for (const page of [vera, alice]) {
+      await page.visit(`${WEB}?tab=history`);
+      await entry(page, "bob changed").getByText(FIELD).waitFor();
+      await entry(page, "bob changed").getByRole("insertion").getByText("db.oders").waitFor();
+    }
+    await button(entry(alice, "bob changed"), "Restore before").click();
+    await alice.getByRole("dialog").getByRole("insertion").getByText("db.orders").waitFor();
+    await examine(alice, "dry-run");
+    await button(alice, "Cancel").click();
+    assert.equal(await host(), "db.oders");
+  },
+
+  async "one click takes the change back"() {
+    await alice.visit("/");
+    await button(problem(alice), "Take it back").click();
+    await button(alice, "Undo").waitFor();
+    assert.equal(await host(), "db.orders");
+    await rolledOut("shop", "deployment/web");
+    await entry(alice, "shop/web").first().waitFor({ state: "detached" });
+  },
+
+  async "the last lines of the deleted pod are found, and are only text"() {
+    for (const page of [vera, alice]) {
+      await until("the pod counts as deleted", async () => {
+        await page.visit(`${WEB}?tab=logs`);
+        const line = page.getByRole("log").locator("div", { hasText: LAST_WORDS }).first();
+        return (await line.innerText()).includes("(deleted)");
+      });
+      await page.getByRole("log").getByText("<img src=x").first().waitFor();
+      assert.equal(await page.getByRole("log").locator("img").count(), 0);
+    }
+    await examine(alice, "logs");
+    await alice.getByRole("searchbox", { name: "Search the logs" }).fill("FATAL");
+    await alice.keyboard.press("Enter");
+    await alice.getByRole("log").getByText("starting").first().waitFor({ state: "detached" });
+    await alice.getByRole("log").getByText(LAST_WORDS).first().waitFor();
+  },
+
+  async "a deleted namespace returns with its database's rows"() {
+    await bob.kubectl("delete", "namespace", "orders", "--ignore-not-found", "--timeout=20s");
+    await until("it is gone", async () => !(await kubectl("get", "namespace/orders", "--ignore-not-found")));
+    const deletion = (page) => entry(page, /deleted Namespace orders/);
+    await visitAndAwaitRights(vera, "/history", "create", "statefulsets");
+    await entry(vera, "deleted StatefulSet orders/db").waitFor();
+    await examine(vera, "history-of-a-viewer");
+    assert.equal(await button(vera, "Undelete").count(), 0);
+    await send(vera, "POST", "/kontiki/v1/undelete?resource=namespaces&name=orders");
+    assert.equal(await kubectl("get", "namespace/orders", "--ignore-not-found"), "");
+
+    await alice.visit("/history");
+    await button(deletion(alice), "Undelete").waitFor();
+    await examine(alice, "history");
+    await button(deletion(alice), "Undelete").click();
+    const dialog = alice.getByRole("dialog");
+    await dialog.getByText("PersistentVolumeClaim orders/data-db-0").waitFor();
+    await examine(alice, "undelete");
+    await button(dialog, "Undelete").click();
+    await dialog.waitFor({ state: "detached" });
+    assert.equal(await rows(), ROWS);
+  },
+
+  async "the whole console goes back in time"() {
+    await alice.visit(`${WEB}?tab=yaml&at=${brokenAt}`);
+    await alice.getByRole("heading", { name: "web" }).first().waitFor();
+    const { body } = await send(
+      alice,
+      "GET",
+      `/kontiki/v1/at/${brokenAt}/apis/apps/v1/namespaces/shop/deployments/web`,
+    );
+    assert.equal(body.spec.template.spec.containers[0].env[0].value, "db.oders");
+    await alice.visit(`/history?ns=shop&at=${brokenAt}`);
+    await entry(alice, "bob changed").waitFor();
+    assert.equal(await entry(alice, "alice changed").count(), 0);
+    await examine(alice, "past");
+    const slider = alice.getByRole("slider", { name: "Moment" });
+    await slider.press("End");
+    await entry(alice, "alice changed").waitFor();
+    await slider.press("Home");
+    await alice.waitForURL(/at=/);
+    await entry(alice, "alice changed").waitFor({ state: "detached" });
+  },
+
+  async "the other pages are accessible, too"() {
+    await until("there are samples", async () => {
+      await alice.visit(`${WEB}?tab=charts&range=900`);
+      await alice.getByText("A sample every").waitFor();
+      return alice.getByRole("img", { name: /^Memory, at last: Used [1-9]/ }).count();
+    });
+    await examine(alice, "charts");
+    const views = {
+      table: ["/r/core/pods", "db-0"],
+      object: [WEB, "ReplicaSet"],
+      yaml: [`${WEB}?tab=yaml`, "apiVersion"],
+      "all-logs": ["/logs", "listening on port"],
+      missing: ["/r/core/pods/shop/none", /not found|does not exist|no such/i],
+    };
+    for (const [name, [path, text]] of Object.entries(views)) {
+      await alice.visit(path);
+      await alice.getByRole("main").getByText(text).first().waitFor();
+      await examine(alice, name);
+    }
+    await alice.evaluate(() => localStorage.clear());
+    await alice.visit("/");
+    await alice.getByText("kontiki console").first().waitFor();
+    await examine(alice, "signed-out");
+  },
+});
