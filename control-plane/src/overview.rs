@@ -15,6 +15,8 @@ pub(crate) fn serve(wiring: &Wiring<'_>) {
         in_memory: wiring.in_memory,
         registry: wiring.access.registry().clone(),
         member: wiring.member.clone(),
+        #[cfg(feature = "monitoring")]
+        charts: wiring.charts.clone(),
     };
     wiring.access.serve("overview", Arc::new(Overview::new(wiring.access.clone(), Arc::new(source))));
 }
@@ -24,6 +26,8 @@ struct OwnServer {
     in_memory: bool,
     registry: Registry,
     member: Option<store::Handle>,
+    #[cfg(feature = "monitoring")]
+    charts: monitoring::charts::Charts,
 }
 
 impl Source for OwnServer {
@@ -37,6 +41,24 @@ impl Source for OwnServer {
         }
     }
 
+    #[cfg(feature = "monitoring")]
+    fn usage(&self) -> Usage {
+        use console::overview::{Gauge, NodeUsage};
+
+        let gauge = |fill: monitoring::charts::Fill| {
+            let capacity = fill.capacity_bytes as f64;
+            Gauge { used: Some(fill.used() * capacity), capacity }
+        };
+        let usage = self.charts.usage();
+        let nodes = usage.nodes.iter().map(|node| {
+            let disk = node.disk.map(gauge).unwrap_or_default();
+            (node.name.clone(), NodeUsage { cores: node.cpu, memory_bytes: node.memory, disk })
+        });
+        let claims = usage.volumes.iter().map(|it| (it.namespace.clone(), it.claim.clone(), gauge(it.fill)));
+        Usage { nodes: nodes.collect(), claims: claims.collect() }
+    }
+
+    #[cfg(not(feature = "monitoring"))]
     fn usage(&self) -> Usage {
         Usage::default()
     }

@@ -25,6 +25,9 @@ pub(crate) struct Wiring<'a> {
     pub(crate) in_memory: bool,
     /// Whether the embedding program brings the connections, as a simulation does. Such a server opens no socket.
     pub(crate) is_hosted: bool,
+    /// The measurements of nodes and volumes. They stay empty while monitoring is switched off.
+    #[cfg(feature = "monitoring")]
+    pub(crate) charts: monitoring::charts::Charts,
 }
 
 pub(crate) fn start(mut wiring: Wiring<'_>) -> Result<(), Error> {
@@ -56,7 +59,7 @@ fn start_monitoring(wiring: &mut Wiring<'_>) -> Result<(), Error> {
     let prometheus = monitoring::Prometheus::new(wiring.access.clone(), location);
     wiring.access.serve(state::PATH, std::sync::Arc::new(state::State::new(wiring.access.clone())));
     wiring.access.serve("alerts", std::sync::Arc::new(Alerts(prometheus.clone())));
-    let charts = monitoring::charts::Charts::default();
+    let charts = wiring.charts.clone();
     charts.serve(&wiring.access, prometheus);
     if !wiring.is_hosted {
         let file = (!wiring.in_memory).then(|| wiring.options.data_dir.join("charts"));

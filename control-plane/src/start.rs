@@ -126,6 +126,8 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         pki: &pki,
         in_memory,
         is_hosted: host.is_some(),
+        #[cfg(feature = "monitoring")]
+        charts: monitoring::charts::Charts::default(),
     })?;
     tasks.spawn("the API server", server.run(stop.clone()).map_err(Error::from).boxed());
     #[cfg(feature = "virtual-ip")]

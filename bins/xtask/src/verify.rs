@@ -201,7 +201,7 @@ fn documentation() -> anyhow::Result<bool> {
     passes_with(&[("RUSTDOCFLAGS", "-D warnings")], &arguments(command)?)
 }
 
-/// Whether a browser gets through the story of `tests/console`.
+/// Whether a browser gets through the story of `tests/console`, and the pages pass their own checks.
 fn console() -> anyhow::Result<bool> {
     const WHAT: &str = "the console in a browser";
     if !is_root() {
@@ -213,15 +213,22 @@ fn console() -> anyhow::Result<bool> {
     let sources = std::env::var("CARGO_MANIFEST_DIR").context("cargo runs xtask")?;
     let xtask = std::env::current_exe()?;
     let target = xtask.ancestors().nth(2).context("xtask is in TARGET/PROFILE")?;
-    let mut story = Command::new(format!("{sources}/../../tests/console/run.sh"));
+    let root = std::path::Path::new(&sources).join("../..");
+    let mut story = Command::new(root.join("tests/console/run.sh"));
     // The paths of the cluster's sockets must be short.
     let work = std::env::temp_dir().join(format!("kontiki-story-{}", std::process::id()));
     let passed =
         story.arg(target.join("release/kontiki")).arg(&work).status().context("running run.sh")?.success();
-    if passed {
-        drop(std::fs::remove_dir_all(work));
+    if !passed {
+        return Ok(false);
     }
-    Ok(passed)
+    drop(std::fs::remove_dir_all(work));
+    // The story has installed the tools.
+    let mut checks = Command::new("sh");
+    checks
+        .args(["-c", "npm run --silent check && npm test --silent"])
+        .current_dir(root.join("control-plane/console/web"));
+    Ok(checks.status().context("running npm")?.success())
 }
 
 /// Whether the book builds.
