@@ -24,7 +24,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("history", &["api", "registry", "apiserver"]),
     ("monitoring", &["http-client", "proto", "api", "client", "registry", "apiserver"]),
     ("console", &["http-client", "api", "registry", "apiserver", "monitoring"]),
-    ("pod-logs", &["http-client", "api"]),
+    ("pod-logs", &["http-client", "api", "client", "proto"]),
     ("cri-client", &["proto"]),
     (
         "node-agent",

@@ -1,0 +1,450 @@
+//! The directory of kept logs, and its index in memory.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, DirBuilder, DirEntry, File, Metadata},
+    io::{self, Read},
+    os::unix::fs::{DirBuilderExt, MetadataExt},
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use async_recursion::async_recursion as boxed;
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use proto::prometheus::{Format, Kind, Page};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, warn};
+
+use crate::{
+    Budget, Identity, Protocol,
+    budget::{self, Candidate},
+    limits,
+    reader::Record,
+    segment::{self, Name, Source},
+};
+
+const IDENTITY: &str = "pod.json";
+const POSITIONS: &str = "sent.json";
+/// The extension of files that are not complete. They are removed at the start.
+const TEMPORARY: &str = "tmp";
+
+/// The logs of a node, those that the agent has removed included. A pod is known by the name of its log directory.
+pub struct Archive {
+    live: PathBuf,
+    root: PathBuf,
+    budget: Budget,
+    pods: Mutex<BTreeMap<String, Pod>>,
+    removed_bytes: AtomicU64,
+    /// Bytes that were removed before a receiver had them, by protocol.
+    lost_bytes: [AtomicU64; 2],
+    pub(crate) searches: Semaphore,
+}
+
+#[derive(Default)]
+pub(crate) struct Pod {
+    pub segments: BTreeMap<Name, Segment>,
+    /// Whether the agent still has a directory for it.
+    pub is_live: bool,
+    has_unsaved_positions: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Segment {
+    /// The length of the log, uncompressed.
+    pub bytes: u64,
+    /// No line is newer.
+    pub last: Timestamp,
+    pub state: State,
+    /// How much of it was forwarded, by protocol.
+    pub sent: [u64; 2],
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum State {
+    /// The agent has the file too. It may grow, and costs the archive nothing.
+    Linked {
+        inode: u64,
+    },
+    /// Only the archive has it.
+    Ended,
+    Compressed {
+        disk_bytes: u64,
+    },
+}
+
+impl Archive {
+    /// Over the directory of all pods' logs, and one of its own on the same file system. What cannot be read there is left out.
+    pub fn open(live: PathBuf, root: PathBuf, budget: Budget) -> Self {
+        let pods = entries(&root).map(|entry| (file_name(&entry), load(&entry.path()))).collect();
+        Self {
+            live,
+            root,
+            budget,
+            pods: Mutex::new(pods),
+            removed_bytes: AtomicU64::new(0),
+            lost_bytes: Default::default(),
+            searches: Semaphore::new(limits::SEARCHES_MAX),
+        }
+    }
+
+    /// Links, compresses and removes files until shutdown.
+    #[boxed]
+    pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
+        loop {
+            let (archive, stop) = (Arc::clone(&self), shutdown.clone());
+            let upkeep = tokio::task::spawn_blocking(move || archive.upkeep(Timestamp::now(), &stop));
+            if let Err(error) = upkeep.await {
+                warn!(%error, "the upkeep of kept logs was interrupted");
+            }
+            if shutdown.run_until_cancelled(tokio::time::sleep(limits::UPKEEP)).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Records whose logs are in a directory of the agent, if there is such a directory. Blocks.
+    pub fn describe(&self, pod: &str, identity: &Identity) {
+        if !self.live.join(pod).exists() || self.identity(pod) == *identity {
+            return;
+        }
+        let mut pods = self.pods.lock();
+        pods.entry(pod.to_owned()).or_default().is_live = true;
+        if let Err(error) = write_json(&self.root.join(pod).join(IDENTITY), identity) {
+            debug!(pod, %error, "the labels of a pod cannot be kept with its logs");
+        }
+    }
+
+    /// Links the files that are in a directory of the agent now, so that they outlast their removal. Blocks.
+    pub fn keep(&self, pod: &str) {
+        let (live, kept) = (self.live.join(pod), self.root.join(pod));
+        let mut pods = self.pods.lock();
+        let known = pods.entry(pod.to_owned()).or_default();
+        known.is_live = live.exists();
+        for container in entries(&live) {
+            for file in entries(&container.path()) {
+                // Not the inode that the directory lists: on overlayfs that may be another.
+                let Ok(found) = file.metadata() else { continue };
+                let state = State::Linked { inode: found.ino() };
+                if !known.segments.values().any(|segment| segment.state == state)
+                    && let Err(error) = link(&file, &found, file_name(&container), &kept, known)
+                    && error.kind() != io::ErrorKind::NotFound
+                {
+                    warn!(path = %file.path().display(), %error, "a log cannot be kept");
+                }
+            }
+        }
+        known.segments.retain(|name, segment| {
+            if matches!(segment.state, State::Linked { .. }) {
+                match fs::metadata(path(&kept, name, segment)) {
+                    Ok(found) => *segment = uncompressed(&found, segment.sent),
+                    Err(error) => return error.kind() != io::ErrorKind::NotFound,
+                }
+            }
+            true
+        });
+    }
+
+    /// Removes half of what is kept, for a disk that is short of space. False if there is nothing to remove. Blocks.
+    pub fn shrink(&self) -> bool {
+        self.keep_all("");
+        let removed = self.trim(|total| total / 2, Timestamp::MIN);
+        if removed > 0 {
+            warn!(files = removed, "kept logs were removed because the disk is short of space");
+        }
+        removed > 0
+    }
+
+    /// Appends its metrics in the text format of Prometheus.
+    pub fn write_metrics(&self, text: &mut String) {
+        let (mut files, mut bytes) = (0, 0);
+        for segment in self.pods.lock().values().flat_map(|pod| pod.segments.values()) {
+            bytes += match segment.state {
+                State::Linked { .. } => continue,
+                State::Ended => segment.bytes,
+                State::Compressed { disk_bytes } => disk_bytes,
+            };
+            files += 1;
+        }
+        let removed = self.removed_bytes.load(Relaxed);
+        let mut page = Page::new(Format::Plain);
+        for (name, kind, help, value) in [
+            ("kontiki_logs_kept_bytes", Kind::Gauge, "Disk space of logs that only the archive has.", bytes),
+            ("kontiki_logs_kept_files", Kind::Gauge, "Log files that only the archive has.", files),
+            (
+                "kontiki_logs_removed_bytes_total",
+                Kind::Counter,
+                "Logs removed for age or space, uncompressed.",
+                removed,
+            ),
+        ] {
+            page.family(name, kind, help).value(&[], value as f64);
+        }
+        text.push_str(&page.end());
+    }
+
+    /// [`keep`](Self::keep) for all pods whose directory begins so.
+    pub(crate) fn keep_all(&self, prefix: &str) {
+        let mut names: BTreeSet<String> = entries(&self.live).map(|entry| file_name(&entry)).collect();
+        names.extend(self.pods.lock().iter().filter(|(_, pod)| pod.is_live).map(|(name, _)| name.clone()));
+        for name in names.iter().filter(|name| name.starts_with(prefix)) {
+            self.keep(name);
+        }
+    }
+
+    /// Looks at the index, which is locked meanwhile.
+    pub(crate) fn look<T>(&self, look: impl FnOnce(&BTreeMap<String, Pod>) -> T) -> T {
+        look(&self.pods.lock())
+    }
+
+    pub(crate) fn identity(&self, pod: &str) -> Identity {
+        read_json(&self.root.join(pod).join(IDENTITY)).unwrap_or_else(|| Identity::of_directory(pod))
+    }
+
+    /// Opens a file. It is `NotFound` if it was removed.
+    pub(crate) fn source(&self, pod: &str, name: &Name) -> io::Result<Source> {
+        let pods = self.pods.lock();
+        let segment = pods.get(pod).and_then(|pod| pod.segments.get(name)).ok_or(io::ErrorKind::NotFound)?;
+        let file = File::open(path(&self.root.join(pod), name, segment))?;
+        Ok(Source::new(file, segment.bytes, matches!(segment.state, State::Compressed { .. })))
+    }
+
+    /// Notes that a receiver has a file up to this offset.
+    pub(crate) fn mark_sent(&self, protocol: Protocol, pod: &str, name: &Name, offset: u64) {
+        if let Some(pod) = self.pods.lock().get_mut(pod)
+            && let Some(segment) = pod.segments.get_mut(name)
+        {
+            segment.sent[protocol as usize] = offset;
+            pod.has_unsaved_positions = true;
+        }
+    }
+
+    pub(crate) fn lost_bytes(&self, protocol: Protocol) -> &AtomicU64 {
+        &self.lost_bytes[protocol as usize]
+    }
+
+    /// Positions are not synced to disk: to lose one only repeats lines.
+    pub(crate) fn save_positions(&self) {
+        let unsaved = |(name, pod): (&String, &Pod)| pod.has_unsaved_positions.then(|| name.clone());
+        let names: Vec<String> = self.pods.lock().iter().filter_map(unsaved).collect();
+        for name in names {
+            if let Some(pod) = self.pods.lock().get_mut(&name) {
+                let sent: BTreeMap<String, [u64; 2]> =
+                    pod.segments.iter().map(|(name, segment)| (name.to_string(), segment.sent)).collect();
+                pod.has_unsaved_positions =
+                    write_json(&self.root.join(&name).join(POSITIONS), &sent).is_err();
+            }
+        }
+    }
+
+    pub(crate) fn upkeep(&self, now: Timestamp, stop: &CancellationToken) {
+        let oldest = now.checked_sub(self.budget.age).unwrap_or(Timestamp::MIN);
+        self.keep_all("");
+        self.save_positions();
+        self.trim(|_| self.budget.bytes, oldest);
+        let mut ended: Vec<(String, Name)> = Vec::new();
+        for (pod, known) in self.pods.lock().iter() {
+            let segments = known.segments.iter().filter(|(_, segment)| segment.state == State::Ended);
+            ended.extend(segments.map(|(name, _)| (pod.clone(), name.clone())));
+        }
+        for (pod, name) in &ended {
+            match self.compress(pod, name, stop) {
+                Ok(()) => {}
+                Err(_) if stop.is_cancelled() => return,
+                Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                    self.shrink();
+                    return;
+                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => warn!(pod, %name, %error, "a kept log cannot be compressed"),
+            }
+        }
+        if !ended.is_empty() {
+            self.trim(|_| self.budget.bytes, oldest);
+        }
+    }
+
+    /// The link goes only when the compressed file is on disk under its name (invariant L2).
+    fn compress(&self, pod: &str, name: &Name, stop: &CancellationToken) -> io::Result<()> {
+        let kept = self.root.join(pod);
+        let (raw, temporary) = (kept.join(format!("{name}.log")), kept.join(format!("{name}.{TEMPORARY}")));
+        let replace = |(bytes, disk_bytes): (u64, u64)| -> io::Result<()> {
+            let mut pods = self.pods.lock();
+            let segment = pods.get_mut(pod).and_then(|pod| pod.segments.get_mut(name));
+            let segment =
+                segment.filter(|segment| segment.state == State::Ended).ok_or(io::ErrorKind::NotFound)?;
+            let compressed = Segment { bytes, state: State::Compressed { disk_bytes }, ..*segment };
+            fs::rename(&temporary, path(&kept, name, &compressed))?;
+            *segment = compressed;
+            Ok(())
+        };
+        segment::compress(&raw, &temporary, stop).and_then(replace).inspect_err(|_| remove(&temporary))?;
+        File::open(&kept)?.sync_all()?;
+        fs::remove_file(raw)
+    }
+
+    /// Removes files down to a size, which may depend on the present one, and pods that have none left. Answers how many files went.
+    fn trim(&self, bytes_max: impl FnOnce(u64) -> u64, oldest: Timestamp) -> usize {
+        let mut pods = self.pods.lock();
+        let (mut keys, mut candidates) = (Vec::new(), Vec::new());
+        for (pod, known) in pods.iter() {
+            for (name, segment) in &known.segments {
+                let bytes = match segment.state {
+                    State::Linked { .. } => continue,
+                    State::Ended => segment.bytes / limits::COMPRESSION_EXPECTED,
+                    State::Compressed { disk_bytes } => disk_bytes,
+                };
+                let bytes = (bytes + limits::FILE_OVERHEAD_BYTES).max(self.budget.bytes / limits::FILES_MAX);
+                let namespace = pod.split('_').next().unwrap_or_default();
+                candidates.push(Candidate { namespace, last: segment.last, bytes });
+                keys.push((pod, name));
+            }
+        }
+        let bytes_max = bytes_max(candidates.iter().map(|candidate| candidate.bytes).sum());
+        let excess = budget::excess(&candidates, bytes_max, oldest).into_iter();
+        let excess: Vec<(String, Name)> = excess.map(|at| (keys[at].0.clone(), keys[at].1.clone())).collect();
+        let mut files = Vec::new();
+        for (pod, name) in excess {
+            let Some(segment) = pods.get_mut(&pod).and_then(|pod| pod.segments.remove(&name)) else {
+                continue;
+            };
+            self.removed_bytes.fetch_add(segment.bytes, Relaxed);
+            for (lost, sent) in self.lost_bytes.iter().zip(segment.sent) {
+                lost.fetch_add(segment.bytes.saturating_sub(sent), Relaxed);
+            }
+            files.push(path(&self.root.join(&pod), &name, &segment));
+        }
+        let is_over = |(_, pod): &(&String, &Pod)| !pod.is_live && pod.segments.is_empty();
+        let over: Vec<String> = pods.iter().filter(is_over).map(|(name, _)| name.clone()).collect();
+        drop(pods);
+        files.iter().for_each(|file| remove(file));
+        for name in over {
+            let mut pods = self.pods.lock();
+            // A static pod may have come back under the same name.
+            if pods.get(&name).is_some_and(|pod| !pod.is_live && pod.segments.is_empty()) {
+                pods.remove(&name);
+                // What is left is found again at the next start.
+                let _ = fs::remove_dir_all(self.root.join(&name));
+            }
+        }
+        files.len()
+    }
+}
+
+/// Gives a file of the agent a name in the archive, once it has a line. It is linked before it is read, since it may be rotated meanwhile.
+fn link(file: &DirEntry, found: &Metadata, container: String, kept: &Path, pod: &mut Pod) -> io::Result<()> {
+    let restart = file_name(file).split_once(".log").and_then(|(restart, _)| restart.parse::<u32>().ok());
+    let Some(restart) = restart.filter(|_| found.is_file() && found.len() > 0) else { return Ok(()) };
+    create_dir(kept)?;
+    let temporary = kept.join(format!("link.{TEMPORARY}"));
+    remove(&temporary);
+    fs::hard_link(file.path(), &temporary)?;
+    let named = name_link(&temporary, container, restart, pod);
+    remove(&temporary);
+    named
+}
+
+fn name_link(link: &Path, container: String, restart: u32, pod: &mut Pod) -> io::Result<()> {
+    let (file, mut head) = (File::open(link)?, Vec::new());
+    (&file).take(limits::BLOCK_BYTES).read_to_end(&mut head)?;
+    let Some(first) = head.split(|byte| *byte == b'\n').find_map(|raw| Record::parse(raw, 0)) else {
+        return Ok(());
+    };
+    let name = Name { first: first.time, container, restart };
+    // The name is known if the data directory was copied, which makes two files of one.
+    let sent = pod.segments.get(&name).map_or([0; 2], |copy| copy.sent);
+    let segment = uncompressed(&file.metadata()?, sent);
+    let kept = link.parent().unwrap_or(link);
+    fs::rename(link, path(kept, &name, &segment))?;
+    if let Some(copy) = pod.segments.insert(name.clone(), segment)
+        && matches!(copy.state, State::Compressed { .. })
+    {
+        remove(&path(kept, &name, &copy));
+    }
+    Ok(())
+}
+
+/// Reads the directory of a pod, and removes what a crash has left there.
+fn load(kept: &Path) -> Pod {
+    let sent: BTreeMap<String, [u64; 2]> = read_json(&kept.join(POSITIONS)).unwrap_or_default();
+    let mut segments = BTreeMap::new();
+    let mut files: Vec<DirEntry> = entries(kept).collect();
+    // A link sorts before the file that it was compressed to.
+    files.sort_by_key(DirEntry::file_name);
+    for file in files {
+        let (text, Ok(found)) = (file_name(&file), file.metadata()) else { continue };
+        let mut segment = uncompressed(&found, [0; 2]);
+        let stem = match text.rsplit_once('.') {
+            Some((stem, "log")) => stem,
+            Some((stem, "zst")) => {
+                let (stem, bytes) = stem.rsplit_once('_').unwrap_or_default();
+                segment.bytes = bytes.parse().unwrap_or(0);
+                segment.state = State::Compressed { disk_bytes: found.len() };
+                stem
+            }
+            Some((_, TEMPORARY)) => {
+                remove(&file.path());
+                continue;
+            }
+            _ => continue,
+        };
+        let Some(name) = Name::parse(stem) else { continue };
+        segment.sent = sent.get(stem).copied().unwrap_or_default();
+        if let Some(replaced) = segments.insert(name.clone(), segment) {
+            remove(&path(kept, &name, &replaced));
+        }
+    }
+    // The first look at the agent's directory corrects this.
+    Pod { segments, is_live: true, has_unsaved_positions: false }
+}
+
+fn uncompressed(found: &Metadata, sent: [u64; 2]) -> Segment {
+    let modified = found.modified().ok().and_then(|time| Timestamp::try_from(time).ok());
+    let last =
+        modified.and_then(|time| time.checked_add(limits::MODIFIED_SLACK).ok()).unwrap_or(Timestamp::MAX);
+    let state = if found.nlink() > 1 { State::Linked { inode: found.ino() } } else { State::Ended };
+    Segment { bytes: found.len(), last, state, sent }
+}
+
+fn path(kept: &Path, name: &Name, segment: &Segment) -> PathBuf {
+    kept.join(match segment.state {
+        State::Linked { .. } | State::Ended => format!("{name}.log"),
+        State::Compressed { .. } => format!("{name}_{}.zst", segment.bytes),
+    })
+}
+
+/// What can be listed of a directory. It may be removed at any time.
+fn entries(dir: &Path) -> impl Iterator<Item = DirEntry> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten()
+}
+
+fn file_name(entry: &DirEntry) -> String {
+    entry.file_name().to_string_lossy().into_owned()
+}
+
+fn create_dir(dir: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)
+}
+
+fn remove(file: &Path) {
+    if let Err(error) = fs::remove_file(file)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        warn!(path = %file.display(), %error, "a kept log cannot be removed");
+    }
+}
+
+fn read_json<T: serde::de::DeserializeOwned>(file: &Path) -> Option<T> {
+    serde_json::from_slice(&fs::read(file).ok()?).ok()
+}
+
+fn write_json(file: &Path, value: &impl serde::Serialize) -> io::Result<()> {
+    let temporary = file.with_extension(TEMPORARY);
+    create_dir(file.parent().unwrap_or(file))?;
+    fs::write(&temporary, serde_json::to_vec(value)?)?;
+    fs::rename(temporary, file)
+}

@@ -1,0 +1,66 @@
+//! Which files go when too much is kept (invariant L4).
+
+use std::{
+    collections::{BTreeMap, BinaryHeap},
+    time::Duration,
+};
+
+use jiff::Timestamp;
+
+/// How much is kept of the logs that the agent has removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Budget {
+    /// Bytes on disk, after compression.
+    pub bytes: u64,
+    /// A file goes when its last line is older.
+    pub age: Duration,
+}
+
+/// A file that may go.
+pub(crate) struct Candidate<'a> {
+    pub namespace: &'a str,
+    pub last: Timestamp,
+    pub bytes: u64,
+}
+
+/// The indexes of the files that go, so that none ends before `oldest` and the rest fit into `bytes_max`.
+pub(crate) fn excess(files: &[Candidate<'_>], bytes_max: u64, oldest: Timestamp) -> Vec<usize> {
+    let (mut gone, mut kept): (Vec<usize>, Vec<usize>) =
+        (0..files.len()).partition(|at| files[*at].last < oldest);
+    kept.sort_by_key(|at| std::cmp::Reverse(files[*at].last));
+    let mut namespaces: BTreeMap<&str, (u64, Vec<usize>)> = BTreeMap::new();
+    for at in kept {
+        let (bytes, newest_first) = namespaces.entry(files[at].namespace).or_default();
+        *bytes += files[at].bytes;
+        newest_first.push(at);
+    }
+    let mut total: u64 = namespaces.values().map(|(bytes, _)| bytes).sum();
+    let mut largest: BinaryHeap<(u64, Vec<usize>)> = namespaces.into_values().collect();
+    while total > bytes_max
+        && let Some((bytes, mut newest_first)) = largest.pop()
+    {
+        if let Some(at) = newest_first.pop() {
+            total -= files[at].bytes;
+            gone.push(at);
+            largest.push((bytes - files[at].bytes, newest_first));
+        }
+    }
+    gone
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_old_go_and_then_the_oldest_of_the_largest_namespace() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let files = [("quiet", 1, 10), ("noisy", 4, 40), ("noisy", 3, 40), ("noisy", 5, 5), ("quiet", 2, 10)]
+            .map(|(namespace, last, bytes)| Candidate { namespace, last: at(last), bytes });
+        assert!(excess(&files, 105, at(0)).is_empty());
+        assert_eq!(excess(&files, 105, at(2)), [0]);
+        assert_eq!(excess(&files, 104, at(0)), [2]);
+        assert_eq!(excess(&files, 20, at(0)), [2, 1, 0]);
+        assert_eq!(excess(&files, 0, at(0)).len(), 5);
+    }
+}

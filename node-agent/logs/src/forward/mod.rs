@@ -1,0 +1,155 @@
+//! Sends every line of the archive to a receiver, at least once (invariant L3).
+//!
+//! The archive is the queue: a forwarder holds one batch in memory, and a position in each file.
+
+mod batch;
+mod bulk;
+mod delivery;
+mod otlp;
+mod receiver;
+
+use std::{
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use async_recursion::async_recursion as boxed;
+use jiff::Timestamp;
+use proto::prometheus::{Format, Kind, Page};
+use tokio_util::sync::CancellationToken;
+
+use self::{
+    batch::Batch,
+    delivery::{Counts, Delivery},
+    receiver::Http,
+};
+use crate::{Archive, limits};
+
+/// How lines are sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// OTLP over HTTP, in protobuf.
+    Otlp = 0,
+    /// The bulk API of Elasticsearch and OpenSearch.
+    Elasticsearch = 1,
+}
+
+impl Protocol {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Otlp => "otlp",
+            Self::Elasticsearch => "elasticsearch",
+        }
+    }
+}
+
+/// Where lines are sent. The files are read again after every failure.
+#[derive(Clone, Debug)]
+pub struct Destination {
+    /// What it speaks.
+    pub protocol: Protocol,
+    /// Without a path, `/v1/logs` or `/kontiki-logs/_bulk` is added.
+    pub url: String,
+    /// A file of lines such as `Authorization: Bearer TOKEN`.
+    pub headers: Option<PathBuf>,
+    /// The CAs of the receiver, in PEM; those of the system when not set.
+    pub ca: Option<PathBuf>,
+}
+
+/// The URL of a destination cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the URL to forward logs to must begin with http:// or https://, and credentials belong in the file of headers"
+)]
+pub struct Error;
+
+/// Forwards the lines of an archive to one destination.
+pub struct Forwarder {
+    archive: Arc<Archive>,
+    node: String,
+    protocol: Protocol,
+    receiver: Http,
+    counts: Counts,
+}
+
+impl Forwarder {
+    /// For the archive of this node. At most one for each protocol may run.
+    pub fn new(archive: Arc<Archive>, node: &str, destination: Destination) -> Result<Self, Error> {
+        let protocol = destination.protocol;
+        let receiver = Http::new(destination, node)?;
+        Ok(Self { archive, node: node.to_owned(), protocol, receiver, counts: Counts::default() })
+    }
+
+    /// Forwards until shutdown.
+    #[boxed]
+    pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
+        let forward = async {
+            let mut turn = String::new();
+            loop {
+                if !self.forward_batch(&mut turn).await {
+                    tokio::time::sleep(limits::FORWARD_POLL).await;
+                }
+            }
+        };
+        shutdown.run_until_cancelled(Box::pin(forward)).await;
+        let archive = Arc::clone(&self.archive);
+        // Without the positions some lines are sent again.
+        let _ = tokio::task::spawn_blocking(move || archive.save_positions()).await;
+    }
+
+    /// Appends the metrics of these forwarders in the text format of Prometheus.
+    pub fn write_metrics(forwarders: &[Arc<Self>], text: &mut String) {
+        if forwarders.is_empty() {
+            return;
+        }
+        let mut page = Page::new(Format::Plain);
+        let mut write = |name: &str, kind: Kind, help: &str, value: fn(&Self) -> u64| {
+            let name = format!("kontiki_logs_forward_{name}");
+            let mut family = page.family(&name, kind, help);
+            for forwarder in forwarders {
+                family.value(&[("protocol", forwarder.protocol.name())], value(forwarder) as f64);
+            }
+        };
+        write("lag_bytes", Kind::Gauge, "Logs that the receiver does not have yet.", Self::lag_bytes);
+        write("lines_total", Kind::Counter, "Lines that the receiver took.", |of| {
+            of.counts.sent.load(Relaxed)
+        });
+        write("failures_total", Kind::Counter, "Requests that failed.", |of| {
+            of.counts.failures.load(Relaxed)
+        });
+        write(
+            "refused_lines_total",
+            Kind::Counter,
+            "Lines dropped because the receiver refuses them.",
+            |of| of.counts.refused.load(Relaxed),
+        );
+        write(
+            "lost_bytes_total",
+            Kind::Counter,
+            "Logs removed or damaged before the receiver had them.",
+            |of| of.archive.lost_bytes(of.protocol).load(Relaxed),
+        );
+        text.push_str(&page.end());
+    }
+
+    /// Delivers the next lines, however long that takes. `turn` is the pod that was served last. Whether more are waiting.
+    pub(crate) async fn forward_batch(&self, turn: &mut String) -> bool {
+        let (archive, protocol, after) = (Arc::clone(&self.archive), self.protocol, turn.clone());
+        let read =
+            tokio::task::spawn_blocking(move || Batch::read(&archive, protocol, &after, Timestamp::now()));
+        let Ok(Batch { entries, ends, has_more }) = read.await else { return false };
+        Delivery::new(&self.receiver, &self.counts, &self.node).deliver(entries).await;
+        for (pod, name, offset) in ends {
+            self.archive.mark_sent(protocol, &pod, &name, offset);
+            *turn = pod;
+        }
+        has_more
+    }
+
+    fn lag_bytes(&self) -> u64 {
+        self.archive.look(|pods| {
+            let segments = pods.values().flat_map(|pod| pod.segments.values());
+            segments.map(|segment| segment.bytes.saturating_sub(segment.sent[self.protocol as usize])).sum()
+        })
+    }
+}

@@ -1,0 +1,189 @@
+//! One page of the lines that match a search.
+
+use std::{cmp::Reverse, io, sync::Arc};
+
+use api::{
+    log_search::{Found, Line, Page, Search},
+    selector::LabelSelector,
+};
+use async_recursion::async_recursion as boxed;
+use jiff::Timestamp;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::{Archive, Identity, limits, reader::Reader, segment::Name};
+
+/// A file that may have lines that match.
+struct File {
+    pod: String,
+    name: Name,
+    last: Timestamp,
+    is_live: bool,
+}
+
+/// A search under way.
+struct Scan<'a> {
+    search: &'a Search,
+    matches: &'a dyn Fn(&str) -> bool,
+    horizon: Timestamp,
+    stop: &'a CancellationToken,
+    page: Page,
+}
+
+impl Archive {
+    /// One page of the lines that match, or why not. Dropping the future ends the work.
+    #[boxed]
+    pub async fn search(self: Arc<Self>, search: Search) -> Result<Found, String> {
+        let stop = CancellationToken::new();
+        let _stop = stop.clone().drop_guard();
+        let in_turn = async {
+            let _turn = self.searches.acquire().await;
+            let archive = Arc::clone(&self);
+            tokio::task::spawn_blocking(move || archive.find(&search, Timestamp::now(), &stop)).await
+        };
+        match tokio::time::timeout(limits::SEARCH_TIMEOUT, in_turn).await {
+            Ok(found) => found.map_err(|error| error.to_string())?,
+            Err(_) => Err("the search takes too long: ask for fewer pods or a shorter time".to_owned()),
+        }
+    }
+
+    pub(crate) fn find(
+        &self,
+        search: &Search,
+        now: Timestamp,
+        stop: &CancellationToken,
+    ) -> Result<Found, String> {
+        let pattern = search.pattern().map_err(|why| why.to_string())?;
+        let selector = LabelSelector::parse(&search.selector).map_err(|why| why.to_string())?;
+        let horizon = if search.follow { now.checked_sub(limits::FOLLOW_DELAY).unwrap_or(now) } else { now };
+        let horizon = search.until.map_or(horizon, |until| until.min(horizon));
+        let (mut files, live) = self.files(search, &selector);
+        if search.newest {
+            files.sort_by_key(|file| Reverse(file.last));
+        } else {
+            files.sort_by_key(|file| file.name.first);
+        }
+        let page = Page::new(search.lines, search.newest);
+        let matches = |text: &str| pattern.is_match(text);
+        let mut scan = Scan { search, matches: &matches, horizon, stop, page };
+        for file in &files {
+            match scan.file(self, file).map_err(|error| (error.kind(), error)) {
+                Ok(()) | Err((io::ErrorKind::NotFound, _)) => {}
+                Err((io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof, error)) => {
+                    warn!(pod = file.pod, name = %file.name, %error, "a kept log is damaged");
+                }
+                Err((_, error)) => return Err(format!("cannot read a log: {error}")),
+            }
+        }
+        let more = scan.page.edge().is_some();
+        Ok(Found { lines: scan.page.into_lines(), more, horizon, live })
+    }
+
+    /// The files of the pods that match, and whether one of those pods is on the node.
+    fn files(&self, search: &Search, selector: &LabelSelector) -> (Vec<File>, bool) {
+        let prefix =
+            if search.namespace.is_empty() { String::new() } else { format!("{}_", search.namespace) };
+        self.keep_all(&prefix);
+        let since = search.after.as_ref().map_or(Timestamp::MIN, |after| after.time);
+        let mut pods = Vec::new();
+        self.look(|index| {
+            for (pod, known) in index.iter().filter(|(pod, _)| pod.starts_with(&prefix)) {
+                let wanted = known.segments.iter().filter(|(name, segment)| {
+                    segment.last >= since
+                        && (search.container.is_empty() || name.container == search.container)
+                });
+                let is_live = known.is_live;
+                let files: Vec<File> = wanted
+                    .map(|(name, segment)| File {
+                        pod: pod.clone(),
+                        name: name.clone(),
+                        last: segment.last,
+                        is_live,
+                    })
+                    .collect();
+                if is_live || !files.is_empty() {
+                    pods.push((pod.clone(), is_live, files));
+                }
+            }
+        });
+        pods.retain(|(pod, _, _)| {
+            let named = Identity::of_directory(pod);
+            let is_described = || {
+                let identity = self.identity(pod);
+                (search.workload.is_empty() || identity.belongs_to(&search.workload))
+                    && selector.matches_with(|key| identity.labels.get(key).map(String::as_str))
+            };
+            (search.namespace.is_empty() || named.namespace == search.namespace)
+                && (search.pod.is_empty() || named.name == search.pod)
+                && is_described()
+        });
+        let live = pods.iter().any(|(_, is_live, _)| *is_live);
+        (pods.into_iter().flat_map(|(_, _, files)| files).collect(), live)
+    }
+}
+
+impl Scan<'_> {
+    fn file(&mut self, archive: &Archive, file: &File) -> io::Result<()> {
+        let (mut from, mut to) =
+            (self.search.after.as_ref().map_or(Timestamp::MIN, |after| after.time), self.horizon);
+        match self.page.edge() {
+            Some(edge) if self.search.newest => from = from.max(edge.time),
+            Some(edge) => to = to.min(edge.time),
+            None => {}
+        }
+        if file.last < from || file.name.first > to {
+            return Ok(());
+        }
+        let mut reader = Reader::new(archive.source(&file.pod, &file.name)?, 0, true);
+        let first = if from > file.name.first { reader.block_before(from)? } else { 0 };
+        // For the newest lines, ever more of the end is read until they fill a page.
+        let mut blocks = if self.search.newest { 1 } else { u64::MAX };
+        loop {
+            let start = reader.blocks().saturating_sub(blocks).max(first);
+            reader.seek(start)?;
+            let page = self.read(&mut reader, file, to)?;
+            if start == first || page.edge().is_some() {
+                if let Some(edge) = page.edge() {
+                    self.page.cut(edge.clone());
+                }
+                page.into_lines().into_iter().for_each(|line| self.page.push(line));
+                return Ok(());
+            }
+            blocks *= 4;
+        }
+    }
+
+    /// The lines that match from where the reader is, up to a time.
+    fn read(&self, reader: &mut Reader, file: &File, to: Timestamp) -> io::Result<Page> {
+        let (identity, id) = (Identity::of_directory(&file.pod), file.name.id(&file.pod));
+        let mut page = Page::new(self.search.lines, self.search.newest);
+        while let Some(record) = reader.line()? {
+            if self.stop.is_cancelled() {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
+            let is_full = !self.search.newest && page.edge().is_some();
+            if is_full || record.time > to || record.time >= self.horizon {
+                break;
+            }
+            let is_sent = self.search.after.as_ref().is_some_and(|after| {
+                record.time < after.time || (record.time == after.time && record.id(&id) <= after.id)
+            });
+            let text = String::from_utf8_lossy(&record.text);
+            if !is_sent && (self.matches)(&text) {
+                page.push(Line {
+                    time: record.time,
+                    id: record.id(&id),
+                    node: String::new(),
+                    namespace: identity.namespace.clone(),
+                    pod: identity.name.clone(),
+                    container: file.name.container.clone(),
+                    restart: file.name.restart,
+                    stream: record.stream.to_owned(),
+                    text: text.into_owned(),
+                    deleted: !file.is_live,
+                });
+            }
+        }
+        Ok(page)
+    }
+}
