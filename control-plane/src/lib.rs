@@ -139,7 +139,7 @@ pub use monitoring;
 pub use registry::{
     Apis, Caller, Encoded, Resource,
     admission::{self, AdmissionPlugin},
-    pod_security,
+    past, pod_security,
 };
 pub use scheduler::{self, SchedulerPlugin};
 pub use serde_json;

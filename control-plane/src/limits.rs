@@ -15,3 +15,9 @@ pub(crate) const CLUSTER_SERVERS_MAX: usize = 9;
 /// Cross certificates that servers present: a pod that has read `ca.crt` once survives so many rotations of the CA. rustls follows
 /// chains of six at most.
 pub(crate) const CROSS_CERTIFICATES_MAX: usize = 4;
+
+/// Seconds for which the store keeps every revision while an archive keeps the past for longer. Lists are continued for five minutes.
+pub(crate) const HISTORY_WINDOW_S: u64 = 600;
+
+/// The shortest such window. The archiver must get its turn well within it.
+pub(crate) const HISTORY_WINDOW_S_MIN: u64 = 60;

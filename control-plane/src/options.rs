@@ -7,10 +7,10 @@ use std::{
 
 use api::{Cidrs, Family};
 use ipnet::Ipv4Net;
-use registry::Apis;
+use registry::{Apis, past};
 use serde::{Deserialize, Serialize};
 
-use crate::{Component, Error, http_proxy, ranges};
+use crate::{Component, Error, http_proxy, limits::HISTORY_WINDOW_S_MIN, ranges};
 
 /// An initial member of the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,6 +122,17 @@ pub struct Options {
     /// Directory of manifests that are applied server-side and pruned. None by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub manifests_dir: Option<PathBuf>,
+    /// For how long the store keeps every revision of every resource, such as `1h`; at least `1m`. 10 minutes when not set, and 4 hours
+    /// if history is disabled. Give all servers the same.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history_window: Option<String>,
+    /// For how long resources are archived beyond that: `7d` for all that are not named, `pods=1h` for one, `secrets=0` for not at all.
+    /// By default 3 days, 4 hours for pods, and not at all for Leases, Events and endpoints. Give all servers the same.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub history_retention: Vec<String>,
+    /// Megabytes of archived changes, beyond which the oldest are removed; 512 when not set. Give all servers the same.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history_size_mb: Option<u64>,
     /// Built-in components to switch off: `ingress`, `servicelb`, `local-storage`, `dns`, `network-policy`, `history`, `monitoring`, `console`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disable: Vec<Component>,
@@ -182,6 +193,9 @@ impl Default for Options {
             deny_service_external_ips: false,
             disabled_admission_plugins: Vec::new(),
             manifests_dir: None,
+            history_window: None,
+            history_retention: Vec::new(),
+            history_size_mb: None,
             disable: Vec::new(),
             https_proxy: None,
             prometheus: None,
@@ -211,6 +225,8 @@ impl Options {
         if let Some(text) = &self.prometheus {
             text.parse::<monitoring::prometheus::Location>().map_err(Error::Options)?;
         }
+        self.history()?;
+        self.history_window_s()?;
         http_proxy::check(self.https_proxy.as_deref()).map_err(Error::Options)?;
         if self.virtual_ip.is_some() && !cfg!(feature = "virtual-ip") {
             return Err(Error::options("virtualIp needs the cargo feature `virtual-ip`"));
@@ -218,6 +234,31 @@ impl Options {
         #[cfg(feature = "virtual-ip")]
         crate::virtual_ip::check(self).map_err(Error::Options)?;
         Ok(())
+    }
+
+    /// Whether and for how long the past is archived.
+    pub(crate) fn history(&self) -> Result<past::Options, Error> {
+        let enabled = cfg!(feature = "history") && !self.disable.contains(&Component::History);
+        let mut history = past::Options { enabled, ..past::Options::default() };
+        for rule in &self.history_retention {
+            history
+                .set_retention(rule)
+                .map_err(|why| Error::Options(format!("--history-retention: {why}")))?;
+        }
+        match self.history_size_mb {
+            Some(0) => return Err(Error::options("--history-size-mb must be at least 1")),
+            Some(size_mb) => history.bytes_max = size_mb.saturating_mul(1 << 20),
+            None => {}
+        }
+        Ok(history)
+    }
+
+    /// The seconds for which the store keeps every revision, if they are set.
+    pub(crate) fn history_window_s(&self) -> Result<Option<u64>, Error> {
+        let Some(text) = &self.history_window else { return Ok(None) };
+        let seconds = past::parse_duration(text).map(|window| window.as_secs());
+        let wrong = || Error::Options(format!("--history-window: {text:?} is not a duration of 1m or more"));
+        seconds.filter(|seconds| *seconds >= HISTORY_WINDOW_S_MIN).map(Some).ok_or_else(wrong)
     }
 
     /// The proxy for services outside the cluster.

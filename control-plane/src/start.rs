@@ -48,6 +48,13 @@ pub(crate) struct Plan {
     pub(crate) backups: Option<backup::Options>,
 }
 
+impl Plan {
+    /// Whether the server archives the past in the background. One in a simulation does so only when it is asked about the past.
+    pub(crate) fn archives(&self) -> Result<bool, Error> {
+        Ok(self.options.history()?.enabled && self.host.is_none())
+    }
+}
+
 #[boxed]
 pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     let mut tasks = Tasks::new();
@@ -77,8 +84,13 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         }
     }
     let registry =
-        Registry::start_encrypted(kv, registry_options(&plan), storage::encryption(&plan)?, stop.clone());
+        Registry::start_encrypted(kv, registry_options(&plan)?, storage::encryption(&plan)?, stop.clone());
     let registry = registry.await.map_err(Error::Registry)?;
+    if plan.archives()? {
+        let registry = registry.clone();
+        let keeping = stop.clone().run_until_cancelled_owned(async move { registry.keep_history().await });
+        tasks.spawn("the archive", keeping.map(|_| Ok(())).boxed());
+    }
     let api_options = api_options(&plan)?;
     let Plan { options, in_memory, pki, ca, host, crds, mut plugins, .. } = plan;
     let server = match host {
@@ -227,9 +239,10 @@ async fn create_defaults(registry: &Registry, dns_address: Option<IpAddr>) -> Re
     registry::bootstrap::publish_dns(registry, dns_address).await
 }
 
-fn registry_options(plan: &Plan) -> registry::Options {
+fn registry_options(plan: &Plan) -> Result<registry::Options, Error> {
     let options = &plan.options;
-    registry::Options {
+    Ok(registry::Options {
+        history: options.history()?,
         apis: options.apis,
         admission: plan.admission.clone(),
         service_cidrs: options.service_cidr.iter().collect(),
@@ -240,7 +253,7 @@ fn registry_options(plan: &Plan) -> registry::Options {
         default_storage_class: !options.disable.contains(&Component::LocalStorage),
         default_ingress_class: !options.disable.contains(&Component::Ingress),
         ..registry::Options::default()
-    }
+    })
 }
 
 fn api_options(plan: &Plan) -> Result<apiserver::Options, Error> {

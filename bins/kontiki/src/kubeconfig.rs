@@ -10,6 +10,7 @@ use commands::{
     program,
 };
 use kontiki::join::tokens::Tokens;
+use kontiki::past::{self, Moment};
 use kontiki::pki::{self, Pki};
 
 /// Print a kubeconfig for a user of a cluster, or write the certificates of a node.
@@ -29,6 +30,9 @@ pub struct Kubeconfig {
     /// Group of the user; may be repeated [default: system:masters for kubernetes-admin]
     #[arg(long = "group")]
     groups: Vec<String>,
+    /// Read the cluster as it was at this moment: an age (-10m), a time (2026-11-21T03:00:00Z) or a revision
+    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true, value_parser = parse_moment, conflicts_with = "node")]
+    at: Option<Moment>,
     /// Write the certificates of this node instead
     #[arg(long, requires_all = ["address", "out"])]
     node: Option<String>,
@@ -70,10 +74,20 @@ impl Kubeconfig {
         let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
         let client = pki.client(&self.user, &groups)?;
         let name = |n: usize| if n == 0 { "kontiki".to_owned() } else { format!("kontiki-{}", n + 1) };
-        let named: Vec<_> = servers.into_iter().enumerate().map(|(n, url)| (name(n), url)).collect();
+        let context = |(n, url): (usize, String)| match self.at {
+            Some(at) => {
+                (format!("{}-at-{at}", name(n)), format!("{}{}{at}", url.trim_end_matches('/'), past::PREFIX))
+            }
+            None => (name(n), url),
+        };
+        let named: Vec<_> = servers.into_iter().enumerate().map(context).collect();
         print!("{}", pki::kubeconfig(pki.ca(), &client, &named));
         Ok(())
     }
+}
+
+fn parse_moment(text: &str) -> Result<Moment, String> {
+    Moment::parse_now(text).map_err(|why| why.message)
 }
 
 fn write_node(pki: &Pki, node: &str, address: std::net::IpAddr, out: &std::path::Path) -> anyhow::Result<()> {

@@ -80,6 +80,15 @@ pub struct Server {
     /// An existing Prometheus for the console: a URL, or NAMESPACE/SERVICE:PORT [default: that of `kontiki addon`, if enabled]
     #[arg(long, value_name = "LOCATION")]
     prometheus: Option<String>,
+    /// Time for which the store keeps every revision of every resource. Give all servers the same [default: 10m]
+    #[arg(long, value_name = "DURATION")]
+    history_window: Option<String>,
+    /// Time for which resources are archived beyond that, such as 7d,pods=1h,secrets=0. Give all servers the same [default: 3d,pods=4h, and 0 for Leases, Events and endpoints]
+    #[arg(long, value_name = "RULES", value_delimiter = ',')]
+    history_retention: Vec<String>,
+    /// Size in megabytes of archived changes, beyond which the oldest are removed [default: 512]
+    #[arg(long, value_name = "MB")]
+    history_size_mb: Option<u64>,
     /// Proxy for HTTPS requests to OpenID Connect issuers and S3
     #[arg(long, value_name = "URL")]
     https_proxy: Option<String>,
@@ -239,6 +248,9 @@ impl Server {
         options.manifests_dir = self.manifests_dir.or(options.manifests_dir);
         options.tls_san.extend(self.tls_san);
         options.disable.extend(self.disable);
+        options.history_window = self.history_window.or(options.history_window);
+        options.history_retention.extend(self.history_retention);
+        options.history_size_mb = self.history_size_mb.or(options.history_size_mb);
         options.prometheus = self.prometheus.or(options.prometheus);
         options.https_proxy = self.https_proxy.or(options.https_proxy);
         options.no_proxy.extend(self.no_proxy);

@@ -64,6 +64,7 @@ mod limits;
 pub mod membership;
 mod metrics;
 mod options;
+mod past;
 pub mod pki;
 mod presentation;
 mod query;

@@ -9,6 +9,7 @@ use api::{
     selector::FieldSelector,
 };
 use http::Method;
+use registry::past::{self, Moment};
 
 use crate::query::{self, Query};
 
@@ -29,7 +30,7 @@ pub struct Attributes {
     pub namespace: String,
     /// Object name, or empty.
     pub name: String,
-    /// The path as sent.
+    /// The path as sent, without the prefix that names a moment.
     pub path: String,
     /// Path segments behind the subresource, still encoded; only `proxy` uses them.
     pub rest: String,
@@ -37,6 +38,8 @@ pub struct Attributes {
     pub field_selector: String,
     /// The label selector of a list, watch or deletion of many.
     pub label_selector: String,
+    /// The moment that is asked about, unless it is the present.
+    pub moment: Option<Moment>,
 }
 
 impl Attributes {
@@ -133,6 +136,16 @@ pub struct BadPath;
 
 /// Reads a request line. Paths with empty, dot or slash-hiding segments are refused, but behind `proxy`.
 pub fn parse(method: &Method, path: &str, query: &Query) -> Result<Attributes, BadPath> {
+    let Some(rest) = path.strip_prefix(past::PREFIX) else { return parse_present(method, path, query) };
+    let (moment, path) = rest.split_at(rest.find('/').ok_or(BadPath)?);
+    let moment: Moment = query::decode(moment, false).parse().map_err(|_| BadPath)?;
+    if !matches!(path.split('/').nth(1), Some("api" | "apis" | "openapi" | "version")) {
+        return Err(BadPath);
+    }
+    Ok(Attributes { moment: Some(moment), ..parse_present(method, path, query)? })
+}
+
+fn parse_present(method: &Method, path: &str, query: &Query) -> Result<Attributes, BadPath> {
     let other = Attributes::of_path(method, path);
     let raw: Vec<&str> = path.trim_start_matches('/').split('/').collect();
     let is_api = matches!(raw[0], "api" | "apis");
@@ -372,6 +385,21 @@ mod tests {
         );
         let a = parse(&Method::GET, "/api/v1/nodes/proxy/proxy/metrics", &Query::default()).unwrap();
         assert_eq!((a.name.as_str(), a.subresource.as_str(), a.rest.as_str()), ("proxy", "proxy", "metrics"));
+    }
+
+    #[test]
+    fn a_moment_stands_before_the_paths_of_the_api_only() {
+        let read = |rest: &str| parse(&Method::GET, &format!("{}{rest}", past::PREFIX), &Query::default());
+        let today = parse(&Method::GET, "/api/v1/namespaces/a/pods", &Query::default()).unwrap();
+        let then = Attributes { moment: Some(Moment::Revision(7)), ..today };
+        assert_eq!(read("7/api/v1/namespaces/a/pods"), Ok(then));
+        let time = read("2026-11-21T04%3A00:00+01:00/version").unwrap().moment;
+        assert_eq!(time.unwrap().to_string(), "2026-11-21T03:00:00Z");
+        for wrong in
+            ["7", "7/metrics", "7/kontiki/tunnel", "7//api/v1/pods", "-10m/api", "7/kontiki/v1/at/8/api"]
+        {
+            assert_eq!(read(wrong), Err(BadPath), "{wrong}");
+        }
     }
 
     #[test]

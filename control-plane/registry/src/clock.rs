@@ -8,6 +8,11 @@ pub(crate) fn now() -> String {
     seconds(Timestamp::now())
 }
 
+/// Now, as exactly as the clock tells.
+pub(crate) fn timestamp() -> Timestamp {
+    Timestamp::now()
+}
+
 /// This moment plus `seconds`, in the same form.
 pub(crate) fn after(base: &str, delta_s: i64) -> String {
     let base = base.parse::<Timestamp>().unwrap_or_else(|_| Timestamp::now());

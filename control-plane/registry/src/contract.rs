@@ -20,6 +20,8 @@ pub struct Caller {
     pub groups: Vec<String>,
     /// Further facts, such as the pod a token belongs to.
     pub extra: BTreeMap<String, Vec<String>>,
+    /// The user who impersonates this one, or empty. It is recorded with writes, and decides nothing.
+    pub impersonator: String,
 }
 
 impl Caller {

@@ -38,7 +38,8 @@
 //! - S4: a read without a resource version, and a list or watch with `"0"`, is not older than any write acknowledged before it.
 //! - S8: the bounds are in [`limits`].
 //!
-//! Values of chosen resources are encrypted on their way to the store, see [`encryption`].
+//! Values of chosen resources are encrypted on their way to the store, see [`encryption`]. Every write records its author, and
+//! earlier states can be read, see [`past`].
 //!
 //! # Not here
 //!
@@ -60,6 +61,7 @@ pub mod limits;
 pub mod offload;
 mod options;
 pub mod outbound;
+pub mod past;
 mod policy;
 pub mod references;
 mod registry;

@@ -89,6 +89,9 @@ pub struct Options {
     pub admission: admission::Registry,
     /// Which built-in resources are served; default all of Kubernetes.
     pub apis: Apis,
+    /// Whether and for how long the past is kept.
+    #[serde(skip)]
+    pub history: crate::past::Options,
 }
 
 impl Default for Options {
@@ -110,6 +113,7 @@ impl Default for Options {
             disabled_admission_plugins: Vec::new(),
             admission: admission::Registry::default(),
             apis: Apis::default(),
+            history: crate::past::Options::default(),
         }
     }
 }

@@ -18,6 +18,7 @@ use crate::{
     contract::Caller,
     custom, limits,
     outbound::{Authorization, Webhooks},
+    past::View,
     storage::{
         Storage,
         encryption::{Encryption, Overview, Rewritten},
@@ -62,7 +63,9 @@ const WARM: [(&str, &str, &str); 29] = [
 /// The one write path, and the reads. Cheap to clone.
 #[derive(Clone)]
 pub struct Registry {
-    core: Arc<Core>,
+    pub(crate) core: Arc<Core>,
+    /// The moment that it shows, unless that is the present.
+    pub(crate) view: Option<Arc<View>>,
 }
 
 /// A handle that does not keep the registry: for what the registry itself holds.
@@ -74,7 +77,7 @@ pub struct WeakRegistry {
 impl WeakRegistry {
     /// The registry, while anybody else holds it.
     pub fn upgrade(&self) -> Option<Registry> {
-        Some(Registry { core: self.core.upgrade()? })
+        Some(Registry { core: self.core.upgrade()?, view: None })
     }
 }
 
@@ -111,7 +114,7 @@ impl Registry {
         let core = Arc::new(core);
         custom::follow(&core);
         core.storage.spawn(keep_complete(Arc::clone(&core)));
-        Ok(Self { core })
+        Ok(Self { core, view: None })
     }
 
     /// Waits until the caches that admission and authorization need are filled, and a majority of the store answers.
@@ -159,7 +162,7 @@ impl Registry {
 
     /// Every resource that is served now.
     pub fn catalog(&self) -> Arc<Catalog> {
-        self.core.catalog.load_full()
+        self.view.as_ref().map_or_else(|| self.core.catalog.load_full(), |view| Arc::clone(&view.catalog))
     }
 
     /// Waits, for some seconds at most, until every definition whose resource is in the catalog says that it is established.
@@ -171,6 +174,9 @@ impl Registry {
     /// The row of a resource. One that was just defined may take a moment.
     #[boxed]
     pub async fn resource(&self, name: &GroupVersionResource) -> Option<Arc<Resource>> {
+        if let Some(view) = &self.view {
+            return view.catalog.get(name).cloned();
+        }
         let find = || self.core.catalog.load().get(name).cloned();
         match find() {
             None if name.group.contains('.') => {
@@ -185,18 +191,27 @@ impl Registry {
     /// whatever the cache has, `"N"` for something at least as new. "Not found" is always linearizable.
     #[boxed]
     pub async fn get(&self, target: &Target, resource_version: &str) -> Result<Bytes, Status> {
+        if let Some(view) = &self.view {
+            return Box::pin(verbs::past::get(&self.core, view, target)).await;
+        }
         across_replacement(|| verbs::get::get(&self.core, target, resource_version)).await
     }
 
     /// Reads many from one snapshot.
     #[boxed]
     pub async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<Listed, Status> {
+        if let Some(view) = &self.view {
+            return Ok(Box::pin(verbs::past::list(&self.core, view, scope, options)).await?.0);
+        }
         across_replacement(|| verbs::list::list(&self.core, scope, options)).await
     }
 
     /// Watches many. The stream ends without an error when the server becomes stale.
     #[boxed]
     pub async fn watch(&self, scope: &Scope, options: &WatchOptions) -> Result<WatchStream, Status> {
+        if self.view.is_some() {
+            return Box::pin(verbs::past::watch(self, scope, options)).await;
+        }
         across_replacement(|| verbs::watch::watch(&self.core, scope, options)).await
     }
 
@@ -209,6 +224,7 @@ impl Registry {
         body: Value,
         options: &WriteOptions,
     ) -> Result<Written, Status> {
+        self.check_present()?;
         verbs::create::create(&self.core, caller, target, body, options).await
     }
 
@@ -221,6 +237,7 @@ impl Registry {
         body: Value,
         options: &WriteOptions,
     ) -> Result<Written, Status> {
+        self.check_present()?;
         verbs::update::update(&self.core, caller, target, body, options).await
     }
 
@@ -233,6 +250,7 @@ impl Registry {
         patch: PatchBody,
         options: &WriteOptions,
     ) -> Result<Written, Status> {
+        self.check_present()?;
         verbs::patch::patch(&self.core, caller, target, patch, options).await
     }
 
@@ -245,6 +263,7 @@ impl Registry {
         delete_options: Value,
         options: &WriteOptions,
     ) -> Result<Deletion, Status> {
+        self.check_present()?;
         verbs::delete::delete(&self.core, caller, target, delete_options, options).await
     }
 
@@ -258,6 +277,7 @@ impl Registry {
         delete_options: Value,
         write: &WriteOptions,
     ) -> Result<Listed, Status> {
+        self.check_present()?;
         verbs::delete_collection::delete_collection(&self.core, caller, scope, options, delete_options, write)
             .await
     }
@@ -272,12 +292,14 @@ impl Registry {
         options: Value,
         audit: AuditAnnotations,
     ) -> Result<(), Status> {
+        self.check_present()?;
         verbs::posted::connect(&self.core, caller, target, options, audit).await
     }
 
     /// The watch cache of a resource, without waiting. `None` while it was never filled; the caches of RBAC,
-    /// service accounts, secrets, namespaces, nodes and pods are filled from the start.
+    /// service accounts, secrets, namespaces, nodes and pods are filled from the start. The past has none.
     pub fn cached(&self, resource: &GroupVersionResource) -> Option<Snapshot> {
+        self.check_present().ok()?;
         let row = self.core.catalog.load().get(resource).cloned()?;
         let cache = self.core.cache(&row).ok().filter(|cache| cache.is_filled())?;
         Some(cache.snapshot(self.core.storage.reached()))

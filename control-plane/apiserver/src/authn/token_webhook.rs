@@ -106,6 +106,7 @@ impl Answer {
             uid: user.uid.unwrap_or_default(),
             groups: user.groups.unwrap_or_default(),
             extra: user.extra.unwrap_or_default(),
+            ..Caller::default()
         };
         Ok((Identity { caller }.authenticated(), both))
     }

@@ -30,10 +30,11 @@ pub async fn apply(
     sender: Identity,
     headers: &HeaderMap,
 ) -> Result<Identity, Status> {
-    let Some(wanted) = wanted(headers)? else { return Ok(sender) };
+    let Some(mut wanted) = wanted(headers)? else { return Ok(sender) };
     for what in permissions(&wanted) {
         authorizer.require(&sender, &what).await?;
     }
+    wanted.caller.impersonator = sender.caller.user;
     Ok(with_implied_groups(wanted))
 }
 
@@ -59,7 +60,9 @@ fn wanted(headers: &HeaderMap) -> Result<Option<Identity>, Status> {
         let asked = asked.join(", ");
         return Err(Status::bad_request(format!("requested {asked} without impersonating a user")));
     };
-    Ok(Some(Identity { caller: Caller { user, uid: uid.unwrap_or_default(), groups, extra } }))
+    Ok(Some(Identity {
+        caller: Caller { user, uid: uid.unwrap_or_default(), groups, extra, ..Caller::default() },
+    }))
 }
 
 /// The value of a header that may be there once.

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use api::{GroupResource, Reason, Status, identity::LEFT_NAMESPACE};
 use arc_swap::ArcSwap;
 use parking_lot::RwLock;
-use registry::Registry;
+use registry::{Registry, past};
 use tokio::sync::watch;
 
 use self::chain::{Chain, Step};
@@ -104,8 +104,22 @@ impl Authorizer {
         expressions::ByRoles(Arc::clone(&self.policy))
     }
 
-    /// Decides. It waits only if a webhook has to be asked.
+    /// Decides. It waits only if a webhook has to be asked. A read of the past needs the verb `history` beside its own.
     pub async fn authorize(&self, who: &Identity, what: &Attributes) -> Decision {
+        let decision = self.decide(who, what).await;
+        if !(decision.is_allowed() && what.moment.is_some() && what.is_resource() && what.is_read_only()) {
+            return decision;
+        }
+        let history = Box::new(Attributes { verb: past::VERB.to_owned(), ..what.clone() });
+        match Box::pin(self.decide(who, &history)).await {
+            Decision::NoOpinion(_) => {
+                Decision::NoOpinion(format!("reading the past needs the verb {:?}, too", past::VERB))
+            }
+            decision => decision,
+        }
+    }
+
+    async fn decide(&self, who: &Identity, what: &Attributes) -> Decision {
         if let Some(node) = self.revocations.departed_node(who) {
             return Decision::Deny(format!(
                 "node {node:?} has left the cluster: join it with a token, or delete the ConfigMap {LEFT_NAMESPACE}/{node}"

@@ -46,7 +46,8 @@ pub async fn for_subject(authorizer: &Authorizer, body: Value, local: Option<&st
         }
     }
     let extra = spec.get("extra").cloned().and_then(|extra| serde_json::from_value(extra).ok());
-    let caller = Caller { user, uid: text("uid"), groups, extra: extra.unwrap_or_default() };
+    let caller =
+        Caller { user, uid: text("uid"), groups, extra: extra.unwrap_or_default(), ..Caller::default() };
     let who = Identity { caller };
     decide(authorizer, &who, body).await
 }

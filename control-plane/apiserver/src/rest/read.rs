@@ -1,10 +1,14 @@
 //! get and list.
 
 use api::Status;
-use registry::{Listed, Resource};
+use registry::{Resource, past::Unreadable};
 
 use super::{Handler, components, list, metrics, object, options};
-use crate::{context::Context, reply::Response, resource_metrics};
+use crate::{
+    context::Context,
+    reply::{self, Response},
+    resource_metrics,
+};
 
 /// Reads one object or subresource.
 pub async fn get(handler: &Handler, context: &Context, row: &Resource) -> Result<Response, Status> {
@@ -30,6 +34,9 @@ pub async fn list(handler: &Handler, context: &Context, row: &Resource) -> Resul
             _ => components::list(context, row, wanted).await,
         };
     }
-    let listed: Listed = context.registry.list(&context.what.scope(), &options).await?;
-    list::answer(context, row, wanted, listed).await
+    let (listed, left_out) = context.registry.list_past(&context.what.scope(), &options).await?;
+    let mut answer = list::answer(context, row, wanted, listed).await?;
+    let warning = |one: &Unreadable| format!("{} {:?} is left out: {}", row.kind, one.name, one.why);
+    reply::warn(&mut answer, &left_out.iter().map(warning).collect::<Vec<_>>());
+    Ok(answer)
 }

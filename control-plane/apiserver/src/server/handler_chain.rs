@@ -42,6 +42,7 @@ use crate::{
     lifecycle::Lifecycle,
     metrics::Metrics,
     options::{Options, PemError},
+    past,
     presentation::present,
     query::Query,
     readiness::Readiness,
@@ -230,7 +231,7 @@ impl HandlerChain {
             return grpc::serve(&self.grpc, who, grpc::Sent { sender, origin, credentials }, request).await;
         }
         if !is_path {
-            return refused(&sender, &Status::no_such_resource());
+            return refused(&sender, &past::bad_path(&what.path).unwrap_or_else(Status::no_such_resource));
         }
         if from.is_browser
             && let Err(status) = frontend::confine(&what)
@@ -308,8 +309,9 @@ impl HandlerChain {
             return Ok(present(context, Box::pin(discovery::serve(&self.discovery, context)).await?));
         }
         self.filters.with_authorization(entry).await?;
-        let mut elsewhere = aggregation::elsewhere(&self.registry, &what.path);
-        if elsewhere.is_none() && served::depends_on_definitions(&self.registry, what) {
+        let is_present = what.moment.is_none();
+        let mut elsewhere = aggregation::elsewhere(&self.registry, &what.path).filter(|_| is_present);
+        if is_present && elsewhere.is_none() && served::depends_on_definitions(&self.registry, what) {
             self.registry.definitions_current().await?;
             elsewhere = aggregation::elsewhere(&self.registry, &what.path);
         }
@@ -325,6 +327,9 @@ impl HandlerChain {
                 return Box::pin(aggregation::serve(&self.aggregator, context, &backend, request)).await;
             }
             let answer = match what.is_resource() {
+                _ if !is_present => {
+                    Box::pin(past::serve(&self.rest, &self.discovery, context, request)).await?
+                }
                 true => Box::pin(rest::dispatch(&self.rest, context, request)).await?,
                 false if self.services.has(&what.path) => {
                     Box::pin(self.services.serve(&self.rest.inflight, context, request)).await?

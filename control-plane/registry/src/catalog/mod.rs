@@ -245,6 +245,12 @@ impl Catalog {
         Self::from_rows(rows)
     }
 
+    /// This catalog without what is measured when it is read, such as metrics: that has no past.
+    pub(crate) fn without_live_readings(&self) -> Self {
+        let has_past = |row: &&Arc<Resource>| row.location.is_some() || !row.serves("list");
+        Self::from_rows(self.rows.iter().filter(has_past).cloned().collect())
+    }
+
     /// All rows; groups and their versions in upstream's order of preference.
     pub fn rows(&self) -> &[Arc<Resource>] {
         &self.rows

@@ -16,4 +16,11 @@ mod names;
 mod resource;
 mod rows;
 
+use std::sync::Arc;
+
 pub(crate) use follow::{current, follow, settled};
+
+/// The rows that a stored definition says it is served by.
+pub(crate) fn established_rows(definition: &serde_json::Value, revision: i64) -> Vec<Arc<crate::Resource>> {
+    if names::is_true(definition, "Established") { rows::rows(definition, revision) } else { Vec::new() }
+}

@@ -107,7 +107,7 @@ pub(crate) enum Begin {
 }
 
 impl Cache {
-    pub(super) fn new(location: StorageLocation) -> Self {
+    pub(crate) fn new(location: StorageLocation) -> Self {
         Self {
             location,
             state: Mutex::default(),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use store_client::{Compare, KeyRange, KeyValue, LeaseId, Op, OpResult, Order, Range, Revision, Target, Txn};
 
 use super::{codec, store::Storage};
-use crate::admission::Admitted;
+use crate::{Caller, admission::Admitted, past};
 
 /// What else must hold and happen in the same transaction: addresses taken and given back, fences.
 #[derive(Clone, Debug, Default)]
@@ -60,8 +60,8 @@ pub(crate) trait Commit: Send + Sync {
     async fn delete(&self, key: Bytes, expected: i64, side: Side) -> Result<Outcome, Status>;
 }
 
-/// Writes for real.
-pub(crate) struct Live<'a>(pub(crate) &'a Storage);
+/// Writes for real, and records the author with the write if there is one.
+pub(crate) struct Live<'a>(pub(crate) &'a Storage, pub(crate) Option<&'a Caller>);
 
 /// Answers as if.
 pub(crate) struct Dry<'a>(pub(crate) &'a Storage);
@@ -107,6 +107,7 @@ impl Live<'_> {
         compare.extend(side.compare);
         let mut success = vec![op];
         success.extend(side.ops);
+        success.extend(self.1.map(past::journal_entry));
         let txn = Txn { compare, success, failure: vec![Op::get(key)] };
         let answer = self.0.request(self.0.kv.txn(txn)).await?;
         if answer.succeeded {

@@ -259,7 +259,7 @@ impl Write<'_> {
             new: admitted.object(),
             now: self.now.parse().map_err(Status::internal)?,
         };
-        let writer = self.core.writer(self.options.dry_run);
+        let writer = self.core.writer(self.caller, self.options.dry_run);
         let write = |cost| writer.put(key.clone(), expected, &admitted, lease, side.clone().and(cost));
         let operation = if old.is_some() { Operation::Update } else { Operation::Create };
         let refuse = |why: &str| self.request(operation, old).forbid(why);
@@ -272,7 +272,7 @@ impl Write<'_> {
         let side = self.core.release(self.row, old)?;
         let side = side.and(fence::side(self.core, self.options.fence.as_ref(), retry).await?);
         let key = self.key(old)?;
-        self.core.writer(self.options.dry_run).delete(key, expected, side).await
+        self.core.writer(self.caller, self.options.dry_run).delete(key, expected, side).await
     }
 
     /// Whether an object is stored as it would be written now: in today's version, with today's key. Whoever writes it unchanged may want just that:

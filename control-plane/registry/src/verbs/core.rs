@@ -19,9 +19,10 @@ use crate::{
     Catalog, Options, Resource,
     admission::{self, Lookup, States},
     catalog::{self, StorageLocation},
-    contract::Encoded,
+    contract::{Caller, Encoded},
     limits,
     outbound::{Authorization, Webhooks},
+    past,
     storage::{Cache, Commit, Dry, Live, Snapshot, Storage},
 };
 
@@ -39,6 +40,7 @@ pub(crate) struct Core {
     /// Lent by the transport, too: what callers may do.
     pub(crate) authorization: OnceLock<Arc<dyn Authorization>>,
     plugin_states: States,
+    pub(crate) past: past::Shared,
     /// The revision up to which custom resources are served as they are defined; -1 until all definitions have been read once.
     pub(crate) followed: watch::Sender<i64>,
 }
@@ -63,6 +65,7 @@ impl Core {
             webhooks: OnceLock::new(),
             authorization: OnceLock::new(),
             plugin_states: States::default(),
+            past: past::Shared::default(),
             followed: watch::Sender::new(-1),
         }
     }
@@ -121,8 +124,9 @@ impl Core {
     }
 
     /// How writes end: for real, or as if.
-    pub(crate) fn writer(&self, dry_run: bool) -> Box<dyn Commit + '_> {
-        if dry_run { Box::new(Dry(&self.storage)) } else { Box::new(Live(&self.storage)) }
+    pub(crate) fn writer<'a>(&'a self, caller: &'a Caller, dry_run: bool) -> Box<dyn Commit + 'a> {
+        let author = self.options.history.enabled.then_some(caller);
+        if dry_run { Box::new(Dry(&self.storage)) } else { Box::new(Live(&self.storage, author)) }
     }
 }
 

@@ -19,6 +19,7 @@ pub(crate) mod list;
 mod list_limits;
 mod metadata;
 mod modify;
+pub(crate) mod past;
 pub(crate) mod patch;
 pub(crate) mod posted;
 mod quota;

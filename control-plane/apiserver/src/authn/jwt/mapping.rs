@@ -195,7 +195,7 @@ impl Mapping {
         hold(&self.of_claims, "claims", &claims, "claim validation expression")?;
         let shown = json!({"username": user, "uid": uid, "groups": groups, "extra": extra});
         hold(&self.of_user, "user", &shown, "user info validation rule")?;
-        let caller = Caller { user, uid, groups, extra };
+        let caller = Caller { user, uid, groups, extra, ..Caller::default() };
         Ok(Identity { caller }.authenticated())
     }
 

@@ -127,7 +127,7 @@ impl<'a> Question<'a> {
             version: &of.version,
             resource: &of.resource,
         };
-        let Caller { user, uid, groups, extra } = self.caller;
+        let Caller { user, uid, groups, extra, .. } = self.caller;
         Request {
             uid: self.uid,
             kind: kind(self.kind),

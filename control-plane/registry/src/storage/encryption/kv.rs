@@ -31,6 +31,18 @@ impl Encrypted {
         &self.encryption
     }
 
+    /// The store itself, whose values are as they are stored.
+    pub(crate) fn raw(&self) -> &dyn Kv {
+        &*self.inner
+    }
+
+    /// The plain form of a value that was stored under `key`, or why its encryption key cannot be had.
+    pub(crate) async fn decrypt(&self, key: Bytes, value: Bytes) -> Result<Bytes, String> {
+        let mut kv = KeyValue { key, value, ..KeyValue::default() };
+        self.encryption.unseal(&mut kv, limits::READ_KEY_WAIT_MAX).await?;
+        Ok(kv.value)
+    }
+
     async fn seal(&self, ops: &mut [Op]) -> Result<(), Error> {
         for op in ops {
             match op {

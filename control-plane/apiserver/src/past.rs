@@ -1,0 +1,56 @@
+//! Requests below `/kontiki/v1/at/MOMENT`: the usual handlers, given the registry as it was.
+
+use api::{Reason, Status};
+use http::Request;
+use hyper::body::Incoming;
+use registry::past::{self, Moment};
+
+use crate::{connect, context::Context, discovery, reply::Response, request::Attributes, rest};
+
+/// Executes an authorized request that names a moment.
+pub async fn serve(
+    verbs: &rest::Handler,
+    documents: &discovery::Handler,
+    context: &Context,
+    request: Request<Incoming>,
+) -> Result<Response, Status> {
+    let what = &context.what;
+    if is_review(what) {
+        return Box::pin(rest::dispatch(verbs, context, request)).await;
+    }
+    let moment = what.moment.filter(|_| what.is_read_only() && !connect::handles(what));
+    let registry = match context.registry.at(moment.ok_or_else(past::read_only)?).await {
+        // Clients do not show why discovery failed. They get today's, and the reason with their first read.
+        Err(status) if !what.is_resource() && is_about_moment(&status) => context.registry.clone(),
+        registry => registry?,
+    };
+    let then = Context {
+        registry,
+        lifecycle: context.lifecycle.clone(),
+        who: context.who.clone(),
+        what: what.clone(),
+        query: context.query.clone(),
+        headers: context.headers.clone(),
+        remote: context.remote,
+        audit: context.audit.clone(),
+    };
+    match what.is_resource() {
+        true => Box::pin(rest::dispatch(verbs, &then, request)).await,
+        false => Box::pin(discovery::serve(documents, &then)).await,
+    }
+}
+
+/// What is wrong with the moment in a path that could not be read, if anything.
+pub fn bad_path(path: &str) -> Option<Status> {
+    let moment = path.strip_prefix(past::PREFIX)?.split('/').next()?;
+    crate::query::decode(moment, false).parse::<Moment>().err()
+}
+
+/// Reviews store nothing, and answer for today: the past is read with today's rights.
+fn is_review(what: &Attributes) -> bool {
+    what.verb == "create" && matches!(what.group.as_str(), "authentication.k8s.io" | "authorization.k8s.io")
+}
+
+fn is_about_moment(status: &Status) -> bool {
+    status.is(Reason::Expired) || status.is(Reason::BadRequest) || status.is(Reason::NotFound)
+}

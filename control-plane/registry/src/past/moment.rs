@@ -1,0 +1,98 @@
+//! Moments, as people and URLs name them. This is their one parser (invariant C6).
+
+use std::{fmt, str::FromStr};
+
+use api::Status;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::parse_duration;
+
+/// A moment that somebody asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Moment {
+    /// The state at a revision; 0 for the newest.
+    Revision(i64),
+    /// The state after the last write at or before a time.
+    Time(Timestamp),
+}
+
+/// A revision, and the time of the write that made it or of the last one before.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Point {
+    /// The store's revision.
+    pub revision: i64,
+    /// By the clock of the server that took the write.
+    pub time: Timestamp,
+}
+
+impl Moment {
+    /// Reads a revision, an RFC 3339 time, or an age such as `-10m` or `-2d`.
+    pub fn parse(text: &str, now: Timestamp) -> Result<Self, Status> {
+        let Some(age) = text.strip_prefix('-') else { return text.parse() };
+        let time = parse_duration(age).and_then(|age| now.checked_sub(age).ok());
+        time.map(Self::Time)
+            .ok_or_else(|| Status::bad_request(format!("{text:?} is not an age such as -10m")))
+    }
+
+    /// Reads an age against the clock of this machine; see [`Moment::parse`].
+    pub fn parse_now(text: &str) -> Result<Self, Status> {
+        Self::parse(text, crate::clock::timestamp())
+    }
+}
+
+/// Takes no age: that would be another moment for each request of one client.
+impl FromStr for Moment {
+    type Err = Status;
+
+    fn from_str(text: &str) -> Result<Self, Status> {
+        let moment = match text.bytes().all(|byte| byte.is_ascii_digit()) {
+            true => text.parse().ok().map(Self::Revision),
+            false => text.parse().ok().map(Self::Time),
+        };
+        moment.ok_or_else(|| {
+            Status::bad_request(format!(
+                "{text:?} is neither a revision nor a time such as 2026-11-21T03:00:00Z"
+            ))
+        })
+    }
+}
+
+impl fmt::Display for Moment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Revision(revision) => write!(f, "{revision}"),
+            Self::Time(time) => write!(f, "{time}"),
+        }
+    }
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} (revision {})", self.time, self.revision)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn moments_are_read_as_people_write_them() {
+        let now: Timestamp = "2026-11-21T03:00:00Z".parse().unwrap();
+        for (text, expect) in [
+            ("77", Some("77")),
+            ("2026-11-21T04:00:00.5+02:00", Some("2026-11-21T02:00:00.5Z")),
+            ("-1h30m", Some("2026-11-21T01:30:00Z")),
+            ("-2d", Some("2026-11-19T03:00:00Z")),
+            ("-7", None),
+            ("", None),
+            ("99999999999999999999", None),
+            ("2026-11-21T03:00:00", None),
+        ] {
+            let read = Moment::parse(text, now).ok().map(|moment| moment.to_string());
+            assert_eq!(read.as_deref(), expect, "{text}");
+        }
+        assert!("-10m".parse::<Moment>().is_err());
+    }
+}
