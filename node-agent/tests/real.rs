@@ -153,6 +153,41 @@ async fn logs_and_exec_reach_it(stage: &mut Stage) {
     assert_eq!(summary["pods"][0]["podRef"]["name"], "web");
     assert!(summary["pods"][0]["memory"]["workingSetBytes"].as_u64().unwrap() > 0);
     assert_eq!(stage.fetch_anonymously("/pods").await, 401);
+    each_metric_is_on_its_page_and_no_other(stage).await;
+}
+
+async fn each_metric_is_on_its_page_and_no_other(stage: &Stage) {
+    let pages = [
+        (
+            "/metrics",
+            "kubelet_node_name kubelet_running_pods kubelet_running_containers kubelet_evictions \
+             kubelet_pod_start_duration_seconds_bucket kubelet_pod_worker_duration_seconds_bucket \
+             kubelet_runtime_operations_total kubelet_runtime_operations_errors_total \
+             kubelet_runtime_operations_duration_seconds_bucket kubelet_pleg_relist_duration_seconds_bucket \
+             kubelet_cgroup_manager_duration_seconds_bucket",
+        ),
+        (
+            "/metrics/cadvisor",
+            "container_cpu_usage_seconds_total container_memory_working_set_bytes container_memory_rss \
+             container_memory_cache container_memory_swap container_network_receive_bytes_total \
+             container_network_transmit_packets_dropped_total",
+        ),
+        (
+            "/metrics/node",
+            "node_cpu_seconds_total node_memory_MemAvailable_bytes node_load1 node_netstat_Tcp_RetransSegs \
+             node_netstat_TcpExt_TCPSynRetrans node_filesystem_avail_bytes node_network_receive_bytes_total",
+        ),
+    ];
+    for (path, _) in pages {
+        let (code, text) = stage.fetch(path, &[]).await;
+        assert_eq!(code, 200, "{path}");
+        for (page, names) in pages {
+            for name in names.split_whitespace() {
+                let is_there = text.lines().any(|line| line.split(['{', ' ']).next() == Some(name));
+                assert_eq!(is_there, page == path, "{name} at {path}");
+            }
+        }
+    }
 }
 
 async fn a_crash_is_restarted(stage: &mut Stage) {

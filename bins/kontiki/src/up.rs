@@ -7,7 +7,7 @@ use std::{
 
 use clap::Args;
 use commands::{ephemeral, local, program};
-use kontiki::{Cidrs, ControlPlane, testing::Cluster};
+use kontiki::{Cidrs, Component, ControlPlane, testing::Cluster};
 
 /// In the sources; who installed the binary does not have it.
 const EXAMPLE: &str = "examples/hello.yaml";
@@ -51,6 +51,9 @@ pub struct Up {
     /// Registry mirrors, credentials and certificates, as in k3s' registries.yaml; changes apply at once
     #[arg(long, value_name = "FILE")]
     private_registry: Option<PathBuf>,
+    /// Built-in components to switch off in the servers and nodes that this starts, as for `kontiki server`
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "ephemeral")]
+    disable: Vec<Component>,
     /// Keep the cluster in memory and in the foreground, and print its kubeconfig; needs no root and no --data-dir
     #[arg(long, conflicts_with_all = ["agents", "isolated", "images", "private_registry"])]
     ephemeral: bool,
@@ -83,6 +86,7 @@ impl Up {
             ranges: local::plan::Ranges { cluster_cidr: self.cluster_cidr, service_cidr: self.service_cidr },
             images: self.images,
             private_registry: self.private_registry,
+            disable: self.disable,
             program: std::env::current_exe()?,
         };
         let started = program::block_on(local::up(request, &say))??;

@@ -8,7 +8,7 @@ pub struct Options {
     /// Measure what is made for other machines (`make dist`), and not what `make up` builds.
     #[arg(long)]
     dist: bool,
-    /// Which program: start, fixture, pod, failover, api, scheduler, store, net or scale.
+    /// Which program: start, fixture, pod, failover, api, scheduler, store, net, scale or overhead.
     name: String,
     /// What the program is told, such as --quick or --help.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

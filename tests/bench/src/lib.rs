@@ -5,7 +5,7 @@
 //! ends by itself: every wait has a bound in [`limits`], and the whole has a deadline.
 //!
 //! ```text
-//!                    start  pod  failover  api  store        one module each; also fixture, scheduler, net and scale
+//!                    start  pod  failover  api  store        one module each; also fixture, scheduler, net, overhead and scale
 //!                      |     |      |       |     |
 //!   cluster  (kontiki up / down / status)   |   store::members (kontiki store, etcd)
 //!                    |     |      |   servers (kontiki server; upstream's components on etcd)
@@ -32,6 +32,7 @@ pub mod limits;
 pub mod load;
 pub mod machine;
 pub mod net;
+pub mod overhead;
 pub mod pod;
 pub mod process;
 pub mod samples;

@@ -32,6 +32,7 @@ enum Program {
     Scheduler(bench::scheduler::Options),
     Net(net::Options),
     Scale(scale::Options),
+    Overhead(bench::overhead::Options),
     /// Simulated nodes, for `scale`
     #[command(hide = true)]
     SimulatedNodes(scale::nodes::Options),
@@ -84,6 +85,7 @@ async fn run(program: Program) -> anyhow::Result<()> {
         Program::Scheduler(options) => bench::scheduler::run(options).await,
         Program::Net(options) => net::run(options).await,
         Program::Scale(options) => scale::run(options).await,
+        Program::Overhead(options) => bench::overhead::run(options).await,
         Program::SimulatedNodes(options) => scale::nodes::run(options).await,
         Program::NoOpServer | Program::InProcessTxns { .. } => unreachable!("they were run above"),
     }

@@ -51,6 +51,8 @@ pub struct Request {
     pub images: Vec<PathBuf>,
     /// The `registries.yaml` of every node, from now on.
     pub private_registry: Option<PathBuf>,
+    /// What is switched off in the processes that are started.
+    pub disable: Vec<kontiki::Component>,
     /// The binary that runs servers and agents: `kontiki` itself.
     pub program: PathBuf,
 }
@@ -97,13 +99,13 @@ pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<St
         }
     }
     for server in &cluster.servers {
-        start_server(&layout, &cluster, server, &request.program, progress)?;
+        start_server(&layout, &cluster, server, &request, progress)?;
     }
     let probe = Probe::new(&layout)?;
     wait_for_servers(&layout, &cluster, &probe).await?;
     progress(&format!("the API answers at {}", cluster.api_url()));
     for agent in &cluster.agents {
-        start_agent(&layout, &cluster, agent, &pki, &request.program, progress)?;
+        start_agent(&layout, &cluster, agent, &pki, &request, progress)?;
     }
     let pods = wait_for_nodes(&layout, &cluster, &probe).await?;
     if cluster.segment.is_some() {
@@ -317,7 +319,7 @@ fn start_server(
     layout: &Layout,
     cluster: &Cluster,
     server: &Server,
-    program: &Path,
+    request: &Request,
     progress: &dyn Fn(&str),
 ) -> Result<(), Error> {
     let dir = layout.server(&server.name);
@@ -346,8 +348,9 @@ fn start_server(
     options.cluster_cidr = cluster.cluster_cidr;
     options.service_cidr = cluster.service_cidr;
     options.domain = cluster.domain.clone();
+    options.disable.clone_from(&request.disable);
     let config = write_config(&dir, &options)?;
-    let pid = process::start(program, &["server".into(), "--config".into(), config], &dir)?;
+    let pid = process::start(&request.program, &["server".into(), "--config".into(), config], &dir)?;
     progress(&format!("{} started (pid {pid}, port {})", server.name, server.api_port));
     Ok(())
 }
@@ -357,7 +360,7 @@ fn start_agent(
     cluster: &Cluster,
     agent: &Agent,
     pki: &Pki,
-    program: &Path,
+    request: &Request,
     progress: &dyn Fn(&str),
 ) -> Result<(), Error> {
     let dir = layout.agent(&agent.name);
@@ -391,6 +394,7 @@ fn start_agent(
         cluster_cidr: cluster.cluster_cidr,
         service_cidr: cluster.service_cidr,
         domain: cluster.domain.clone(),
+        disable: request.disable.clone(),
         // The machine belongs to whoever tries this, and its disk may be nearly full. The threshold is just above a server's
         // disk reserve, so that a pod that has filled the disk is evicted although the reserve was released.
         eviction_hard: [
@@ -401,7 +405,7 @@ fn start_agent(
         ..agent::Options::default()
     };
     let config = write_config(&dir, &options)?;
-    let pid = process::start(program, &["agent".into(), "--config".into(), config], &dir)?;
+    let pid = process::start(&request.program, &["agent".into(), "--config".into(), config], &dir)?;
     progress(&format!("{} started (pid {pid}, address {})", agent.name, own[0]));
     Ok(())
 }
