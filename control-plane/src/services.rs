@@ -48,7 +48,9 @@ pub(crate) fn start(mut wiring: Wiring<'_>) -> Result<(), Error> {
 }
 
 #[cfg(feature = "history")]
-fn start_history(wiring: &Wiring<'_>) {}
+fn start_history(wiring: &Wiring<'_>) {
+    history::serve(&wiring.access);
+}
 
 #[cfg(feature = "monitoring")]
 fn start_monitoring(wiring: &mut Wiring<'_>) -> Result<(), Error> {

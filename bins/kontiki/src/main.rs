@@ -17,6 +17,7 @@ mod doctor;
 mod down;
 mod encryption;
 mod help;
+mod history;
 mod image;
 mod install;
 mod join;
@@ -57,6 +58,10 @@ enum Command {
     Down(down::Down),
     Status(status::Status),
     Addon(addon::Addon),
+    History(history::History),
+    Diff(history::Diff),
+    Undelete(history::Undelete),
+    Rollback(history::Rollback),
     Install(install::Install),
     Uninstall(install::Uninstall),
     #[command(subcommand)]
@@ -114,6 +119,10 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Down(down) => down.run(),
         Command::Status(status) => status.run(),
         Command::Addon(addon) => addon.run(),
+        Command::History(history) => history.run(),
+        Command::Diff(diff) => diff.run(),
+        Command::Undelete(undelete) => undelete.run(),
+        Command::Rollback(rollback) => rollback.run(),
         Command::Install(install) => install.run(),
         Command::Uninstall(uninstall) => uninstall.run(),
         Command::Config(config) => config.run(),

@@ -1,1 +1,106 @@
 //! The history of a Kontiki cluster's objects: who changed what, differences, undelete and rollback.
+//!
+//! The registry keeps the past ([`registry::past`]). This crate turns it into answers for people, and into writes that bring it back.
+//!
+//! ```text
+//! GET  /kontiki/v1/history   ─┬─ timeline ── registry::past::changes ── fields (what differs)
+//! GET  /kontiki/v1/diff      ─┘
+//! POST /kontiki/v1/undelete  ─┬─ restore: load (then and now) ── plan (pure) ── apply (requests as the caller)
+//! POST /kontiki/v1/rollback  ─┘
+//! POST /kontiki/v1/purge     ─── the old values of a Secret
+//! ```
+//!
+//! All parameters are in the query, where the audit log sees them. The answers are the types of [`wire`].
+//!
+//! # Invariants
+//!
+//! * The crate has no rights. It shows an object's past to who may read the object today and has the verb `history` on it. Of a
+//!   Secret, a reader without that verb learns who changed which key, and no value.
+//! * Every write is a request of the caller, through authorization, admission and audit (C1).
+//! * A restore keeps no state. One that was cut off is finished by asking again.
+//!
+//! Nothing runs and nothing is held between requests.
+
+#![allow(clippy::result_large_err, reason = "a Status is built once per refused request and moved, never copied")]
+
+mod fields;
+mod limits;
+mod restore;
+mod rights;
+mod selection;
+mod timeline;
+pub mod wire;
+
+use std::sync::Arc;
+
+use api::{Reason, Status};
+use apiserver::endpoint::{Access, Action, Answer, Call, Service};
+use async_trait::async_trait;
+use http::Method;
+use tokio::sync::Semaphore;
+
+use crate::restore::Mode;
+
+/// Has the API server answer the paths of this crate.
+pub fn serve(access: &Access) {
+    for (name, operation, at_once) in [
+        ("history", Operation::History, limits::HISTORIES_MAX),
+        ("diff", Operation::Diff, limits::COMPARISONS_MAX),
+        ("undelete", Operation::Restore(Mode::Undelete), limits::COMPARISONS_MAX),
+        ("rollback", Operation::Restore(Mode::Rollback), limits::COMPARISONS_MAX),
+        ("purge", Operation::Purge, limits::COMPARISONS_MAX),
+    ] {
+        access.serve(name, Arc::new(Route { access: access.clone(), operation, turns: Semaphore::new(at_once) }));
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Operation {
+    History,
+    Diff,
+    Restore(Mode),
+    Purge,
+}
+
+struct Route {
+    access: Access,
+    operation: Operation,
+    turns: Semaphore,
+}
+
+#[async_trait]
+impl Service for Route {
+    async fn serve(&self, call: Call) -> Result<Answer, Status> {
+        if !call.path.is_empty() {
+            return Err(Status::no_such_resource());
+        }
+        let method = match self.operation {
+            Operation::History | Operation::Diff => Method::GET,
+            Operation::Restore(_) | Operation::Purge => Method::POST,
+        };
+        if call.method != method {
+            return Err(Status::failure(Reason::MethodNotAllowed, format!("only {method} is allowed")));
+        }
+        let turn = tokio::time::timeout(limits::TURN_WAIT_MAX, self.turns.acquire()).await;
+        let _turn = turn.map_err(|_| Status::too_many_requests("too many requests read the past", 1))?;
+        let access = &self.access;
+        match self.operation {
+            Operation::History => Answer::json(&Box::pin(timeline::history(access, &call)).await?),
+            Operation::Diff => Answer::json(&Box::pin(timeline::diff(access, &call)).await?),
+            Operation::Restore(mode) => Answer::json(&Box::pin(restore::run(access, &call, mode)).await?),
+            Operation::Purge => Answer::json(&Box::pin(purge(access, &call)).await?),
+        }
+    }
+}
+
+async fn purge(access: &Access, call: &Call) -> Result<wire::Purged, Status> {
+    let selection = selection::Selection::of(&call.query, &access.registry().catalog())?;
+    let (namespace, name) = (selection.namespace.as_str(), selection.name.as_str());
+    if !selection.resource.as_ref().is_some_and(selection::is_secrets) || name.is_empty() {
+        return Err(Status::bad_request("only the past of one Secret can be purged"));
+    }
+    for verb in ["delete", registry::past::VERB] {
+        access.require(&call.caller, Action { verb, resource: "secrets", namespace, name, ..Action::default() }).await?;
+    }
+    Ok(wire::Purged { purged: access.registry().purge_secret(namespace, name).await? })
+}

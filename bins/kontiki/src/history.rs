@@ -1,0 +1,365 @@
+//! `kontiki history`, `diff`, `undelete` and `rollback`
+
+use std::io::Write as _;
+
+use anyhow::{Context as _, bail, ensure};
+use apiserver::endpoint::Query;
+use clap::Args;
+use commands::program;
+use ::history::wire::{self, Action, Fields, Object, Report, Verb};
+use http::Method;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::cluster::{Api, Cluster};
+
+/// Which objects.
+#[derive(Args)]
+struct Selection {
+    /// TYPE/NAME or TYPE, as for kubectl: deployment/web, cm, namespace/shop, widgets.example.com/one
+    #[arg(value_name = "TYPE[/NAME]")]
+    object: Option<String>,
+    /// The namespace [default: with a TYPE that of the context, else all]
+    #[arg(short, long)]
+    namespace: Option<String>,
+    #[command(flatten)]
+    cluster: Cluster,
+}
+
+/// List who changed what, and when.
+///
+/// Shows the writes to an object, a kind, a namespace or the cluster, newest first, each with its authenticated user and the fields
+/// that it changed. You see what you may read and have the verb `history` for. A MOMENT is an age (-10m, -2h, -1d), a time in
+/// RFC 3339, or a revision.
+#[derive(Args)]
+#[command(after_help = "Examples:\n  kontiki history deployment/web\n  kontiki history -n shop --from -1h")]
+pub struct History {
+    #[command(flatten)]
+    selection: Selection,
+    /// With a TYPE: look in all namespaces
+    #[arg(short = 'A', long, conflicts_with = "namespace")]
+    all_namespaces: bool,
+    /// Only writes after this moment
+    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
+    from: Option<String>,
+    /// Only writes up to this moment
+    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
+    to: Option<String>,
+    /// The number of writes to show
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+    /// Also show changes of status, and what controllers do to the objects that they own
+    #[arg(long)]
+    all: bool,
+    /// Erase the old values of one Secret, for good. Who wrote them, and when, stays
+    #[arg(long, requires = "object", conflicts_with_all = ["from", "to", "all", "all_namespaces"])]
+    purge: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Show what differs between two moments.
+///
+/// Leaves out status, leases, events and the objects that controllers own. A MOMENT is an age (-10m, -2h, -1d), a time in RFC 3339, or a
+/// revision.
+#[derive(Args)]
+#[command(after_help = "Examples:\n  kontiki diff --from -1h\n  kontiki diff --from -2h --to -1h -n shop")]
+pub struct Diff {
+    #[command(flatten)]
+    selection: Selection,
+    /// With a TYPE: look in all namespaces
+    #[arg(short = 'A', long, conflicts_with = "namespace")]
+    all_namespaces: bool,
+    /// The first moment
+    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
+    from: String,
+    /// The second moment [default: now]
+    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
+    to: Option<String>,
+    /// Also show status, and the objects that controllers own
+    #[arg(long)]
+    all: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Bring back a deleted object, or a namespace with its contents.
+///
+/// Creates what is missing and changes nothing that exists, with your rights and through admission. What controllers make is left to
+/// them. A claim gets its volume back if that still exists, and a CustomResourceDefinition its objects.
+#[derive(Args)]
+#[command(after_help = "Examples:\n  kontiki undelete namespace/shop --dry-run\n  kontiki undelete configmap/settings -n shop\n  kontiki undelete -n shop --to -10m")]
+pub struct Undelete {
+    #[command(flatten)]
+    selection: Selection,
+    /// As of this moment: an age (-10m), a time in RFC 3339, or a revision [default: just before the last deletion]
+    #[arg(long, visible_alias = "at", value_name = "MOMENT", allow_hyphen_values = true)]
+    to: Option<String>,
+    /// Only show what would be done
+    #[arg(long)]
+    dry_run: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Make an object or a namespace what it was at a moment.
+///
+/// Updates what has changed and creates what is missing, with your rights and through admission. What controllers make is left to them,
+/// and the data in volumes stays as it is.
+#[derive(Args)]
+#[command(after_help = "Examples:\n  kontiki rollback deployment/web\n  kontiki rollback namespace/shop --to -1h --dry-run")]
+pub struct Rollback {
+    #[command(flatten)]
+    selection: Selection,
+    /// To this moment: an age (-10m), a time in RFC 3339, or a revision [default: before the object's last change]
+    #[arg(long, visible_alias = "at", value_name = "MOMENT", allow_hyphen_values = true)]
+    to: Option<String>,
+    /// To the moment before this revision of `kontiki history`
+    #[arg(long, value_name = "REVISION", conflicts_with = "to")]
+    before: Option<u64>,
+    /// Also delete what was made since, except claims
+    #[arg(long)]
+    prune: bool,
+    /// Only show what would be done
+    #[arg(long)]
+    dry_run: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl Selection {
+    /// Connects, and says in a query what is selected. `namespace/NAME` means the namespace with its contents.
+    async fn open(&self, all_namespaces: bool) -> anyhow::Result<(Api, Query)> {
+        let api = Box::pin(self.cluster.connect()).await?;
+        let mut query = Query::default();
+        let object = self.object.as_deref().unwrap_or_default();
+        match object.split_once('/').unwrap_or((object, "")) {
+            (kind, name) if object.contains('/') && (kind.is_empty() || name.is_empty()) => {
+                bail!("write {object:?} as TYPE/NAME, such as deployment/web")
+            }
+            ("", _) => query.push("namespace", self.namespace.clone().unwrap_or_default()),
+            ("ns" | "namespace" | "namespaces", name) if !name.is_empty() => query.push("namespace", name),
+            (kind, name) => {
+                query.push("resource", kind);
+                query.push("name", name);
+                if !all_namespaces {
+                    query.push("namespace", self.namespace.as_deref().unwrap_or(&api.namespace));
+                }
+            }
+        }
+        Ok((api, query))
+    }
+}
+
+impl History {
+    pub fn run(self) -> anyhow::Result<()> {
+        print(&program::block_on(Box::pin(self.answer()))??)
+    }
+
+    async fn answer(&self) -> anyhow::Result<Vec<String>> {
+        let (api, mut query) = self.selection.open(self.all_namespaces).await?;
+        if self.purge {
+            let done: wire::Purged = ask(&api, Method::POST, "purge", &query).await?;
+            return if self.json { as_json(&done) } else { Ok(vec![format!("Old values erased: {}", done.purged)]) };
+        }
+        add(&mut query, &[("from", &self.from), ("to", &self.to)], &[("all", self.all)]);
+        let limit = usize::try_from(self.limit)?;
+        let (mut entries, mut before) = (Vec::new(), None);
+        let oldest = loop {
+            let mut query = query.clone();
+            query.push("limit", (limit - entries.len()).to_string());
+            add(&mut query, &[("before", &before)], &[]);
+            let page: wire::History = ask(&api, Method::GET, "history", &query).await?;
+            entries.extend(page.items);
+            before = page.next.map(|revision| revision.to_string());
+            if before.is_none() || entries.len() >= limit {
+                break page.oldest;
+            }
+        };
+        if self.json {
+            return as_json(&entries);
+        }
+        if entries.is_empty() {
+            return Ok(vec![format!("No changes that you may see. The past is kept since {oldest:.0}.")]);
+        }
+        let user = |entry: &wire::Entry| match (entry.user.as_str(), entry.impersonator.as_str()) {
+            ("", _) => "(unknown)".to_owned(),
+            (user, "") => user.to_owned(),
+            (user, impersonator) => format!("{impersonator} as {user}"),
+        };
+        let width = entries.iter().map(|entry| user(entry).chars().count()).max().unwrap_or(0).max(4);
+        let mut lines = vec![format!("{:<10}{:<22}{:<width$}  CHANGE", "REVISION", "TIME", "USER")];
+        for entry in &entries {
+            let (time, what) = (format!("{:.0}", entry.time), happened(entry.action, &entry.object));
+            lines.push(format!("{:<9} {time:<22}{:<width$}  {what}", entry.revision, user(entry)));
+            lines.extend(details(&entry.fields, entry.note.as_deref()));
+        }
+        if before.is_some() {
+            lines.push("There may be older ones: raise --limit.".to_owned());
+        }
+        Ok(lines)
+    }
+}
+
+impl Diff {
+    pub fn run(self) -> anyhow::Result<()> {
+        print(&program::block_on(Box::pin(self.answer()))??)
+    }
+
+    async fn answer(&self) -> anyhow::Result<Vec<String>> {
+        let (api, mut query) = self.selection.open(self.all_namespaces).await?;
+        query.push("from", self.from.as_str());
+        add(&mut query, &[("to", &self.to)], &[("all", self.all)]);
+        let diff: wire::Diff = ask(&api, Method::GET, "diff", &query).await?;
+        if self.json {
+            return as_json(&diff);
+        }
+        let mut lines = Vec::new();
+        if diff.clamped {
+            lines.push(format!("The cluster's past begins at {:.0}, so the comparison starts there.", diff.from));
+        }
+        for item in &diff.items {
+            let by = if item.users.is_empty() { String::new() } else { format!(" by {}", item.users.join(", ")) };
+            lines.push(format!("{}{by}", happened(item.action, &item.object)));
+            lines.extend(details(&item.fields, item.note.as_deref()));
+        }
+        if diff.items.is_empty() {
+            lines.push("No differences that you may see.".to_owned());
+        }
+        if !diff.unread.is_empty() {
+            lines.push(format!("Older changes are no longer kept for: {}.", diff.unread.join(", ")));
+        }
+        if diff.truncated {
+            lines.push("There are too many changes, and the oldest are missing: choose a namespace or a shorter time.".to_owned());
+        }
+        Ok(lines)
+    }
+}
+
+impl Undelete {
+    pub fn run(self) -> anyhow::Result<()> {
+        restore("undelete", &self.selection, &[("to", &self.to)], &[("dryRun", self.dry_run)], self.json)
+    }
+}
+
+impl Rollback {
+    pub fn run(self) -> anyhow::Result<()> {
+        let before = self.before.map(|revision| revision.to_string());
+        let flags = [("dryRun", self.dry_run), ("prune", self.prune)];
+        restore("rollback", &self.selection, &[("to", &self.to), ("before", &before)], &flags, self.json)
+    }
+}
+
+fn restore(
+    command: &str,
+    selection: &Selection,
+    values: &[(&str, &Option<String>)],
+    flags: &[(&str, bool)],
+    json: bool,
+) -> anyhow::Result<()> {
+    let is_named = selection.object.as_ref().map_or(selection.namespace.is_some(), |object| object.contains('/'));
+    ensure!(is_named, "name one object or one namespace, such as deployment/web or namespace/shop");
+    let report: Report = program::block_on(Box::pin(async {
+        let (api, mut query) = selection.open(false).await?;
+        add(&mut query, values, flags);
+        ask::<Report>(&api, Method::POST, command, &query).await
+    }))??;
+    print(&if json { as_json(&report)? } else { describe(&report) })?;
+    let failed = report.steps.iter().filter(|step| step.error.is_some()).count();
+    ensure!(
+        report.complete,
+        "{failed} of {} steps failed; when the cause is gone, run the command again with --to {}",
+        report.steps.len(),
+        report.revision
+    );
+    Ok(())
+}
+
+fn describe(report: &Report) -> Vec<String> {
+    let mut lines = vec![format!("As of {:.0} (revision {}):", report.time, report.revision)];
+    for step in &report.steps {
+        let verb = match (step.action, report.dry_run) {
+            _ if step.error.is_some() => "FAILED",
+            (Verb::Skip, _) => "skipped",
+            (Verb::Create, false) => "created",
+            (Verb::Create, true) => "would create",
+            (Verb::Update, false) => "updated",
+            (Verb::Update, true) => "would update",
+            (Verb::Delete, false) => "deleted",
+            (Verb::Delete, true) => "would delete",
+        };
+        lines.push(format!("{verb} {}", name(&step.object)));
+        lines.extend(details(&step.fields, step.error.as_deref().or(step.note.as_deref())));
+    }
+    if report.steps.is_empty() {
+        lines.push("Nothing to do.".to_owned());
+    }
+    lines
+}
+
+fn add(query: &mut Query, values: &[(&str, &Option<String>)], flags: &[(&str, bool)]) {
+    for (key, value) in values {
+        if let Some(value) = value {
+            query.push(key, value.as_str());
+        }
+    }
+    for (key, _) in flags.iter().filter(|(_, is_set)| *is_set) {
+        query.push(key, "true");
+    }
+}
+
+async fn ask<T: DeserializeOwned>(api: &Api, method: Method, service: &str, query: &Query) -> anyhow::Result<T> {
+    let answer = Box::pin(api.json(method, &format!("/kontiki/v1/{service}?{}", query.encode()), None)).await;
+    let unserved = api::Status::no_such_resource().message;
+    match answer {
+        Err(error) if error.to_string() == unserved => {
+            Err(error).context("the server has no history: it is switched off, or the context is one of a past moment")
+        }
+        answer => answer,
+    }
+}
+
+fn happened(action: Action, object: &Object) -> String {
+    let verb = match action {
+        Action::Created => "created",
+        Action::Updated => "updated",
+        Action::Deleted => "deleted",
+    };
+    format!("{verb} {}", name(object))
+}
+
+fn name(object: &Object) -> String {
+    let kind = if object.kind.is_empty() { object.resource.clone() } else { object.kind.to_lowercase() };
+    match (object.name.as_str(), object.namespace.as_str()) {
+        ("", _) => object.resource.clone(),
+        (name, "") => format!("{kind}/{name}"),
+        (name, namespace) => format!("{kind}/{name} in {namespace}"),
+    }
+}
+
+fn details(fields: &Fields, note: Option<&str>) -> Vec<String> {
+    let value = |value: &Option<Value>| value.as_ref().map_or("(none)".to_owned(), Value::to_string);
+    let changes = fields.changes.iter().map(|field| match field.hidden {
+        true => format!("{}: (hidden)", field.path),
+        false => format!("{}: {} -> {}", field.path, value(&field.old), value(&field.new)),
+    });
+    let more = (fields.omitted > 0).then(|| format!("and {} more fields", fields.omitted));
+    changes.chain(more).chain(note.map(str::to_owned)).map(|line| format!("    {line}")).collect()
+}
+
+fn as_json(value: &impl serde::Serialize) -> anyhow::Result<Vec<String>> {
+    Ok(serde_json::to_string_pretty(value)?.lines().map(str::to_owned).collect())
+}
+
+/// Names and values are other people's text, and must not steer the terminal.
+fn print(lines: &[String]) -> anyhow::Result<()> {
+    let text: String = lines.iter().map(|line| line.replace(char::is_control, "\u{fffd}") + "\n").collect();
+    match std::io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,269 @@
+//! Applies the plan of a restore as requests of the caller. A step that fails does not stop the others, unless they need its object.
+
+use std::collections::BTreeSet;
+
+use api::{GroupVersionResource, Reason, Status, meta, objects::Target};
+use apiserver::endpoint::{Access, encode};
+use http::Method;
+use registry::{Caller, Resource};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{
+    content::{self, Rebinding},
+    is_container, is_definitions,
+    load::{Gap, find},
+    plan::{Key, Task},
+};
+use crate::{
+    limits,
+    rights::Rights,
+    selection::{self, is_namespaces},
+    wire::{Fields, Object, Step, Verb},
+};
+
+pub struct Writer<'a> {
+    access: &'a Access,
+    caller: &'a Caller,
+    rights: Rights<'a>,
+    root: &'a Key,
+    dry_run: bool,
+    /// Whether the root is a namespace or a definition that this restore has created.
+    is_container_new: bool,
+    /// What the report says about the step under way.
+    notes: Vec<String>,
+}
+
+impl<'a> Writer<'a> {
+    pub fn new(access: &'a Access, caller: &'a Caller, rights: Rights<'a>, root: &'a Key, dry_run: bool) -> Self {
+        Self { access, caller, rights, root, dry_run, is_container_new: false, notes: Vec::new() }
+    }
+
+    /// Fails if nothing could be done: the only step has failed, or the one that all others need.
+    pub async fn apply(mut self, tasks: Vec<Task<'_>>, gaps: Vec<Gap>, deadline: Instant) -> Result<Vec<Step>, Status> {
+        let (mut steps, mut refused, mut ownerless) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let is_alone = tasks.len() == 1;
+        for task in tasks {
+            let Task { key, item, verb, fields, note } = task;
+            if let Err(refusal) = self.may_read(key).await {
+                // Not even the name is the caller's to see.
+                if verb != Verb::Skip && refused.insert(key.resource.clone()) {
+                    let kind = Key { resource: key.resource.clone(), namespace: String::new(), name: String::new() };
+                    steps.push(failed(&kind, &item.row, refusal.message));
+                }
+                continue;
+            }
+            self.notes.extend(note);
+            let outcome = match (verb, &item.then, &item.now) {
+                (Verb::Skip, ..) => Ok(()),
+                _ if Instant::now() >= deadline => Err(Status::timeout("the time for one request is over: ask again for the rest")),
+                (Verb::Create, Some(then), _) => Box::pin(self.create(key, &item.row, then)).await.map(|has_owners| {
+                    if !has_owners {
+                        ownerless.push((steps.len(), key, &item.row, then));
+                    }
+                }),
+                (Verb::Update, Some(then), _) => Box::pin(self.update(key, &item.row, then)).await,
+                (Verb::Delete, _, Some(now)) => self.delete(key, &item.row, now).await,
+                _ => Ok(()),
+            };
+            let error = match outcome {
+                Err(status) if key == self.root && (is_alone || (verb == Verb::Create && is_container(&key.resource))) => {
+                    return Err(status);
+                }
+                outcome => outcome.err().map(|status| status.message),
+            };
+            let note = Some(std::mem::take(&mut self.notes).join("; ")).filter(|note| !note.is_empty());
+            steps.push(Step { action: verb, object: object(key, &item.row), fields, note, error });
+        }
+        for (at, key, row, then) in ownerless {
+            if let Err(status) = Box::pin(self.adopt(key, row, then)).await {
+                steps[at].error = Some(format!("it is back, but without its owner: {}", status.message));
+            }
+        }
+        for gap in gaps {
+            if self.may_read(&gap.key).await.is_ok() {
+                steps.push(failed(&gap.key, &gap.row, gap.why));
+            }
+        }
+        Ok(steps)
+    }
+
+    async fn may_read(&mut self, key: &Key) -> Result<(), Status> {
+        let name = if key == self.root { key.name.as_str() } else { "" };
+        self.rights.read(&key.resource, &key.namespace, name).await
+    }
+
+    /// Answers whether the object has all of its owners.
+    async fn create(&mut self, key: &Key, row: &Resource, then: &Value) -> Result<bool, Status> {
+        let mut object = content::for_create(&key.resource, then);
+        let volume = self.prepare_claim(key, &mut object).await?;
+        if self.dry_run && self.is_container_new {
+            // Nothing can be admitted into what does not exist.
+            return self.rights.require("create", &key.resource, &key.namespace, "").await.map(|()| true);
+        }
+        if row.is_custom() && !self.is_served(row).await {
+            let why = format!("its definition is gone: undelete customresourcedefinition/{} first", key.resource);
+            return Err(Status::failure(Reason::NotFound, why));
+        }
+        let owners = self.owners(key, then).await?;
+        let has_owners = self.dry_run || owners.len() == content::owners(then).count();
+        if !owners.is_empty() {
+            object["metadata"]["ownerReferences"] = owners.into();
+        }
+        let created = match self.write(Method::POST, &path(row, &key.namespace, ""), key, object).await {
+            // The cluster is quicker at giving a new namespace its ServiceAccount.
+            Err(status) if status.is(Reason::AlreadyExists) && self.is_container_new && is_namespaces(&self.root.resource) => {
+                return self.update(key, row, then).await.map(|()| has_owners);
+            }
+            created => created?,
+        };
+        if key == self.root && is_container(&key.resource) {
+            self.is_container_new = true;
+            if self.dry_run {
+                self.notes.push("of its contents a dry run checks only your rights, not admission".to_owned());
+            }
+        }
+        if let Some(volume) = volume.filter(|_| !self.dry_run) {
+            let patch = json!({
+                "metadata": {"resourceVersion": meta::resource_version(&volume)},
+                "spec": {"claimRef": {"uid": meta::uid(&created), "resourceVersion": null}},
+            });
+            let uri = format!("/api/v1/persistentvolumes/{}", encode(meta::name(&volume)));
+            self.access.json(self.caller, Method::PATCH, &uri, Some(&patch)).await?;
+        }
+        Ok(has_owners)
+    }
+
+    /// Decides about the volume of a claim. Answers the volume if the caller has to bind it.
+    async fn prepare_claim(&mut self, key: &Key, object: &mut Value) -> Result<Option<Value>, Status> {
+        let Some(name) = content::volume(&key.resource, object).map(str::to_owned) else { return Ok(None) };
+        let volume = self.get(GroupVersionResource::new("", "v1", "persistentvolumes"), "", &name).await?;
+        let rebinding = content::rebinding(object, volume.as_ref());
+        if rebinding == Rebinding::Impossible {
+            content::forget_volume(object);
+            self.notes.push(format!("its data is NOT back: the volume {name} is gone or another claim's, so it gets a new one"));
+            return Ok(None);
+        }
+        if rebinding == Rebinding::ByCaller {
+            self.rights.require("patch", &selection::resource("", "persistentvolumes"), "", &name).await?;
+        }
+        self.notes.push(format!("with its volume {name}"));
+        Ok(volume.filter(|_| rebinding == Rebinding::ByCaller))
+    }
+
+    /// Whether a custom resource is served. One whose definition was just restored takes a moment.
+    async fn is_served(&self, row: &Resource) -> bool {
+        let is_coming = self.is_container_new && is_definitions(&self.root.resource);
+        let deadline = Instant::now() + limits::DEFINITION_WAIT_MAX;
+        while self.access.registry().resource(&row.gvr()).await.is_none() {
+            if !is_coming || Instant::now() >= deadline {
+                return false;
+            }
+            tokio::time::sleep(limits::DEFINITION_POLL).await;
+        }
+        true
+    }
+
+    /// The references of an old object to those of its owners that exist, with the UIDs of today. With a reference to another
+    /// UID, the garbage collector would delete the object at once.
+    async fn owners(&self, key: &Key, then: &Value) -> Result<Vec<Value>, Status> {
+        let catalog = self.access.registry().catalog();
+        let (references, mut found): (Vec<Value>, _) = (content::owners(then).cloned().collect(), Vec::new());
+        for mut reference in references {
+            let group = reference["apiVersion"].as_str().and_then(|text| text.split_once('/')).map_or("", |(group, _)| group);
+            let row = catalog.rows().iter().find(|row| row.group == group && reference["kind"] == row.kind.as_str());
+            let Some(row) = row.filter(|row| row.location.is_some()) else { continue };
+            let namespace = if row.namespaced { key.namespace.as_str() } else { "" };
+            let owner = self.get(row.gvr(), namespace, reference["name"].as_str().unwrap_or_default()).await?;
+            if let Some(owner) = owner.filter(|owner| !meta::is_terminating(owner)) {
+                reference["uid"] = meta::uid(&owner).into();
+                found.push(reference);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Gives an object the owners that were created after it.
+    async fn adopt(&self, key: &Key, row: &Resource, then: &Value) -> Result<(), Status> {
+        let owners = self.owners(key, then).await?;
+        if !owners.is_empty() {
+            let patch = json!({"metadata": {"ownerReferences": owners}});
+            self.access.json(self.caller, Method::PATCH, &path(row, &key.namespace, &key.name), Some(&patch)).await?;
+        }
+        Ok(())
+    }
+
+    async fn update(&mut self, key: &Key, row: &Resource, then: &Value) -> Result<(), Status> {
+        let mut attempts = 1;
+        loop {
+            let now = find(self.access.registry(), row, key).await?;
+            let now = now.ok_or_else(|| Status::not_found(&key.resource, &key.name))?;
+            let object = content::for_update(&key.resource, then, &now);
+            match self.write(Method::PUT, &path(row, &key.namespace, &key.name), key, object).await {
+                Err(status) if status.is(Reason::Conflict) && attempts < limits::WRITE_ATTEMPTS_MAX => attempts += 1,
+                outcome => return outcome.map(drop),
+            }
+        }
+    }
+
+    async fn delete(&self, key: &Key, row: &Resource, now: &Value) -> Result<(), Status> {
+        let mut options = json!({"propagationPolicy": "Background", "preconditions": {"uid": meta::uid(now)}});
+        if self.dry_run {
+            options["dryRun"] = json!(["All"]);
+        }
+        match self.access.json(self.caller, Method::DELETE, &path(row, &key.namespace, &key.name), Some(&options)).await {
+            Err(status) if !status.is(Reason::NotFound) => Err(status),
+            _ => Ok(()),
+        }
+    }
+
+    /// Sends an object. A Service is sent again without each address that is taken.
+    async fn write(&mut self, method: Method, path: &str, key: &Key, mut object: Value) -> Result<Value, Status> {
+        let uri = format!("{path}?fieldManager=kontiki-history{}", if self.dry_run { "&dryRun=All" } else { "" });
+        let mut attempts = 1;
+        loop {
+            let refusal = match self.access.json(self.caller, method.clone(), &uri, Some(&object)).await {
+                Err(refusal) if key.resource == selection::resource("", "services") && attempts < limits::WRITE_ATTEMPTS_MAX => refusal,
+                outcome => return outcome,
+            };
+            let note = content::give_up_address(&mut object, &refusal).ok_or(refusal)?;
+            self.notes.push(note);
+            attempts += 1;
+        }
+    }
+
+    async fn get(&self, resource: GroupVersionResource, namespace: &str, name: &str) -> Result<Option<Value>, Status> {
+        match self.access.registry().get(&Target::new(resource, namespace, name), "").await {
+            Ok(json) => serde_json::from_slice(&json).map(Some).map_err(Status::internal),
+            Err(status) if status.is(Reason::NotFound) => Ok(None),
+            Err(status) => Err(status),
+        }
+    }
+}
+
+fn path(row: &Resource, namespace: &str, name: &str) -> String {
+    let mut path = format!("/{}/{}", if row.group.is_empty() { "api" } else { "apis" }, row.api_version());
+    if row.namespaced {
+        path += &format!("/namespaces/{}", encode(namespace));
+    }
+    path += &format!("/{}", row.plural);
+    if !name.is_empty() {
+        path += &format!("/{}", encode(name));
+    }
+    path
+}
+
+fn object(key: &Key, row: &Resource) -> Object {
+    Object {
+        group: row.group.clone(),
+        version: row.version.clone(),
+        resource: row.plural.clone(),
+        kind: row.kind.clone(),
+        namespace: key.namespace.clone(),
+        name: key.name.clone(),
+    }
+}
+
+fn failed(key: &Key, row: &Resource, why: String) -> Step {
+    Step { action: Verb::Skip, object: object(key, row), fields: Fields::default(), note: None, error: Some(why) }
+}

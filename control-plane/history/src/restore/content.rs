@@ -1,0 +1,252 @@
+//! What of an old object is written again, and what belongs to the cluster of today. Pure.
+
+use api::{GroupResource, Status, meta};
+use serde_json::{Value, json};
+
+/// What the server and controllers keep in every object.
+const ASSIGNED: [&[&str]; 10] = [
+    &["status"],
+    &["metadata", "uid"],
+    &["metadata", "resourceVersion"],
+    &["metadata", "generation"],
+    &["metadata", "creationTimestamp"],
+    &["metadata", "managedFields"],
+    &["metadata", "finalizers"],
+    &["metadata", "ownerReferences"],
+    &["metadata", "deletionTimestamp"],
+    &["metadata", "annotations", "deployment.kubernetes.io/revision"],
+];
+
+/// What a Job derives from its UID.
+const OF_JOB: [&[&str]; 5] = [
+    &["spec", "selector"],
+    &["spec", "template", "metadata", "labels", "controller-uid"],
+    &["spec", "template", "metadata", "labels", "batch.kubernetes.io/controller-uid"],
+    &["metadata", "labels", "controller-uid"],
+    &["metadata", "labels", "batch.kubernetes.io/controller-uid"],
+];
+
+const OF_POD: [&[&str]; 2] = [&["spec", "nodeName"], &["spec", "ephemeralContainers"]];
+
+/// A token names the UID of its ServiceAccount, so it is issued anew.
+const OF_TOKEN: [&[&str]; 2] = [&["data"], &["metadata", "annotations", "kubernetes.io/service-account.uid"]];
+
+const BINDING: [&[&str]; 2] = [
+    &["metadata", "annotations", "pv.kubernetes.io/bind-completed"],
+    &["metadata", "annotations", "pv.kubernetes.io/bound-by-controller"],
+];
+
+/// What ties a claim to its volume.
+const PROVISIONING: [&[&str]; 4] = [
+    &["spec", "volumeName"],
+    &["metadata", "annotations", "volume.kubernetes.io/selected-node"],
+    &["metadata", "annotations", "volume.kubernetes.io/storage-provisioner"],
+    &["metadata", "annotations", "volume.beta.kubernetes.io/storage-provisioner"],
+];
+
+const ADDRESSES: [&[&str]; 2] = [&["spec", "clusterIP"], &["spec", "clusterIPs"]];
+
+pub fn owners(object: &Value) -> impl Iterator<Item = &Value> {
+    object["metadata"]["ownerReferences"].as_array().into_iter().flatten()
+}
+
+pub fn owner_uids(object: &Value) -> impl Iterator<Item = &str> {
+    owners(object).filter_map(|owner| owner["uid"].as_str())
+}
+
+/// The reference to the owner that manages an object.
+pub fn controller(object: &Value) -> Option<&Value> {
+    owners(object).find(|owner| owner["controller"] == true)
+}
+
+fn is_core(resource: &GroupResource, plural: &str) -> bool {
+    resource.group.is_empty() && resource.resource == plural
+}
+
+pub fn is_claims(resource: &GroupResource) -> bool {
+    is_core(resource, "persistentvolumeclaims")
+}
+
+/// Whether no controller could make the object again as it was: data, or a password that fits the data.
+pub fn holds_state(resource: &GroupResource, object: &Value) -> bool {
+    (is_claims(resource) || is_core(resource, "secrets")) && controller(object).is_none_or(|owner| owner["kind"] != "Pod")
+}
+
+/// Whether it is a Job or a pod that has done its work.
+pub fn has_finished(resource: &GroupResource, object: &Value) -> bool {
+    let status = &object["status"];
+    match resource.to_string().as_str() {
+        "pods" => status["phase"] == "Succeeded" || status["phase"] == "Failed",
+        "jobs.batch" => status["conditions"].as_array().into_iter().flatten().any(|condition| {
+            (condition["type"] == "Complete" || condition["type"] == "Failed") && condition["status"] == "True"
+        }),
+        _ => false,
+    }
+}
+
+/// The volume, if the object is a claim that has one.
+pub fn volume<'a>(resource: &GroupResource, object: &'a Value) -> Option<&'a str> {
+    object["spec"]["volumeName"].as_str().filter(|name| is_claims(resource) && !name.is_empty())
+}
+
+/// The fields that the cluster gives an object anew when it is created.
+fn assigned(resource: &GroupResource, object: &Value) -> Vec<&'static [&'static str]> {
+    let of_kind: &[&'static [&'static str]] = match resource.to_string().as_str() {
+        "jobs.batch" if object["spec"]["manualSelector"] != true => &OF_JOB,
+        "pods" => &OF_POD,
+        "secrets" if object["type"] == "kubernetes.io/service-account-token" => &OF_TOKEN,
+        "persistentvolumeclaims" => &BINDING,
+        _ => &[],
+    };
+    ASSIGNED.iter().chain(of_kind).copied().collect()
+}
+
+/// The old object as a new one, without owners.
+pub fn for_create(resource: &GroupResource, then: &Value) -> Value {
+    let mut object = then.clone();
+    for path in assigned(resource, then) {
+        put(&mut object, path, None);
+    }
+    object
+}
+
+/// The old content in the object of today.
+pub fn for_update(resource: &GroupResource, then: &Value, now: &Value) -> Value {
+    let mut kept = assigned(resource, then);
+    let has_address = |service: &Value| service["spec"]["type"] != "ExternalName";
+    match resource.to_string().as_str() {
+        "services" if has_address(then) && has_address(now) => kept.extend(ADDRESSES),
+        // A claim can only grow.
+        "persistentvolumeclaims" => {
+            kept.extend(PROVISIONING);
+            kept.push(&["spec"]);
+        }
+        "persistentvolumes" => kept.push(&["spec", "claimRef"]),
+        _ => {}
+    }
+    let mut object = then.clone();
+    for path in kept {
+        put(&mut object, path, path.iter().try_fold(now, |parent, key| parent.get(*key)));
+    }
+    object
+}
+
+/// Sets or removes a field.
+fn put(object: &mut Value, path: &[&str], value: Option<&Value>) {
+    let (Some((key, rest)), Some(fields)) = (path.split_first(), object.as_object_mut()) else { return };
+    match (rest, value) {
+        ([], None) => drop(fields.remove(*key)),
+        ([], Some(value)) => drop(fields.insert((*key).to_owned(), value.clone())),
+        (_, Some(_)) => put(fields.entry(*key).or_insert_with(|| json!({})), rest, value),
+        (_, None) => {
+            let Some(child) = fields.get_mut(*key) else { return };
+            let is_empty = |value: &Value| value.as_object().is_some_and(|fields| fields.is_empty());
+            let was_empty = is_empty(child);
+            put(child, rest, None);
+            if !was_empty && is_empty(child) {
+                fields.remove(*key);
+            }
+        }
+    }
+}
+
+/// Lets the server choose the address or port of a Service that it has refused, and says so. `None` if that was not the reason.
+pub fn give_up_address(service: &mut Value, refusal: &Status) -> Option<String> {
+    let field = refusal.details.as_ref()?.causes.iter().map(|cause| cause.field.as_str()).find(|field| {
+        field.starts_with("spec.clusterIP") || field.ends_with(".nodePort") || *field == "spec.healthCheckNodePort"
+    })?;
+    if field.starts_with("spec.clusterIP") {
+        let address = service["spec"]["clusterIP"].as_str().filter(|address| *address != "None")?.to_owned();
+        for path in ADDRESSES {
+            put(service, path, None);
+        }
+        return Some(format!("its address {address} is no longer free, so it has another"));
+    }
+    let pointer = format!("/{}", field.replace(['.', '['], "/").replace(']', ""));
+    let (parent, key) = pointer.rsplit_once('/')?;
+    let port = service.pointer_mut(parent)?.as_object_mut()?.remove(key)?;
+    Some(format!("its node port {port} is no longer free, so it has another"))
+}
+
+/// How a claim that is made again comes by its old volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rebinding {
+    /// The volume is free, or waits for this claim: controllers bind the two.
+    Automatic,
+    /// The volume remembers the UID of the old claim, and must be told the new one.
+    ByCaller,
+    /// The volume is gone, or another claim's.
+    Impossible,
+}
+
+pub fn rebinding(claim: &Value, volume: Option<&Value>) -> Rebinding {
+    let Some(volume) = volume.filter(|volume| !meta::is_terminating(volume)) else { return Rebinding::Impossible };
+    let reference = &volume["spec"]["claimRef"];
+    if reference.is_null() {
+        return Rebinding::Automatic;
+    }
+    if reference["namespace"] != meta::namespace(claim) || reference["name"] != meta::name(claim) {
+        return Rebinding::Impossible;
+    }
+    let waits = meta::annotation(volume, "pv.kubernetes.io/provisioned-by") == Some("kontiki.io/local")
+        && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete";
+    if waits || reference["uid"].is_null() { Rebinding::Automatic } else { Rebinding::ByCaller }
+}
+
+/// Makes a claim ask for a new volume.
+pub fn forget_volume(claim: &mut Value) {
+    for path in PROVISIONING {
+        put(claim, path, None);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::Cause;
+
+    use super::*;
+    use crate::selection::resource;
+
+    #[test]
+    fn a_new_object_has_nothing_that_named_the_old_one() {
+        let labels = json!({"app": "a", "controller-uid": "u"});
+        let job = json!({"metadata": {"name": "j", "uid": "u", "resourceVersion": "7", "finalizers": ["f"]}, "status": {"active": 1},
+            "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}}}});
+        let expected = json!({"metadata": {"name": "j"}, "spec": {"template": {"metadata": {"labels": {"app": "a"}}}}});
+        assert_eq!(for_create(&resource("batch", "jobs"), &job), expected);
+    }
+
+    #[test]
+    fn an_update_keeps_identity_status_and_address() {
+        let service = |uid: &str, address: &str, port: u16| {
+            json!({"metadata": {"uid": uid}, "status": {"of": uid}, "spec": {"clusterIP": address, "ports": [{"port": port}]}})
+        };
+        let updated = for_update(&resource("", "services"), &service("old", "10.0.0.1", 80), &service("new", "10.0.0.2", 81));
+        assert_eq!(updated, service("new", "10.0.0.2", 80));
+    }
+
+    #[test]
+    fn a_service_gives_up_only_what_is_taken() {
+        let mut service = json!({"spec": {"clusterIP": "10.0.0.1", "clusterIPs": ["10.0.0.1"], "ports": [{"nodePort": 1}, {"nodePort": 2}]}});
+        let refusal = |field: &str| Status::invalid("", "Service", "s", vec![Cause::invalid(field, &Value::Null, "taken")]);
+        assert!(give_up_address(&mut service, &refusal("spec.selector")).is_none());
+        assert!(give_up_address(&mut service, &refusal("spec.ports[1].nodePort")).is_some());
+        assert!(give_up_address(&mut service, &refusal("spec.clusterIPs")).is_some());
+        assert_eq!(service, json!({"spec": {"ports": [{"nodePort": 1}, {}]}}));
+        assert!(give_up_address(&mut service, &refusal("spec.clusterIPs")).is_none());
+    }
+
+    #[test]
+    fn a_claim_takes_no_volume_of_another() {
+        let claim = json!({"metadata": {"namespace": "a", "name": "data"}});
+        let of = |namespace: &str, policy: &str| {
+            let volume = json!({"metadata": {"annotations": {"pv.kubernetes.io/provisioned-by": "kontiki.io/local"}},
+                "spec": {"persistentVolumeReclaimPolicy": policy, "claimRef": {"namespace": namespace, "name": "data", "uid": "u"}}});
+            rebinding(&claim, Some(&volume))
+        };
+        assert_eq!(of("a", "Delete"), Rebinding::Automatic);
+        assert_eq!(of("a", "Retain"), Rebinding::ByCaller);
+        assert_eq!(of("b", "Delete"), Rebinding::Impossible);
+        assert_eq!(rebinding(&claim, None), Rebinding::Impossible);
+    }
+}

@@ -1,0 +1,107 @@
+//! Undelete and rollback: finds the moment, loads the objects of then and now, plans, and applies the plan as the caller.
+
+mod apply;
+mod content;
+mod load;
+mod plan;
+
+use api::{GroupResource, Reason, Status};
+use apiserver::endpoint::{Access, Call};
+use registry::{
+    Registry,
+    past::{Changes, Moment},
+};
+use tokio::time::Instant;
+
+pub use self::content::controller;
+use self::{
+    apply::Writer,
+    load::Loader,
+    plan::{Intent, Key},
+};
+use crate::{
+    limits,
+    rights::Rights,
+    selection::{self, Selection, is_namespaces},
+    timeline::Write,
+    wire::{Action, Report},
+};
+
+/// What a restore may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// Create what is missing.
+    Undelete,
+    /// Also give what exists its earlier content.
+    Rollback,
+}
+
+pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Status> {
+    let (registry, query) = (access.registry(), &call.query);
+    let deadline = Instant::now() + limits::RESTORE_TIME_MAX;
+    let Selection { resource, namespace, name } = Selection::of(query, &registry.catalog())?;
+    let is_namespace = resource.is_none();
+    let root = match resource {
+        Some(resource) if !name.is_empty() => Key { resource, namespace, name },
+        None if !namespace.is_empty() => {
+            Key { resource: selection::resource("", "namespaces"), namespace: String::new(), name: namespace }
+        }
+        _ => return Err(Status::bad_request("name one object, or one namespace")),
+    };
+    let mut rights = Rights::new(access, &call.caller);
+    rights.read(&root.resource, &root.namespace, &root.name).await?;
+    let moment = match (selection::moment(query, "to")?, selection::before(query)?) {
+        (Some(_), Some(_)) => return Err(Status::bad_request("give either to or before")),
+        (Some(moment), None) => moment,
+        (None, Some(revision)) => Moment::Revision(revision),
+        (None, None) if mode == Mode::Rollback && is_namespace => {
+            return Err(Status::bad_request("the rollback of a namespace needs a moment"));
+        }
+        (None, None) => before_last(registry, &root, mode).await?,
+    };
+    let point = registry.resolve(moment).await?;
+    let past = registry.at(Moment::Revision(point.revision)).await?;
+    let mut loader = Loader::new(registry, &past, mode);
+    Box::pin(loader.load(&root, is_namespace)).await?;
+    let Loader { items, gaps, .. } = loader;
+
+    let intent = Intent { mode, prune: query.flag("prune"), root: &root };
+    let tasks = plan::plan(&items, intent);
+    let dry_run = query.flag("dryRun");
+    let writer = Writer::new(access, &call.caller, rights, &root, dry_run);
+    let steps = Box::pin(writer.apply(tasks, gaps, deadline)).await?;
+    let complete = steps.iter().all(|step| step.error.is_none());
+    Ok(Report { time: point.time, revision: point.revision, dry_run, complete, steps })
+}
+
+/// The moment before the last deletion of an object or, for a rollback, before its last change.
+async fn before_last(registry: &Registry, root: &Key, mode: Mode) -> Result<Moment, Status> {
+    let Key { resource, namespace, name } = root.clone();
+    let mut asked = Changes { resource: Some(resource), namespace, name, ..Changes::default() };
+    let deadline = Instant::now() + limits::DIFF_SCAN_MAX;
+    loop {
+        let page = registry.changes(&asked).await?;
+        for change in page.changes {
+            let write = Write::new(change);
+            if write.meaning().is_some_and(|action| mode == Mode::Rollback || action == Action::Deleted) {
+                return Ok(Moment::Revision(write.change.revision - 1));
+            }
+        }
+        match page.next.filter(|_| Instant::now() < deadline) {
+            Some(until) => asked.until = until,
+            None => break,
+        }
+    }
+    let what = if mode == Mode::Undelete { "deletion" } else { "change" };
+    let oldest = registry.oldest(Some(&root.resource)).await?.time;
+    Err(Status::failure(Reason::NotFound, format!("no {what} of {root} was found; its past is kept since {oldest:.0}")))
+}
+
+fn is_definitions(resource: &GroupResource) -> bool {
+    resource.group == "apiextensions.k8s.io" && resource.resource == "customresourcedefinitions"
+}
+
+/// Whether other objects cannot exist without an object of this resource.
+fn is_container(resource: &GroupResource) -> bool {
+    is_namespaces(resource) || is_definitions(resource)
+}

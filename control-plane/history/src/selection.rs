@@ -1,0 +1,111 @@
+//! What a request is about: which objects, and which moments.
+
+use api::{GroupResource, Reason, Status};
+use apiserver::endpoint::Query;
+use jiff::Timestamp;
+use registry::{Catalog, Resource, past::Moment};
+
+/// Objects by resource, namespace and name. What is empty selects all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    pub resource: Option<GroupResource>,
+    /// Empty for a resource that has no namespaces.
+    pub namespace: String,
+    pub name: String,
+}
+
+impl Selection {
+    pub fn of(query: &Query, catalog: &Catalog) -> Result<Self, Status> {
+        let (mut namespace, name) = (query.text("namespace"), query.text("name"));
+        let (mut asked, group) = (query.text("resource"), query.text("group"));
+        if [&namespace, &name, &asked, &group].iter().any(|text| text.contains(['/', '\0'])) {
+            return Err(Status::bad_request("resource, namespace and name must not contain a slash"));
+        }
+        if asked.is_empty() && !name.is_empty() {
+            return Err(Status::bad_request("a name needs a resource"));
+        }
+        if asked.is_empty() {
+            return Ok(Self { resource: None, namespace, name });
+        }
+        if !group.is_empty() {
+            asked = format!("{asked}.{group}");
+        }
+        let asked = asked.to_ascii_lowercase();
+        let (word, group) = asked.split_once('.').map_or((asked.as_str(), None), |(a, b)| (a, Some(b)));
+        let fits = |row: &Resource| {
+            row.location.is_some()
+                && group.is_none_or(|group| row.group == group)
+                && (row.plural == word
+                    || row.kind.eq_ignore_ascii_case(word)
+                    || row.singular == word
+                    || row.short_names.iter().any(|short| short == word))
+        };
+        let resource = match (catalog.rows().iter().find(|row| fits(row)), group) {
+            (Some(row), _) if row.namespaced && namespace.is_empty() && !name.is_empty() => {
+                return Err(Status::bad_request(format!("the name of a {} needs a namespace", row.kind)));
+            }
+            (Some(row), _) => {
+                if !row.namespaced {
+                    namespace.clear();
+                }
+                row.group_resource()
+            }
+            // Its definition may have been deleted.
+            (None, Some(group)) => resource(group, word),
+            (None, None) => {
+                let why = format!("there is no resource {word:?}; write one whose definition is gone as PLURAL.GROUP");
+                return Err(Status::failure(Reason::NotFound, why));
+            }
+        };
+        Ok(Self { resource: Some(resource), namespace, name })
+    }
+}
+
+pub fn resource(group: &str, plural: &str) -> GroupResource {
+    GroupResource { group: group.to_owned(), resource: plural.to_owned() }
+}
+
+pub fn is_secrets(resource: &GroupResource) -> bool {
+    resource.group.is_empty() && resource.resource == "secrets"
+}
+
+pub fn is_namespaces(resource: &GroupResource) -> bool {
+    resource.group.is_empty() && resource.resource == "namespaces"
+}
+
+pub fn moment(query: &Query, key: &str) -> Result<Option<Moment>, Status> {
+    query.get(key).filter(|text| !text.is_empty()).map(|text| Moment::parse(text, Timestamp::now())).transpose()
+}
+
+/// The revision before the one that the parameter `before` names.
+pub fn before(query: &Query) -> Result<Option<i64>, Status> {
+    let Some(text) = query.get("before").filter(|text| !text.is_empty()) else { return Ok(None) };
+    // Revision 0 would mean the newest.
+    let revision = text.parse::<i64>().ok().filter(|revision| *revision > 1);
+    let revision = revision.ok_or_else(|| Status::bad_request(format!("before: {text:?} is no revision above 1")))?;
+    Ok(Some(revision - 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resources_are_named_as_for_kubectl() {
+        let catalog = Catalog::builtin();
+        let of = |query: &str| match Selection::of(&Query::parse(query), &catalog) {
+            Ok(found) => format!("{} {}", found.resource.unwrap_or_default(), found.namespace),
+            Err(status) => status.code.to_string(),
+        };
+        for name in ["deploy", "Deployment", "deployments.apps", "deployments&group=apps"] {
+            assert_eq!(of(&format!("resource={name}&namespace=a")), "deployments.apps a");
+        }
+        // A binding in a namespace must not open the past of what has none.
+        assert_eq!(of("resource=node&namespace=a&name=n"), "nodes ");
+        assert_eq!(of("resource=widgets.example.com&namespace=a"), "widgets.example.com a");
+        assert_eq!(of("resource=widgets"), "404");
+        for bad in ["name=x", "resource=pods&name=x", "namespace=a%2Fb"] {
+            assert_eq!(of(bad), "400", "{bad}");
+        }
+    }
+}

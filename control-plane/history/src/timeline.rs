@@ -1,0 +1,328 @@
+//! The writes of the past as people read them: one by one as a history, or summed up as a difference.
+
+use std::collections::{BTreeMap, BTreeSet, btree_map};
+
+use api::{GroupResource, Reason, Status, meta};
+use apiserver::endpoint::{Access, Call};
+use registry::{
+    Catalog, Registry,
+    past::{self, Change, Changes, Moment, Point},
+};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use crate::{
+    fields::{self, View},
+    limits,
+    restore::controller,
+    rights::Rights,
+    selection::{self, Selection, is_namespaces, is_secrets},
+    wire::{Action, Diff, Difference, Entry, Fields, History, Object},
+};
+
+/// One write, with both sides parsed.
+pub struct Write {
+    pub change: Change,
+    before: Option<Value>,
+    after: Option<Value>,
+}
+
+impl Write {
+    pub fn new(change: Change) -> Self {
+        let before = change.before.as_ref().and_then(|json| serde_json::from_slice(json).ok());
+        let after = change.after.as_ref().and_then(|json| serde_json::from_slice(json).ok());
+        Self { change, before, after }
+    }
+
+    /// What it means to a person, if anything; see [`meaning`].
+    pub fn meaning(&self) -> Option<Action> {
+        meaning(self.literal(), self.before.as_ref(), self.after.as_ref())
+    }
+
+    fn literal(&self) -> Action {
+        match self.change.action {
+            past::Action::Created => Action::Created,
+            past::Action::Updated => Action::Updated,
+            past::Action::Deleted => Action::Deleted,
+        }
+    }
+
+    fn is_controlled(&self) -> bool {
+        self.before.iter().chain(&self.after).any(|object| controller(object).is_some())
+    }
+
+    fn object(&self, catalog: &Catalog) -> Object {
+        let Change { resource, namespace, name, .. } = &self.change;
+        let row = catalog.rows().iter().find(|row| row.group == resource.group && row.plural == resource.resource);
+        let stored = self.after.as_ref().or(self.before.as_ref());
+        let text = |key: &str| stored.and_then(|object| object[key].as_str()).unwrap_or_default();
+        let version = text("apiVersion").rsplit('/').next().unwrap_or_default();
+        Object {
+            group: resource.group.clone(),
+            version: row.map_or(version, |row| row.version.as_str()).to_owned(),
+            resource: resource.resource.clone(),
+            kind: row.map_or(text("kind"), |row| row.kind.as_str()).to_owned(),
+            namespace: namespace.clone(),
+            name: name.clone(),
+        }
+    }
+}
+
+/// An object is deleted by who asks for it, not by the controller that takes the last finalizer off. A write that changes only status
+/// means nothing. A side that is missing from an update could not be read.
+fn meaning(literal: Action, before: Option<&Value>, after: Option<&Value>) -> Option<Action> {
+    if before.is_some_and(meta::is_terminating) {
+        return None;
+    }
+    match (literal, before, after) {
+        (Action::Updated, _, Some(after)) if meta::is_terminating(after) => Some(Action::Deleted),
+        (Action::Updated, Some(before), Some(after)) => {
+            let found = fields::compare(before, after, View { hides_values: true, ..View::default() });
+            (!found.changes.is_empty()).then_some(Action::Updated)
+        }
+        _ => Some(literal),
+    }
+}
+
+/// Reads the writes that a caller has selected and may see, page by page into the past.
+struct Scan<'a> {
+    registry: &'a Registry,
+    rights: Rights<'a>,
+    selection: Selection,
+    /// Whether noise is wanted too.
+    all: bool,
+    /// The next page; `None` after the last.
+    next: Option<Changes>,
+    /// The values of Secrets are shown only to who names one and may read its past.
+    shows_secrets: bool,
+}
+
+impl<'a> Scan<'a> {
+    async fn open(access: &'a Access, call: &'a Call, after: i64, until: i64) -> Result<Scan<'a>, Status> {
+        let registry = access.registry();
+        let selection = Selection::of(&call.query, &registry.catalog())?;
+        let mut rights = Rights::new(access, &call.caller);
+        let Selection { resource, namespace, name } = selection.clone();
+        let mut shows_secrets = false;
+        if let Some(resource) = resource.as_ref().filter(|_| !(namespace.is_empty() && name.is_empty())) {
+            rights.follow(resource, &namespace, &name).await?;
+            shows_secrets = !name.is_empty() && rights.read(resource, &namespace, &name).await.is_ok();
+        }
+        let all = call.query.flag("all");
+        // Most writes of a cluster are the status of its pods.
+        let is_cluster = resource.is_none() && namespace.is_empty();
+        let skip = if is_cluster && !all { vec![selection::resource("", "pods")] } else { Vec::new() };
+        let next = Some(Changes { resource, namespace, name, skip, after, until, limit: 0 });
+        Ok(Scan { registry, rights, selection, all, next, shows_secrets })
+    }
+
+    async fn page(&mut self) -> Result<Vec<Change>, Status> {
+        let Some(asked) = self.next.take() else { return Ok(Vec::new()) };
+        tokio::task::yield_now().await;
+        let page = self.registry.changes(&asked).await?;
+        self.next = page.next.map(|until| Changes { until, ..asked });
+        let mut visible = Vec::new();
+        for change in page.changes {
+            // The right to get objects is not the right to learn their names.
+            let is_named = !self.selection.name.is_empty()
+                || (is_namespaces(&change.resource) && change.name == self.selection.namespace);
+            let name = if is_named { change.name.as_str() } else { "" };
+            match self.rights.follow(&change.resource, &change.namespace, name).await {
+                Ok(()) => visible.push(change),
+                Err(refusal) if refusal.is(Reason::Forbidden) => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(visible)
+    }
+
+    /// Whether objects that controllers make are left out.
+    fn is_quiet(&self) -> bool {
+        !self.all && self.selection.resource.is_none()
+    }
+
+    fn compare(&self, resource: &GroupResource, before: Option<&Value>, after: Option<&Value>) -> Fields {
+        let view = View { with_status: self.all, hides_values: is_secrets(resource) && !self.shows_secrets };
+        before.zip(after).map(|(before, after)| fields::compare(before, after, view)).unwrap_or_default()
+    }
+}
+
+pub async fn history(access: &Access, call: &Call) -> Result<History, Status> {
+    let (registry, query) = (access.registry(), &call.query);
+    let limit = match query.get("limit") {
+        None => limits::ENTRIES_DEFAULT,
+        Some(text) => text.parse::<usize>().map_err(|_| Status::bad_request("limit must be a number"))?,
+    };
+    let limit = limit.clamp(1, limits::ENTRIES_MAX);
+    let oldest = registry.oldest(None).await?;
+    let after = match selection::moment(query, "from")? {
+        Some(from) => start(registry, from).await?.0.revision,
+        None => 0,
+    };
+    let to = match selection::moment(query, "to")? {
+        Some(to) => Some(registry.resolve(to).await?.revision),
+        None => None,
+    };
+    let until = selection::before(query)?.into_iter().chain(to).min().unwrap_or(0);
+    let mut scan = Scan::open(access, call, after, until).await?;
+    let (catalog, deadline) = (registry.catalog(), Instant::now() + limits::HISTORY_SCAN_MAX);
+    let mut items: Vec<Entry> = Vec::new();
+    loop {
+        for change in scan.page().await? {
+            // The writes of one revision stay on one page.
+            if let Some(last) = items.last().filter(|last| items.len() >= limit && last.revision != change.revision) {
+                let next = Some(last.revision);
+                return Ok(History { items, next, oldest: oldest.time });
+            }
+            items.extend(entry(&scan, &catalog, Write::new(change)));
+        }
+        if scan.next.is_none() || items.len() >= limit || Instant::now() >= deadline {
+            let next = scan.next.as_ref().map(|next| next.until + 1);
+            return Ok(History { items, next, oldest: oldest.time });
+        }
+    }
+}
+
+fn entry(scan: &Scan<'_>, catalog: &Catalog, write: Write) -> Option<Entry> {
+    // What a person does to a pod is news. What its controller does is not.
+    if scan.is_quiet() && write.is_controlled() && write.change.user.starts_with("system:") {
+        return None;
+    }
+    let action = if scan.all { write.literal() } else { write.meaning()? };
+    let fields = match action {
+        Action::Updated => scan.compare(&write.change.resource, write.before.as_ref(), write.after.as_ref()),
+        Action::Created | Action::Deleted => Fields::default(),
+    };
+    let object = write.object(catalog);
+    let Change { revision, time, user, impersonator, unreadable, .. } = write.change;
+    Some(Entry { revision, time, user, impersonator, action, object, fields, note: unreadable })
+}
+
+/// The moment or, if that is no longer kept, the oldest that is; and whether it is the oldest.
+async fn start(registry: &Registry, from: Moment) -> Result<(Point, bool), Status> {
+    match registry.resolve(from).await {
+        Ok(point) => Ok((point, false)),
+        Err(status) if status.is(Reason::Expired) => Ok((registry.oldest(None).await?, true)),
+        Err(status) => Err(status),
+    }
+}
+
+/// The writes to one object between two moments.
+struct Span {
+    object: Object,
+    users: Vec<String>,
+    /// What the earliest write did, and the state before it.
+    first: (Action, Option<Value>),
+    /// What the latest write did, and the state after it.
+    last: (Action, Option<Value>),
+    note: Option<String>,
+}
+
+pub async fn diff(access: &Access, call: &Call) -> Result<Diff, Status> {
+    let (registry, query) = (access.registry(), &call.query);
+    let from = selection::moment(query, "from")?.ok_or_else(|| Status::bad_request("from is required"))?;
+    let (from, clamped) = start(registry, from).await?;
+    let to = match selection::moment(query, "to")? {
+        Some(to) => Some(registry.resolve(to).await?),
+        None => None,
+    };
+    if to.is_some_and(|to| to.revision < from.revision) {
+        return Err(Status::bad_request("from must not be later than to"));
+    }
+    let mut scan = Scan::open(access, call, from.revision, to.map_or(0, |to| to.revision)).await?;
+    let (spans, truncated) = spans(&mut scan).await?;
+    let resources: BTreeSet<GroupResource> = spans.keys().map(|key| key.1.clone()).collect();
+    let mut unread = Vec::new();
+    for resource in resources.into_iter().chain(scan.selection.resource.clone()) {
+        if registry.oldest(Some(&resource)).await?.revision > from.revision {
+            unread.push(resource.to_string());
+        }
+    }
+    unread.dedup();
+    let difference = |((_, resource, _), span): (Key, Span)| {
+        let action = sum(span.first.0, span.last.0)?;
+        let fields = match action {
+            Action::Updated => scan.compare(&resource, span.first.1.as_ref(), span.last.1.as_ref()),
+            Action::Created | Action::Deleted => Fields::default(),
+        };
+        let is_as_before = action == Action::Updated && fields.changes.is_empty() && span.note.is_none();
+        (!is_as_before).then_some(Difference { action, users: span.users, object: span.object, fields, note: span.note })
+    };
+    let items = spans.into_iter().filter_map(difference).collect();
+    Ok(Diff { from: from.time, to: to.map(|to| to.time), clamped, items, truncated, unread })
+}
+
+/// Namespace, resource and name.
+type Key = (String, GroupResource, String);
+
+/// The spans of all objects, and whether a bound ended the scan.
+async fn spans(scan: &mut Scan<'_>) -> Result<(BTreeMap<Key, Span>, bool), Status> {
+    let (catalog, deadline) = (scan.registry.catalog(), Instant::now() + limits::DIFF_SCAN_MAX);
+    let (mut spans, mut bytes) = (BTreeMap::<Key, Span>::new(), 0);
+    while scan.next.is_some() {
+        if Instant::now() >= deadline {
+            return Ok((spans, true));
+        }
+        for change in scan.page().await? {
+            let write = Write::new(change);
+            let action = if scan.all { Some(write.literal()) } else { write.meaning() };
+            let Some(action) = action.filter(|_| !(scan.is_quiet() && write.is_controlled())) else { continue };
+            if spans.len() >= limits::DIFF_OBJECTS_MAX || bytes > limits::LOADED_BYTES_MAX {
+                return Ok((spans, true));
+            }
+            let object = write.object(&catalog);
+            let Write { change, before, after } = write;
+            let span = match spans.entry((change.namespace, change.resource, change.name)) {
+                btree_map::Entry::Occupied(known) => known.into_mut(),
+                btree_map::Entry::Vacant(free) => {
+                    bytes += change.before.iter().chain(&change.after).map(|json| json.len()).sum::<usize>();
+                    free.insert(Span { object, users: Vec::new(), first: (action, None), last: (action, after), note: None })
+                }
+            };
+            span.first = (action, before);
+            span.note = change.unreadable.or(span.note.take());
+            if !change.user.is_empty() && span.users.len() < limits::USERS_MAX && !span.users.contains(&change.user) {
+                span.users.push(change.user);
+            }
+        }
+    }
+    Ok((spans, false))
+}
+
+/// What a run of writes did in all, from its first and its last.
+fn sum(first: Action, last: Action) -> Option<Action> {
+    match (first == Action::Created, last == Action::Deleted) {
+        (true, true) => None,
+        (true, false) => Some(Action::Created),
+        (false, true) => Some(Action::Deleted),
+        (false, false) => Some(Action::Updated),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_deletion_belongs_to_who_asked_for_it_and_status_is_no_news() {
+        let live = json!({"metadata": {}, "spec": {"a": 1}});
+        let ending = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}, "spec": {"a": 1}});
+        assert_eq!(meaning(Action::Updated, Some(&live), Some(&ending)), Some(Action::Deleted));
+        assert_eq!(meaning(Action::Deleted, Some(&ending), None), None);
+        assert_eq!(meaning(Action::Deleted, Some(&live), None), Some(Action::Deleted));
+        let ready = json!({"metadata": {}, "spec": {"a": 1}, "status": {"ready": true}});
+        assert_eq!(meaning(Action::Updated, Some(&live), Some(&ready)), None);
+        let other = json!({"metadata": {}, "spec": {"a": 2}});
+        assert_eq!(meaning(Action::Updated, Some(&live), Some(&other)), Some(Action::Updated));
+        assert_eq!(meaning(Action::Updated, None, Some(&other)), Some(Action::Updated));
+    }
+
+    #[test]
+    fn what_came_and_went_is_no_difference() {
+        assert_eq!(sum(Action::Created, Action::Deleted), None);
+        assert_eq!(sum(Action::Created, Action::Updated), Some(Action::Created));
+        assert_eq!(sum(Action::Deleted, Action::Created), Some(Action::Updated));
+    }
+}
