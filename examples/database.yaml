@@ -4,7 +4,7 @@
 #   kubectl exec log-0 -- cat /data/starts
 #   kubectl delete pod log-0                 # a new one takes its place, with the same volume
 #   kubectl exec log-0 -- cat /data/starts   # both starts are there
-#   kubectl delete -f examples/database.yaml && kubectl delete pvc -l app=log   # the data goes with the claims
+#   kubectl delete -f examples/database.yaml && kubectl delete pvc -l app=log   # the data goes an hour after the claims
 apiVersion: v1
 kind: Service
 metadata:

@@ -2,11 +2,11 @@
 
 use std::io::Write as _;
 
+use ::history::wire::{self, Action, Fields, Object, Report, Verb};
 use anyhow::{Context as _, bail, ensure};
 use apiserver::endpoint::Query;
 use clap::Args;
 use commands::program;
-use ::history::wire::{self, Action, Fields, Object, Report, Verb};
 use http::Method;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -90,7 +90,9 @@ pub struct Diff {
 /// Creates what is missing and changes nothing that exists, with your rights and through admission. What controllers make is left to
 /// them. A claim gets its volume back if that still exists, and a CustomResourceDefinition its objects.
 #[derive(Args)]
-#[command(after_help = "Examples:\n  kontiki undelete namespace/shop --dry-run\n  kontiki undelete configmap/settings -n shop\n  kontiki undelete -n shop --to -10m")]
+#[command(
+    after_help = "Examples:\n  kontiki undelete namespace/shop --dry-run\n  kontiki undelete configmap/settings -n shop\n  kontiki undelete -n shop --to -10m"
+)]
 pub struct Undelete {
     #[command(flatten)]
     selection: Selection,
@@ -110,7 +112,9 @@ pub struct Undelete {
 /// Updates what has changed and creates what is missing, with your rights and through admission. What controllers make is left to them,
 /// and the data in volumes stays as it is.
 #[derive(Args)]
-#[command(after_help = "Examples:\n  kontiki rollback deployment/web\n  kontiki rollback namespace/shop --to -1h --dry-run")]
+#[command(
+    after_help = "Examples:\n  kontiki rollback deployment/web\n  kontiki rollback namespace/shop --to -1h --dry-run"
+)]
 pub struct Rollback {
     #[command(flatten)]
     selection: Selection,
@@ -164,7 +168,11 @@ impl History {
         let (api, mut query) = self.selection.open(self.all_namespaces).await?;
         if self.purge {
             let done: wire::Purged = ask(&api, Method::POST, "purge", &query).await?;
-            return if self.json { as_json(&done) } else { Ok(vec![format!("Old values erased: {}", done.purged)]) };
+            return if self.json {
+                as_json(&done)
+            } else {
+                Ok(vec![format!("Old values erased: {}", done.purged)])
+            };
         }
         add(&mut query, &[("from", &self.from), ("to", &self.to)], &[("all", self.all)]);
         let limit = usize::try_from(self.limit)?;
@@ -220,10 +228,14 @@ impl Diff {
         }
         let mut lines = Vec::new();
         if diff.clamped {
-            lines.push(format!("The cluster's past begins at {:.0}, so the comparison starts there.", diff.from));
+            lines.push(format!(
+                "The cluster's past begins at {:.0}, so the comparison starts there.",
+                diff.from
+            ));
         }
         for item in &diff.items {
-            let by = if item.users.is_empty() { String::new() } else { format!(" by {}", item.users.join(", ")) };
+            let by =
+                if item.users.is_empty() { String::new() } else { format!(" by {}", item.users.join(", ")) };
             lines.push(format!("{}{by}", happened(item.action, &item.object)));
             lines.extend(details(&item.fields, item.note.as_deref()));
         }
@@ -261,7 +273,8 @@ fn restore(
     flags: &[(&str, bool)],
     json: bool,
 ) -> anyhow::Result<()> {
-    let is_named = selection.object.as_ref().map_or(selection.namespace.is_some(), |object| object.contains('/'));
+    let is_named =
+        selection.object.as_ref().map_or(selection.namespace.is_some(), |object| object.contains('/'));
     ensure!(is_named, "name one object or one namespace, such as deployment/web or namespace/shop");
     let report: Report = program::block_on(Box::pin(async {
         let (api, mut query) = selection.open(false).await?;
@@ -312,13 +325,17 @@ fn add(query: &mut Query, values: &[(&str, &Option<String>)], flags: &[(&str, bo
     }
 }
 
-async fn ask<T: DeserializeOwned>(api: &Api, method: Method, service: &str, query: &Query) -> anyhow::Result<T> {
+async fn ask<T: DeserializeOwned>(
+    api: &Api,
+    method: Method,
+    service: &str,
+    query: &Query,
+) -> anyhow::Result<T> {
     let answer = Box::pin(api.json(method, &format!("/kontiki/v1/{service}?{}", query.encode()), None)).await;
     let unserved = api::Status::no_such_resource().message;
     match answer {
-        Err(error) if error.to_string() == unserved => {
-            Err(error).context("the server has no history: it is switched off, or the context is one of a past moment")
-        }
+        Err(error) if error.to_string() == unserved => Err(error)
+            .context("the server has no history: it is switched off, or the context is one of a past moment"),
         answer => answer,
     }
 }

@@ -21,7 +21,10 @@
 //!
 //! Nothing runs and nothing is held between requests.
 
-#![allow(clippy::result_large_err, reason = "a Status is built once per refused request and moved, never copied")]
+#![allow(
+    clippy::result_large_err,
+    reason = "a Status is built once per refused request and moved, never copied"
+)]
 
 mod fields;
 mod limits;
@@ -50,7 +53,10 @@ pub fn serve(access: &Access) {
         ("rollback", Operation::Restore(Mode::Rollback), limits::COMPARISONS_MAX),
         ("purge", Operation::Purge, limits::COMPARISONS_MAX),
     ] {
-        access.serve(name, Arc::new(Route { access: access.clone(), operation, turns: Semaphore::new(at_once) }));
+        access.serve(
+            name,
+            Arc::new(Route { access: access.clone(), operation, turns: Semaphore::new(at_once) }),
+        );
     }
 }
 
@@ -100,7 +106,9 @@ async fn purge(access: &Access, call: &Call) -> Result<wire::Purged, Status> {
         return Err(Status::bad_request("only the past of one Secret can be purged"));
     }
     for verb in ["delete", registry::past::VERB] {
-        access.require(&call.caller, Action { verb, resource: "secrets", namespace, name, ..Action::default() }).await?;
+        access
+            .require(&call.caller, Action { verb, resource: "secrets", namespace, name, ..Action::default() })
+            .await?;
     }
     Ok(wire::Purged { purged: access.registry().purge_secret(namespace, name).await? })
 }

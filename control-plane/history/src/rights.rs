@@ -20,15 +20,27 @@ impl<'a> Rights<'a> {
     }
 
     /// Requires the right to read the past of one object or, without a name, of all in the namespace.
-    pub async fn read(&mut self, resource: &GroupResource, namespace: &str, name: &str) -> Result<(), Status> {
+    pub async fn read(
+        &mut self,
+        resource: &GroupResource,
+        namespace: &str,
+        name: &str,
+    ) -> Result<(), Status> {
         self.require(if name.is_empty() { "list" } else { "get" }, resource, namespace, name).await?;
         self.require(past::VERB, resource, namespace, name).await
     }
 
     /// Requires the right to learn who changed which field. Of a Secret that is less than its old values, and every reader has it.
-    pub async fn follow(&mut self, resource: &GroupResource, namespace: &str, name: &str) -> Result<(), Status> {
+    pub async fn follow(
+        &mut self,
+        resource: &GroupResource,
+        namespace: &str,
+        name: &str,
+    ) -> Result<(), Status> {
         if is_secrets(resource) {
-            return self.require(if name.is_empty() { "list" } else { "get" }, resource, namespace, name).await;
+            return self
+                .require(if name.is_empty() { "list" } else { "get" }, resource, namespace, name)
+                .await;
         }
         self.read(resource, namespace, name).await
     }
@@ -45,7 +57,14 @@ impl<'a> Rights<'a> {
         if let Some(known) = self.known.get(&key) {
             return known.clone();
         }
-        let action = Action { verb, group: &resource.group, resource: &resource.resource, subresource: "", namespace, name };
+        let action = Action {
+            verb,
+            group: &resource.group,
+            resource: &resource.resource,
+            subresource: "",
+            namespace,
+            name,
+        };
         let decision = self.access.require(self.caller, action).await;
         self.known.insert(key, decision.clone());
         decision

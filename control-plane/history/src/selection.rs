@@ -2,7 +2,6 @@
 
 use api::{GroupResource, Reason, Status};
 use apiserver::endpoint::Query;
-use jiff::Timestamp;
 use registry::{Catalog, Resource, past::Moment};
 
 /// Objects by resource, namespace and name. What is empty selects all.
@@ -53,7 +52,9 @@ impl Selection {
             // Its definition may have been deleted.
             (None, Some(group)) => resource(group, word),
             (None, None) => {
-                let why = format!("there is no resource {word:?}; write one whose definition is gone as PLURAL.GROUP");
+                let why = format!(
+                    "there is no resource {word:?}; write one whose definition is gone as PLURAL.GROUP"
+                );
                 return Err(Status::failure(Reason::NotFound, why));
             }
         };
@@ -74,7 +75,7 @@ pub fn is_namespaces(resource: &GroupResource) -> bool {
 }
 
 pub fn moment(query: &Query, key: &str) -> Result<Option<Moment>, Status> {
-    query.get(key).filter(|text| !text.is_empty()).map(|text| Moment::parse(text, Timestamp::now())).transpose()
+    query.get(key).filter(|text| !text.is_empty()).map(Moment::parse_now).transpose()
 }
 
 /// The revision before the one that the parameter `before` names.
@@ -82,7 +83,8 @@ pub fn before(query: &Query) -> Result<Option<i64>, Status> {
     let Some(text) = query.get("before").filter(|text| !text.is_empty()) else { return Ok(None) };
     // Revision 0 would mean the newest.
     let revision = text.parse::<i64>().ok().filter(|revision| *revision > 1);
-    let revision = revision.ok_or_else(|| Status::bad_request(format!("before: {text:?} is no revision above 1")))?;
+    let revision =
+        revision.ok_or_else(|| Status::bad_request(format!("before: {text:?} is no revision above 1")))?;
     Ok(Some(revision - 1))
 }
 

@@ -53,7 +53,8 @@ impl Write {
 
     fn object(&self, catalog: &Catalog) -> Object {
         let Change { resource, namespace, name, .. } = &self.change;
-        let row = catalog.rows().iter().find(|row| row.group == resource.group && row.plural == resource.resource);
+        let row =
+            catalog.rows().iter().find(|row| row.group == resource.group && row.plural == resource.resource);
         let stored = self.after.as_ref().or(self.before.as_ref());
         let text = |key: &str| stored.and_then(|object| object[key].as_str()).unwrap_or_default();
         let version = text("apiVersion").rsplit('/').next().unwrap_or_default();
@@ -170,7 +171,9 @@ pub async fn history(access: &Access, call: &Call) -> Result<History, Status> {
     loop {
         for change in scan.page().await? {
             // The writes of one revision stay on one page.
-            if let Some(last) = items.last().filter(|last| items.len() >= limit && last.revision != change.revision) {
+            if let Some(last) =
+                items.last().filter(|last| items.len() >= limit && last.revision != change.revision)
+            {
                 let next = Some(last.revision);
                 return Ok(History { items, next, oldest: oldest.time });
             }
@@ -246,7 +249,13 @@ pub async fn diff(access: &Access, call: &Call) -> Result<Diff, Status> {
             Action::Created | Action::Deleted => Fields::default(),
         };
         let is_as_before = action == Action::Updated && fields.changes.is_empty() && span.note.is_none();
-        (!is_as_before).then_some(Difference { action, users: span.users, object: span.object, fields, note: span.note })
+        (!is_as_before).then_some(Difference {
+            action,
+            users: span.users,
+            object: span.object,
+            fields,
+            note: span.note,
+        })
     };
     let items = spans.into_iter().filter_map(difference).collect();
     Ok(Diff { from: from.time, to: to.map(|to| to.time), clamped, items, truncated, unread })
@@ -266,7 +275,9 @@ async fn spans(scan: &mut Scan<'_>) -> Result<(BTreeMap<Key, Span>, bool), Statu
         for change in scan.page().await? {
             let write = Write::new(change);
             let action = if scan.all { Some(write.literal()) } else { write.meaning() };
-            let Some(action) = action.filter(|_| !(scan.is_quiet() && write.is_controlled())) else { continue };
+            let Some(action) = action.filter(|_| !(scan.is_quiet() && write.is_controlled())) else {
+                continue;
+            };
             if spans.len() >= limits::DIFF_OBJECTS_MAX || bytes > limits::LOADED_BYTES_MAX {
                 return Ok((spans, true));
             }
@@ -276,12 +287,21 @@ async fn spans(scan: &mut Scan<'_>) -> Result<(BTreeMap<Key, Span>, bool), Statu
                 btree_map::Entry::Occupied(known) => known.into_mut(),
                 btree_map::Entry::Vacant(free) => {
                     bytes += change.before.iter().chain(&change.after).map(|json| json.len()).sum::<usize>();
-                    free.insert(Span { object, users: Vec::new(), first: (action, None), last: (action, after), note: None })
+                    free.insert(Span {
+                        object,
+                        users: Vec::new(),
+                        first: (action, None),
+                        last: (action, after),
+                        note: None,
+                    })
                 }
             };
             span.first = (action, before);
             span.note = change.unreadable.or(span.note.take());
-            if !change.user.is_empty() && span.users.len() < limits::USERS_MAX && !span.users.contains(&change.user) {
+            if !change.user.is_empty()
+                && span.users.len() < limits::USERS_MAX
+                && !span.users.contains(&change.user)
+            {
                 span.users.push(change.user);
             }
         }

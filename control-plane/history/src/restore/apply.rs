@@ -35,12 +35,23 @@ pub struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub fn new(access: &'a Access, caller: &'a Caller, rights: Rights<'a>, root: &'a Key, dry_run: bool) -> Self {
+    pub fn new(
+        access: &'a Access,
+        caller: &'a Caller,
+        rights: Rights<'a>,
+        root: &'a Key,
+        dry_run: bool,
+    ) -> Self {
         Self { access, caller, rights, root, dry_run, is_container_new: false, notes: Vec::new() }
     }
 
     /// Fails if nothing could be done: the only step has failed, or the one that all others need.
-    pub async fn apply(mut self, tasks: Vec<Task<'_>>, gaps: Vec<Gap>, deadline: Instant) -> Result<Vec<Step>, Status> {
+    pub async fn apply(
+        mut self,
+        tasks: Vec<Task<'_>>,
+        gaps: Vec<Gap>,
+        deadline: Instant,
+    ) -> Result<Vec<Step>, Status> {
         let (mut steps, mut refused, mut ownerless) = (Vec::new(), BTreeSet::new(), Vec::new());
         let is_alone = tasks.len() == 1;
         for task in tasks {
@@ -48,7 +59,8 @@ impl<'a> Writer<'a> {
             if let Err(refusal) = self.may_read(key).await {
                 // Not even the name is the caller's to see.
                 if verb != Verb::Skip && refused.insert(key.resource.clone()) {
-                    let kind = Key { resource: key.resource.clone(), namespace: String::new(), name: String::new() };
+                    let kind =
+                        Key { resource: key.resource.clone(), namespace: String::new(), name: String::new() };
                     steps.push(failed(&kind, &item.row, refusal.message));
                 }
                 continue;
@@ -56,18 +68,25 @@ impl<'a> Writer<'a> {
             self.notes.extend(note);
             let outcome = match (verb, &item.then, &item.now) {
                 (Verb::Skip, ..) => Ok(()),
-                _ if Instant::now() >= deadline => Err(Status::timeout("the time for one request is over: ask again for the rest")),
-                (Verb::Create, Some(then), _) => Box::pin(self.create(key, &item.row, then)).await.map(|has_owners| {
-                    if !has_owners {
-                        ownerless.push((steps.len(), key, &item.row, then));
-                    }
-                }),
+                _ if Instant::now() >= deadline => {
+                    Err(Status::timeout("the time for one request is over: ask again for the rest"))
+                }
+                (Verb::Create, Some(then), _) => {
+                    Box::pin(self.create(key, &item.row, then)).await.map(|has_owners| {
+                        if !has_owners {
+                            ownerless.push((steps.len(), key, &item.row, then));
+                        }
+                    })
+                }
                 (Verb::Update, Some(then), _) => Box::pin(self.update(key, &item.row, then)).await,
                 (Verb::Delete, _, Some(now)) => self.delete(key, &item.row, now).await,
                 _ => Ok(()),
             };
             let error = match outcome {
-                Err(status) if key == self.root && (is_alone || (verb == Verb::Create && is_container(&key.resource))) => {
+                Err(status)
+                    if key == self.root
+                        && (is_alone || (verb == Verb::Create && is_container(&key.resource))) =>
+                {
                     return Err(status);
                 }
                 outcome => outcome.err().map(|status| status.message),
@@ -102,7 +121,8 @@ impl<'a> Writer<'a> {
             return self.rights.require("create", &key.resource, &key.namespace, "").await.map(|()| true);
         }
         if row.is_custom() && !self.is_served(row).await {
-            let why = format!("its definition is gone: undelete customresourcedefinition/{} first", key.resource);
+            let why =
+                format!("its definition is gone: undelete customresourcedefinition/{} first", key.resource);
             return Err(Status::failure(Reason::NotFound, why));
         }
         let owners = self.owners(key, then).await?;
@@ -112,7 +132,11 @@ impl<'a> Writer<'a> {
         }
         let created = match self.write(Method::POST, &path(row, &key.namespace, ""), key, object).await {
             // The cluster is quicker at giving a new namespace its ServiceAccount.
-            Err(status) if status.is(Reason::AlreadyExists) && self.is_container_new && is_namespaces(&self.root.resource) => {
+            Err(status)
+                if status.is(Reason::AlreadyExists)
+                    && self.is_container_new
+                    && is_namespaces(&self.root.resource) =>
+            {
                 return self.update(key, row, then).await.map(|()| has_owners);
             }
             created => created?,
@@ -120,7 +144,8 @@ impl<'a> Writer<'a> {
         if key == self.root && is_container(&key.resource) {
             self.is_container_new = true;
             if self.dry_run {
-                self.notes.push("of its contents a dry run checks only your rights, not admission".to_owned());
+                self.notes
+                    .push("of its contents a dry run checks only your rights, not admission".to_owned());
             }
         }
         if let Some(volume) = volume.filter(|_| !self.dry_run) {
@@ -141,7 +166,9 @@ impl<'a> Writer<'a> {
         let rebinding = content::rebinding(object, volume.as_ref());
         if rebinding == Rebinding::Impossible {
             content::forget_volume(object);
-            self.notes.push(format!("its data is NOT back: the volume {name} is gone or another claim's, so it gets a new one"));
+            self.notes.push(format!(
+                "its data is NOT back: the volume {name} is gone or another claim's, so it gets a new one"
+            ));
             return Ok(None);
         }
         if rebinding == Rebinding::ByCaller {
@@ -170,11 +197,18 @@ impl<'a> Writer<'a> {
         let catalog = self.access.registry().catalog();
         let (references, mut found): (Vec<Value>, _) = (content::owners(then).cloned().collect(), Vec::new());
         for mut reference in references {
-            let group = reference["apiVersion"].as_str().and_then(|text| text.split_once('/')).map_or("", |(group, _)| group);
-            let row = catalog.rows().iter().find(|row| row.group == group && reference["kind"] == row.kind.as_str());
+            let group = reference["apiVersion"]
+                .as_str()
+                .and_then(|text| text.split_once('/'))
+                .map_or("", |(group, _)| group);
+            let row = catalog
+                .rows()
+                .iter()
+                .find(|row| row.group == group && reference["kind"] == row.kind.as_str());
             let Some(row) = row.filter(|row| row.location.is_some()) else { continue };
             let namespace = if row.namespaced { key.namespace.as_str() } else { "" };
-            let owner = self.get(row.gvr(), namespace, reference["name"].as_str().unwrap_or_default()).await?;
+            let owner =
+                self.get(row.gvr(), namespace, reference["name"].as_str().unwrap_or_default()).await?;
             if let Some(owner) = owner.filter(|owner| !meta::is_terminating(owner)) {
                 reference["uid"] = meta::uid(&owner).into();
                 found.push(reference);
@@ -188,7 +222,9 @@ impl<'a> Writer<'a> {
         let owners = self.owners(key, then).await?;
         if !owners.is_empty() {
             let patch = json!({"metadata": {"ownerReferences": owners}});
-            self.access.json(self.caller, Method::PATCH, &path(row, &key.namespace, &key.name), Some(&patch)).await?;
+            self.access
+                .json(self.caller, Method::PATCH, &path(row, &key.namespace, &key.name), Some(&patch))
+                .await?;
         }
         Ok(())
     }
@@ -200,30 +236,49 @@ impl<'a> Writer<'a> {
             let now = now.ok_or_else(|| Status::not_found(&key.resource, &key.name))?;
             let object = content::for_update(&key.resource, then, &now);
             match self.write(Method::PUT, &path(row, &key.namespace, &key.name), key, object).await {
-                Err(status) if status.is(Reason::Conflict) && attempts < limits::WRITE_ATTEMPTS_MAX => attempts += 1,
+                Err(status) if status.is(Reason::Conflict) && attempts < limits::WRITE_ATTEMPTS_MAX => {
+                    attempts += 1
+                }
                 outcome => return outcome.map(drop),
             }
         }
     }
 
     async fn delete(&self, key: &Key, row: &Resource, now: &Value) -> Result<(), Status> {
-        let mut options = json!({"propagationPolicy": "Background", "preconditions": {"uid": meta::uid(now)}});
+        let mut options =
+            json!({"propagationPolicy": "Background", "preconditions": {"uid": meta::uid(now)}});
         if self.dry_run {
             options["dryRun"] = json!(["All"]);
         }
-        match self.access.json(self.caller, Method::DELETE, &path(row, &key.namespace, &key.name), Some(&options)).await {
+        match self
+            .access
+            .json(self.caller, Method::DELETE, &path(row, &key.namespace, &key.name), Some(&options))
+            .await
+        {
             Err(status) if !status.is(Reason::NotFound) => Err(status),
             _ => Ok(()),
         }
     }
 
     /// Sends an object. A Service is sent again without each address that is taken.
-    async fn write(&mut self, method: Method, path: &str, key: &Key, mut object: Value) -> Result<Value, Status> {
-        let uri = format!("{path}?fieldManager=kontiki-history{}", if self.dry_run { "&dryRun=All" } else { "" });
+    async fn write(
+        &mut self,
+        method: Method,
+        path: &str,
+        key: &Key,
+        mut object: Value,
+    ) -> Result<Value, Status> {
+        let uri =
+            format!("{path}?fieldManager=kontiki-history{}", if self.dry_run { "&dryRun=All" } else { "" });
         let mut attempts = 1;
         loop {
             let refusal = match self.access.json(self.caller, method.clone(), &uri, Some(&object)).await {
-                Err(refusal) if key.resource == selection::resource("", "services") && attempts < limits::WRITE_ATTEMPTS_MAX => refusal,
+                Err(refusal)
+                    if key.resource == selection::resource("", "services")
+                        && attempts < limits::WRITE_ATTEMPTS_MAX =>
+                {
+                    refusal
+                }
                 outcome => return outcome,
             };
             let note = content::give_up_address(&mut object, &refusal).ok_or(refusal)?;
@@ -232,7 +287,12 @@ impl<'a> Writer<'a> {
         }
     }
 
-    async fn get(&self, resource: GroupVersionResource, namespace: &str, name: &str) -> Result<Option<Value>, Status> {
+    async fn get(
+        &self,
+        resource: GroupVersionResource,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<Value>, Status> {
         match self.access.registry().get(&Target::new(resource, namespace, name), "").await {
             Ok(json) => serde_json::from_slice(&json).map(Some).map_err(Status::internal),
             Err(status) if status.is(Reason::NotFound) => Ok(None),
@@ -265,5 +325,11 @@ fn object(key: &Key, row: &Resource) -> Object {
 }
 
 fn failed(key: &Key, row: &Resource, why: String) -> Step {
-    Step { action: Verb::Skip, object: object(key, row), fields: Fields::default(), note: None, error: Some(why) }
+    Step {
+        action: Verb::Skip,
+        object: object(key, row),
+        fields: Fields::default(),
+        note: None,
+        error: Some(why),
+    }
 }

@@ -69,7 +69,8 @@ pub fn is_claims(resource: &GroupResource) -> bool {
 
 /// Whether no controller could make the object again as it was: data, or a password that fits the data.
 pub fn holds_state(resource: &GroupResource, object: &Value) -> bool {
-    (is_claims(resource) || is_core(resource, "secrets")) && controller(object).is_none_or(|owner| owner["kind"] != "Pod")
+    (is_claims(resource) || is_core(resource, "secrets"))
+        && controller(object).is_none_or(|owner| owner["kind"] != "Pod")
 }
 
 /// Whether it is a Job or a pod that has done its work.
@@ -78,7 +79,8 @@ pub fn has_finished(resource: &GroupResource, object: &Value) -> bool {
     match resource.to_string().as_str() {
         "pods" => status["phase"] == "Succeeded" || status["phase"] == "Failed",
         "jobs.batch" => status["conditions"].as_array().into_iter().flatten().any(|condition| {
-            (condition["type"] == "Complete" || condition["type"] == "Failed") && condition["status"] == "True"
+            (condition["type"] == "Complete" || condition["type"] == "Failed")
+                && condition["status"] == "True"
         }),
         _ => false,
     }
@@ -153,7 +155,9 @@ fn put(object: &mut Value, path: &[&str], value: Option<&Value>) {
 /// Lets the server choose the address or port of a Service that it has refused, and says so. `None` if that was not the reason.
 pub fn give_up_address(service: &mut Value, refusal: &Status) -> Option<String> {
     let field = refusal.details.as_ref()?.causes.iter().map(|cause| cause.field.as_str()).find(|field| {
-        field.starts_with("spec.clusterIP") || field.ends_with(".nodePort") || *field == "spec.healthCheckNodePort"
+        field.starts_with("spec.clusterIP")
+            || field.ends_with(".nodePort")
+            || *field == "spec.healthCheckNodePort"
     })?;
     if field.starts_with("spec.clusterIP") {
         let address = service["spec"]["clusterIP"].as_str().filter(|address| *address != "None")?.to_owned();
@@ -180,7 +184,9 @@ pub enum Rebinding {
 }
 
 pub fn rebinding(claim: &Value, volume: Option<&Value>) -> Rebinding {
-    let Some(volume) = volume.filter(|volume| !meta::is_terminating(volume)) else { return Rebinding::Impossible };
+    let Some(volume) = volume.filter(|volume| !meta::is_terminating(volume)) else {
+        return Rebinding::Impossible;
+    };
     let reference = &volume["spec"]["claimRef"];
     if reference.is_null() {
         return Rebinding::Automatic;
@@ -202,7 +208,7 @@ pub fn forget_volume(claim: &mut Value) {
 
 #[cfg(test)]
 mod tests {
-    use api::Cause;
+    use api::status::Cause;
 
     use super::*;
     use crate::selection::resource;
@@ -212,23 +218,28 @@ mod tests {
         let labels = json!({"app": "a", "controller-uid": "u"});
         let job = json!({"metadata": {"name": "j", "uid": "u", "resourceVersion": "7", "finalizers": ["f"]}, "status": {"active": 1},
             "spec": {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}}}});
-        let expected = json!({"metadata": {"name": "j"}, "spec": {"template": {"metadata": {"labels": {"app": "a"}}}}});
+        let expected =
+            json!({"metadata": {"name": "j"}, "spec": {"template": {"metadata": {"labels": {"app": "a"}}}}});
         assert_eq!(for_create(&resource("batch", "jobs"), &job), expected);
     }
 
     #[test]
     fn an_update_keeps_identity_status_and_address() {
-        let service = |uid: &str, address: &str, port: u16| {
-            json!({"metadata": {"uid": uid}, "status": {"of": uid}, "spec": {"clusterIP": address, "ports": [{"port": port}]}})
-        };
-        let updated = for_update(&resource("", "services"), &service("old", "10.0.0.1", 80), &service("new", "10.0.0.2", 81));
+        let service = |uid: &str, address: &str, port: u16| json!({"metadata": {"uid": uid}, "status": {"of": uid}, "spec": {"clusterIP": address, "ports": [{"port": port}]}});
+        let updated = for_update(
+            &resource("", "services"),
+            &service("old", "10.0.0.1", 80),
+            &service("new", "10.0.0.2", 81),
+        );
         assert_eq!(updated, service("new", "10.0.0.2", 80));
     }
 
     #[test]
     fn a_service_gives_up_only_what_is_taken() {
         let mut service = json!({"spec": {"clusterIP": "10.0.0.1", "clusterIPs": ["10.0.0.1"], "ports": [{"nodePort": 1}, {"nodePort": 2}]}});
-        let refusal = |field: &str| Status::invalid("", "Service", "s", vec![Cause::invalid(field, &Value::Null, "taken")]);
+        let refusal = |field: &str| {
+            Status::invalid("", "Service", "s", vec![Cause::invalid(field, &Value::Null, "taken")])
+        };
         assert!(give_up_address(&mut service, &refusal("spec.selector")).is_none());
         assert!(give_up_address(&mut service, &refusal("spec.ports[1].nodePort")).is_some());
         assert!(give_up_address(&mut service, &refusal("spec.clusterIPs")).is_some());

@@ -93,14 +93,21 @@ impl<'a> Loader<'a> {
         if NEVER.contains(&name.as_str()) {
             return Ok(());
         }
-        let keep: fn(&Resource, &Value) -> bool =
-            |row, object| content::holds_state(&row.group_resource(), object) || content::controller(object).is_none();
+        let keep: fn(&Resource, &Value) -> bool = |row, object| {
+            content::holds_state(&row.group_resource(), object) || content::controller(object).is_none()
+        };
         let (then, unreadable) = match self.list(true, row, namespace, keep).await {
             Ok(listed) => listed,
-            Err(status) if status.is(Reason::Expired) && SHORT_LIVED.contains(&name.as_str()) => return Ok(()),
+            Err(status) if status.is(Reason::Expired) && SHORT_LIVED.contains(&name.as_str()) => {
+                return Ok(());
+            }
             Err(status) if status.is(Reason::RequestEntityTooLarge) => return Err(status),
             Err(status) => {
-                let key = Key { resource: row.group_resource(), namespace: namespace.to_owned(), name: String::new() };
+                let key = Key {
+                    resource: row.group_resource(),
+                    namespace: namespace.to_owned(),
+                    name: String::new(),
+                };
                 self.gaps.push(Gap { key, row: row.clone(), why: status.message });
                 return Ok(());
             }
@@ -111,8 +118,9 @@ impl<'a> Loader<'a> {
         };
         for gap in unreadable {
             // What was there and cannot be read was not made since.
-            now.remove(&gap.key);
-            self.gaps.push(gap);
+            if now.remove(&gap.key).is_none() || self.mode == Mode::Rollback {
+                self.gaps.push(gap);
+            }
         }
         for (key, then) in then {
             let item = Item { row: row.clone(), then: Some(then), now: now.remove(&key) };
@@ -126,8 +134,12 @@ impl<'a> Loader<'a> {
 
     /// Loads what the loaded objects owned in their namespaces, and is missing.
     async fn dependents(&mut self, rows: &[Arc<Resource>]) -> Result<(), Status> {
-        let namespaces: BTreeSet<String> =
-            self.items.keys().map(|key| key.namespace.clone()).filter(|namespace| !namespace.is_empty()).collect();
+        let namespaces: BTreeSet<String> = self
+            .items
+            .keys()
+            .map(|key| key.namespace.clone())
+            .filter(|namespace| !namespace.is_empty())
+            .collect();
         let mut owned = Items::new();
         for namespace in namespaces.into_iter().take(limits::DEPENDENTS_NAMESPACES_MAX) {
             for row in rows {
@@ -135,7 +147,10 @@ impl<'a> Loader<'a> {
                 if NEVER.contains(&name.as_str()) || SHORT_LIVED.contains(&name.as_str()) {
                     continue;
                 }
-                match self.list(true, row, &namespace, |_, object| content::owners(object).next().is_some()).await {
+                match self
+                    .list(true, row, &namespace, |_, object| content::owners(object).next().is_some())
+                    .await
+                {
                     Ok((listed, _)) => {
                         for (key, then) in listed {
                             owned.insert(key, Item { row: row.clone(), then: Some(then), now: None });
@@ -175,16 +190,20 @@ impl<'a> Loader<'a> {
                 false => (self.present.list(&scope, &options).await?, Vec::new()),
             };
             for one in unreadable {
-                gaps.push(Gap { key: key(&one.namespace, &one.name), row: row.clone(), why: one.why.to_string() });
+                gaps.push(Gap { key: key(&one.namespace, &one.name), row: row.clone(), why: one.why });
             }
             for encoded in &page.items {
-                let object: Value = serde_json::from_slice(&encoded.json.bytes()).map_err(Status::internal)?;
+                let object: Value =
+                    serde_json::from_slice(&encoded.json.bytes()).map_err(Status::internal)?;
                 if keep(row, &object) && !(is_past && meta::is_terminating(&object)) {
                     self.bytes += encoded.json.len();
                     objects.insert(key(&encoded.namespace, &encoded.name), object);
                 }
                 if self.bytes > limits::LOADED_BYTES_MAX {
-                    let why = format!("the objects have more than {} MiB: restore them one by one", limits::LOADED_BYTES_MAX >> 20);
+                    let why = format!(
+                        "the objects have more than {} MiB: restore them one by one",
+                        limits::LOADED_BYTES_MAX >> 20
+                    );
                     return Err(Status::failure(Reason::RequestEntityTooLarge, why));
                 }
             }

@@ -94,7 +94,10 @@ async fn before_last(registry: &Registry, root: &Key, mode: Mode) -> Result<Mome
     }
     let what = if mode == Mode::Undelete { "deletion" } else { "change" };
     let oldest = registry.oldest(Some(&root.resource)).await?.time;
-    Err(Status::failure(Reason::NotFound, format!("no {what} of {root} was found; its past is kept since {oldest:.0}")))
+    Err(Status::failure(
+        Reason::NotFound,
+        format!("no {what} of {root} was found; its past is kept since {oldest:.0}"),
+    ))
 }
 
 fn is_definitions(resource: &GroupResource) -> bool {

@@ -84,7 +84,8 @@ pub struct Task<'a> {
 pub fn plan<'a>(items: &'a Items, intent: Intent<'_>) -> Vec<Task<'a>> {
     let by_uid: HashMap<&str, &Value> =
         items.values().filter_map(|item| item.then.as_ref()).map(|then| (meta::uid(then), then)).collect();
-    let mut tasks: Vec<Task<'a>> = items.iter().filter_map(|(key, item)| decide(key, item, items, intent)).collect();
+    let mut tasks: Vec<Task<'a>> =
+        items.iter().filter_map(|(key, item)| decide(key, item, items, intent)).collect();
     tasks.sort_by_cached_key(|task| {
         // A controller that finds no claim or password makes an empty or a new one, so these come before their owners.
         let then = task.item.then.as_ref().filter(|then| !content::holds_state(&task.key.resource, then));
@@ -118,7 +119,9 @@ fn decide<'a>(key: &'a Key, item: &'a Item, items: &Items, intent: Intent<'_>) -
         // Creating it fails and says why.
         (Some(_), Some(now)) if meta::is_terminating(now) => Some(task(Verb::Create)),
         (Some(then), Some(now)) => {
-            if let Some(volume) = content::volume(resource, then).filter(|old| content::volume(resource, now) != Some(*old)) {
+            if let Some(volume) =
+                content::volume(resource, then).filter(|old| content::volume(resource, now) != Some(*old))
+            {
                 return skip(&format!(
                     "a new claim has its name: to get the volume {volume} back, stop its pods, delete the claim and undelete it as of this moment"
                 ));
@@ -132,7 +135,9 @@ fn decide<'a>(key: &'a Key, item: &'a Item, items: &Items, intent: Intent<'_>) -
         }
         (None, Some(now)) if intent.mode == Mode::Undelete || meta::is_terminating(now) => None,
         (None, Some(_)) if is_controlled && !is_named => None,
-        (None, Some(_)) if content::is_claims(resource) => skip("it was made since; a rollback deletes no data"),
+        (None, Some(_)) if content::is_claims(resource) => {
+            skip("it was made since; a rollback deletes no data")
+        }
         (None, Some(_)) if intent.prune => Some(task(Verb::Delete)),
         (None, Some(_)) => skip("it was made since, and only pruning deletes it"),
         (None, None) => None,
@@ -194,7 +199,8 @@ mod tests {
     /// An object whose UID is its name. An owner with `!` in front is its controller.
     fn object(name: &str, owner: &str, spec: Value) -> Value {
         let uid = owner.trim_start_matches('!');
-        let reference = json!({"kind": "Owner", "name": uid, "uid": uid, "controller": owner.starts_with('!')});
+        let reference =
+            json!({"kind": "Owner", "name": uid, "uid": uid, "controller": owner.starts_with('!')});
         let owners = if owner.is_empty() { json!([]) } else { json!([reference]) };
         json!({"metadata": {"name": name, "uid": name, "ownerReferences": owners}, "spec": spec})
     }
@@ -236,7 +242,16 @@ mod tests {
             ("jobs", Some(done), None),
             gone("namespaces", "a", ""),
         ]);
-        let expected = ["Create a", "Create password", "Create data-db-0", "Create svc", "Create db", "Skip migration", "Create quota", "Create of-db"];
+        let expected = [
+            "Create a",
+            "Create password",
+            "Create data-db-0",
+            "Create svc",
+            "Create db",
+            "Skip migration",
+            "Create quota",
+            "Create of-db",
+        ];
         assert_eq!(steps(&all, Mode::Undelete, false, "a"), expected);
         assert!(steps(&all, Mode::Undelete, false, "migration").contains(&"Create migration".to_owned()));
         assert!(steps(&all, Mode::Undelete, false, "db-0").contains(&"Skip db-0".to_owned()));
@@ -244,7 +259,8 @@ mod tests {
 
     #[test]
     fn only_a_rollback_changes_what_exists_and_only_pruning_deletes() {
-        let with = |name: &str, owner: &str, replicas: i64| Some(object(name, owner, json!({"replicas": replicas})));
+        let with =
+            |name: &str, owner: &str, replicas: i64| Some(object(name, owner, json!({"replicas": replicas})));
         let all = items(vec![
             ("deployments", with("web", "", 1), with("web", "", 2)),
             ("deployments", with("same", "", 1), with("same", "", 1)),
