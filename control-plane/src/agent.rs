@@ -244,8 +244,23 @@ impl Agent {
             counted.write_metrics(text);
         });
         let of = options.node_agent(socket);
+        #[cfg(feature = "pod-logs")]
+        let kept_logs = crate::kept_logs::KeptLogs::open(&options, &of).map_err(Error::Options)?;
+        #[cfg(feature = "pod-logs")]
+        if let Some(kept_logs) = kept_logs.clone() {
+            let ending = stop.clone();
+            parts.spawn(async move {
+                kept_logs.run(ending).await;
+                ("kept logs", Ok(()))
+            });
+        }
         let agent = node_agent::AgentPlugin::new(Box::new(move || {
             let agent = node_agent::Agent::new(of.clone(), objects.clone(), runtime.clone())?;
+            #[cfg(feature = "pod-logs")]
+            let agent = match &kept_logs {
+                Some(kept_logs) => kept_logs.attach(agent),
+                None => agent,
+            };
             let agent = agent.isolated_by(isolate.clone()).with_prober(Arc::new(node_agent::TcpProber));
             Ok(agent
                 .with_health_check(health.clone())

@@ -111,6 +111,27 @@ pub struct Options {
     pub pod_pids_limit: Option<i64>,
     /// Maximum number of pods on the node.
     pub pods_max: u32,
+    /// Disk space for the compressed logs of rotated files, ended containers and deleted pods; 0 keeps none. Default: 1Gi.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept_logs_size: Option<String>,
+    /// How long those logs are kept. Default: 7d.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept_logs_age: Option<String>,
+    /// OTLP/HTTP receiver that the logs of all pods are forwarded to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub logs_otlp_url: Option<String>,
+    /// File with HTTP headers for the OTLP receiver, such as its credentials, one on each line.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub logs_otlp_headers: Option<PathBuf>,
+    /// Elasticsearch or OpenSearch that the logs of all pods are forwarded to; a path names the index, as in /INDEX/_bulk.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub logs_elasticsearch_url: Option<String>,
+    /// File with HTTP headers for Elasticsearch, such as its credentials, one on each line.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub logs_elasticsearch_headers: Option<PathBuf>,
+    /// CA certificates of the receivers of logs. Default: those of the system.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub logs_ca: Option<PathBuf>,
     /// Whether pods without a seccomp profile get `RuntimeDefault` instead of none.
     pub seccomp_default: bool,
     /// Unsafe sysctls that pods may set, such as `kernel.msg*`.
@@ -191,6 +212,13 @@ impl Default for Options {
             no_proxy: Vec::new(),
             pod_pids_limit: None,
             pods_max: 110,
+            kept_logs_size: None,
+            kept_logs_age: None,
+            logs_otlp_url: None,
+            logs_otlp_headers: None,
+            logs_elasticsearch_url: None,
+            logs_elasticsearch_headers: None,
+            logs_ca: None,
             seccomp_default: false,
             allowed_unsafe_sysctls: Vec::new(),
             static_pod_path: None,
@@ -251,6 +279,12 @@ impl Options {
         }
         if self.ingress_memory_limit_mib < 32 {
             return refuse("ingressMemoryLimitMiB must be 32 or more");
+        }
+        #[cfg(feature = "pod-logs")]
+        crate::kept_logs::settings(self).map_err(Error::Options)?;
+        #[cfg(not(feature = "pod-logs"))]
+        if self.logs_otlp_url.is_some() || self.logs_elasticsearch_url.is_some() {
+            return refuse("forwarding logs needs the feature pod-logs");
         }
         for (key, value) in &self.node_labels {
             registration::check_label(key, value).map_err(Error::Options)?;

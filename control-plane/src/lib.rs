@@ -42,6 +42,7 @@
 //! | `history` | history of objects, differences between moments, undelete and rollback | |
 //! | `monitoring` | metrics of objects, a day of charts, the search of logs | |
 //! | `console` | the web console | |
+//! | `pod-logs` | `node`, and logs that outlive their pod, their search and forwarding | |
 //! | `full` | all of these | |
 
 #[cfg(feature = "node")]
@@ -72,6 +73,8 @@ mod image_import;
 #[cfg(feature = "node")]
 mod ingress_proxy;
 pub mod join;
+#[cfg(feature = "pod-logs")]
+mod kept_logs;
 #[cfg(feature = "kube")]
 mod kube_client;
 mod limits;

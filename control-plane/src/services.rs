@@ -60,6 +60,7 @@ fn start_monitoring(wiring: &mut Wiring<'_>) -> Result<(), Error> {
         wiring.options.prometheus.as_deref().map(str::parse).transpose().map_err(Error::Options)?;
     let prometheus = monitoring::Prometheus::new(wiring.access.clone(), location);
     wiring.access.serve(state::PATH, std::sync::Arc::new(state::State::new(wiring.access.clone())));
+    wiring.access.serve("logs", std::sync::Arc::new(monitoring::logs::Logs::new(wiring.access.clone())));
     wiring.access.serve("alerts", std::sync::Arc::new(Alerts(prometheus.clone())));
     let charts = wiring.charts.clone();
     charts.serve(&wiring.access, prometheus);

@@ -80,6 +80,27 @@ pub struct Agent {
     /// Maximum number of pods on the node [default: 110]
     #[arg(long, value_name = "NUMBER")]
     max_pods: Option<u32>,
+    /// Disk space for the compressed logs of rotated files, ended containers and deleted pods; 0 keeps none [default: 1Gi]
+    #[arg(long, value_name = "SIZE")]
+    kept_logs_size: Option<String>,
+    /// How long those logs are kept [default: 7d]
+    #[arg(long, value_name = "DURATION")]
+    kept_logs_age: Option<String>,
+    /// OTLP/HTTP receiver that the logs of all pods are forwarded to
+    #[arg(long, value_name = "URL")]
+    logs_otlp_url: Option<String>,
+    /// File with HTTP headers for the OTLP receiver, such as its credentials, one on each line
+    #[arg(long, value_name = "FILE")]
+    logs_otlp_headers: Option<PathBuf>,
+    /// Elasticsearch or OpenSearch that the logs of all pods are forwarded to; a path names the index, as in /INDEX/_bulk
+    #[arg(long, value_name = "URL")]
+    logs_elasticsearch_url: Option<String>,
+    /// File with HTTP headers for Elasticsearch, such as its credentials, one on each line
+    #[arg(long, value_name = "FILE")]
+    logs_elasticsearch_headers: Option<PathBuf>,
+    /// CA certificates of the receivers of logs [default: those of the system]
+    #[arg(long, value_name = "FILE")]
+    logs_ca: Option<PathBuf>,
     /// Built-in components to switch off: ingress, servicelb, local-storage, dns, network-policy, history, monitoring, console. Give all machines the same
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     disable: Vec<Component>,
@@ -170,6 +191,14 @@ impl Agent {
         options.kube_reserved.extend(self.kube_reserved);
         options.pod_pids_limit = self.pod_max_pids.or(options.pod_pids_limit);
         options.pods_max = self.max_pods.unwrap_or(options.pods_max);
+        options.kept_logs_size = self.kept_logs_size.or(options.kept_logs_size);
+        options.kept_logs_age = self.kept_logs_age.or(options.kept_logs_age);
+        options.logs_otlp_url = self.logs_otlp_url.or(options.logs_otlp_url);
+        options.logs_otlp_headers = self.logs_otlp_headers.or(options.logs_otlp_headers);
+        options.logs_elasticsearch_url = self.logs_elasticsearch_url.or(options.logs_elasticsearch_url);
+        options.logs_elasticsearch_headers =
+            self.logs_elasticsearch_headers.or(options.logs_elasticsearch_headers);
+        options.logs_ca = self.logs_ca.or(options.logs_ca);
         options.disable.extend(self.disable);
         options.http_proxy = self.http_proxy.or(options.http_proxy);
         options.https_proxy = self.https_proxy.or(options.https_proxy);

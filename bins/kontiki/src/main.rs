@@ -24,6 +24,7 @@ mod join;
 mod kubeconfig;
 mod leave;
 mod location;
+mod logs;
 mod restore;
 mod rotate;
 mod run;
@@ -62,6 +63,7 @@ enum Command {
     Diff(history::Diff),
     Undelete(history::Undelete),
     Rollback(history::Rollback),
+    Logs(logs::Logs),
     Install(install::Install),
     Uninstall(install::Uninstall),
     #[command(subcommand)]
@@ -123,6 +125,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Diff(diff) => diff.run(),
         Command::Undelete(undelete) => undelete.run(),
         Command::Rollback(rollback) => rollback.run(),
+        Command::Logs(logs) => logs.run(),
         Command::Install(install) => install.run(),
         Command::Uninstall(uninstall) => uninstall.run(),
         Command::Config(config) => config.run(),

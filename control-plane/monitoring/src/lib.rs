@@ -4,6 +4,7 @@
 //! no time series database and no PromQL here: the engine for more is Prometheus.
 
 pub mod charts;
+pub mod logs;
 pub mod prometheus;
 pub mod state;
 pub mod traces;

@@ -1,0 +1,191 @@
+//! `kontiki logs`
+
+use std::{
+    io::{self, Write as _},
+    time::Duration,
+};
+
+use anyhow::{Context as _, bail, ensure};
+use api::log_search::{Item, Line};
+use apiserver::endpoint::Query;
+use clap::{Args, ValueEnum};
+use commands::program;
+use futures::StreamExt as _;
+
+use crate::cluster::Cluster;
+
+/// Longest silence of the server: more than it takes to ask all nodes once.
+const SILENCE_MAX: Duration = Duration::from_secs(180);
+/// Lines that `--follow` begins with, unless it is told where to begin.
+const FOLLOW_TAIL: usize = 10;
+
+/// Search the logs of many pods, deleted ones included, merged by time
+///
+/// All nodes are asked. Those that do not answer are named, and the exit code is 1 then. It takes the right to get pods/log.
+#[derive(Args)]
+pub struct Logs {
+    /// A pod, or a workload such as deployment/web, sts/db or cronjob/nightly; it need not exist any more [default: all pods]
+    #[arg(value_name = "POD | KIND/NAME")]
+    subject: Option<String>,
+    /// The namespace [default: that of the context]
+    #[arg(long, short, value_name = "NAME")]
+    namespace: Option<String>,
+    /// Search all namespaces
+    #[arg(long, short = 'A', conflicts_with = "namespace")]
+    all_namespaces: bool,
+    /// Only pods with these labels, such as app=web
+    #[arg(long, short = 'l', value_name = "SELECTOR")]
+    selector: Option<String>,
+    /// Only this container
+    #[arg(long, short, value_name = "NAME")]
+    container: Option<String>,
+    /// Only lines since an age, such as 2h, or a time in RFC 3339
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    since: Option<String>,
+    /// Only lines before an age or a time
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, conflicts_with = "follow")]
+    until: Option<String>,
+    /// Only lines that match a regular expression; begin it with (?i) to ignore case
+    #[arg(long, value_name = "REGEX", allow_hyphen_values = true)]
+    grep: Option<String>,
+    /// Only the newest lines, at most 5000 [default: all, or 10 with --follow and without --since]
+    #[arg(long, value_name = "N")]
+    tail: Option<usize>,
+    /// Go on printing new lines, also of new pods
+    #[arg(long, short)]
+    follow: bool,
+    /// What is printed for each line
+    #[arg(long, short, value_name = "FORMAT", default_value = "text")]
+    output: Format,
+    #[command(flatten)]
+    cluster: Cluster,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Format {
+    /// Time, pod, container and text
+    Text,
+    /// Only the text
+    Plain,
+    /// An object with all that is known of the line
+    Json,
+}
+
+impl Logs {
+    pub fn run(self) -> anyhow::Result<()> {
+        program::block_on(Box::pin(self.search()))?
+    }
+
+    async fn search(self) -> anyhow::Result<()> {
+        let api = self.cluster.connect().await?;
+        let mut pieces = api.stream(&format!("/kontiki/v1/logs?{}", self.query(&api.namespace)?)).await?;
+        let (mut pending, mut is_complete, mut unanswered) = (Vec::new(), false, 0);
+        while let Some(piece) =
+            tokio::time::timeout(SILENCE_MAX, pieces.next()).await.context("the server has fallen silent")?
+        {
+            pending.extend_from_slice(&piece?);
+            let whole = pending.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+            let mut text = String::new();
+            for item in serde_json::Deserializer::from_slice(&pending[..whole]).into_iter::<Item>() {
+                let item = item.context("cannot understand the server's answer")?;
+                is_complete = item == Item::Current;
+                match item {
+                    Item::Line(line) => text += &self.format(&line)?,
+                    Item::Unanswered { node, reason } => {
+                        unanswered += 1;
+                        eprintln!("kontiki: node {} did not answer: {}", harmless(&node), harmless(&reason));
+                    }
+                    Item::Error { message } => bail!("{}", harmless(&message)),
+                    Item::Truncated | Item::Current => {}
+                }
+            }
+            pending.drain(..whole);
+            match io::stdout().write_all(text.as_bytes()) {
+                // As after `| head`.
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
+                written => written?,
+            }
+        }
+        ensure!(
+            is_complete && !self.follow,
+            "the server has ended the search: it stops, or the right to read logs is gone"
+        );
+        ensure!(unanswered == 0, "the lines of {unanswered} of the nodes are missing");
+        Ok(())
+    }
+
+    fn query(&self, namespace_of_context: &str) -> anyhow::Result<String> {
+        let mut query = Query::parse("");
+        if !self.all_namespaces {
+            query.push("namespace", self.namespace.as_deref().unwrap_or(namespace_of_context));
+        }
+        if let Some(subject) = &self.subject {
+            let (kind, name) = subject.split_once('/').unwrap_or(("pod", subject.as_str()));
+            ensure!(!name.is_empty(), "{subject:?} lacks a name");
+            match singular(kind).as_str() {
+                "pod" => query.push("pod", name),
+                "svc" | "service" => bail!("a Service owns no pods: give its selector with -l"),
+                kind => query.push("workload", format!("{kind}/{name}")),
+            }
+        }
+        let tail = self.tail.or((self.follow && self.since.is_none()).then_some(FOLLOW_TAIL));
+        for (name, value) in [
+            ("selector", self.selector.clone()),
+            ("container", self.container.clone()),
+            ("since", self.since.clone()),
+            ("until", self.until.clone()),
+            ("grep", self.grep.clone()),
+            ("tail", tail.map(|lines| lines.to_string())),
+            ("follow", self.follow.then(|| "true".to_owned())),
+        ] {
+            if let Some(value) = value {
+                query.push(name, value);
+            }
+        }
+        Ok(query.encode())
+    }
+
+    fn format(&self, line: &Line) -> anyhow::Result<String> {
+        let Line { time, namespace, pod, container, text, .. } = line;
+        let text = text.strip_suffix('\r').unwrap_or(text.as_str());
+        let shown = match self.output {
+            Format::Plain => text.to_owned(),
+            Format::Text if self.all_namespaces => format!("{time:.3} {namespace}/{pod} {container} {text}"),
+            Format::Text => format!("{time:.3} {pod} {container} {text}"),
+            Format::Json => serde_json::to_string(line)?,
+        };
+        Ok(harmless(&shown) + "\n")
+    }
+}
+
+/// The kind that one of kubectl's names stands for. Others are taken as kinds.
+fn singular(name: &str) -> String {
+    let name = name.split('.').next().unwrap_or(name).to_lowercase();
+    let kinds = [
+        ("pod", "po"),
+        ("deployment", "deploy"),
+        ("replicaset", "rs"),
+        ("statefulset", "sts"),
+        ("daemonset", "ds"),
+        ("job", "job"),
+        ("cronjob", "cj"),
+        ("replicationcontroller", "rc"),
+    ];
+    let known =
+        kinds.into_iter().find(|(kind, short)| name == *short || name.strip_suffix('s') == Some(*kind));
+    known.map_or(name, |(kind, _)| kind.to_owned())
+}
+
+/// Writes what would command a terminal, or turn the text around, as JSON escapes it: pods and nodes say what they like.
+fn harmless(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for letter in text.chars() {
+        let turns = matches!(letter, '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}');
+        if turns || (letter.is_control() && letter != '\t') {
+            shown += &format!("\\u{:04x}", u32::from(letter));
+        } else {
+            shown.push(letter);
+        }
+    }
+    shown
+}

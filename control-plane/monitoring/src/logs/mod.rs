@@ -1,0 +1,183 @@
+//! `GET /kontiki/v1/logs`: the lines of many pods, deleted ones included, merged by time.
+//!
+//! The parameters are `namespace`, `workload`, `pod`, `selector`, `container`, `grep`, `since`, `until`, `tail` and `follow`. The answer has
+//! one [`Item`] a line. Only the nodes know which pods they once had, so all are asked. None is trusted: the size and the time of its answer
+//! are bounded, and its name is put on its lines here.
+
+mod limits;
+mod nodes;
+mod session;
+
+use std::sync::Arc;
+
+use api::{
+    GroupVersionResource, Status,
+    log_search::{Item, PAGE_LINES_MAX, Position, Search},
+    selector::LabelSelector,
+};
+use apiserver::endpoint::{Access, Action, Answer, Call, Query, Service};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
+
+use self::{nodes::Agents, session::Session};
+
+/// Answers searches of logs.
+pub struct Logs {
+    access: Access,
+    agents: Arc<Agents>,
+    /// The user of each search that is under way.
+    users: Arc<Mutex<Vec<String>>>,
+}
+
+/// A search's place among those that may be under way.
+struct Seat {
+    users: Arc<Mutex<Vec<String>>>,
+    user: String,
+}
+
+impl Logs {
+    /// Over the nodes of this server's cluster.
+    pub fn new(access: Access) -> Self {
+        Self { agents: Arc::new(Agents::new(access.clone())), access, users: Arc::default() }
+    }
+
+    fn seat(&self, user: &str) -> Result<Seat, Status> {
+        let mut users = self.users.lock();
+        let own = users.iter().filter(|other| *other == user).count();
+        if users.len() >= limits::SEARCHES_MAX || own >= limits::SEARCHES_PER_USER_MAX {
+            return Err(Status::too_many_requests("too many searches of logs are under way", 5));
+        }
+        users.push(user.to_owned());
+        Ok(Seat { users: Arc::clone(&self.users), user: user.to_owned() })
+    }
+
+    fn created(&self, namespace: &str) -> Option<Timestamp> {
+        let namespaces = self.access.registry().cached(&GroupVersionResource::new("", "v1", "namespaces"))?;
+        let object = namespaces.get("", namespace)?.tree().ok()?;
+        object["metadata"]["creationTimestamp"].as_str()?.parse().ok()
+    }
+}
+
+#[async_trait]
+impl Service for Logs {
+    async fn serve(&self, call: Call) -> Result<Answer, Status> {
+        if call.method != http::Method::GET || !call.path.is_empty() {
+            return Err(Status::no_such_resource());
+        }
+        let now = Timestamp::now();
+        let mut search = parse(&call.query, now)?;
+        let (namespace, pod) = (search.namespace.clone(), search.pod.clone());
+        let anywhere = Action { verb: "get", resource: "pods", subresource: "log", ..Action::default() };
+        let action = Action { namespace: &namespace, name: &pod, ..anywhere };
+        let forbidden = self.access.until_forbidden(&call.caller, action);
+        self.access.require(&call.caller, action).await?;
+        // An earlier namespace of the same name may have been somebody else's.
+        if !namespace.is_empty() && !self.access.may(&call.caller, anywhere).await {
+            let created = self.created(&namespace).unwrap_or(now);
+            search.after = search.after.take().max(Some(Position::before(created)));
+        }
+        let seat = self.seat(&call.caller.user)?;
+        let session = Session::new(self.agents.clone(), search, now);
+        let rounds = stream::unfold((session, seat), |(mut session, seat)| async move {
+            let items = session.next().await?;
+            Some((encode(&items), (session, seat)))
+        });
+        Ok(Answer::stream("application/x-ndjson", rounds.take_until(forbidden)))
+    }
+}
+
+impl Drop for Seat {
+    fn drop(&mut self) {
+        let mut users = self.users.lock();
+        if let Some(at) = users.iter().position(|user| *user == self.user) {
+            users.swap_remove(at);
+        }
+    }
+}
+
+fn parse(query: &Query, now: Timestamp) -> Result<Search, Status> {
+    let given = |name: &str| Some(query.text(name)).filter(|text| !text.is_empty());
+    let time = |name: &str| {
+        let invalid =
+            || Status::bad_request(format!("{name} must be a time in RFC 3339, or an age such as 2h"));
+        given(name).map(|text| moment(&text, now).ok_or_else(invalid)).transpose()
+    };
+    let invalid_tail = || Status::bad_request(format!("tail must be a number up to {PAGE_LINES_MAX}"));
+    let tail = given("tail").map(|text| text.parse::<usize>().ok().filter(|lines| *lines <= PAGE_LINES_MAX));
+    let tail = tail.map(|lines| lines.ok_or_else(invalid_tail)).transpose()?;
+    let search = Search {
+        namespace: query.text("namespace"),
+        pod: query.text("pod"),
+        workload: query.text("workload"),
+        selector: query.text("selector"),
+        container: query.text("container"),
+        grep: query.text("grep"),
+        after: time("since")?.map(Position::before),
+        until: time("until")?,
+        lines: tail.unwrap_or(PAGE_LINES_MAX),
+        newest: tail.is_some(),
+        follow: query.flag("follow"),
+    };
+    let refuse = |why: &str| Err(Status::bad_request(why));
+    if query.encode().len() > limits::PARAMETERS_BYTES_MAX {
+        return refuse("the parameters are too long");
+    }
+    if !search.namespace.is_empty() && !api::names::is_dns_label(&search.namespace) {
+        return refuse("namespace is not the name of a namespace");
+    }
+    if !search.workload.is_empty() && !search.workload.contains('/') {
+        return refuse("workload must be KIND/NAME, such as deployment/web");
+    }
+    if search.follow && search.until.is_some() {
+        return refuse("a search with until cannot be followed");
+    }
+    LabelSelector::parse(&search.selector)
+        .map_err(|why| Status::bad_request(format!("invalid selector: {why}")))?;
+    search.pattern().map_err(|why| Status::bad_request(format!("invalid grep: {why}")))?;
+    Ok(search)
+}
+
+fn moment(text: &str, now: Timestamp) -> Option<Timestamp> {
+    if text.contains(':') {
+        return text.parse().ok();
+    }
+    let nanos = api::duration::parse_openapi(text.trim_start_matches('-')).filter(|nanos| *nanos >= 0)?;
+    now.checked_sub(SignedDuration::from_nanos(nanos)).ok()
+}
+
+fn encode(items: &[Item]) -> Result<Bytes, Status> {
+    let mut text = Vec::new();
+    for item in items {
+        serde_json::to_writer(&mut text, item).map_err(Status::internal)?;
+        text.push(b'\n');
+    }
+    Ok(text.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameters_are_checked_before_any_node_is_asked() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let parsed = |text: &str| parse(&Query::parse(text), at(100_000));
+        let search = parsed("namespace=a&since=1d&until=1970-01-01T00:01:00Z&tail=7").unwrap();
+        assert_eq!((search.after, search.until), (Some(Position::before(at(13_600))), Some(at(60))));
+        assert_eq!((search.lines, search.newest), (7, true));
+        for refused in [
+            "namespace=a_b",
+            "since=yesterday",
+            "tail=5001",
+            "grep=(",
+            "selector=a+in",
+            "workload=web",
+            "until=1h&follow=true",
+        ] {
+            assert!(parsed(refused).is_err(), "{refused}");
+        }
+    }
+}

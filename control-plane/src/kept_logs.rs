@@ -1,0 +1,122 @@
+//! Joins the archive of logs and its forwarders to a node agent.
+
+use std::{path::Path, sync::Arc};
+
+use api::{
+    log_search::{Found, Search},
+    quantity::Quantity,
+};
+use futures::future::{BoxFuture, join_all};
+use k8s_openapi::api::core::v1::Pod;
+use pod_logs::{Archive, Budget, Destination, Forwarder, Identity, Owner, Protocol};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::agent_options::Options;
+
+/// About ten gigabytes of text.
+const SIZE_DEFAULT: &str = "1Gi";
+/// Longer than a holiday weekend.
+const AGE_DEFAULT: &str = "7d";
+
+/// The logs that a node keeps and forwards.
+#[derive(Clone)]
+pub(crate) struct KeptLogs {
+    archive: Arc<Archive>,
+    forwarders: Vec<Arc<Forwarder>>,
+}
+
+impl KeptLogs {
+    /// `None` if they are switched off. What was kept is removed then: its links would hold on to the disk.
+    pub(crate) fn open(options: &Options, agent: &node_agent::Options) -> Result<Option<Self>, String> {
+        let (budget, destinations) = settings(options)?;
+        // Links need the file system of the logs.
+        let root = agent.logs_dir().join("kept");
+        if budget.bytes == 0 {
+            if root.exists()
+                && let Err(error) = std::fs::remove_dir_all(&root)
+            {
+                warn!(path = %root.display(), %error, "logs that were kept cannot be removed");
+            }
+            return Ok(None);
+        }
+        let archive = Arc::new(Archive::open(agent.log_root(), root, budget));
+        let forwarder = |to: Destination| Forwarder::new(archive.clone(), &options.name, to).map(Arc::new);
+        let forwarders: Result<Vec<_>, _> = destinations.into_iter().map(forwarder).collect();
+        Ok(Some(Self { archive, forwarders: forwarders.map_err(|why| why.to_string())? }))
+    }
+
+    pub(crate) async fn run(self, shutdown: CancellationToken) {
+        let mut parts = vec![self.archive.run(shutdown.clone())];
+        for forwarder in self.forwarders {
+            parts.push(forwarder.run(shutdown.clone()));
+        }
+        join_all(parts).await;
+    }
+
+    pub(crate) fn attach(&self, agent: node_agent::Agent) -> node_agent::Agent {
+        let Self { archive, forwarders } = self.clone();
+        let metrics: node_agent::WriteMetrics = Arc::new(move |text| {
+            archive.write_metrics(text);
+            Forwarder::write_metrics(&forwarders, text);
+        });
+        agent.with_log_archive(Arc::new(self.clone())).with_metrics(metrics)
+    }
+}
+
+impl node_agent::LogArchive for KeptLogs {
+    fn describe(&self, dir: &Path, pod: &Pod) {
+        let meta = &pod.metadata;
+        let controller = meta.owner_references.iter().flatten().find(|owner| owner.controller == Some(true));
+        let identity = Identity::new(
+            meta.namespace.as_deref().unwrap_or_default(),
+            meta.name.as_deref().unwrap_or_default(),
+            meta.uid.as_deref().unwrap_or_default(),
+            &meta.labels.clone().unwrap_or_default(),
+            controller.map(|owner| Owner { kind: owner.kind.clone(), name: owner.name.clone() }),
+        );
+        if let Some(name) = dir.file_name() {
+            self.archive.describe(&name.to_string_lossy(), &identity);
+        }
+    }
+
+    fn keep(&self, dir: &Path) {
+        if let Some(name) = dir.file_name() {
+            self.archive.keep(&name.to_string_lossy());
+        }
+    }
+
+    fn shrink(&self) -> bool {
+        self.archive.shrink()
+    }
+
+    fn search(&self, search: Search) -> BoxFuture<'static, Result<Found, String>> {
+        self.archive.clone().search(search)
+    }
+}
+
+/// What the options say about logs, or what is wrong with that.
+pub(crate) fn settings(options: &Options) -> Result<(Budget, Vec<Destination>), String> {
+    let size = options.kept_logs_size.as_deref().unwrap_or(SIZE_DEFAULT).parse::<Quantity>().ok();
+    let bytes = size.and_then(|size| u64::try_from(size.units()).ok());
+    let bytes = bytes.ok_or("the size of kept logs must be a quantity, such as 2Gi")?;
+    let nanos = api::duration::parse_openapi(options.kept_logs_age.as_deref().unwrap_or(AGE_DEFAULT));
+    let nanos = nanos.and_then(|nanos| u64::try_from(nanos).ok()).filter(|nanos| *nanos > 0);
+    let nanos = nanos.ok_or("the age of kept logs must be a duration, such as 36h or 7d")?;
+    let mut destinations = Vec::new();
+    for (protocol, url, headers) in [
+        (Protocol::Otlp, &options.logs_otlp_url, &options.logs_otlp_headers),
+        (Protocol::Elasticsearch, &options.logs_elasticsearch_url, &options.logs_elasticsearch_headers),
+    ] {
+        if let Some(url) = url.clone() {
+            let destination =
+                Destination { protocol, url, headers: headers.clone(), ca: options.logs_ca.clone() };
+            destination.uri().map_err(|why| why.to_string())?;
+            destinations.push(destination);
+        }
+    }
+    if bytes == 0 && !destinations.is_empty() {
+        return Err("logs are forwarded from the kept ones, whose size must not be 0".to_owned());
+    }
+    Ok((Budget { bytes, age: std::time::Duration::from_nanos(nanos) }, destinations))
+}
