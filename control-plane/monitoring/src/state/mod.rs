@@ -15,10 +15,7 @@ use std::{
     sync::Arc,
 };
 
-use api::{
-    GroupVersionResource, Reason, Status,
-    objects::{ListOptions, Scope},
-};
+use api::{GroupVersionResource, Reason, Status, objects::Scope};
 use apiserver::endpoint::{Access, Answer, Call, Service};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -26,6 +23,7 @@ use flate2::read::MultiGzDecoder;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderValue, Method, header};
 use proto::prometheus::Format;
+use registry::ListOptions;
 use tokio::sync::Semaphore;
 
 /// Where it is served. All servers answer the same, so a collector asks one.
