@@ -17,6 +17,8 @@ PEERS    := etcd-client python3-etcd3 python3-grpcio python3-protobuf protobuf-c
 ROCKSDB  := . bins/xtask/rocksdb.sh &&
 UNPACKED := $(TARGET)/peers
 export KONTIKI_PEERS := $(UNPACKED)/usr/bin
+# The pages of the console, which the program embeds. They need Node.js; without it the program has no console.
+export KONTIKI_CONSOLE_FILES := $(abspath $(TARGET))/console
 
 .PHONY: help up down status test test-machines soak docs build dist images deps peers
 
@@ -50,10 +52,12 @@ docs: build peers ## Build the book, in target/book
 
 build: deps ## Build the programs
 	@[ -x "$(KONTIKI)" ] || echo "building (the first time takes about twenty minutes on two fast cores)"
+	@bins/xtask/console.sh "$(KONTIKI_CONSOLE_FILES)"
 	@$(ROCKSDB) bins/xtask/build.sh --release -p kontiki-cli
 
 dist: PACKAGES += dpkg-dev rpm file
 dist: deps ## Make what installs on other machines: archive, Debian package and RPM
+	@bins/xtask/console.sh "$(KONTIKI_CONSOLE_FILES)" --required
 	@echo "building (optimised across crates: half an hour or more on two cores)"
 	@target=$$(realpath -m "$(TARGET)") && cd / && CARGO_TARGET_DIR="$$target" \
 		"$(CURDIR)/bins/xtask/package/toolchain.sh" "$$target/toolchain" "$(GLIBC)" "$(CURDIR)/bins/xtask/build.sh" \

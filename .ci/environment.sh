@@ -1,6 +1,8 @@
 # For .ci/run, and for a shell that shares its build output: `. .ci/environment.sh`.
 
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-${HOME:-/root}/.cache/kontiki/target}"
-mkdir -p "$CARGO_TARGET_DIR"
+# `make` and bins/xtask/console.sh build the pages there.
+export KONTIKI_CONSOLE_FILES="$CARGO_TARGET_DIR/console"
+mkdir -p "$KONTIKI_CONSOLE_FILES"
 
 . "$(dirname "${BASH_SOURCE[0]}")/../bins/xtask/rocksdb.sh"

@@ -133,6 +133,8 @@ pub use api::{self, Cidrs, Status};
 pub use apiserver;
 pub use async_trait::async_trait;
 pub use client::{self, Client, Context, Identity, Leadership, Plugin, PluginError, Rights, Supervisor};
+#[cfg(feature = "console")]
+pub use console;
 pub use controllers;
 pub use k8s_openapi;
 #[cfg(feature = "kube")]

@@ -39,6 +39,23 @@ pub struct Options {
     /// A second listen address, which the servers of one machine share. A server listens there only while it is ready, and pods are
     /// sent to this port. None by default.
     pub listen_shared: Option<SocketAddr>,
+    /// Listen address of the web console. None by default; `kontiki server` takes port 7443 at the address of `listen`. While the
+    /// port is taken, the server runs without it and keeps trying.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub console_listen: Option<SocketAddr>,
+    /// OpenID Connect client ID of the console. It must be an audience of an issuer in `authenticationConfig`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub console_oidc_client_id: Option<String>,
+    /// File with the secret of that client, if it is not a public one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub console_oidc_client_secret_file: Option<PathBuf>,
+    /// Scopes that the console asks for besides `openid`; `profile` and `email` when empty.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub console_oidc_scopes: Vec<String>,
+    /// The pages of the console. Without them it opens no port.
+    #[cfg(feature = "console")]
+    #[serde(skip)]
+    pub console_files: Option<console::Files>,
     /// Virtual IP of the API: a free address in the servers' network, which the leader of the store holds. None by default.
     pub virtual_ip: Option<IpAddr>,
     /// Address at which pods, nodes and other servers reach this one; the serving certificate is valid for it. Loopback by default.
@@ -157,6 +174,12 @@ impl Default for Options {
             pki_dir: None,
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             listen_shared: None,
+            console_listen: None,
+            console_oidc_client_id: None,
+            console_oidc_client_secret_file: None,
+            console_oidc_scopes: Vec::new(),
+            #[cfg(feature = "console")]
+            console_files: None,
             virtual_ip: None,
             advertise: IpAddr::V4(Ipv4Addr::LOCALHOST),
             tls_san: Vec::new(),

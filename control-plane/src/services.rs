@@ -16,6 +16,8 @@ pub(crate) struct Wiring<'a> {
     pub(crate) access: Access,
     /// The server's member of the store, unless the store is elsewhere.
     pub(crate) member: Option<store::Handle>,
+    /// The store below the API.
+    pub(crate) kv: std::sync::Arc<dyn store_client::Kv>,
     /// A task must not end before `tasks.stop`, or the server ends with it.
     pub(crate) tasks: &'a mut Tasks,
     /// Where the API server listens.
@@ -42,7 +44,7 @@ pub(crate) fn start(mut wiring: Wiring<'_>) -> Result<(), Error> {
     #[cfg(feature = "console")]
     if !wiring.options.disable.contains(&crate::Component::Console) {
         crate::overview::serve(&wiring);
-        start_console(&mut wiring)?;
+        start_console(&mut wiring);
     }
     Ok(())
 }
@@ -73,6 +75,20 @@ fn start_monitoring(wiring: &mut Wiring<'_>) -> Result<(), Error> {
 }
 
 #[cfg(feature = "console")]
-fn start_console(wiring: &mut Wiring<'_>) -> Result<(), Error> {
-    Ok(())
+fn start_console(wiring: &mut Wiring<'_>) {
+    let own = wiring.options;
+    let oidc = own.console_oidc_client_id.clone().map(|client_id| console::OidcOptions {
+        client_id,
+        client_secret_file: own.console_oidc_client_secret_file.clone(),
+        scopes: own.console_oidc_scopes.clone(),
+    });
+    let options = console::Options {
+        server: own.name.clone(),
+        listen: own.console_listen.filter(|_| !wiring.is_hosted),
+        files: own.console_files.clone(),
+        oidc,
+        cluster_id: wiring.member.as_ref().map_or(0, store::Handle::cluster_id),
+    };
+    let serving = console::start(options, wiring.api, wiring.kv.clone(), wiring.tasks.stop.clone());
+    wiring.tasks.spawn("the console", Box::pin(futures::FutureExt::map(serving, Ok)));
 }

@@ -84,7 +84,7 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         }
     }
     let registry =
-        Registry::start_encrypted(kv, registry_options(&plan)?, storage::encryption(&plan)?, stop.clone());
+        Registry::start_encrypted(kv.clone(), registry_options(&plan)?, storage::encryption(&plan)?, stop.clone());
     let registry = registry.await.map_err(Error::Registry)?;
     if plan.archives()? {
         let registry = registry.clone();
@@ -133,6 +133,7 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         api: &api,
         access: api.access(),
         member: store.clone(),
+        kv,
         tasks: &mut tasks,
         address,
         pki: &pki,

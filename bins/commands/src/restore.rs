@@ -36,7 +36,7 @@ pub const CREDENTIALS_COPY: &str = "s3-credentials";
 pub const CREDENTIALS_KEY: &str = "backup-s3-credentials-file";
 
 /// Keys that describe the old machine, and not its cluster. So do all that begin with `agent-`.
-const MACHINE_KEYS: [&str; 13] = [
+const MACHINE_KEYS: [&str; 14] = [
     "join",
     "token",
     "server",
@@ -47,12 +47,13 @@ const MACHINE_KEYS: [&str; 13] = [
     "listen",
     "listen-peer",
     "listen-etcd",
+    "console-listen",
     "data-dir",
     "pki-dir",
     "config",
 ];
 /// The same among the options of a JSON configuration.
-const MACHINE_OPTIONS: [&str; 12] = [
+const MACHINE_OPTIONS: [&str; 13] = [
     "name",
     "dataDir",
     "pkiDir",
@@ -64,6 +65,7 @@ const MACHINE_OPTIONS: [&str; 12] = [
     "listenPeer",
     "listenEtcd",
     "listenShared",
+    "consoleListen",
     "virtualIp",
 ];
 /// Options that a server which has joined has from its cluster, and not from its configuration; with their keys.

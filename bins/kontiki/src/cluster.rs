@@ -38,6 +38,7 @@ pub struct Cluster {
 #[derive(Clone)]
 pub struct Api {
     client: kube::Client,
+    config: std::sync::Arc<kube::Config>,
     /// The server's address.
     pub server: http::Uri,
     /// The namespace of the context, or `default`.
@@ -52,9 +53,7 @@ impl Cluster {
         let mut config = config.context("cannot use the kubeconfig")?;
         // A person waits, and is better told at once that the server is not ready.
         config.default_retry = false;
-        let (server, namespace) = (config.cluster_url.clone(), config.default_namespace.clone());
-        let client = kube::Client::try_from(config).context("cannot use the kubeconfig")?;
-        Ok(Api { client, server, namespace })
+        Api::new(config)
     }
 
     fn read(&self) -> anyhow::Result<Kubeconfig> {
@@ -74,6 +73,19 @@ impl Cluster {
 }
 
 impl Api {
+    fn new(config: kube::Config) -> anyhow::Result<Self> {
+        let (server, namespace) = (config.cluster_url.clone(), config.default_namespace.clone());
+        let client = kube::Client::try_from(config.clone()).context("cannot use the kubeconfig")?;
+        Ok(Self { client, config: config.into(), server, namespace })
+    }
+
+    /// Another address of the same cluster, whose certificate must come from the same CA.
+    pub fn at(&self, server: http::Uri) -> anyhow::Result<Self> {
+        let mut config = kube::Config::clone(&self.config);
+        config.cluster_url = server;
+        Self::new(config)
+    }
+
     /// Sends JSON and reads JSON; a PATCH is a merge patch, and `path` includes the query. A refusal is an `api::Status`, which
     /// `downcast_ref` finds.
     pub async fn json<T: DeserializeOwned>(

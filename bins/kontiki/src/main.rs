@@ -13,6 +13,7 @@ mod backup;
 mod certificate;
 mod cluster;
 mod config;
+mod console;
 mod doctor;
 mod down;
 mod encryption;
@@ -58,6 +59,7 @@ enum Command {
     Up(up::Up),
     Down(down::Down),
     Status(status::Status),
+    Console(console::Console),
     Addon(addon::Addon),
     History(history::History),
     Diff(history::Diff),
@@ -126,6 +128,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Undelete(undelete) => undelete.run(),
         Command::Rollback(rollback) => rollback.run(),
         Command::Logs(logs) => logs.run(),
+        Command::Console(console) => console.run(),
         Command::Install(install) => install.run(),
         Command::Uninstall(uninstall) => uninstall.run(),
         Command::Config(config) => config.run(),

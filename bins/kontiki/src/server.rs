@@ -105,11 +105,42 @@ pub struct Server {
     #[arg(long, value_name = "FILE")]
     token_auth_file: Option<PathBuf>,
     #[command(flatten)]
+    console: ConsoleFlags,
+    #[command(flatten)]
     access: Access,
     #[command(flatten)]
     audit: Audit,
     #[command(flatten)]
     backups: crate::backup::Schedule,
+}
+
+/// The web console.
+#[derive(Args)]
+struct ConsoleFlags {
+    /// Listen address of the web console [default: port 7443 at the address of --listen]
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    console_listen: Option<SocketAddr>,
+    /// OpenID Connect client ID of the console: an audience of an issuer in --authentication-config. Its redirect URI is https://HOST:7443/callback
+    #[arg(long, value_name = "ID")]
+    console_oidc_client_id: Option<String>,
+    /// File with the secret of that client, if it is not a public one
+    #[arg(long, value_name = "FILE")]
+    console_oidc_client_secret_file: Option<PathBuf>,
+    /// Scopes that the console asks for besides openid [default: profile,email]
+    #[arg(long, value_name = "SCOPES", value_delimiter = ',')]
+    console_oidc_scopes: Vec<String>,
+}
+
+impl ConsoleFlags {
+    fn apply(self, options: &mut Options) {
+        let usual = SocketAddr::new(options.listen.ip(), kontiki::console::PORT);
+        options.console_listen = self.console_listen.or(options.console_listen).or(Some(usual));
+        options.console_oidc_client_id = self.console_oidc_client_id.or(options.console_oidc_client_id.take());
+        options.console_oidc_client_secret_file =
+            self.console_oidc_client_secret_file.or(options.console_oidc_client_secret_file.take());
+        options.console_oidc_scopes.extend(self.console_oidc_scopes);
+        options.console_files = crate::console::files();
+    }
 }
 
 /// Authentication, authorization and concurrency. The names are those of kube-apiserver, but for the last.
@@ -268,6 +299,7 @@ impl Server {
             self.encryption_provider_config.or(options.encryption_provider_config);
         options.authentication_config = self.authentication_config.or(options.authentication_config);
         options.token_auth_file = self.token_auth_file.or(options.token_auth_file);
+        self.console.apply(&mut options);
         self.access.apply(&mut options);
         let (audit, flags) = (&mut options.audit, self.audit);
         audit.policy_file = flags.audit_policy_file.or(audit.policy_file.take());

@@ -93,6 +93,7 @@ impl Up {
         if !quiet {
             println!("\nThe cluster is up. Next:\n");
             println!("  export KUBECONFIG={}", started.kubeconfig.display());
+            println!("  {}", crate::console::hint());
             println!("  kubectl get nodes");
             if started.cluster.simulated_nodes > 0 && started.cluster.agents.is_empty() {
                 println!("  kubectl create deployment web --image=nginx --replicas=100");
@@ -115,6 +116,8 @@ impl Up {
         let control_plane = ControlPlane::builder().configure(|options| {
             options.cluster_cidr = cluster_cidr.unwrap_or(options.cluster_cidr);
             options.service_cidr = service_cidr.unwrap_or(options.service_cidr);
+            options.console_listen = Some(([127, 0, 0, 1], 0).into());
+            options.console_files = crate::console::files();
         });
         let mut cluster = Cluster::builder()
             .control_plane(control_plane)

@@ -18,3 +18,9 @@ sed 's|^\([^ ]*\) v\([^ ]*\) .*|/\1-\2/|' "$scratch/crates" >"$scratch/folders"
 cd "${CARGO_HOME:-$HOME/.cargo}/registry/src"
 find . -mindepth 3 -maxdepth 4 -type f \( -iname 'licen[sc]e*' -o -iname 'copying*' -o -iname 'notice*' \) |
     grep -F -f "$scratch/folders" | sort | xargs tail -v -n +1
+
+# What is bundled into the console's pages.
+cd "$root/control-plane/console/web"
+npm ls --omit=dev --all --parseable | sed -n 's|.*/node_modules/|node_modules/|p' | sort -u | while read -r package; do
+    find "$package" -maxdepth 1 -type f -iname 'licen[sc]e*' -exec tail -v -n +1 {} +
+done

@@ -8,7 +8,7 @@ pub struct Options {
     /// Measure what is made for other machines (`make dist`), and not what `make up` builds.
     #[arg(long)]
     dist: bool,
-    /// Which program: start, fixture, pod, failover, api, scheduler, store, net, scale or overhead.
+    /// Which program: start, fixture, pod, failover, api, scheduler, store, console, net, scale or overhead.
     name: String,
     /// What the program is told, such as --quick or --help.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -21,6 +21,9 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     let mut packages = vec!["--package", "kontiki-cli", "--package", "bench", "--bins"];
     if options.name == "scheduler" {
         packages.extend(["--package", "kontiki-scheduler-bin"]);
+    }
+    if options.name == "console" {
+        anyhow::ensure!(crate::console::build()?, "the pages of the console cannot be built");
     }
     let profile = ["--profile", if options.dist { "dist" } else { "release" }];
     cargo(&[&["build"], &profile[..], &packages].concat())?;

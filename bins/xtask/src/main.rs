@@ -2,6 +2,7 @@
 
 mod bench;
 mod cargo;
+mod console;
 mod docs;
 mod embedder;
 mod fuzz;

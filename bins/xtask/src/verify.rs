@@ -46,6 +46,7 @@ const STEPS: &[Step] = &[
     step("direction of dependencies", "test --release --quiet --package tidy"),
     Step { name: "packages", check: Check::Function(packages) },
     Step { name: "licences and advisories", check: Check::Function(deny) },
+    Step { name: "pages of the console", check: Check::Function(crate::console::build) },
     step("programs", "build --release --workspace --exclude simulation-tests --bins --examples"),
     step(
         "lints",

@@ -23,7 +23,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("operations", &["api", "client"]),
     ("history", &["api", "registry", "apiserver"]),
     ("monitoring", &["http-client", "proto", "api", "client", "registry", "apiserver"]),
-    ("console", &["http-client", "api", "registry", "apiserver", "monitoring"]),
+    ("console", &["http-client", "api", "registry", "apiserver", "monitoring", "store-client"]),
     ("pod-logs", &["http-client", "api", "client", "proto"]),
     ("cri-client", &["proto"]),
     (

@@ -38,6 +38,8 @@ const RULES: &[Rule] = &[
         allowed: &[
             "proto/http-client/",
             "control-plane/apiserver/",
+            "control-plane/console/src/listener.rs",
+            "control-plane/console/src/site.rs",
             "control-plane/src/",
             "node-agent/src/server/",
             "node-agent/cri-client/",

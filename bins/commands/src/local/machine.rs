@@ -20,6 +20,8 @@ use super::{
 
 /// Port of the API when it is free, as everywhere.
 const API_PORT: u16 = 6443;
+/// The usual port of the web console.
+const CONSOLE_PORT: u16 = 7443;
 /// Port of the first agent when it is free, as everywhere.
 const AGENT_PORT: u16 = 10250;
 
@@ -39,6 +41,12 @@ pub fn offer(servers: u16, agents: u16) -> Result<Offer, Error> {
         address: own_address(),
         hostname: kontiki::join::hostname(),
     })
+}
+
+/// The console's usual port if it is free, or else a free one that is not `offered` for something else.
+pub fn console_port(offered: &[u16]) -> Option<u16> {
+    let free = |port: u16| Some(TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).ok()?.local_addr().ok()?.port());
+    [CONSOLE_PORT, 0, 0, 0].into_iter().filter_map(free).find(|port| !offered.contains(port))
 }
 
 fn free_ports(servers: usize, agents: usize) -> Result<Vec<u16>, Error> {

@@ -34,6 +34,9 @@ pub struct Cluster {
     /// Port of the Kubernetes API on which all servers that are ready listen, if there are several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_port: Option<u16>,
+    /// Port of the web console. One server listens there, and another takes over when it ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub console_port: Option<u16>,
     /// The servers.
     pub servers: Vec<Server>,
     /// The agents.
@@ -300,6 +303,7 @@ pub fn cluster(
         domain: "cluster.local".to_owned(),
         segment,
         shared_port,
+        console_port: None,
         servers: planned_servers,
         agents: planned_agents,
         simulated_nodes: 0,

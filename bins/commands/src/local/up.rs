@@ -137,7 +137,7 @@ fn create(layout: &Layout, request: &Request, progress: &dyn Fn(&str)) -> Result
         .map_err(Error::Refused)?;
     let cluster = plan::cluster(servers, agents, request.isolated, ranges, &offer).map_err(Error::Refused)?;
     cluster.check_room_for(simulated_nodes).map_err(Error::Refused)?;
-    let cluster = Cluster { simulated_nodes, ..cluster };
+    let cluster = Cluster { simulated_nodes, console_port: machine::console_port(&offer.ports), ..cluster };
     state::make_dir(layout.root())?;
     Pki::open(&layout.pki()).map_err(pki_failed)?;
     layout.write(&cluster)?;
@@ -340,6 +340,7 @@ fn start_server(
     options.pki_dir = Some(layout.pki());
     options.listen = (everywhere, server.api_port).into();
     options.listen_shared = cluster.shared_port.map(|port| (everywhere, port).into());
+    options.console_listen = cluster.console_port.map(|port| (everywhere, port).into());
     options.advertise = advertise;
     options.cluster_token = cluster.id.clone();
     options.peers = cluster.servers.iter().map(peer).collect();

@@ -1,0 +1,38 @@
+//! Embeds the console's pages from the directory that `KONTIKI_CONSOLE_FILES` names. Without it the program has no console.
+//!
+//! `make` builds the pages; this script never runs Node.js.
+
+use std::{
+    env, fs, io,
+    path::{Path, PathBuf},
+};
+
+const VARIABLE: &str = "KONTIKI_CONSOLE_FILES";
+
+fn main() -> io::Result<()> {
+    println!("cargo::rerun-if-env-changed={VARIABLE}");
+    let mut rows = Vec::new();
+    if let Some(root) = env::var_os(VARIABLE).filter(|root| !root.is_empty()).map(PathBuf::from) {
+        println!("cargo::rerun-if-changed={}", root.display());
+        if root.join("index.html").exists() {
+            list(&root.canonicalize()?, "", &mut rows)?;
+        }
+    }
+    rows.sort();
+    let out = env::var_os("OUT_DIR").ok_or_else(|| io::Error::other("cargo sets OUT_DIR"))?;
+    fs::write(Path::new(&out).join("console.rs"), format!("&[{}]", rows.join(",\n")))
+}
+
+/// Adds a pair of name and contents for each file below a directory.
+fn list(directory: &Path, prefix: &str, rows: &mut Vec<String>) -> io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let (path, name) = (entry.path(), format!("{prefix}{}", entry.file_name().to_string_lossy()));
+        if path.is_dir() {
+            list(&path, &format!("{name}/"), rows)?;
+        } else {
+            rows.push(format!("({name:?}, include_bytes!({:?}))", path.to_string_lossy()));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,87 @@
+//! `kontiki console`, and the pages that this program serves.
+
+use std::process::{Command, Stdio};
+
+use anyhow::Context as _;
+use clap::Args;
+use commands::program;
+use http::{Method, Uri, uri::Authority};
+use kontiki::console::Files;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::cluster::Cluster;
+
+/// What `build.rs` has found.
+static EMBEDDED: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/console.rs"));
+
+/// Open the web console, signed in as the user of the kubeconfig.
+///
+/// It prints a link that works once and for a minute, and opens it in the browser. The session has that user's rights, and ends
+/// after 12 hours, or earlier when the certificate or token does. The console has the server's certificate: the browser warns unless
+/// it trusts the cluster CA.
+#[derive(Args)]
+pub struct Console {
+    #[command(flatten)]
+    cluster: Cluster,
+    /// Only print the link
+    #[arg(long)]
+    no_browser: bool,
+    /// Where the console is reached, such as through a forwarded port [default: the host of the API, with the console's port]
+    #[arg(long, value_name = "HOST:PORT")]
+    address: Option<Authority>,
+}
+
+#[derive(Deserialize)]
+struct Code {
+    code: String,
+    port: u16,
+}
+
+impl Console {
+    pub fn run(self) -> anyhow::Result<()> {
+        let link = program::block_on(Box::pin(self.link()))??;
+        println!("{link}");
+        if !self.no_browser && !open(&link) {
+            eprintln!("Open this link in a browser. It works once, and for a minute.");
+        }
+        Ok(())
+    }
+
+    async fn link(&self) -> anyhow::Result<String> {
+        let api = self.cluster.connect().await?;
+        let issued = api.json::<Code>(Method::POST, "/kontiki/v1/console", None).await;
+        let Code { code, port } = issued.context("cannot sign in to the console")?;
+        let own = format!("{}:{port}", api.server.host().unwrap_or_default());
+        let origin = format!("https://{}", self.address.as_ref().map_or(own, Authority::to_string));
+        // The browser may not know the cluster CA, so its user cannot tell the console from another program that has taken the port.
+        let console = api.at(origin.parse::<Uri>()?)?;
+        let answer = console.json::<Value>(Method::GET, "/console/v1/ping", None).await;
+        answer.with_context(|| format!("this cluster's console is not at {origin}; --address says where it is"))?;
+        Ok(format!("{origin}/#code={code}"))
+    }
+}
+
+/// The pages, unless the program was built without them. `KONTIKI_CONSOLE_DIR` names others, for work on them.
+pub fn files() -> Option<Files> {
+    let directory = std::env::var_os("KONTIKI_CONSOLE_DIR").and_then(|path| std::path::absolute(path).ok());
+    directory.map(Files::Directory).or_else(|| (!EMBEDDED.is_empty()).then_some(Files::Embedded(EMBEDDED)))
+}
+
+/// The line about the console among the next steps after a start.
+pub fn hint() -> String {
+    let program = std::env::args().next().unwrap_or_else(|| "kontiki".to_owned());
+    match files() {
+        Some(_) => format!("{program} console    # opens the web console"),
+        None => "# this binary was built without Node.js, and has no web console".to_owned(),
+    }
+}
+
+/// Whether a browser was started.
+fn open(link: &str) -> bool {
+    let has_display = ["DISPLAY", "WAYLAND_DISPLAY"].into_iter().any(|name| std::env::var_os(name).is_some());
+    let browser = std::env::var_os("BROWSER").or_else(|| has_display.then(|| "xdg-open".into()));
+    browser.is_some_and(|browser| {
+        Command::new(browser).arg(link).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().is_ok()
+    })
+}

@@ -1,0 +1,18 @@
+#!/bin/sh
+# Builds the console's pages into the directory given, from which bins/kontiki/build.rs embeds them.
+#
+# Without Node.js 20 or later the directory is left empty, and the program has no console. With CI=true or --required that is an error.
+set -eu
+out=${1:?usage: console.sh DIRECTORY [--required]}
+mkdir -p "$out"
+
+if ! command -v npm >/dev/null || ! node -e 'process.exit(+(parseInt(process.versions.node) < 20))' 2>/dev/null; then
+	why="Node.js 20 or later, with npm, is not installed"
+elif "$(dirname "$0")/../../control-plane/console/web/build.sh" "$out"; then
+	exit 0
+else
+	why="its pages could not be built"
+fi
+echo "this build has no web console: $why" >&2
+rm -rf "$out/index.html" "$out/assets"
+[ "${CI:-}" != true ] && [ "${2:-}" != --required ]

@@ -1,0 +1,199 @@
+//! The columns of a resource: prints an object as a row, and as the few bytes that sorting and searching need. Pure.
+
+use api::Status;
+use apiserver::frontend::{IncludeObject, Printer, printer};
+use jiff::Timestamp;
+use registry::Resource;
+use serde_json::{Value, json};
+
+use crate::limits;
+
+/// Between two cells of [`Cells::text`]. No word of a search has it.
+const SEPARATOR: char = '\n';
+/// Built-in columns besides `Age` that say how long ago something was.
+const AGES: [&str; 3] = ["Last Seen", "First Seen", "Last Schedule"];
+
+/// The API server's columns of one resource.
+pub(super) struct Columns {
+    printer: Printer,
+    /// As a `Table` has them.
+    pub(super) definitions: Value,
+    roles: Vec<Role>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Name,
+    Created,
+    /// Its cell changes while its object does not, so it is kept as a time.
+    Age,
+    Text,
+}
+
+/// What a table is sorted by.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sort {
+    /// Namespace and name: the order of lists.
+    Key,
+    Name,
+    /// This one of [`Cells::times`].
+    Time(usize),
+    /// This cell of [`Cells::text`].
+    Text(usize),
+}
+
+/// The cells of one object, in a form that stays true as time passes.
+#[derive(Debug, Default)]
+pub(super) struct Cells {
+    pub(super) text: Box<str>,
+    /// Seconds since 1970, or 0 where there is no time.
+    pub(super) times: Box<[i64]>,
+}
+
+impl Cells {
+    pub(super) fn cell(&self, at: usize) -> &str {
+        self.text.split(SEPARATOR).nth(at).unwrap_or_default()
+    }
+
+    /// The memory that they take in an index.
+    pub(super) fn bytes(&self) -> usize {
+        limits::ENTRY_BYTES + self.text.len() + size_of_val(&*self.times)
+    }
+}
+
+impl Columns {
+    pub(super) fn of(resource: &Resource) -> Self {
+        let printer = printer(resource, "");
+        let definitions = printer.table(Vec::new(), Value::Null, "v1", true)["columnDefinitions"].take();
+        let is_declared = !resource.columns.is_empty();
+        let role = |column: &Value| match column["name"].as_str().unwrap_or_default() {
+            "Name" if column["format"] == "name" => Role::Name,
+            _ if is_declared && column["type"] == "date" => Role::Age,
+            _ if is_declared => Role::Text,
+            "Age" => Role::Created,
+            name if AGES.contains(&name) => Role::Age,
+            _ => Role::Text,
+        };
+        let roles = definitions.as_array().into_iter().flatten().map(role).collect();
+        Self { printer, definitions, roles }
+    }
+
+    /// Reads the parameter `sort`.
+    pub(super) fn sort(&self, name: &str) -> Result<Sort, Status> {
+        let Some(at) = self.definitions.as_array().and_then(|all| all.iter().position(|one| one["name"] == name))
+        else {
+            return match name {
+                "" | "Namespace" => Ok(Sort::Key),
+                "Name" => Ok(Sort::Name),
+                _ => Err(Status::bad_request(format!("sort: there is no column {name:?}"))),
+            };
+        };
+        let before = |roles: &[Role]| self.roles[..at].iter().filter(|role| roles.contains(role)).count();
+        Ok(match self.roles[at] {
+            Role::Name => Sort::Name,
+            Role::Created | Role::Age => Sort::Time(before(&[Role::Created, Role::Age])),
+            Role::Text => Sort::Text(before(&[Role::Text])),
+        })
+    }
+
+    /// The row that the browser gets.
+    pub(super) fn row(&self, object: &Value, now: Timestamp) -> Value {
+        let mut cells = self.print(object, now);
+        for cell in &mut cells {
+            if let Value::String(text) = cell
+                && text.len() > limits::CELL_BYTES_MAX
+            {
+                *text = format!("{}…", cut(text, limits::CELL_BYTES_MAX));
+            }
+        }
+        let metadata = &object["metadata"];
+        json!({
+            "namespace": metadata["namespace"].as_str().unwrap_or_default(),
+            "name": metadata["name"],
+            "uid": metadata["uid"],
+            "created": metadata["creationTimestamp"],
+            "deleting": !metadata["deletionTimestamp"].is_null(),
+            "cells": cells,
+        })
+    }
+
+    /// What an index keeps.
+    pub(super) fn cells(&self, object: &Value, now: Timestamp) -> Cells {
+        let (mut text, mut times) = (String::new(), Vec::new());
+        for (cell, role) in self.print(object, now).into_iter().zip(&self.roles) {
+            let cell = match cell {
+                Value::String(cell) => cell,
+                Value::Null => String::new(),
+                other => other.to_string(),
+            };
+            match role {
+                Role::Name => {}
+                Role::Created => {
+                    let created = object["metadata"]["creationTimestamp"].as_str().unwrap_or_default();
+                    times.push(created.parse::<Timestamp>().map_or(0, Timestamp::as_second));
+                }
+                Role::Age => times.push(seconds(&cell).map_or(0, |age| now.as_second() - age)),
+                Role::Text => {
+                    text += &cut(&cell, limits::INDEXED_CELL_BYTES_MAX).replace(SEPARATOR, " ");
+                    text.push(SEPARATOR);
+                }
+            }
+        }
+        Cells { text: text.into(), times: times.into() }
+    }
+
+    fn print(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+        match self.printer.row(object, IncludeObject::None, "v1", now)["cells"].take() {
+            Value::Array(cells) => cells,
+            _ => Vec::new(),
+        }
+    }
+}
+
+fn cut(text: &str, bytes_max: usize) -> &str {
+    &text[..text.floor_char_boundary(bytes_max)]
+}
+
+/// The seconds of an age such as `2d3h`, or `5m (x3 over 1h)`.
+fn seconds(cell: &str) -> Option<i64> {
+    let age = cell.split(' ').next().filter(|age| !age.is_empty())?;
+    let part = |part: &str| {
+        let units = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400), ('y', 365 * 86_400)];
+        let (count, unit) = units.into_iter().find_map(|(name, unit)| Some((part.strip_suffix(name)?, unit)))?;
+        Some(i64::from(count.parse::<u16>().ok()?) * unit)
+    };
+    age.split_inclusive(char::is_alphabetic).map(part).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use api::GroupVersionResource;
+    use registry::Catalog;
+
+    use super::*;
+
+    #[test]
+    fn cells_are_found_by_the_name_of_their_column() {
+        let catalog = Catalog::builtin();
+        let columns = Columns::of(catalog.get(&GroupVersionResource::new("", "v1", "pods")).unwrap());
+        let pod = json!({
+            "metadata": {"name": "a", "creationTimestamp": "1970-01-01T00:01:00Z"},
+            "spec": {"nodeName": "two\nlines"},
+            "status": {"phase": "Pending"},
+        });
+        let cells = columns.cells(&pod, Timestamp::from_second(1000).unwrap());
+        let text = |name| match columns.sort(name).unwrap() {
+            Sort::Text(at) => cells.cell(at),
+            other => panic!("{name} is {other:?}"),
+        };
+        assert_eq!((text("Status"), text("Node")), ("Pending", "two lines"));
+        assert_eq!((columns.sort("Age").unwrap(), &*cells.times), (Sort::Time(0), &[60][..]));
+        assert!(columns.sort("Colour").is_err());
+    }
+
+    #[test]
+    fn ages_are_read_back() {
+        let read = ["45s", "2m5s", "1d2h", "5m (x3 over 1h)", "<unknown>", ""].map(seconds);
+        assert_eq!(read, [Some(45), Some(125), Some(93_600), Some(300), None, None]);
+    }
+}

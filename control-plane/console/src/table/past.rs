@@ -1,0 +1,130 @@
+//! Tables of a past moment. No cache has their objects, so they are read from the store page by page, and only their cells are kept.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use api::objects::Scope;
+use jiff::Timestamp;
+use registry::{Encoded, ListOptions};
+
+use super::{
+    columns::{Cells, Columns},
+    index::Unread,
+    page::Candidate,
+};
+use crate::{limits, words::Subject};
+
+/// The tables that were asked for lately, the latest last.
+#[derive(Default)]
+pub(super) struct Listings(VecDeque<Listing>);
+
+/// One list at one revision, as far as it was read.
+pub(super) struct Listing {
+    revision: i64,
+    scope: Scope,
+    /// Of its next page.
+    pub(super) options: ListOptions,
+    pub(super) rows: Vec<Row>,
+    /// How many objects follow, as far as that is known; 0 when all were read.
+    remaining: usize,
+    bytes: usize,
+    is_used: bool,
+}
+
+/// One object. Its labels follow the cells in their text.
+pub(super) struct Row {
+    pub(super) namespace: Box<str>,
+    pub(super) name: Box<str>,
+    cells: Cells,
+}
+
+impl Listings {
+    /// The listing of these parameters, which may be a new one.
+    pub(super) fn open(&mut self, revision: i64, scope: &Scope, selectors: &ListOptions) -> &mut Listing {
+        let is_same = |listing: &Listing| {
+            (listing.revision, &listing.scope) == (revision, scope)
+                && listing.options.label_selector == selectors.label_selector
+                && listing.options.field_selector == selectors.field_selector
+        };
+        let known = self.0.iter().position(is_same).and_then(|at| self.0.remove(at));
+        let listing = known.unwrap_or_else(|| Listing {
+            revision,
+            scope: scope.clone(),
+            options: ListOptions { limit: limits::PAST_PAGE, ..selectors.clone() },
+            rows: Vec::new(),
+            remaining: 1,
+            bytes: 0,
+            is_used: true,
+        });
+        let bytes = |others: &VecDeque<Listing>| others.iter().map(|other| other.bytes).sum::<usize>() + listing.bytes;
+        while !self.0.is_empty() && (self.0.len() >= limits::PAST_TABLES_MAX || bytes(&self.0) > limits::INDEX_BYTES_MAX) {
+            self.0.pop_front();
+        }
+        self.0.push_back(Listing { is_used: true, ..listing });
+        self.0.back_mut().expect("one was just added")
+    }
+
+    /// Forgets what nobody has asked for since the last call, and says whether anything is left.
+    pub(super) fn sweep(&mut self) -> bool {
+        self.0.retain_mut(|listing| std::mem::take(&mut listing.is_used));
+        !self.0.is_empty()
+    }
+}
+
+impl Listing {
+    pub(super) fn unread(&self) -> Unread {
+        match self.bytes < limits::INDEX_BYTES_MAX {
+            true => Unread { pending: self.remaining, skipped: 0 },
+            false => Unread { pending: 0, skipped: self.remaining },
+        }
+    }
+
+    /// Adds a page, after which the list goes on at `next`, or ends if that is empty.
+    pub(super) fn extend(&mut self, rows: Vec<Row>, next: String, remaining: Option<usize>) {
+        let bytes = |row: &Row| row.namespace.len() + row.name.len() + row.cells.bytes();
+        self.bytes += rows.iter().map(bytes).sum::<usize>();
+        self.rows.extend(rows);
+        self.remaining = if next.is_empty() { 0 } else { remaining.unwrap_or(limits::PAST_PAGE).max(1) };
+        self.options.continue_token = next;
+    }
+
+    pub(super) fn candidates(&self) -> impl Iterator<Item = Candidate<'_>> {
+        self.rows.iter().map(|row| {
+            (Subject { namespace: &row.namespace, name: &row.name, ..Subject::default() }, Some(&row.cells))
+        })
+    }
+}
+
+/// What is kept of these objects.
+pub(super) fn rows(columns: &Columns, objects: &[Arc<Encoded>], now: Timestamp) -> Vec<Row> {
+    let row = |object: &Arc<Encoded>| {
+        let Cells { text, times } = columns.cells(&object.tree().unwrap_or_default(), now);
+        let mut text = String::from(text);
+        for (key, value) in object.labels.iter() {
+            text.extend([key.as_str(), "=", value.as_str(), " "]);
+        }
+        let cells = Cells { text: text.into(), times };
+        Row { namespace: object.namespace.as_str().into(), name: object.name.as_str().into(), cells }
+    };
+    objects.iter().map(row).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use api::GroupVersionResource;
+
+    use super::*;
+
+    #[test]
+    fn a_listing_goes_on_where_it_was_until_others_replace_it() {
+        let scope = Scope { resource: GroupVersionResource::new("", "v1", "pods"), namespace: "a".into() };
+        let (mut listings, all) = (Listings::default(), ListOptions::default());
+        listings.open(1, &scope, &all).extend(Vec::new(), String::new(), None);
+        assert_eq!(listings.open(1, &scope, &all).unread().pending, 0);
+        let elsewhere = Scope { namespace: "b".into(), ..scope.clone() };
+        assert_eq!(listings.open(1, &elsewhere, &all).unread().pending, 1);
+        for revision in (2..).take(limits::PAST_TABLES_MAX) {
+            listings.open(revision, &scope, &all);
+        }
+        assert_eq!(listings.open(1, &scope, &all).unread().pending, 1);
+    }
+}
