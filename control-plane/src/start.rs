@@ -83,8 +83,12 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
             backups = Some(service);
         }
     }
-    let registry =
-        Registry::start_encrypted(kv.clone(), registry_options(&plan)?, storage::encryption(&plan)?, stop.clone());
+    let registry = Registry::start_encrypted(
+        kv.clone(),
+        registry_options(&plan)?,
+        storage::encryption(&plan)?,
+        stop.clone(),
+    );
     let registry = registry.await.map_err(Error::Registry)?;
     if plan.archives()? {
         let registry = registry.clone();

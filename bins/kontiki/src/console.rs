@@ -57,7 +57,9 @@ impl Console {
         // The browser may not know the cluster CA, so its user cannot tell the console from another program that has taken the port.
         let console = api.at(origin.parse::<Uri>()?)?;
         let answer = console.json::<Value>(Method::GET, "/console/v1/ping", None).await;
-        answer.with_context(|| format!("this cluster's console is not at {origin}; --address says where it is"))?;
+        answer.with_context(|| {
+            format!("this cluster's console is not at {origin}; --address says where it is")
+        })?;
         Ok(format!("{origin}/#code={code}"))
     }
 }
@@ -82,6 +84,12 @@ fn open(link: &str) -> bool {
     let has_display = ["DISPLAY", "WAYLAND_DISPLAY"].into_iter().any(|name| std::env::var_os(name).is_some());
     let browser = std::env::var_os("BROWSER").or_else(|| has_display.then(|| "xdg-open".into()));
     browser.is_some_and(|browser| {
-        Command::new(browser).arg(link).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().is_ok()
+        Command::new(browser)
+            .arg(link)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .is_ok()
     })
 }

@@ -102,6 +102,7 @@ pub fn report(config: &Config) -> anyhow::Result<()> {
     if paths.len() == 1 {
         println!("  export KUBECONFIG={}", config::KUBECONFIG);
     }
+    println!("  {}", crate::console::hint());
     println!("  kubectl get nodes");
     let path = std::env::var_os("PATH").unwrap_or_default();
     if !std::env::split_paths(&path).any(|dir| dir.join("kubectl").exists()) {

@@ -135,7 +135,8 @@ impl ConsoleFlags {
     fn apply(self, options: &mut Options) {
         let usual = SocketAddr::new(options.listen.ip(), kontiki::console::PORT);
         options.console_listen = self.console_listen.or(options.console_listen).or(Some(usual));
-        options.console_oidc_client_id = self.console_oidc_client_id.or(options.console_oidc_client_id.take());
+        options.console_oidc_client_id =
+            self.console_oidc_client_id.or(options.console_oidc_client_id.take());
         options.console_oidc_client_secret_file =
             self.console_oidc_client_secret_file.or(options.console_oidc_client_secret_file.take());
         options.console_oidc_scopes.extend(self.console_oidc_scopes);

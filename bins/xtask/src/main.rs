@@ -23,7 +23,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Measure, and print a table: start, pod, failover, api, store.
+    /// Measure, and print a table: start, pod, failover, api, store, console.
     Bench(bench::Options),
     /// Build the book, with references that are generated from the code. Needs the binary `kontiki`.
     Docs,

@@ -32,7 +32,8 @@ impl Service for Codes {
             return Err(Status::failure(Reason::Forbidden, why));
         };
         let port = (*self.port.borrow()).map_err(|why| Status::failure(Reason::Conflict, why))?;
-        let (code, expires) = self.sessions.issue_code(&call.caller.user, credential, Timestamp::now()).await?;
+        let (code, expires) =
+            self.sessions.issue_code(&call.caller.user, credential, Timestamp::now()).await?;
         Answer::json(&json!({"code": code, "expires": expires, "port": port}))
     }
 }

@@ -104,7 +104,9 @@ impl Pages {
 
     fn read(&self, name: &str) -> Option<Cow<'static, [u8]>> {
         match &self.files {
-            Files::Embedded(all) => all.iter().find(|(own, _)| *own == name).map(|(_, bytes)| Cow::Borrowed(*bytes)),
+            Files::Embedded(all) => {
+                all.iter().find(|(own, _)| *own == name).map(|(_, bytes)| Cow::Borrowed(*bytes))
+            }
             Files::Directory(root) => {
                 let is_below = name.split('/').all(|part| !part.is_empty() && !part.starts_with('.'));
                 is_below.then(|| std::fs::read(root.join(name)).ok().map(Cow::Owned))?
@@ -122,7 +124,8 @@ mod tests {
     #[test]
     fn a_view_is_the_index_and_a_missing_asset_is_missing() {
         let pages = Pages::new(Files::Embedded(ALL));
-        let get = |path| pages.serve(path, &HeaderMap::new()).map(Response::into_body).map_err(|why| why.code);
+        let get =
+            |path| pages.serve(path, &HeaderMap::new()).map(Response::into_body).map_err(|why| why.code);
         assert_eq!(get("/r/apps/deployments/a/b.js"), Ok("page".into()));
         assert_eq!(get("/assets/a-1.js"), Ok("script".into()));
         assert_eq!(get("/assets/a-2.js"), Err(404));

@@ -27,7 +27,8 @@ const TO_SERVER: [HeaderName; 5] = [
     header::IF_NONE_MATCH,
 ];
 /// Headers of an answer that reach the browser. An aggregated API server can neither set a cookie nor redirect.
-const TO_BROWSER: [&str; 6] = ["audit-id", "content-encoding", "content-length", "etag", "retry-after", "warning"];
+const TO_BROWSER: [&str; 6] =
+    ["audit-id", "content-encoding", "content-length", "etag", "retry-after", "warning"];
 /// Headers of the handshake of a WebSocket, in both directions.
 const OF_WEBSOCKET: [HeaderName; 5] = [
     header::CONNECTION,
@@ -45,14 +46,17 @@ pub(crate) fn own_origin<B>(request: &Request<B>, has_name: impl Fn(&str) -> boo
     let authority = request.uri().authority().cloned().or(host).filter(|named| !named.as_str().contains('@'));
     match authority.filter(|named| has_name(named.host().trim_matches(['[', ']']))) {
         Some(authority) => Ok(format!("https://{authority}")),
-        None => Err(forbidden("the server's certificate does not have this host name: add it with --tls-san")),
+        None => {
+            Err(forbidden("the server's certificate does not have this host name: add it with --tls-san"))
+        }
     }
 }
 
 /// Refuses what another origin has caused. Browsers name the origin in all requests that can change something, and in WebSockets.
 pub(crate) fn check_origin<B>(request: &Request<B>, own: &str) -> Result<(), Status> {
     let headers = request.headers();
-    let is_read = matches!(*request.method(), Method::GET | Method::HEAD) && !headers.contains_key(header::UPGRADE);
+    let is_read =
+        matches!(*request.method(), Method::GET | Method::HEAD) && !headers.contains_key(header::UPGRADE);
     let is_own = headers.get(header::ORIGIN).map_or(is_read, |origin| origin == own)
         && headers.get("sec-fetch-site").is_none_or(|site| site == "same-origin");
     if is_own { Ok(()) } else { Err(forbidden("the request does not come from the console's own pages")) }
@@ -73,16 +77,21 @@ pub(crate) fn set_cookie(value: &str) -> Result<HeaderValue, Status> {
 /// The secrets of a session, if the request has both. Cookies ignore ports, so a pod behind a node port may have seen the cookie.
 pub(crate) fn secrets(headers: &HeaderMap) -> Option<Secrets> {
     let in_header = headers.get(SESSION).and_then(|token| token.to_str().ok());
-    let token = in_header.or_else(|| protocols(headers).find_map(|name| name.strip_prefix(SESSION_PROTOCOL)))?;
+    let token =
+        in_header.or_else(|| protocols(headers).find_map(|name| name.strip_prefix(SESSION_PROTOCOL)))?;
     Some(Secrets { token: token.to_owned(), cookie: cookie(headers)?.to_owned() })
 }
 
 /// The headers of a request as the API server gets them.
 pub(crate) fn to_server(headers: &HeaderMap) -> HeaderMap {
-    let is_websocket = headers.get(header::UPGRADE).is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
-    let mut passed = only(headers, |name| TO_SERVER.contains(name) || is_websocket && OF_WEBSOCKET.contains(name));
+    let is_websocket =
+        headers.get(header::UPGRADE).is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
+    let mut passed =
+        only(headers, |name| TO_SERVER.contains(name) || is_websocket && OF_WEBSOCKET.contains(name));
     let offered: Vec<&str> = protocols(headers).filter(|name| !name.starts_with(SESSION_PROTOCOL)).collect();
-    if let (true, false, Ok(offered)) = (is_websocket, offered.is_empty(), HeaderValue::try_from(offered.join(", "))) {
+    if let (true, false, Ok(offered)) =
+        (is_websocket, offered.is_empty(), HeaderValue::try_from(offered.join(", ")))
+    {
         passed.insert(header::SEC_WEBSOCKET_PROTOCOL, offered);
     }
     // The audit log and `managedFields` show it.
@@ -92,8 +101,10 @@ pub(crate) fn to_server(headers: &HeaderMap) -> HeaderMap {
 
 /// The headers of an answer of the API server as the browser gets them.
 pub(crate) fn to_browser(headers: &HeaderMap, is_upgrade: bool) -> HeaderMap {
-    let of_upgrade = |name: &HeaderName| OF_WEBSOCKET.contains(name) || name == header::SEC_WEBSOCKET_PROTOCOL;
-    let mut passed = only(headers, |name| TO_BROWSER.contains(&name.as_str()) || is_upgrade && of_upgrade(name));
+    let of_upgrade =
+        |name: &HeaderName| OF_WEBSOCKET.contains(name) || name == header::SEC_WEBSOCKET_PROTOCOL;
+    let mut passed =
+        only(headers, |name| TO_BROWSER.contains(&name.as_str()) || is_upgrade && of_upgrade(name));
     let media = items(headers, header::CONTENT_TYPE, b';').next();
     let media = INERT.into_iter().find(|inert| media == Some(*inert)).unwrap_or("application/octet-stream");
     passed.insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
@@ -119,7 +130,10 @@ pub(crate) fn protect(headers: &mut HeaderMap, is_file: bool) {
 
 /// The items of all headers of a name. One that is no text does not hide the others.
 pub(crate) fn items(headers: &HeaderMap, name: HeaderName, separator: u8) -> impl Iterator<Item = &str> {
-    let all = headers.get_all(name).into_iter().flat_map(move |value| value.as_bytes().split(move |byte| *byte == separator));
+    let all = headers
+        .get_all(name)
+        .into_iter()
+        .flat_map(move |value| value.as_bytes().split(move |byte| *byte == separator));
     all.filter_map(|item| std::str::from_utf8(item).ok()).map(str::trim)
 }
 
@@ -128,7 +142,11 @@ fn protocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 }
 
 fn only(headers: &HeaderMap, passes: impl Fn(&HeaderName) -> bool) -> HeaderMap {
-    headers.iter().filter(|(name, _)| passes(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
+    headers
+        .iter()
+        .filter(|(name, _)| passes(name))
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect()
 }
 
 fn forbidden(why: &str) -> Status {
@@ -154,7 +172,9 @@ mod tests {
 
     #[test]
     fn the_host_is_one_of_the_certificate() {
-        let origin = |host| own_origin(&request("GET", &[("host", host)]), |name| ["a.example", "::1"].contains(&name));
+        let origin = |host| {
+            own_origin(&request("GET", &[("host", host)]), |name| ["a.example", "::1"].contains(&name))
+        };
         assert_eq!(origin("a.example:7443").unwrap(), OWN);
         assert_eq!(origin("[::1]:1").unwrap(), "https://[::1]:1");
         for wrong in ["evil.example:7443", "evil.example@a.example", ""] {
@@ -173,7 +193,11 @@ mod tests {
             ("POST", &[("origin", "null")][..], false),
             ("GET", &[("sec-fetch-site", "same-site")][..], false),
         ] {
-            assert_eq!(check_origin(&request(method, headers), OWN).is_ok(), is_allowed, "{method} {headers:?}");
+            assert_eq!(
+                check_origin(&request(method, headers), OWN).is_ok(),
+                is_allowed,
+                "{method} {headers:?}"
+            );
         }
     }
 

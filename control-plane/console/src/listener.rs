@@ -79,9 +79,12 @@ fn bounded(
 async fn serve(site: Arc<Site>, stream: Revocable<TcpStream>, peer: Arc<Peer>) {
     let remote = peer.remote;
     let handshake = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, site.frontend.acceptor().accept(stream));
-    let Ok(Ok(stream)) = handshake.await else { return debug!(%remote, "a TLS handshake with the console failed") };
+    let Ok(Ok(stream)) = handshake.await else {
+        return debug!(%remote, "a TLS handshake with the console failed");
+    };
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
-    let service = service_fn(move |request| site.clone().answer(peer.clone(), request).map(Ok::<_, Infallible>));
+    let service =
+        service_fn(move |request| site.clone().answer(peer.clone(), request).map(Ok::<_, Infallible>));
     let serving = if is_http2 {
         http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())

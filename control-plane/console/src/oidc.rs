@@ -59,7 +59,9 @@ impl Oidc {
         let OidcOptions { client_id, scopes, .. } = &self.options;
         let scopes = if scopes.is_empty() { "profile email".to_owned() } else { scopes.join(" ") };
         let endpoint = self.discover(provider).await?.authorization_endpoint;
-        Ok(json!({"authorizationEndpoint": endpoint, "clientId": client_id, "scope": format!("openid {scopes}")}))
+        Ok(
+            json!({"authorizationEndpoint": endpoint, "clientId": client_id, "scope": format!("openid {scopes}")}),
+        )
     }
 
     /// The ID token for the code that the provider has sent to `origin`.
@@ -70,7 +72,8 @@ impl Oidc {
         code: &str,
         verifier: &str,
     ) -> Result<Credential, Status> {
-        let _turn = self.exchanges.try_acquire().map_err(|_| Status::too_many_requests("too many sign-ins", 1))?;
+        let _turn =
+            self.exchanges.try_acquire().map_err(|_| Status::too_many_requests("too many sign-ins", 1))?;
         let mut form = Query::default();
         form.push("grant_type", "authorization_code");
         form.push("code", code);
@@ -81,7 +84,8 @@ impl Oidc {
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
         if let Some(path) = &self.options.client_secret_file {
             let secret = tokio::fs::read_to_string(path).await;
-            let secret = secret.map_err(|why| Status::internal(format!("cannot read the client secret: {why}")))?;
+            let secret =
+                secret.map_err(|why| Status::internal(format!("cannot read the client secret: {why}")))?;
             let both = format!("{}:{}", encode(&self.options.client_id), encode(secret.trim()));
             request = request.header(header::AUTHORIZATION, format!("Basic {}", STANDARD.encode(both)));
         }
@@ -90,14 +94,19 @@ impl Oidc {
             Some(token) => Ok(Credential::token(token.to_owned())),
             None => {
                 let why = answer["error"].as_str().unwrap_or("it sent no ID token");
-                Err(Status::failure(Reason::Unauthorized, format!("the OpenID provider refused the sign-in: {why}")))
+                Err(Status::failure(
+                    Reason::Unauthorized,
+                    format!("the OpenID provider refused the sign-in: {why}"),
+                ))
             }
         }
     }
 
     async fn discover(&self, provider: &Provider) -> Result<Discovery, Status> {
         let mut discovered = self.discovered.lock().await;
-        if let Some((_, known)) = discovered.as_ref().filter(|(at, _)| at.elapsed() < limits::DISCOVERY_LIFETIME) {
+        if let Some((_, known)) =
+            discovered.as_ref().filter(|(at, _)| at.elapsed() < limits::DISCOVERY_LIFETIME)
+        {
             return known.clone();
         }
         let answer = ask(provider, Request::get(provider.discovery.as_str()), Bytes::new()).await;
@@ -112,7 +121,9 @@ fn read_discovery(document: Value, issuer: &str) -> Result<Discovery, Status> {
     // The page navigates there, and a `javascript:` URL would run in it.
     match found.issuer == issuer && found.authorization_endpoint.starts_with("https://") {
         true => Ok(found),
-        false => Err(unreachable("its discovery document names another issuer, or an endpoint without HTTPS")),
+        false => {
+            Err(unreachable("its discovery document names another issuer, or an endpoint without HTTPS"))
+        }
     }
 }
 

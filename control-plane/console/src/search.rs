@@ -60,7 +60,8 @@ impl Service for Search {
         let view = View::of(&self.access, &call).await?;
         let resources = if words.is_empty() { Vec::new() } else { resources(&view.registry.catalog()) };
         let (threads, items, began) = (&self.threads, Vec::new(), Instant::now());
-        let mut run = Run { view, threads, words, limit, items, authorizations: 0, began, is_incomplete: false };
+        let mut run =
+            Run { view, threads, words, limit, items, authorizations: 0, began, is_incomplete: false };
         for resource in resources {
             run.search(&resource).await?;
         }
@@ -105,13 +106,20 @@ impl Run<'_> {
     }
 
     /// Keeps the best of what the caller may list. `namespaces` has the authorizer's answers, unless the caller may list all.
-    async fn add(&mut self, resource: &Resource, found: Vec<Found>, mut namespaces: Option<&mut HashMap<String, bool>>) {
+    async fn add(
+        &mut self,
+        resource: &Resource,
+        found: Vec<Found>,
+        mut namespaces: Option<&mut HashMap<String, bool>>,
+    ) {
         let before = self.items.len();
         for (rank, object) in found {
             if let Some(known) = namespaces.as_deref_mut() {
-                if !known.contains_key(&object.namespace) && self.authorizations < limits::AUTHORIZATIONS_MAX {
+                if !known.contains_key(&object.namespace) && self.authorizations < limits::AUTHORIZATIONS_MAX
+                {
                     self.authorizations += 1;
-                    let asked = self.view.require_list(&resource.group, &resource.plural, &object.namespace).await;
+                    let asked =
+                        self.view.require_list(&resource.group, &resource.plural, &object.namespace).await;
                     known.insert(object.namespace.clone(), asked.is_ok());
                 }
                 if known.get(&object.namespace) != Some(&true) {
@@ -142,7 +150,8 @@ type Found = ((u8, usize), Arc<Encoded>);
 fn matching(mut words: Words, kind: &str, objects: Vec<Arc<Encoded>>) -> Vec<Found> {
     let mut found = Vec::new();
     for object in objects {
-        let subject = Subject { namespace: &object.namespace, name: &object.name, labels: &object.labels, text: kind };
+        let subject =
+            Subject { namespace: &object.namespace, name: &object.name, labels: &object.labels, text: kind };
         if words.match_all(subject) {
             found.push(((words.rank(&object.name), object.name.len()), object));
         }

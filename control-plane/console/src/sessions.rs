@@ -74,7 +74,10 @@ impl Sessions {
     /// The credential of a code. Of all who try, on whichever server, one gets it.
     pub(crate) async fn redeem(&self, code: &str, now: Timestamp) -> Result<Credential, Status> {
         let spent = |status: Status| match status.is(Reason::Unauthorized) {
-            true => Status::failure(Reason::Unauthorized, "the code was used or has expired: run `kontiki console` again"),
+            true => Status::failure(
+                Reason::Unauthorized,
+                "the code was used or has expired: run `kontiki console` again",
+            ),
             false => status,
         };
         let place = self.place(CODES, code, "").map_err(spent)?;
@@ -134,7 +137,8 @@ impl Sessions {
         let stored = found.kvs.first().ok_or_else(signed_out)?;
         let mut sealed = stored.value.to_vec();
         let json = place.cipher.open_in_place(nonce(), aead::Aad::empty(), &mut sealed);
-        let record: Record = serde_json::from_slice(json.map_err(|_| signed_out())?).map_err(|_| signed_out())?;
+        let record: Record =
+            serde_json::from_slice(json.map_err(|_| signed_out())?).map_err(|_| signed_out())?;
         // The lease only removes the record: a new leader of the store may prolong it.
         if now < record.expires { Ok(Record { lease: stored.lease, ..record }) } else { Err(signed_out()) }
     }
@@ -280,6 +284,8 @@ mod tests {
         let stored = sessions.kv.range(Range::new(KeyRange::prefix(SESSIONS))).await.unwrap().kvs;
         assert_eq!(stored.len(), limits::RECORDS_PER_USER_MAX + 1);
         let all = format!("{stored:?}");
-        assert!(!all.contains("the-bearer-token") && !all.contains(&bobs.cookie) && !all.contains(&bobs.token));
+        assert!(
+            !all.contains("the-bearer-token") && !all.contains(&bobs.cookie) && !all.contains(&bobs.token)
+        );
     }
 }

@@ -64,7 +64,11 @@ struct SignIn {
 
 impl Site {
     /// Never fails: every failure is an answer.
-    pub(crate) fn answer(self: Arc<Self>, peer: Arc<Peer>, request: Request<Incoming>) -> BoxFuture<'static, Response> {
+    pub(crate) fn answer(
+        self: Arc<Self>,
+        peer: Arc<Peer>,
+        request: Request<Incoming>,
+    ) -> BoxFuture<'static, Response> {
         async move {
             let is_file = !NOT_FILES.contains(&request.uri().path().split('/').nth(1).unwrap_or_default());
             let answer = match headers::own_origin(&request, |host| self.frontend.has_name(host)) {
@@ -89,7 +93,12 @@ impl Site {
         Ok(file?.map(http_client::full))
     }
 
-    async fn call(self: &Arc<Self>, peer: &Peer, origin: &str, request: Request<Incoming>) -> Result<Response, Status> {
+    async fn call(
+        self: &Arc<Self>,
+        peer: &Peer,
+        origin: &str,
+        request: Request<Incoming>,
+    ) -> Result<Response, Status> {
         headers::check_origin(&request, origin)?;
         let (method, path) = (request.method().clone(), request.uri().path().to_owned());
         match (method.as_str(), path.as_str()) {
@@ -179,7 +188,8 @@ impl Site {
         };
         let caller = self.frontend.authenticate(&credential).await?;
         let cookie = headers::cookie(&head.headers);
-        let (secrets, expires) = self.sessions.begin(&caller.user, credential, cookie, Timestamp::now()).await?;
+        let (secrets, expires) =
+            self.sessions.begin(&caller.user, credential, cookie, Timestamp::now()).await?;
         tracing::info!(user = caller.user, "signed in to the console");
         let mut described = self.describe(&caller, expires);
         described["token"] = secrets.token.into();
@@ -189,9 +199,12 @@ impl Site {
     }
 
     fn provider(&self) -> Result<(&Oidc, Provider), Status> {
-        let oidc = self.oidc.as_ref().ok_or_else(|| Status::bad_request("OpenID Connect is not configured"))?;
+        let oidc =
+            self.oidc.as_ref().ok_or_else(|| Status::bad_request("OpenID Connect is not configured"))?;
         let provider = self.frontend.provider(&oidc.options.client_id).ok_or_else(|| {
-            Status::unavailable("no issuer of the authentication configuration has the console's client ID as an audience")
+            Status::unavailable(
+                "no issuer of the authentication configuration has the console's client ID as an audience",
+            )
         })?;
         Ok((oidc, provider))
     }

@@ -17,7 +17,10 @@ impl Threads {
     }
 
     /// Work that has begun keeps its turn to its end, also when nobody waits for it any more.
-    pub(crate) async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
         let turn = self.0.clone().acquire_owned().await.map_err(Status::internal)?;
         let working = tokio::task::spawn_blocking(move || {
             let _turn = turn;

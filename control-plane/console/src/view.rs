@@ -28,7 +28,8 @@ impl View {
             return Err(Status::no_such_resource());
         }
         let (registry, now) = (access.registry().clone(), Timestamp::now());
-        let mut view = Self { access: access.clone(), caller: call.caller.clone(), registry, past: None, now };
+        let mut view =
+            Self { access: access.clone(), caller: call.caller.clone(), registry, past: None, now };
         if let Some(text) = call.query.get("at").filter(|text| !text.is_empty()) {
             let moment = Moment::parse(text, now)?;
             let point = access.registry().resolve(moment).await?;
@@ -43,7 +44,12 @@ impl View {
     }
 
     /// Fails as the list would for the caller. The past is read with today's rights, and takes a verb of its own.
-    pub(crate) async fn require_list(&self, group: &str, resource: &str, namespace: &str) -> Result<(), Status> {
+    pub(crate) async fn require_list(
+        &self,
+        group: &str,
+        resource: &str,
+        namespace: &str,
+    ) -> Result<(), Status> {
         let list = Action { verb: "list", group, resource, namespace, ..Action::default() };
         self.access.require(&self.caller, list).await?;
         if self.past.is_some() {

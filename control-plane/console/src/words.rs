@@ -69,9 +69,13 @@ mod tests {
     fn every_word_is_somewhere() {
         let labels = [("app".to_owned(), "Shop".to_owned())];
         let subject = Subject { namespace: "prod", name: "web-1", labels: &labels, text: "CrashLoopBackOff" };
-        for (text, expected) in
-            [("", true), ("prod/web", true), ("app=shop CRASH", true), ("web running", false), ("1crash", false)]
-        {
+        for (text, expected) in [
+            ("", true),
+            ("prod/web", true),
+            ("app=shop CRASH", true),
+            ("web running", false),
+            ("1crash", false),
+        ] {
             assert_eq!(Words::parse(text).unwrap().match_all(subject), expected, "{text}");
         }
         assert!(Words::parse(&"a ".repeat(limits::WORDS_MAX + 1)).is_err());

@@ -24,6 +24,7 @@
 
 pub mod api;
 pub mod cluster;
+pub mod console;
 pub mod failover;
 pub mod figures;
 pub mod fixture;

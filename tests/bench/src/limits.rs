@@ -40,3 +40,5 @@ pub const CONVERGE_POLL: (Duration, Duration) = (Duration::from_millis(50), Dura
 pub const STEP_MAX: Duration = Duration::from_secs(360);
 /// Workloads that are rolled out at once: enough to keep a control plane busy.
 pub const ROLLOUTS_AT_ONCE: usize = 32;
+/// Pods that `console` creates at once: enough to fill the batches of the store.
+pub const WRITERS: usize = 64;

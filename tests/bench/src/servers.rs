@@ -66,7 +66,7 @@ impl Server {
         let (mut command, etcd) = match program {
             Program::Kontiki { path, with_plugins } => {
                 // The peer keeps no audit log either.
-                let config = json!({"dataDir": dir.path(), "listen": address, "audit": {"logPath": ""},
+                let config = json!({"dataDir": dir.path(), "listen": address, "consoleListen": "127.0.0.1:0", "audit": {"logPath": ""},
                     "clusterCidr": CLUSTER_CIDR, "scheduler": with_plugins, "controllers": with_plugins});
                 let mut command = process::command(path, pinned);
                 command.args(["server", "--config", &write("config.json", &config.to_string())?]);

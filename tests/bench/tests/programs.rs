@@ -10,9 +10,19 @@ fn bench() -> Command {
 
 #[test]
 fn every_program_says_what_it_takes() {
-    for program in
-        ["start", "fixture", "pod", "failover", "api", "scheduler", "store", "net", "scale", "overhead"]
-    {
+    for program in [
+        "start",
+        "fixture",
+        "pod",
+        "failover",
+        "api",
+        "scheduler",
+        "store",
+        "net",
+        "scale",
+        "overhead",
+        "console",
+    ] {
         let output = bench().args([program, "--help"]).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && text.contains("--quick"), "{program}: {text}");

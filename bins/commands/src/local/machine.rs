@@ -45,7 +45,8 @@ pub fn offer(servers: u16, agents: u16) -> Result<Offer, Error> {
 
 /// The console's usual port if it is free, or else a free one that is not `offered` for something else.
 pub fn console_port(offered: &[u16]) -> Option<u16> {
-    let free = |port: u16| Some(TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).ok()?.local_addr().ok()?.port());
+    let free =
+        |port: u16| Some(TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).ok()?.local_addr().ok()?.port());
     [CONSOLE_PORT, 0, 0, 0].into_iter().filter_map(free).find(|port| !offered.contains(port))
 }
 

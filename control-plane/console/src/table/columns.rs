@@ -80,7 +80,8 @@ impl Columns {
 
     /// Reads the parameter `sort`.
     pub(super) fn sort(&self, name: &str) -> Result<Sort, Status> {
-        let Some(at) = self.definitions.as_array().and_then(|all| all.iter().position(|one| one["name"] == name))
+        let Some(at) =
+            self.definitions.as_array().and_then(|all| all.iter().position(|one| one["name"] == name))
         else {
             return match name {
                 "" | "Namespace" => Ok(Sort::Key),
@@ -159,7 +160,8 @@ fn seconds(cell: &str) -> Option<i64> {
     let age = cell.split(' ').next().filter(|age| !age.is_empty())?;
     let part = |part: &str| {
         let units = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400), ('y', 365 * 86_400)];
-        let (count, unit) = units.into_iter().find_map(|(name, unit)| Some((part.strip_suffix(name)?, unit)))?;
+        let (count, unit) =
+            units.into_iter().find_map(|(name, unit)| Some((part.strip_suffix(name)?, unit)))?;
         Some(i64::from(count.parse::<u16>().ok()?) * unit)
     };
     age.split_inclusive(char::is_alphabetic).map(part).sum()

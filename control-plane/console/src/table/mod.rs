@@ -73,7 +73,8 @@ impl Service for Tables {
         };
         let (columns, now) = (request.columns.clone(), request.view.now);
         let print = move || -> Vec<Value> {
-            let parsed = objects.iter().filter_map(|json| serde_json::from_slice::<Value>(&json.bytes()).ok());
+            let parsed =
+                objects.iter().filter_map(|json| serde_json::from_slice::<Value>(&json.bytes()).ok());
             parsed.map(|object| columns.row(&object, now)).collect()
         };
         let rows = self.threads.run(print).await?;
@@ -95,7 +96,8 @@ impl Service for Tables {
 impl Request {
     async fn read(access: &Access, call: &Call) -> Result<Self, Status> {
         let (view, query) = (View::of(access, call).await?, &call.query);
-        let name = GroupVersionResource::new(&query.text("group"), &query.text("version"), &query.text("resource"));
+        let name =
+            GroupVersionResource::new(&query.text("group"), &query.text("version"), &query.text("resource"));
         let scope = Scope { resource: name, namespace: query.text("namespace") };
         view.require_list(&scope.resource.group, &scope.resource.resource, &scope.namespace).await?;
         // A right in one namespace must not open a resource that has none.
@@ -139,20 +141,27 @@ impl Tables {
     }
 
     async fn of_present(&self, request: &Request) -> Result<Selected, Status> {
-        // The index comes first: while it is waited for, no list is held.
+        // Before the index is locked: a list may wait for a conversion webhook.
+        let listed = request.view.registry.list(&request.scope, &request.selectors).await?;
         let mut index = None;
         if request.wanted.needs_cells() {
             index = Some(self.index.clone().lock_owned().await);
             self.used.notify_one();
         }
-        let listed = request.view.registry.list(&request.scope, &request.selectors).await?;
         let (resource, columns) = (request.resource.clone(), request.columns.clone());
         let (mut wanted, now) = (request.wanted.clone(), request.view.now);
         let select = move || {
             let (all, mut keys, mut unread) = (&listed.items, Vec::new(), Unread::default());
             if let Some(index) = &mut index {
-                let table = index.key((resource.api_version(), &resource.plural, json!(resource.columns).to_string()));
-                keys = all.iter().map(|one| index.key((table, &one.namespace, &one.name, one.revision))).collect();
+                let table = index.key((
+                    resource.api_version(),
+                    &resource.plural,
+                    json!(resource.columns).to_string(),
+                ));
+                keys = all
+                    .iter()
+                    .map(|one| index.key((table, &one.namespace, &one.name, one.revision)))
+                    .collect();
                 let began = Instant::now();
                 let read = |at: usize| columns.cells(&all[at].tree().unwrap_or_default(), now);
                 unread = index.fill(&keys, || began.elapsed() < limits::READ_TIME_MAX, read);

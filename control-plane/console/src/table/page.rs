@@ -77,7 +77,8 @@ fn key<'a>(sort: Sort, position: usize, name: &'a str, cells: Option<&'a Cells>)
         Sort::Time(at) => Some((-*cells?.times.get(at)?, "")),
         Sort::Text(at) => {
             let cell = cells?.cell(at);
-            let size = Some(cell).filter(|cell| cell.ends_with('i')).and_then(|cell| cell.parse::<Quantity>().ok());
+            let size =
+                Some(cell).filter(|cell| cell.ends_with('i')).and_then(|cell| cell.parse::<Quantity>().ok());
             Some((size.map_or(0, Quantity::units), cell))
         }
     }
@@ -112,7 +113,8 @@ mod tests {
     use super::*;
 
     /// Name and only cell; an empty one was not read.
-    const ALL: [(&str, &str); 5] = [("web-10", "2Gi"), ("web-9", "500Mi"), ("db", ""), ("web-2", "10Gi"), ("x", "2Gi")];
+    const ALL: [(&str, &str); 5] =
+        [("web-10", "2Gi"), ("web-9", "500Mi"), ("db", ""), ("web-2", "10Gi"), ("x", "2Gi")];
 
     fn page(search: &str, sort: Sort, is_descending: bool, offset: usize, limit: usize) -> Page {
         let cells = ALL.map(|(_, cell)| Cells { text: cell.into(), ..Cells::default() });
@@ -135,7 +137,10 @@ mod tests {
         let whole = page("", Sort::Text(0), false, 0, 9).rows;
         let pieces = [0, 2, 4].map(|offset| page("", Sort::Text(0), false, offset, 2).rows);
         assert_eq!(pieces.concat(), whole);
-        assert_eq!(page("web gi", Sort::Key, false, usize::MAX, 1), Page { rows: vec![3], matched: 2, offset: 1 });
+        assert_eq!(
+            page("web gi", Sort::Key, false, usize::MAX, 1),
+            Page { rows: vec![3], matched: 2, offset: 1 }
+        );
         assert_eq!(page("nothing", Sort::Key, false, 7, 2), Page { rows: vec![], matched: 0, offset: 0 });
     }
 }

@@ -55,8 +55,12 @@ impl Listings {
             bytes: 0,
             is_used: true,
         });
-        let bytes = |others: &VecDeque<Listing>| others.iter().map(|other| other.bytes).sum::<usize>() + listing.bytes;
-        while !self.0.is_empty() && (self.0.len() >= limits::PAST_TABLES_MAX || bytes(&self.0) > limits::INDEX_BYTES_MAX) {
+        let bytes = |others: &VecDeque<Listing>| {
+            others.iter().map(|other| other.bytes).sum::<usize>() + listing.bytes
+        };
+        while !self.0.is_empty()
+            && (self.0.len() >= limits::PAST_TABLES_MAX || bytes(&self.0) > limits::INDEX_BYTES_MAX)
+        {
             self.0.pop_front();
         }
         self.0.push_back(Listing { is_used: true, ..listing });
