@@ -31,6 +31,9 @@ export interface Revision extends Changed {
   revision: number;
   time: string | null;
   user: string;
+  /** Who acted as that user, if anybody did. */
+  impersonator?: string;
+  note?: string;
   action: "created" | "updated" | "deleted";
 }
 

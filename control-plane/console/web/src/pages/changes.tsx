@@ -70,7 +70,11 @@ export const Change = ({ of, children }: { of: Revision; children?: ComponentChi
         <ObjectLink {...of} tab="history">
           {describe(of)}
         </ObjectLink>{" "}
-        <span class="muted">{of.time && <Age time={of.time} suffix=" ago" />}</span>
+        <span class="muted">
+          {of.time && <Age time={of.time} suffix=" ago" />}
+          {of.impersonator && `, impersonated by ${of.impersonator}`}
+          {of.note && `; ${of.note}`}
+        </span>
       </p>
       <Fields of={of} />
     </div>
