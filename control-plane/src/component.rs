@@ -28,6 +28,8 @@ pub enum Component {
     Monitoring,
     /// The web console and its port.
     Console,
+    /// The logs that nodes keep of ended containers and deleted pods. As a size of 0 for them.
+    KeptLogs,
 }
 
 impl Component {
@@ -41,7 +43,8 @@ impl Component {
             | Self::NetworkPolicy
             | Self::History
             | Self::Monitoring
-            | Self::Console => &[],
+            | Self::Console
+            | Self::KeptLogs => &[],
         }
     }
 }

@@ -97,7 +97,9 @@ impl node_agent::LogArchive for KeptLogs {
 
 /// What the options say about logs, or what is wrong with that.
 pub(crate) fn settings(options: &Options) -> Result<(Budget, Vec<Destination>), String> {
-    let size = options.kept_logs_size.as_deref().unwrap_or(SIZE_DEFAULT).parse::<Quantity>().ok();
+    let is_disabled = options.disable.contains(&crate::Component::KeptLogs);
+    let size = if is_disabled { "0" } else { options.kept_logs_size.as_deref().unwrap_or(SIZE_DEFAULT) };
+    let size = size.parse::<Quantity>().ok();
     let bytes = size.and_then(|size| u64::try_from(size.units()).ok());
     let bytes = bytes.ok_or("the size of kept logs must be a quantity, such as 2Gi")?;
     let nanos = api::duration::parse_openapi(options.kept_logs_age.as_deref().unwrap_or(AGE_DEFAULT));

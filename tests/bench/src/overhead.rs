@@ -34,7 +34,7 @@ pub struct Options {
 }
 
 /// What is switched off for the comparison.
-const PARTS: &str = "history,monitoring,console";
+const PARTS: &str = "history,monitoring,console,kept-logs";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Clients that write at once, each its own ConfigMap.
 const CLIENTS: usize = 32;
