@@ -6,12 +6,15 @@ use std::{
 };
 
 use anyhow::{Context as _, bail, ensure};
+use apiserver::endpoint::Query;
 use bytes::Bytes;
 use http::{HeaderMap, Request};
-use http_body_util::BodyExt as _;
+use http_body_util::{BodyExt as _, Full};
 use http_client::{Client, tls::Trust};
 use hyper_util::rt::TokioIo;
-use kontiki::{ControlPlane, console::Files};
+use jsonwebtoken::{Algorithm, EncodingKey, Header, jwk::Jwk};
+use kontiki::{ControlPlane, console::Files, pki::Pki};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use serde_json::{Value, json};
 use tokio::{io::AsyncReadExt as _, time::timeout};
 
@@ -300,4 +303,72 @@ async fn a_port_that_is_taken_does_not_stop_the_server_and_is_taken_over() -> an
     until("the pages are served", async || Ok(page.get("/").await.ok().filter(|index| index.code == 200)))
         .await
         .map(drop)
+}
+
+/// An OpenID provider that gives an ID token for the code `granted` with the verifier `right`. Answers its URL.
+async fn provider(pki: &Pki, expires: jiff::Timestamp) -> anyhow::Result<String> {
+    let shown = pki.server("provider", &[[127, 0, 0, 1].into()], "example")?;
+    let tls =
+        rustls::ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+            .with_safe_default_protocol_versions()?
+            .with_no_client_auth()
+            .with_single_cert(
+                vec![CertificateDer::from_pem_slice(shown.certificate.as_bytes())?],
+                PrivateKeyDer::from_pem_slice(shown.key.as_bytes())?,
+            )?;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("https://{}", listener.local_addr()?);
+    let key = EncodingKey::from_ec_pem(apiserver::pki::signing_key()?.as_bytes())?;
+    let claims = json!({"iss": url, "aud": "console", "sub": "ann", "exp": expires.as_second()});
+    let token = json!({"id_token": jsonwebtoken::encode(&Header::new(Algorithm::ES256), &claims, &key)?});
+    // One document is both the discovery and the keys.
+    let about = json!({"issuer": url, "jwks_uri": url, "keys": [Jwk::from_encoding_key(&key, Algorithm::ES256)?],
+        "authorization_endpoint": format!("{url}/login"), "token_endpoint": format!("{url}/token")});
+    let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
+        let (about, token) = (about.clone(), token.clone());
+        async move {
+            let form = request.into_body().collect().await?.to_bytes();
+            let form = Query::parse(&String::from_utf8_lossy(&form));
+            let answer = match (form.get("code"), form.get("code_verifier")) {
+                (None, _) => about,
+                (Some("granted"), Some("right")) if form.text("redirect_uri").ends_with("/callback") => token,
+                _ => json!({"error": "invalid_grant"}),
+            };
+            Ok::<_, hyper::Error>(http::Response::new(Full::new(Bytes::from(answer.to_string()))))
+        }
+    });
+    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(tls));
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            if let Ok(stream) = acceptor.accept(stream).await {
+                let http = hyper::server::conn::http1::Builder::new();
+                tokio::spawn(http.serve_connection(TokioIo::new(stream), service.clone()));
+            }
+        }
+    });
+    Ok(url)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_by_openid_connect_needs_the_verifier_and_ends_with_its_token() -> anyhow::Result<()> {
+    let (pki, file) = (Pki::create()?, tempfile::NamedTempFile::new()?);
+    let expires = jiff::Timestamp::from_second(jiff::Timestamp::now().as_second() + 3600)?;
+    let url = provider(&pki, expires).await?;
+    let configuration = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration", "jwt": [{
+        "issuer": {"url": url, "audiences": ["console"], "certificateAuthority": pki.ca()},
+        "claimMappings": {"username": {"claim": "sub", "prefix": "sso:"}},
+    }]});
+    std::fs::write(file.path(), configuration.to_string())?;
+    let builder = builder().configure(|options| {
+        options.authentication_config = Some(file.path().into());
+        options.console_oidc_client_id = Some("console".into());
+    });
+    let server = builder.start().await?;
+    let page = Sender::page(&server).await?;
+    let offered = page.get("/console/v1/sign-in").await?.json;
+    ensure!(offered["oidc"]["authorizationEndpoint"] == format!("{url}/login"), "{offered}");
+    ensure!(page.send("POST", SESSION, json!({"code": "granted", "verifier": "wrong"})).await?.code == 401);
+    let session = page.create(SESSION, json!({"code": "granted", "verifier": "right"})).await?;
+    ensure!(session["user"] == "sso:ann" && session["expires"] == json!(expires), "{session}");
+    Ok(())
 }
