@@ -3,5 +3,6 @@
 pub mod attacks;
 pub mod benchmark;
 pub mod listeners;
+pub mod past;
 pub mod registry;
 pub mod requests;

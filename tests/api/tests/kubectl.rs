@@ -1,7 +1,7 @@
 //! What a control plane without nodes shows and says to kubectl, and to those who want more than they may have.
 
 use anyhow::ensure;
-use api_tests::attacks;
+use api_tests::{attacks, past};
 use harness::{Cluster, Need, Shared, missing, share, wait_for};
 
 const KUBECTL: [Shared<'static, Cluster>; 3] = [
@@ -15,7 +15,7 @@ fn kubectl_is_at_home_and_attackers_are_not() -> anyhow::Result<()> {
     if missing(&[Need::Kubectl]) {
         return Ok(());
     }
-    share(&Cluster::up(1, 0)?, &[&KUBECTL[..], &attacks::ON_SERVERS].concat())?;
+    share(&Cluster::up(1, 0)?, &[&KUBECTL[..], &past::ON_SERVERS, &attacks::ON_SERVERS].concat())?;
     // Not a test of its own: two clusters that start at the same moment would both choose the usual port.
     let cluster = Cluster::up_with(1, 0, &["--simulated-nodes", "3"])?;
     workloads_run_on_simulated_nodes(&cluster)?;

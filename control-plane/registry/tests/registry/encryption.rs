@@ -21,7 +21,7 @@ use serde_json::json;
 use store_client::{KeyRange, Kv as _, Op, Range, Revision, Txn, memory::MemoryKv};
 use tokio_util::sync::CancellationToken;
 
-use crate::support::World;
+use crate::support::{World, names, scope};
 
 const PREFIX: &str = "/registry/core/secrets/d/";
 
@@ -290,4 +290,31 @@ async fn a_silent_key_service_hides_no_object_for_good() {
     }
     let kept = Range { revision: Revision(0), ..Range::new(KeyRange::prefix(PREFIX)) };
     assert!(cluster.kv.range(kept).await.unwrap().kvs.iter().all(|kv| !has_plain_text(&kv.value)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn past_secrets_are_archived_encrypted_and_one_without_its_key_fails_alone() {
+    let first = new_configuration();
+    let cluster = Cluster::new(&first);
+    let world = cluster.server().await;
+    world.populate().await;
+    world.create("secrets", secret("old")).await.unwrap();
+    let early = world.now();
+    world.set("secrets", "old", "bmV3").await;
+    world.outlive_window().await;
+    assert_eq!(world.value_at(early, "secrets", "old").await.unwrap(), "cGxhaW4gd29yZHM=");
+
+    std::fs::write(cluster.file(), new_configuration()).unwrap();
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    world.create("secrets", secret("new")).await.unwrap();
+    let late = world.now();
+    world.create("secrets", secret("newest")).await.unwrap();
+    world.outlive_window().await;
+    let archived =
+        cluster.kv.range(Range::new(KeyRange::prefix("/archive/objects/core/secrets/"))).await.unwrap();
+    assert!(archived.kvs.len() == 4 && archived.kvs.iter().all(|kv| !has_plain_text(&kv.value)));
+    assert_eq!(world.value_at(late, "secrets", "old").await.unwrap_err().code, 410);
+    let then = world.registry.at(late).await.unwrap();
+    let (listed, left_out) = then.list_past(&scope("secrets"), &ListOptions::default()).await.unwrap();
+    assert_eq!((names(&listed), left_out[0].name.as_str()), (vec!["new"], "old"));
 }

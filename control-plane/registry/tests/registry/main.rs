@@ -14,6 +14,7 @@ mod encryption;
 mod errors;
 mod extensions;
 mod lists;
+mod past;
 mod patches;
 mod plugins;
 mod pod_security;
