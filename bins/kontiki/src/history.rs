@@ -197,6 +197,10 @@ impl History {
         let user = |entry: &wire::Entry| match (entry.user.as_str(), entry.impersonator.as_str()) {
             ("", _) => "(unknown)".to_owned(),
             (user, "") => user.to_owned(),
+            // The built-in controllers act as their service accounts.
+            (user, impersonator) if impersonator.starts_with("system:") && user.starts_with("system:") => {
+                user.to_owned()
+            }
             (user, impersonator) => format!("{impersonator} as {user}"),
         };
         let width = entries.iter().map(|entry| user(entry).chars().count()).max().unwrap_or(0).max(4);
