@@ -121,5 +121,5 @@ shown_to_stranger() { kubectl --as stranger get --raw /kontiki/v1/alerts | jq -r
 await "a user without rights sees none of them" 1 shown_to_stranger
 
 "$kontiki" addon disable prometheus --delete-data >/dev/null
-left() { kubectl get -A all,pvc,configmap,serviceaccount,networkpolicy,clusterrole,clusterrolebinding -l app.kubernetes.io/name=kontiki-prometheus -o name; }
+left() { kubectl get -A all,pvc,configmap,serviceaccount,networkpolicy,role,rolebinding,clusterrole,clusterrolebinding -l app.kubernetes.io/name=kontiki-prometheus -o name; }
 await "nothing is left of the add-on" 60 left

@@ -17,9 +17,11 @@ const CLAIMS: &str = "/api/v1/namespaces/kube-system/persistentvolumeclaims";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/kube-system/deployments";
 
 /// The collection of each kind, in the order in which they are installed.
-const COLLECTIONS: [(&str, &str); 8] = [
+const COLLECTIONS: [(&str, &str); 10] = [
     ("ClusterRole", "/apis/rbac.authorization.k8s.io/v1/clusterroles"),
     ("ClusterRoleBinding", "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings"),
+    ("Role", "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles"),
+    ("RoleBinding", "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings"),
     ("ServiceAccount", "/api/v1/namespaces/kube-system/serviceaccounts"),
     ("NetworkPolicy", "/apis/networking.k8s.io/v1/namespaces/kube-system/networkpolicies"),
     ("ConfigMap", CONFIG_MAPS),

@@ -7,16 +7,23 @@ ClusterRole:
     - apiGroups: [""]
       resources: [nodes/metrics]
       verbs: [get]
-    # For the discovery of targets. Prometheus does not start that of endpoints without pods and services.
     - apiGroups: [""]
-      resources: [nodes, pods, services]
-      verbs: [list, watch]
-    - apiGroups: [discovery.k8s.io]
-      resources: [endpointslices]
+      resources: [nodes]
       verbs: [list, watch]
 ClusterRoleBinding:
   apiVersion: rbac.authorization.k8s.io/v1
   roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: kontiki-prometheus}
+  subjects: [{kind: ServiceAccount, namespace: kube-system, name: kontiki-prometheus}]
+# In `default`, to find the servers. Prometheus does not discover endpoints without the pods and services of their namespace.
+Role:
+  apiVersion: rbac.authorization.k8s.io/v1
+  rules:
+    - apiGroups: [""]
+      resources: [endpoints, pods, services]
+      verbs: [list, watch]
+RoleBinding:
+  apiVersion: rbac.authorization.k8s.io/v1
+  roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: kontiki-prometheus}
   subjects: [{kind: ServiceAccount, namespace: kube-system, name: kontiki-prometheus}]
 ServiceAccount:
   apiVersion: v1

@@ -16,10 +16,10 @@ scrape_configs:
       ca_file: /var/run/secrets/kubernetes.io/serviceaccount/ca.crt
       server_name: kubernetes.default.svc
     kubernetes_sd_configs: &servers
-      - role: endpointslice
+      - role: endpoints
         namespaces: {names: [default]}
     relabel_configs: &only-servers
-      - {action: keep, source_labels: [__meta_kubernetes_endpointslice_name], regex: kubernetes}
+      - {action: keep, source_labels: [__meta_kubernetes_endpoints_name], regex: kubernetes}
   - job_name: kube-scheduler
     metrics_path: /metrics/scheduler
     scheme: https
