@@ -5,7 +5,8 @@
 #   tests/monitoring/forwarding.sh
 #
 # Needs root, kubectl, jq and curl. $ROTEL is the collector (`rotel-agent` of the Python package rotel), $OPENSEARCH is bin/opensearch of an
-# installation that the user nobody can read and that has no security plugin, and $KONTIKI is the binary to test. Takes about three minutes.
+# installation that the user nobody can read and that has no security plugin ($JAVA_HOME, if it has no JDK), and $KONTIKI is the binary to
+# test. Takes about three minutes.
 set -euo pipefail
 rotel=${ROTEL:?name the binary rotel-agent}
 opensearch=$(readlink -f "${OPENSEARCH:?name bin/opensearch}")
