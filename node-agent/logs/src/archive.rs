@@ -245,7 +245,8 @@ impl Archive {
         let oldest = now.checked_sub(self.budget.age).unwrap_or(Timestamp::MIN);
         self.keep_all("");
         self.save_positions();
-        self.trim(|_| self.budget.bytes, oldest);
+        // The sizes are guesses until the files are compressed. This only bounds the work when pods write faster than that.
+        self.trim(|_| self.budget.bytes.saturating_mul(2), oldest);
         let mut ended: Vec<(String, Name)> = Vec::new();
         for (pod, known) in self.pods.lock().iter() {
             let segments = known.segments.iter().filter(|(_, segment)| segment.state == State::Ended);
@@ -263,9 +264,7 @@ impl Archive {
                 Err(error) => warn!(pod, %name, %error, "a kept log cannot be compressed"),
             }
         }
-        if !ended.is_empty() {
-            self.trim(|_| self.budget.bytes, oldest);
-        }
+        self.trim(|_| self.budget.bytes, oldest);
     }
 
     /// The link goes only when the compressed file is on disk under its name (invariant L2).

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{Archive, Budget, Destination, Forwarder, Identity, Owner, Protocol};
 
 const WEB: &str = "shop_web-5d4f-x_u1";
-const BUDGET: Budget = Budget { bytes: 100 << 10, age: Duration::from_secs(3600) };
+const BUDGET: Budget = Budget { bytes: 200 << 10, age: Duration::from_secs(3600) };
 
 struct Node {
     dir: tempfile::TempDir,
@@ -159,9 +159,9 @@ fn logs_go_for_the_budget_for_a_full_disk_and_for_their_age() {
         node.write(&pod, [(2 + number, "F noise")]);
         node.delete(&pod);
     }
-    assert_eq!(node.texts(&all()).join(" "), format!("live quiet{}", " noise".repeat(7)));
+    assert_eq!(node.texts(&all()).join(" "), format!("live quiet{}", " noise".repeat(15)));
     assert!(node.archive.shrink());
-    assert!(node.texts(&all()).join(" ").starts_with("live quiet noise") && node.texts(&all()).len() <= 5);
+    assert!(node.texts(&all()).join(" ").starts_with("live quiet noise") && node.texts(&all()).len() <= 9);
     node.archive.upkeep(Timestamp::now() + BUDGET.age * 2, &CancellationToken::new());
     assert_eq!(node.texts(&all()), ["live"]);
     assert!(!node.archive.shrink() && !node.dir.path().join("kept").join(WEB).exists());
