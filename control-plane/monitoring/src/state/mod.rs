@@ -1,25 +1,21 @@
 //! The state of objects as metrics, under the names of kube-state-metrics.
 //!
 //! Nothing is computed or kept between scrapes. The format wants all series of a family together, and parsing an object is what
-//! costs. So each object is parsed once, and each family collects its text compressed, as one member of a gzip stream.
+//! costs. So each object is parsed once, and each family collects its text compressed.
 //!
 //! Whoever may `get` the non-resource URL [`PATH`] reads it. So a collector needs no right to list workloads, which would show it their
 //! environment variables.
 
 mod families;
+mod gzip;
 mod limits;
 mod render;
 
-use std::{
-    io::{Cursor, Read as _},
-    sync::Arc,
-};
+use std::sync::Arc;
 
 use api::{GroupVersionResource, Reason, Status, objects::Scope};
 use apiserver::endpoint::{Access, Answer, Call, Service};
 use async_trait::async_trait;
-use bytes::Bytes;
-use flate2::read::MultiGzDecoder;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderValue, Method, header};
 use proto::prometheus::Format;
@@ -73,24 +69,14 @@ impl Service for State {
         let content_type = Format::Plain.content_type();
         let accepted = call.headers.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
         if accepted.is_some_and(|accepted| accepted.split(',').any(|coding| coding.trim() == "gzip")) {
-            let answer = Answer::stream(content_type, rendered.map_ok(Bytes::from));
+            let answer = Answer::stream(content_type, gzip::joined(rendered));
             return Ok(answer.with_header(header::CONTENT_ENCODING, HeaderValue::from_static("gzip")));
         }
-        Ok(Answer::stream(content_type, rendered.map_ok(|gzip| stream::iter(inflated(gzip))).try_flatten()))
+        Ok(Answer::stream(
+            content_type,
+            rendered.map_ok(|blocks| stream::iter(blocks.inflated())).try_flatten(),
+        ))
     }
-}
-
-/// The text of gzip members, a piece at a time.
-fn inflated(gzip: Vec<u8>) -> impl Iterator<Item = Result<Bytes, Status>> + Send {
-    let mut text = MultiGzDecoder::new(Cursor::new(gzip));
-    std::iter::from_fn(move || {
-        let mut piece = Vec::new();
-        match (&mut text).take(limits::PIECE_BYTES).read_to_end(&mut piece) {
-            Ok(0) => None,
-            Ok(_) => Some(Ok(Bytes::from(piece))),
-            Err(why) => Some(Err(Status::internal(why))),
-        }
-    })
 }
 
 #[cfg(test)]

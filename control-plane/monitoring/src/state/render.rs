@@ -1,14 +1,16 @@
 //! Turns the objects of one resource into text, as a table of families says.
 
-use std::io::{self, Write as _};
+use std::io;
 
 use bytes::Bytes;
-use flate2::{Compression, write::GzEncoder};
 use proto::prometheus::{self, Format, Kind, Labels, Page};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::limits::BATCH_OBJECTS;
+use super::{
+    gzip::{Blocks, Writer},
+    limits::BATCH_OBJECTS,
+};
 
 /// The families of one resource.
 pub(super) struct Table {
@@ -82,10 +84,9 @@ fn parse(json: &[u8]) -> Option<Value> {
     Some(Value::Object(parts.into_iter().map(|(name, part)| (name.to_owned(), part)).collect::<Map<_, _>>()))
 }
 
-/// The text of all families, each as a gzip member. An object that cannot be read is left out (invariant C5).
-pub(super) fn compressed(table: &Table, objects: impl Iterator<Item = Bytes>) -> io::Result<Vec<u8>> {
-    let encoder = |_| GzEncoder::new(Vec::new(), Compression::fast());
-    let mut encoders: Vec<_> = table.families.iter().map(encoder).collect();
+/// The text of all families. An object that cannot be read is left out (invariant C5).
+pub(super) fn compressed(table: &Table, objects: impl Iterator<Item = Bytes>) -> io::Result<Blocks> {
+    let mut encoders: Vec<_> = table.families.iter().map(|_| Writer::new()).collect();
     let (mut objects, mut is_first) = (objects.filter_map(|json| parse(&json)), true);
     loop {
         let batch: Vec<Value> = objects.by_ref().take(BATCH_OBJECTS).collect();
@@ -93,16 +94,16 @@ pub(super) fn compressed(table: &Table, objects: impl Iterator<Item = Bytes>) ->
             let text = family(table, ending, source, &batch);
             // The first two lines are the help and the type.
             let text = if is_first { text.as_str() } else { text.splitn(3, '\n').nth(2).unwrap_or_default() };
-            encoder.write_all(text.as_bytes())?;
+            encoder.write(text)?;
         }
         if batch.len() < BATCH_OBJECTS {
             break;
         }
         is_first = false;
     }
-    let mut all = Vec::new();
+    let mut all = Blocks::default();
     for encoder in encoders {
-        all.extend(encoder.finish()?);
+        all.append(encoder)?;
     }
     Ok(all)
 }

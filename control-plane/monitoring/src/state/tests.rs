@@ -1,11 +1,12 @@
+use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::{Bytes, families::TABLES, inflated, limits::BATCH_OBJECTS, render};
+use super::{families::TABLES, limits::BATCH_OBJECTS, render};
 
 fn page(resource: &str, objects: &[Value]) -> String {
     let table = TABLES.iter().find(|table| table.resource == resource).unwrap();
-    let gzip = render::compressed(table, objects.iter().map(|one| Bytes::from(one.to_string()))).unwrap();
-    String::from_utf8(inflated(gzip).flat_map(Result::unwrap).collect()).unwrap()
+    let blocks = render::compressed(table, objects.iter().map(|one| Bytes::from(one.to_string()))).unwrap();
+    String::from_utf8(blocks.inflated().flat_map(Result::unwrap).collect()).unwrap()
 }
 
 fn pod(name: &str) -> Value {

@@ -1,0 +1,107 @@
+//! Joins texts that were compressed apart into one gzip stream (RFC 1952). Several gzip members would be simpler, but curl reads only the first.
+
+use std::io::{self, Cursor, Read as _, Write as _};
+
+use api::Status;
+use bytes::Bytes;
+use flate2::{Compression, Crc, read::DeflateDecoder, write::DeflateEncoder};
+use futures::{Stream, StreamExt as _, stream};
+
+use super::limits::PIECE_BYTES;
+
+/// The magic number, deflate, and no name or time.
+const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
+
+/// An empty block that is marked as the last.
+const LAST_BLOCK: [u8; 2] = [3, 0];
+
+/// Compresses one text.
+pub(super) struct Writer {
+    encoder: DeflateEncoder<Vec<u8>>,
+    crc: Crc,
+}
+
+/// Deflate blocks that end at a byte, so that others can follow.
+#[derive(Default)]
+pub(super) struct Blocks {
+    bytes: Vec<u8>,
+    crc: Crc,
+}
+
+impl Writer {
+    pub(super) fn new() -> Self {
+        Self { encoder: DeflateEncoder::new(Vec::new(), Compression::fast()), crc: Crc::new() }
+    }
+
+    pub(super) fn write(&mut self, text: &str) -> io::Result<()> {
+        self.crc.update(text.as_bytes());
+        self.encoder.write_all(text.as_bytes())
+    }
+}
+
+impl Blocks {
+    pub(super) fn append(&mut self, mut writer: Writer) -> io::Result<()> {
+        writer.encoder.flush()?;
+        self.bytes.extend_from_slice(writer.encoder.get_ref());
+        self.crc.combine(&writer.crc);
+        Ok(())
+    }
+
+    /// The text, a piece at a time.
+    pub(super) fn inflated(mut self) -> impl Iterator<Item = Result<Bytes, Status>> + Send {
+        self.bytes.extend(LAST_BLOCK);
+        let mut text = DeflateDecoder::new(Cursor::new(self.bytes));
+        std::iter::from_fn(move || {
+            let mut piece = Vec::new();
+            match (&mut text).take(PIECE_BYTES).read_to_end(&mut piece) {
+                Ok(0) => None,
+                Ok(_) => Some(Ok(Bytes::from(piece))),
+                Err(why) => Some(Err(Status::internal(why))),
+            }
+        })
+    }
+}
+
+/// The gzip stream of all parts.
+pub(super) fn joined(
+    parts: impl Stream<Item = Result<Blocks, Status>> + Send,
+) -> impl Stream<Item = Result<Bytes, Status>> + Send {
+    let mut crc = Crc::new();
+    let rest = parts.map(Some).chain(stream::iter([None])).map(
+        move |part: Option<Result<Blocks, Status>>| match part {
+            Some(part) => part.map(|blocks| {
+                crc.combine(&blocks.crc);
+                Bytes::from(blocks.bytes)
+            }),
+            None => {
+                let (sum, length) = (crc.sum().to_le_bytes(), crc.amount().to_le_bytes());
+                Ok(Bytes::from([LAST_BLOCK.as_slice(), sum.as_slice(), length.as_slice()].concat()))
+            }
+        },
+    );
+    stream::iter([Ok(Bytes::from_static(&HEADER))]).chain(rest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reader_of_one_member_gets_all_parts() {
+        let part = |texts: [&str; 2]| {
+            let mut blocks = Blocks::default();
+            for text in texts {
+                let mut writer = Writer::new();
+                writer.write(text).unwrap();
+                blocks.append(writer).unwrap();
+            }
+            Ok(blocks)
+        };
+        let parts = stream::iter([part(["one ", "one two "]), part(["", "three"])]);
+        let pieces = futures::FutureExt::now_or_never(joined(parts).collect::<Vec<_>>()).unwrap();
+        let (gzip, mut text) =
+            (pieces.into_iter().flat_map(Result::unwrap).collect::<Vec<u8>>(), String::new());
+        flate2::read::GzDecoder::new(gzip.as_slice()).read_to_string(&mut text).unwrap();
+        assert_eq!(text, "one one two three");
+    }
+}
