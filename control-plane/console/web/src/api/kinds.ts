@@ -28,12 +28,16 @@ export interface KubeObject {
     creationTimestamp: string;
     deletionTimestamp?: string;
     finalizers?: string[];
+    managedFields?: unknown;
     labels?: Record<string, string>;
     annotations?: Record<string, string>;
     ownerReferences?: { apiVersion: string; kind: string; name: string; uid: string; controller?: boolean }[];
   };
   [field: string]: any;
 }
+
+/** An annotation that is never shown: it repeats the whole object, and with that the values of a Secret. */
+export const LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration";
 
 /** Names an object, which need not exist. */
 export interface Target {
@@ -71,7 +75,9 @@ export function title({ kind, resource }: Kind): string {
   let same = 0;
   while (same < kind.length && kind[same]!.toLowerCase() === resource[same]) same++;
   const plural = same ? kind.slice(0, same) + resource.slice(same) : resource;
-  return plural.replace(/(?<=[a-zA-Z])[A-Z](?=[a-z]{2})/g, (letter) => ` ${letter.toLowerCase()}`);
+  return plural
+    .replace(/(?<=[a-zA-Z])[A-Z](?=[a-z]{2})/g, (letter) => ` ${letter.toLowerCase()}`)
+    .replace(/(?<=[a-z])(?=[A-Z])/g, " ");
 }
 
 interface Discovery {
@@ -91,7 +97,7 @@ interface Discovery {
   }[];
 }
 
-/** Each resource once, in the most preferred version that has it. */
+/** Each resource that holds objects once, in the most preferred version that has it. */
 export async function discover(signal: AbortSignal): Promise<Kind[]> {
   const headers = { Accept: "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList" };
   const lists = await Promise.all(
@@ -109,7 +115,7 @@ export async function discover(signal: AbortSignal): Promise<Kind[]> {
         shortNames = [],
         subresources = [],
       } of resources) {
-        if (!responseKind || !verbs.includes("list") || found.has(`${group}/${resource}`)) continue;
+        if (!responseKind || !verbs.includes("watch") || found.has(`${group}/${resource}`)) continue;
         found.set(`${group}/${resource}`, {
           group,
           version,

@@ -8,6 +8,8 @@ import { ApiError } from "./client";
 export const LIVE_MS = 2_000;
 /** The pause before a server that failed is asked again. */
 const RETRY_MS = 3_000;
+/** The pause before a server that has done part of the work is asked to go on. */
+const PARTIAL_MS = 100;
 /** A view that is slow to answer waits so many times as long, so that an open tab cannot keep a server busy. */
 const PAUSE_PER_ANSWER = 4;
 
@@ -27,12 +29,16 @@ const isPassing = (error: unknown) =>
 
 /**
  * Loads when `key` or the moment changes, and with `everyMs` again and again, unless the tab is hidden or shows the past.
- * With `keep`, the old value stays until that of a new key is there.
+ * With `keep`, the old value stays until that of a new key is there. A value that `isPartial` is shown and asked for again at once.
  */
 export function useLoad<T>(
   load: (signal: AbortSignal) => Promise<T>,
   key: unknown[],
-  { everyMs = 0, keep = false } = {},
+  {
+    everyMs = 0,
+    keep = false,
+    isPartial,
+  }: { everyMs?: number; keep?: boolean; isPartial?: (value: NoInfer<T>) => boolean } = {},
 ): Loaded<T> {
   const id = JSON.stringify([moment.value, key]);
   const [state, setState] = useState<Loaded<T> & { id?: string }>({});
@@ -46,6 +52,10 @@ export function useLoad<T>(
         try {
           const value = await load(signal);
           if (!signal.aborted) setState({ id, value });
+          if (isPartial?.(value)) {
+            await pause(PARTIAL_MS);
+            continue;
+          }
         } catch (error) {
           if (signal.aborted) return;
           setState((old) => ({

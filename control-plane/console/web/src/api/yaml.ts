@@ -1,9 +1,11 @@
 import { stringify } from "yaml";
+import { type KubeObject, LAST_APPLIED } from "./kinds";
 
-/** YAML that kubectl reads back as the same value, without the managed fields of an object. */
+/** YAML that kubectl reads back as the same value, without an object's records of who applied what. */
 export function toYaml(value: unknown): string {
-  const shown = structuredClone(value) as { metadata?: { managedFields?: unknown } } | undefined;
+  const shown = structuredClone(value) as { metadata?: Partial<KubeObject["metadata"]> } | undefined;
   delete shown?.metadata?.managedFields;
+  delete shown?.metadata?.annotations?.[LAST_APPLIED];
   const options = { compat: "yaml-1.1", lineWidth: 0, indentSeq: false, sortMapEntries: true };
   return shown == null ? "" : stringify(shown, options);
 }

@@ -54,6 +54,9 @@ async function write(target: Target, draft: Draft, reviewed?: KubeObject) {
   }
 }
 
+/** The server quotes the whole object before it names an unknown field. */
+const briefly = (message: string) => message.replace(/^.*: strict decoding error: /s, "");
+
 const shown = (object: KubeObject) =>
   toYaml({ ...object, metadata: { ...object.metadata, generation: undefined, resourceVersion: undefined } });
 
@@ -89,7 +92,7 @@ export function Review(props: { target: Target; draft: Draft; onSaved: () => voi
         </>
       ) : error ? (
         <pre class="notice bad" role="alert">
-          {messageOf(error)}
+          {briefly(messageOf(error))}
         </pre>
       ) : (
         <Loading />

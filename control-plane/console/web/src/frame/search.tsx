@@ -66,6 +66,7 @@ export function NamespacePicker({ onClose }: { onClose: () => void }) {
     const kind = findKind("", "namespaces");
     try {
       const rows = kind ? (await readTable(kind, { search, limit: FOUND_MAX }, signal)).rows : [];
+      rows.sort((a, b) => Number(b.name.startsWith(search)) - Number(a.name.startsWith(search)));
       return rows.map(({ name }) => ({ text: name, to: to(name) }));
     } catch (error) {
       if (!hasCode(error, 403)) throw error;

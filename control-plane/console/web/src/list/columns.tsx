@@ -16,8 +16,10 @@ export function columnsOf(
     const cell = (row: Row) => draw(kind, name, row, textOf(row.cells[index]));
     return [{ title: name, cell, class: name === "Message" ? "wrap" : name === "Age" ? "muted" : undefined }];
   });
+  // On a phone only the first columns are seen, and the status matters more.
+  const place = matchMedia("(max-width: 800px)").matches ? columns.length : 1;
   if (withNamespace)
-    columns.splice(1, 0, { title: "Namespace", class: "muted", cell: (row) => row.namespace });
+    columns.splice(place, 0, { title: "Namespace", class: "muted", cell: (row) => row.namespace });
   return columns;
 }
 

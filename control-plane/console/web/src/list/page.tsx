@@ -1,7 +1,8 @@
 // The live table of any kind.
 import { useEffect, useRef, useState } from "preact/hooks";
+import { hasCode } from "../api/client";
 import { type Kind, title } from "../api/kinds";
-import { LIVE_MS, refresh, useLoad } from "../api/load";
+import { LIVE_MS, useLoad } from "../api/load";
 import { readTable, type Row, type TablePage } from "../api/table";
 import { count } from "../format";
 import { here, namespace, param, setParams } from "../location";
@@ -14,8 +15,6 @@ import { columnsOf } from "./columns";
 const PAGE_ROWS = 100;
 /** Typing changes the address, and so asks the server, only once it pauses for so long. */
 const TYPING_MS = 200;
-/** The pause before a server that has not yet read all objects is asked to go on. */
-const PENDING_MS = 100;
 
 export function ListPage({ kind }: { kind: Kind }) {
   const query = {
@@ -31,12 +30,9 @@ export function ListPage({ kind }: { kind: Kind }) {
   const table = useLoad((signal) => readTable(kind, query, signal), [query], {
     everyMs: LIVE_MS,
     keep: true,
+    isPartial: (page) => page.pending > 0,
   });
   const page = table.value;
-  useEffect(() => {
-    const timer = page?.pending ? setTimeout(refresh, PENDING_MS) : undefined;
-    return () => clearTimeout(timer);
-  }, [page]);
 
   const isWide = param("wide") !== "";
   function sortable(column: Column<Row>): Column<Row> {
@@ -62,6 +58,9 @@ export function ListPage({ kind }: { kind: Kind }) {
         )}
         <Filter />
       </Heading>
+      {hasCode(table.error, 403) && kind.namespaced && !query.namespace && (
+        <p class="notice">You may not list these in all namespaces. Choose yours at the top of the page.</p>
+      )}
       <Await of={table}>
         {(page) => (
           <div class="card listing">

@@ -1,10 +1,13 @@
 // The fields of each kind that are worth a glance. A new kind is a row.
 import type { KubeObject } from "../api/kinds";
+import { bytes } from "../format";
 import { is, selectorOf } from "./references";
 
 type Facts = Record<string, unknown>;
 
-const pairs = (map?: object) => Object.entries(map ?? {}).map(([key, value]) => `${key} ${value}`);
+/** Nodes report sizes in Ki or in bytes. */
+const size = (amount = "") =>
+  /^\d+(Ki)?$/.test(amount) ? bytes(parseInt(amount) * (amount.endsWith("Ki") ? 1024 : 1)) : amount;
 
 const workload = (object: KubeObject): Facts => ({
   Replicas: object.spec.replicas,
@@ -51,7 +54,10 @@ const FACTS: Record<string, (object: KubeObject) => Facts> = {
   Node: ({ spec, status }) => ({
     Addresses: status?.addresses?.map(({ address }: any) => address),
     "Pod CIDR": spec?.podCIDRs,
-    Allocatable: pairs(status?.allocatable),
+    CPU: status?.allocatable?.cpu,
+    Memory: size(status?.allocatable?.memory),
+    Disk: size(status?.allocatable?.["ephemeral-storage"]),
+    "Pods at most": status?.allocatable?.pods,
     Taints: spec?.taints?.map(({ key, effect }: any) => `${key}:${effect}`),
     System: [
       status?.nodeInfo?.osImage,

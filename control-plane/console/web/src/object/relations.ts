@@ -176,6 +176,8 @@ class Reader {
         : await read(target, this.signal);
       return [{ target, health: health(object), children: [] }, object];
     } catch (error) {
+      if (hasCode(error, 410))
+        return [{ target, health: { tone: "neutral", text: "No longer kept" }, children: [] }];
       if (!hasCode(error, 403) && !hasCode(error, 404)) throw error;
       const isMissing = hasCode(error, 404);
       const tone = isMissing && !reference.optional ? "bad" : "neutral";
@@ -199,6 +201,7 @@ class Reader {
     try {
       listed = await this.#lists.get(key)!;
     } catch (error) {
+      if (hasCode(error, 410)) return [{ note: `The ${kind.resource} of that moment are no longer kept` }];
       if (hasCode(error, 403)) return [{ note: `You may not list ${kind.resource}` }];
       throw error;
     }

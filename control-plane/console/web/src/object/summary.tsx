@@ -1,10 +1,10 @@
 // The first tab of an object.
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
-import { findKind, type KubeObject, tablePage, type Target, title } from "../api/kinds";
+import { findKind, type KubeObject, LAST_APPLIED, tablePage, type Target, title } from "../api/kinds";
 import { LIVE_MS, useLoad } from "../api/load";
 import { list } from "../api/objects";
-import { dateTime } from "../format";
+
 import { href } from "../location";
 import type { TabProps } from "../pages";
 import { Age, Badge, Card } from "../ui/parts";
@@ -19,8 +19,6 @@ import { Related } from "./tree";
 const LINES_MAX = 50;
 /** A longer value is folded. */
 const VALUE_CHARACTERS_MAX = 160;
-/** It repeats the whole object, and with that the values of a Secret. */
-const LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration";
 
 export function Summary({ target, object }: TabProps) {
   if (!object) return null;
@@ -51,11 +49,7 @@ function Details({ target, object }: { target: Target; object: KubeObject }) {
       {key}={value}
     </a>
   ));
-  const created = (
-    <>
-      {dateTime(creationTimestamp)}, <Age time={creationTimestamp} suffix=" ago" />
-    </>
-  );
+  const created = <Age time={creationTimestamp} suffix=" ago" />;
   return (
     <div class="stack">
       <Card title="Details">
@@ -146,10 +140,10 @@ function Containers({ object }: { object: KubeObject }) {
       <>
         {status?.restartCount}
         {last && (
-          <span class="muted">
-            {` (${last.reason}, exit code ${last.exitCode}, `}
-            <Age time={last.finishedAt} suffix=" ago" />)
-          </span>
+          <div class="muted">
+            {last.reason === "Error" ? `Exit code ${last.exitCode}` : last.reason},{" "}
+            <Age time={last.finishedAt} suffix=" ago" />
+          </div>
         )}
       </>
     );
@@ -167,7 +161,7 @@ function Containers({ object }: { object: KubeObject }) {
                 { title: "Restarts", cell: restarts },
               ]
             : []),
-          { title: "Image", class: "mono", cell: (row) => row.image },
+          { title: "Image", class: "mono image", cell: (row) => row.image },
           { title: "Requests", cell: (row) => amounts(row.resources?.requests) },
           { title: "Limits", cell: (row) => amounts(row.resources?.limits) },
         ]}
