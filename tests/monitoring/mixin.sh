@@ -74,29 +74,46 @@ jq -n --argjson idle "$idle" --arg node "$survivor" --arg path "$work/small" '
 	def volume: {storageClassName: "", accessModes: ["ReadWriteOnce"]};
 	workload("Deployment"; "web"), workload("ReplicaSet"; "bare"), workload("DaemonSet"; "daemon"), workload("StatefulSet"; "database"),
 	{apiVersion: "batch/v1", kind: "Job", metadata: {name: "job"}, spec: {template: {spec: ($idle + {restartPolicy: "Never"})}}},
+	{apiVersion: "batch/v1", kind: "CronJob", metadata: {name: "nightly"},
+		spec: {schedule: "0 0 1 1 *", jobTemplate: {spec: {template: {spec: ($idle + {restartPolicy: "Never"})}}}}},
 	{apiVersion: "v1", kind: "PersistentVolume", metadata: {name: "small"}, spec: (volume + {capacity: {storage: "4Mi"}, local: {path: $path},
 		nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: "kubernetes.io/hostname", operator: "In", values: [$node]}]}]}}})},
 	{apiVersion: "v1", kind: "PersistentVolumeClaim", metadata: {name: "small"}, spec: (volume + {resources: {requests: {storage: "4Mi"}}})},
 	{apiVersion: "v1", kind: "Pod", metadata: {name: "writer"}, spec: ($idle
 		| .volumes = [{name: "small", persistentVolumeClaim: {claimName: "small"}}] | .containers[0].volumeMounts = [{name: "small", mountPath: "/small"}])}
 	' | kubectl apply -f - >/dev/null
+kubectl create job --from=cronjob/nightly tonight >/dev/null
 
 targets_down() { ask targets | jq -r '.data.activeTargets | if length < 17 then "only \(length) targets" else .[] | select(.health != "up") | "\(.scrapeUrl): \(.lastError)" end'; }
 await "all targets are up" 60 targets_down
 
-# This one joins the machine's series with the pod of a node exporter, and there is no such pod.
-meaningless=node:node_num_cpu:sum
-recorded() { ask rules | jq -r '.data.groups[].rules[] | select(.type == "recording") | .name' | sort -u; }
-without_data() { comm -23 <(recorded | grep -vx $meaningless) <(values 'count by (__name__) ({__name__=~".*:.*"})' __name__); }
-count=$(recorded | wc -l)
-[ "$count" -gt 20 ] || { echo "FAILED: only $count recording rules were loaded"; exit 1; }
-await "$((count - 1)) of $count recorded series have data" 90 without_data
+# Several rules may record one name, so each rule's own query is asked. Left out: the one that joins with the pod of a node exporter, those
+# that count redirects and server errors, and the one for static pods.
+recording() {
+	ask rules | jq -r '.data.groups[].rules[] | select(.type == "recording" and .name != "node:node_num_cpu:sum")
+		| select(.name == "code_verb:apiserver_request_total:increase1h" and (.query | test("code=~\"[35]")) | not)
+		| select(.query | contains("owner_kind=\"Node\"") | not) | "\(.name)\(.labels // {} | tojson) \(.query | @uri)"'
+}
+recording >"$work/empty"
+count=$(wc -l <"$work/empty")
+[ "$count" -gt 40 ] || { echo "FAILED: only $count recording rules were loaded"; exit 1; }
+without_data() {
+	local still=$work/still-empty
+	while read -r name query; do
+		ask "query?query=$query" | jq -e '.data.result[0]' >/dev/null || echo "$name $query"
+	done <"$work/empty" >"$still"
+	mv "$still" "$work/empty"
+	cut -d' ' -f1 "$work/empty"
+}
+await "$count recording rules have data" 90 without_data
 failing() { ask rules | jq -r '.data.groups[].rules[] | select(.health != "ok") | "\(.name): \(.lastError)"'; }
 await "all rules can be evaluated" 20 failing
 await "no alert fires or is pending on a healthy cluster" 60 values ALERTS alertname
 
 twice() { values 'count by (__name__) (count by (__name__, job) ({job=~"apiserver|kube-scheduler|kube-controller-manager|etcd|kube-state-metrics", __name__!~"up|scrape_.*|rest_client_.*|workqueue_.*|leader_election_.*|.*:.*|ALERTS.*"})) > 1' __name__; }
 await "no series of a server is at two of its endpoints" 1 twice
+charted() { kubectl get --raw "/kontiki/v1/charts/$1?seconds=172800" | jq -e '.source == "prometheus"' >/dev/null; }
+await "the charts of two days come from Prometheus" 20 charted namespaces/default/deployments/web
 reaches() {
 	local address
 	address=$(kubectl -n kube-system get service kontiki-prometheus -o jsonpath='{.spec.clusterIP}')

@@ -1,10 +1,10 @@
 //! Joins texts that were compressed apart into one gzip stream (RFC 1952). Several gzip members would be simpler, but curl reads only the first.
 
-use std::io::{self, Cursor, Read as _, Write as _};
+use std::io::{self, Cursor, Read as _};
 
 use api::Status;
 use bytes::Bytes;
-use flate2::{Compression, Crc, read::DeflateDecoder, write::DeflateEncoder};
+use flate2::{Compress, Compression, Crc, FlushCompress, read::DeflateDecoder};
 use futures::{Stream, StreamExt as _, stream};
 
 use super::limits::PIECE_BYTES;
@@ -17,7 +17,8 @@ const LAST_BLOCK: [u8; 2] = [3, 0];
 
 /// Compresses one text.
 pub(super) struct Writer {
-    encoder: DeflateEncoder<Vec<u8>>,
+    deflate: Compress,
+    bytes: Vec<u8>,
     crc: Crc,
 }
 
@@ -30,19 +31,34 @@ pub(super) struct Blocks {
 
 impl Writer {
     pub(super) fn new() -> Self {
-        Self { encoder: DeflateEncoder::new(Vec::new(), Compression::fast()), crc: Crc::new() }
+        Self { deflate: Compress::new(Compression::fast(), false), bytes: Vec::new(), crc: Crc::new() }
     }
 
     pub(super) fn write(&mut self, text: &str) -> io::Result<()> {
         self.crc.update(text.as_bytes());
-        self.encoder.write_all(text.as_bytes())
+        self.compress(text.as_bytes(), FlushCompress::None)
+    }
+
+    /// A flush is complete only when the call has left room in the output, which flate2's writers do not wait for.
+    fn compress(&mut self, mut input: &[u8], flush: FlushCompress) -> io::Result<()> {
+        let mut output = [0; 8192];
+        loop {
+            let (read, written) = (self.deflate.total_in(), self.deflate.total_out());
+            self.deflate.compress(input, &mut output, flush).map_err(io::Error::other)?;
+            input = &input[(self.deflate.total_in() - read) as usize..];
+            let written = (self.deflate.total_out() - written) as usize;
+            self.bytes.extend_from_slice(&output[..written]);
+            if input.is_empty() && written < output.len() {
+                return Ok(());
+            }
+        }
     }
 }
 
 impl Blocks {
     pub(super) fn append(&mut self, mut writer: Writer) -> io::Result<()> {
-        writer.encoder.flush()?;
-        self.bytes.extend_from_slice(writer.encoder.get_ref());
+        writer.compress(&[], FlushCompress::Sync)?;
+        self.bytes.extend_from_slice(&writer.bytes);
         self.crc.combine(&writer.crc);
         Ok(())
     }
@@ -97,11 +113,14 @@ mod tests {
             }
             Ok(blocks)
         };
-        let parts = stream::iter([part(["one ", "one two "]), part(["", "three"])]);
+        // It hardly shrinks, so its flush takes several calls.
+        let noise: String =
+            (0..30_000_u64).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string()).collect();
+        let parts = stream::iter([part(["one ", &noise]), part(["", "three"])]);
         let pieces = futures::FutureExt::now_or_never(joined(parts).collect::<Vec<_>>()).unwrap();
         let (gzip, mut text) =
             (pieces.into_iter().flat_map(Result::unwrap).collect::<Vec<u8>>(), String::new());
         flate2::read::GzDecoder::new(gzip.as_slice()).read_to_string(&mut text).unwrap();
-        assert_eq!(text, "one one two three");
+        assert!(text == format!("one {noise}three"));
     }
 }
