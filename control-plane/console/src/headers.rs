@@ -12,7 +12,7 @@ const SESSION: &str = "x-kontiki-session";
 const SESSION_PROTOCOL: &str = "session.kontiki.dev.";
 
 /// The content security policy of the pages.
-const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; \
+const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
                            font-src 'self'; connect-src 'self'; manifest-src 'self'; base-uri 'none'; form-action 'none'; \
                            frame-ancestors 'none'";
 /// That of all other answers.

@@ -23,4 +23,10 @@ export function adoptStyles() {
   const create = document.createElement.bind(document);
   document.createElement = (tag: string, options?: ElementCreationOptions) =>
     tag === "style" ? new AdoptedStyle() : create(tag, options);
+
+  // xterm writes 24-bit colours into the attribute `style`, which is forbidden too. The property is not.
+  HTMLSpanElement.prototype.setAttribute = function (name, value) {
+    if (name === "style") this.style.cssText = value;
+    else Element.prototype.setAttribute.call(this, name, value);
+  };
 }
