@@ -145,3 +145,12 @@ pub const CDI_SPECS_MAX: usize = 4096;
 
 /// How long a hook of a CDI device may take unless it says so itself. The shim waits meanwhile, so it is less than a control request may take.
 pub const CDI_HOOK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A writable layer with at most so many files is measured whenever somebody asks; that takes about a millisecond.
+pub const WALK_ALWAYS_INODES_MAX: u64 = 500;
+
+/// How long the size of a larger one is reused. Each server and each Prometheus asks once a minute or more often.
+pub const WALK_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// It is measured earlier when the free bytes or inodes of its disk have changed by this share, so that eviction finds who fills the disk.
+pub const WALK_DISK_PERCENT: u64 = 1;

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 
 use super::record::{self, ContainerRecord};
 use super::sandbox::Sandbox;
+use super::stats::Walk;
 use super::{Runtime, blocking, new_id, now_ns};
 use crate::cdi;
 use crate::error::{Error, Result};
@@ -39,6 +40,8 @@ pub struct Container {
     pub resources: Mutex<Option<LinuxContainerResources>>,
     /// Time and processor time of the last look, both in nanoseconds.
     pub last_usage: Mutex<Option<(i64, u64)>>,
+    /// The last look at all files of its writable layer. Locked on blocking threads only.
+    pub last_walk: Mutex<Option<Walk>>,
 }
 
 impl Container {
@@ -434,6 +437,7 @@ pub fn container_of(
         state: watch::Sender::new(None),
         resources: Mutex::default(),
         last_usage: Mutex::default(),
+        last_walk: Mutex::default(),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::sync::Arc;
+use std::time::Instant;
 
 use proto::cri::{
     ContainerAttributes, ContainerStats, CpuUsage, FilesystemIdentifier, FilesystemUsage,
@@ -13,14 +14,48 @@ use super::container::Container;
 use super::sandbox::Sandbox;
 use super::{Runtime, blocking, now_ns};
 use crate::error::Result;
+use crate::limits::{WALK_AGE_MAX, WALK_ALWAYS_INODES_MAX, WALK_DISK_PERCENT};
 use crate::sys::cgroup::Usage;
 use crate::sys::files;
+
+/// What a look at all files of a writable layer has found.
+#[derive(Clone, Copy, Debug)]
+pub struct Walk {
+    at: Instant,
+    /// Free blocks and inodes of the disk when it began.
+    free: [u64; 2],
+    bytes: u64,
+    inodes: u64,
+}
+
+impl Walk {
+    /// Whether it stands in for a new one.
+    fn is_reusable(&self, now: Instant, free: [u64; 2]) -> bool {
+        let is_alike = |(then, now): (u64, u64)| then.abs_diff(now) <= then / 100 * WALK_DISK_PERCENT;
+        self.inodes > WALK_ALWAYS_INODES_MAX
+            && now.duration_since(self.at) < WALK_AGE_MAX
+            && self.free.into_iter().zip(free).all(is_alike)
+    }
+}
 
 fn value(value: u64) -> Option<UInt64Value> {
     Some(UInt64Value { value })
 }
 
 impl Container {
+    /// Blocks. Callers that come at once wait for one walk.
+    fn walk(&self) -> Walk {
+        let mut last = self.last_walk.lock();
+        let free = rustix::fs::statvfs(&self.directory).map_or([0; 2], |disk| [disk.f_bfree, disk.f_ffree]);
+        if let Some(walk) = last.filter(|walk| walk.is_reusable(Instant::now(), free)) {
+            return walk;
+        }
+        // What it writes to the volumes of its image counts towards its limit, too.
+        let [root, volumes] =
+            ["upper", super::record::ANONYMOUS_VOLUMES].map(|name| files::usage(&self.directory.join(name)));
+        *last.insert(Walk { at: Instant::now(), free, bytes: root.0 + volumes.0, inodes: root.1 + volumes.1 })
+    }
+
     /// Processor time per second of time since the last look, in nanoseconds.
     fn nano_cores(&self, now: i64, cpu_ns: u64) -> Option<UInt64Value> {
         let last = self.last_usage.lock().replace((now, cpu_ns));
@@ -35,10 +70,8 @@ impl Runtime {
     /// Usage of one container.
     pub async fn container_stats(&self, container: &Arc<Container>) -> Result<ContainerStats> {
         let upper = container.directory.join("upper");
-        // What it writes to the volumes of its image counts towards its limit, too.
-        let paths = [upper.clone(), container.directory.join(super::record::ANONYMOUS_VOLUMES)];
-        let [root, volumes] = blocking(move || Ok(paths.map(|path| files::usage(&path)))).await?;
-        let (bytes, inodes) = (root.0 + volumes.0, root.1 + volumes.1);
+        let walked = Arc::clone(container);
+        let Walk { bytes, inodes, .. } = blocking(move || Ok(walked.walk())).await?;
         let now = now_ns();
         let usage = self.cgroups.usage(&container.record.cgroup);
         Ok(ContainerStats {
@@ -136,6 +169,16 @@ fn interfaces(table: &str) -> Vec<NetworkInterfaceUsage> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_large_layer_is_walked_once_a_minute_unless_its_disk_fills() {
+        let large = Walk { at: Instant::now(), free: [1000, 0], bytes: 0, inodes: 100_000 };
+        let soon = large.at + WALK_AGE_MAX / 2;
+        assert!(large.is_reusable(soon, [995, 0]));
+        assert!(!large.is_reusable(soon, [980, 0]));
+        assert!(!large.is_reusable(large.at + WALK_AGE_MAX, large.free));
+        assert!(!Walk { inodes: 20, ..large }.is_reusable(soon, large.free));
+    }
 
     #[test]
     fn interface_counters_are_read_from_the_kernel_table() {
