@@ -94,7 +94,7 @@ pub struct Options {
     /// Taints of the Node, each `KEY[=VALUE]:EFFECT`. They are set when it first registers.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub node_taints: Vec<String>,
-    /// Built-in components to switch off: `ingress`, `servicelb`, `local-storage`, `dns`, `network-policy`, `history`, `monitoring`, `console`.
+    /// Built-in components to switch off: `ingress`, `servicelb`, `local-storage`, `dns`, `network-policy`, `history`, `monitoring`, `console`, `kept-logs`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disable: Vec<Component>,
     /// URL of the proxy for image pulls over plain HTTP.

@@ -150,7 +150,7 @@ pub struct Options {
     /// Megabytes of archived changes, beyond which the oldest are removed; 512 when not set. Give all servers the same.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history_size_mb: Option<u64>,
-    /// Built-in components to switch off: `ingress`, `servicelb`, `local-storage`, `dns`, `network-policy`, `history`, `monitoring`, `console`.
+    /// Built-in components to switch off: `ingress`, `servicelb`, `local-storage`, `dns`, `network-policy`, `history`, `monitoring`, `console`, `kept-logs`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disable: Vec<Component>,
     /// URL of the proxy for HTTPS requests to OpenID Connect issuers and S3. Webhooks never use it.

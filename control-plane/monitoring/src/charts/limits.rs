@@ -27,6 +27,8 @@ pub const NODES_PARALLEL: usize = 64;
 pub const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes of its answer; a kubelet with 250 pods sends about a megabyte.
 pub const SUMMARY_BYTES_MAX: usize = 4 << 20;
+/// Objects and lists in it. Each takes up to 400 bytes once it is parsed, however short its text; 250 pods have about 10,000.
+pub const SUMMARY_PARTS_MAX: usize = 50_000;
 
 /// Rounds between two writes of the file. A server that is killed loses so many minutes.
 pub const SAVE_ROUNDS: u32 = 15;

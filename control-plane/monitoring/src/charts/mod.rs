@@ -84,7 +84,14 @@ impl Charts {
     ) -> BoxFuture<'static, ()> {
         async move {
             let minute = minute(Timestamp::now().as_second());
-            self.with_file(file.as_deref(), "read", move |day, file| day.lock().load(file, minute)).await;
+            // Requests take the lock on async threads, so it is not held while the disk is read.
+            let load = move |day: &Mutex<Day>, file: &Path| {
+                let mut loaded = Day::default();
+                let outcome = loaded.load(file, minute);
+                *day.lock() = loaded;
+                outcome
+            };
+            self.with_file(file.as_deref(), "read", load).await;
             shutdown.run_until_cancelled(self.sample(&access, file.as_deref()).boxed()).await;
             if self.usage().time.is_some() {
                 self.with_file(file.as_deref(), "written", Day::save).await;
@@ -121,17 +128,20 @@ impl Charts {
     ) -> Round {
         let cached =
             |resource: &str| access.registry().cached(&GroupVersionResource::new("", "v1", resource));
-        let Some(nodes) = cached("nodes") else { return round };
+        // Without the pods, the next round would take all that they ever used for that of one minute.
+        let Some(nodes) = cached("pods").and(cached("nodes")) else { return round };
         memories.retain(|name, _| nodes.get("", name).is_some());
         let mut nodes: Vec<Arc<Encoded>> = nodes.iter().cloned().collect();
-        // Nodes that do not answer must not use up the time of the others.
-        nodes.sort_by_cached_key(|node| memories.get(&node.name).is_some_and(|memory| memory.has_failed));
+        // Nodes that do not answer must not use up the time of the others. They take turns in what is left.
+        nodes.sort_by_cached_key(|node| memories.get(&node.name).and_then(|memory| memory.failed_at));
         let deadline = Instant::now() + limits::ASKING_MAX;
         let asks: Vec<_> = nodes.into_iter().map(|node| ask(access, node, deadline)).collect();
         let mut answers = stream::iter(asks).buffer_unordered(limits::NODES_PARALLEL);
         while let Some((node, answer)) = answers.next().await {
             let memory = memories.entry(node.name.clone()).or_default();
-            memory.has_failed = matches!(answer, Some(Err(_)));
+            if let Some(answer) = &answer {
+                memory.failed_at = answer.is_err().then(Instant::now);
+            }
             let pods = cached("pods").map(|pods| running(&pods.on_node(&node.name))).unwrap_or_default();
             let (summary, now_s) = (answer.and_then(Result::ok), began.elapsed().as_secs_f64());
             round.add(&mut self.0.day.lock(), (&node.name, memory), &pods, summary.as_ref(), now_s);
@@ -196,5 +206,5 @@ async fn summary(access: &Access, node: &str) -> Result<Summary, Status> {
             return Err(Status::internal("the agent's answer is too long"));
         }
     }
-    serde_json::from_slice(&bytes).map_err(Status::internal)
+    Summary::parse(&bytes)
 }

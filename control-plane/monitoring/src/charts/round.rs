@@ -6,6 +6,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use registry::Encoded;
 use serde::Serialize;
+use tokio::time::Instant;
 
 use super::{
     day::{Day, key},
@@ -63,8 +64,8 @@ pub struct VolumeUsage {
 /// What is remembered of a node from one round to the next. It has a row for each of the node's pods, and no other.
 #[derive(Debug, Default)]
 pub struct NodeMemory {
-    /// Whether its agent was asked and did not answer.
-    pub has_failed: bool,
+    /// When its agent was last asked, if it did not answer then.
+    pub failed_at: Option<Instant>,
     /// When the last round came to it.
     looked_s: Option<f64>,
     counters: Counters,
@@ -132,7 +133,7 @@ impl Round {
         let mut before = std::mem::replace(&mut memory.pods, HashMap::with_capacity(pods.len()));
         let looked_s = memory.looked_s.replace(now_s);
         let mut node = memory.counters.advance(summary.map(|summary| &summary.node), now_s);
-        let mut sums = [0.0; 3];
+        let (mut sums, disk) = ([0.0; 3], summary.and_then(|summary| summary.node.fs));
         for pod in pods {
             let known = before.remove(pod.uid.as_str());
             let is_comparable = known.is_some() || looked_s.is_some();
@@ -156,7 +157,7 @@ impl Round {
                 add(self.workloads.entry(workload.clone()).or_default(), &sample);
             }
             if let Some(stats) = stats {
-                self.add_volumes(name, &pod.namespace, stats);
+                self.add_volumes(name, disk, &pod.namespace, stats);
             }
             memory.pods.insert(pod.uid.as_str().into(), known);
         }
@@ -169,12 +170,16 @@ impl Round {
             cpu_request: sums[1],
             memory_request: sums[2],
             pods: u32::try_from(pods.len()).unwrap_or(u32::MAX),
-            disk: summary.and_then(|summary| summary.node.fs),
+            disk,
         });
     }
 
-    fn add_volumes(&mut self, node: &str, namespace: &str, stats: &Stats) {
-        for volume in stats.volume.iter().filter(|volume| volume.fill.used() >= limits::NEARLY_FULL) {
+    /// A directory without a quota has the figures of the node's `disk`, which is reported once and not for each claim.
+    fn add_volumes(&mut self, node: &str, disk: Option<Fill>, namespace: &str, stats: &Stats) {
+        let is_own = |fill: Fill| disk.is_none_or(|disk| disk.capacity_bytes != fill.capacity_bytes);
+        for volume in
+            stats.volume.iter().filter(|it| it.fill.used() >= limits::NEARLY_FULL && is_own(it.fill))
+        {
             let claim = volume.pvc_ref.as_ref().filter(|claim| api::names::is_dns_subdomain(&claim.name));
             let Some(claim) = claim else { continue };
             let (namespace, claim, node) = (namespace.to_owned(), claim.name.clone(), node.to_owned());
@@ -241,7 +246,8 @@ mod tests {
     fn said(name: &str, cpu_s: f64) -> Value {
         let volume = |claim: &str, free: i64| json!({"pvcRef": {"name": claim}, "capacityBytes": 100, "availableBytes": free});
         json!({"podRef": {"namespace": "a", "name": name}, "cpu": {"usageCoreNanoSeconds": cpu_s * 1e9},
-            "memory": {"workingSetBytes": 100}, "volume": [volume("full", 5), volume("empty", 95)]})
+            "memory": {"workingSetBytes": 100}, "volume": [volume("full", 5), volume("empty", 95),
+                {"pvcRef": {"name": "shared"}, "capacityBytes": 900, "availableBytes": 1}]})
     }
 
     #[test]
@@ -257,8 +263,9 @@ mod tests {
         ];
         let (mut day, mut memory, mut usage) = (Day::default(), NodeMemory::default(), Usage::default());
         for (minute, (pods, said)) in (0..).zip(rounds) {
-            let summary: Option<Summary> =
-                said.map(|pods| serde_json::from_value(json!({"pods": pods})).unwrap());
+            let summary: Option<Summary> = said.map(|pods| {
+                serde_json::from_value(json!({"node": {"fs": {"capacityBytes": 900}}, "pods": pods})).unwrap()
+            });
             let mut round = Round::new(START + minute);
             round.add(&mut day, ("n1", &mut memory), &pods, summary.as_ref(), f64::from(minute * 60));
             usage = round.end(&mut day, 0);

@@ -1,6 +1,9 @@
 //! The part of a node's `/stats/summary` that the charts read. Our agent and a kubelet send the same.
 
+use api::Status;
 use serde::{Deserialize, Serialize};
+
+use super::limits;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -59,6 +62,16 @@ pub struct Fill {
     pub inodes_free: i64,
 }
 
+impl Summary {
+    /// From a node's answer.
+    pub fn parse(json: &[u8]) -> Result<Self, Status> {
+        if json.iter().filter(|byte| matches!(byte, b'{' | b'[')).count() > limits::SUMMARY_PARTS_MAX {
+            return Err(Status::internal("the agent's answer has too many parts"));
+        }
+        serde_json::from_slice(json).map_err(Status::internal)
+    }
+}
+
 impl Fill {
     /// The share of the bytes or of the inodes that is in use, whichever is larger: from 0 to 1.
     pub fn used(&self) -> f64 {
@@ -83,5 +96,19 @@ impl Stats {
     /// Bytes of its working set.
     pub fn memory(&self) -> Option<f64> {
         self.memory?.working_set_bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_answer_cannot_take_much_memory() {
+        let of = |pods: usize| {
+            Summary::parse(format!(r#"{{"pods":[{}]}}"#, vec!["{}"; pods].join(",")).as_bytes())
+        };
+        assert_eq!(of(3).unwrap().pods.len(), 3);
+        assert!(of(limits::SUMMARY_PARTS_MAX).is_err());
     }
 }
