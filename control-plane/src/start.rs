@@ -92,7 +92,13 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     let registry = registry.await.map_err(Error::Registry)?;
     if plan.archives()? {
         let registry = registry.clone();
-        let keeping = stop.clone().run_until_cancelled_owned(async move { registry.keep_history().await });
+        let directory = on_disk.is_some().then(|| plan.options.data_dir.join("store"));
+        let free_bytes = move || {
+            let disk = rustix::fs::statvfs(directory.as_deref()?).ok()?;
+            Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+        };
+        let keeping = async move { registry.keep_history(Arc::new(free_bytes)).await };
+        let keeping = stop.clone().run_until_cancelled_owned(keeping);
         tasks.spawn("the archive", keeping.map(|_| Ok(())).boxed());
     }
     let api_options = api_options(&plan)?;

@@ -246,6 +246,8 @@ pub const AUTHOR_CHARS_MAX: usize = 256;
 pub const PAST_CHUNK: usize = 500;
 /// Bytes after which a page of the past ends, however many objects or changes were asked for.
 pub const PAST_PAGE_BYTES: usize = 16 << 20;
+/// The same while slow readers hold most of [`PAST_HELD_BYTES_MAX`]. So small a page is never refused.
+pub const PAST_PAGE_BYTES_MIN: usize = 256 << 10;
 /// Bytes of a list of the past that has no `limit`, about 15,000 pods. A longer one is refused.
 pub const PAST_LIST_BYTES_MAX: usize = 64 << 20;
 /// Bytes of all lists of the past that are being sent. Further ones are told to come back.
@@ -270,6 +272,12 @@ pub const ARCHIVE_ATTEMPTS_MAX: usize = 16;
 pub const ARCHIVE_BATCH_CHANGES: usize = 1_000;
 /// Bytes after which a batch ends.
 pub const ARCHIVE_BATCH_BYTES: usize = 4 << 20;
+/// Versions of one object within [`ARCHIVE_INTERVAL`] that are all archived. A pod that starts has about eight.
+pub const ARCHIVE_BURST_VERSIONS: usize = 20;
+/// The changes in the archive take at most this part of the space that is free on the disk of a server.
+pub const ARCHIVE_FREE_SPACE_DIVISOR: u64 = 4;
+/// What they may take on any disk.
+pub const ARCHIVE_BYTES_MIN: u64 = 16 << 20;
 /// Steps in one transaction on the archive; etcd takes 128.
 pub const ARCHIVE_TXN_OPS: usize = 100;
 /// Bytes of values in one such transaction, unless it has only one. Writes of clients wait behind it.

@@ -3,7 +3,7 @@
 //! Versions are written first, and the log and the new position last. Readers believe nothing behind the position, and writing a version
 //! twice does no harm, so the work may be cut off anywhere.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use api::{Reason, Status};
 use futures::StreamExt as _;
@@ -19,24 +19,35 @@ use super::{
 };
 use crate::{clock, limits, verbs::Core};
 
-/// Archives all that was written through the API before the call. Without `saves_position` it writes nothing if no archived resource has
-/// changed. Fails with `Conflict` if other servers were faster again and again.
-pub(super) async fn catch_up(core: &Core, saves_position: bool) -> Result<State, Status> {
-    let _alone = core.past.archiving.lock().await;
+/// How far this server has looked beyond the stored position, and found nothing to archive. That is not worth a write.
+#[derive(Default)]
+pub(super) struct Passed {
+    /// The revision of the state for which it holds.
+    state_modified: i64,
+    position: Point,
+}
+
+/// Archives all that was written through the API before the call. It writes nothing if no archived resource has changed.
+/// Fails with `Conflict` if other servers were faster again and again.
+pub(super) async fn catch_up(core: &Core) -> Result<State, Status> {
+    let mut passed = core.past.archiving.lock().await;
     let (journal, newest) = read::one(core, JOURNAL, 0).await?;
     let (first, until) = journal.map_or((newest, 0), |kv| (kv.create_revision.0 - 1, kv.mod_revision.0));
     let mut attempts = 0;
     loop {
         attempts += 1;
-        match Box::pin(attempt(core, first, until, saves_position)).await {
+        match Box::pin(attempt(core, first, until, &mut passed)).await {
             Err(status) if status.is(Reason::Conflict) && attempts < limits::ARCHIVE_ATTEMPTS_MAX => {}
             outcome => return outcome,
         }
     }
 }
 
-async fn attempt(core: &Core, first: i64, until: i64, saves_position: bool) -> Result<State, Status> {
+async fn attempt(core: &Core, first: i64, until: i64, passed: &mut Passed) -> Result<State, Status> {
     let mut state = timeline::stored_state(core).await?.unwrap_or_default();
+    if passed.state_modified == state.modified {
+        state.position = passed.position;
+    }
     if state.modified == 0 {
         bridge(core, &mut state, first).await?;
     } else if state.not_archived != core.options.history.not_archived() {
@@ -46,7 +57,10 @@ async fn attempt(core: &Core, first: i64, until: i64, saves_position: bool) -> R
     while state.position.revision < until {
         let next = state.position.revision + 1;
         match collect(core, &state, until).await {
-            Ok(batch) if batch.versions.is_empty() && !saves_position => state.position = batch.position,
+            Ok(batch) if batch.versions.is_empty() => {
+                state.position = batch.position;
+                *passed = Passed { state_modified: state.modified, position: batch.position };
+            }
             Ok(batch) => {
                 put_versions(core, &state, &batch.versions).await?;
                 let entries: Vec<Entry> = batch.versions.iter().map(entry).collect();
@@ -68,6 +82,17 @@ struct Batch {
     position: Point,
     versions: Vec<Version>,
     bytes: usize,
+    /// By the name of the object.
+    bursts: HashMap<String, Burst>,
+}
+
+/// The versions of one object in a batch that were written within [`limits::ARCHIVE_INTERVAL`].
+struct Burst {
+    /// Microseconds since 1970.
+    began: i64,
+    count: usize,
+    /// Where the newest is in the batch.
+    newest: usize,
 }
 
 impl Batch {
@@ -85,9 +110,34 @@ impl Batch {
             if change.kind == ChangeKind::Delete {
                 version.action = Action::Deleted;
             }
-            self.bytes += version.stored.len();
-            self.versions.push(version);
+            self.push(version);
         }
+    }
+
+    /// In a long burst an update takes the place of the one before, if that has the same author. A controller in a loop would otherwise
+    /// double its load on the store, and push the past of all other objects out of the budget.
+    fn push(&mut self, version: Version) {
+        let (began, newest) = (version.author.time, self.versions.len());
+        self.bytes += version.stored.len();
+        let is_recent = |burst: &&mut Burst| {
+            u128::from(began.abs_diff(burst.began)) < limits::ARCHIVE_INTERVAL.as_micros()
+        };
+        if let Some(burst) = self.bursts.get_mut(&version.name).filter(is_recent) {
+            let before = &mut self.versions[burst.newest];
+            if burst.count >= limits::ARCHIVE_BURST_VERSIONS
+                && (before.action, version.action) == (Action::Updated, Action::Updated)
+                && before.author.user == version.author.user
+                && before.author.impersonator == version.author.impersonator
+            {
+                self.bytes -= before.stored.len();
+                *before = version;
+                return;
+            }
+            (burst.count, burst.newest) = (burst.count + 1, newest);
+        } else {
+            self.bursts.insert(version.name.clone(), Burst { began, count: 1, newest });
+        }
+        self.versions.push(version);
     }
 }
 
@@ -114,7 +164,8 @@ async fn collect(core: &Core, state: &State, until: i64) -> Result<Batch, Status
     let keys = layout::interval(JOURNAL.to_owned(), layout::end_of(OBJECTS));
     let watch = Watch { keys, start: Revision(state.position.revision + 1), prev_kv: false, progress: false };
     let mut messages = core.storage.request(core.storage.encrypted.raw().watch(watch)).await?;
-    let mut batch = Batch { position: state.position, versions: Vec::new(), bytes: 0 };
+    let mut batch =
+        Batch { position: state.position, versions: Vec::new(), bytes: 0, bursts: HashMap::new() };
     while batch.position.revision < until
         && batch.versions.len() < limits::ARCHIVE_BATCH_CHANGES
         && batch.bytes < limits::ARCHIVE_BATCH_BYTES
@@ -130,6 +181,7 @@ async fn collect(core: &Core, state: &State, until: i64) -> Result<Batch, Status
         }
         tokio::task::consume_budget().await;
     }
+    batch.versions.sort_by_key(|version| version.revision);
     Ok(batch)
 }
 

@@ -115,7 +115,7 @@ pub(super) async fn page(core: &Core, asked: &Changes) -> Result<Page, Status> {
     }
     let mut state = timeline::state(core).await?;
     if asked.until <= 0 || asked.until > state.position.revision {
-        state = Box::pin(archiver::catch_up(core, false)).await?;
+        state = Box::pin(archiver::catch_up(core)).await?;
     }
     let _turn = read::turn(core).await?;
     let until =

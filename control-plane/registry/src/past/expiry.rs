@@ -16,8 +16,8 @@ use super::{
 use crate::{clock, limits, verbs::Core};
 
 /// Sweeps if the last time is long ago, or much was added since.
-pub(super) async fn sweep_if_due(core: &Core, mut state: State) -> Result<(), Status> {
-    let (options, now) = (&core.options.history, clock::timestamp());
+pub(super) async fn sweep_if_due(core: &Core, options: &Options, mut state: State) -> Result<(), Status> {
+    let now = clock::timestamp();
     let is_recent = now.duration_since(state.swept).unsigned_abs() < limits::ARCHIVE_SWEEP_INTERVAL;
     if is_recent && state.added_bytes < options.bytes_max / limits::ARCHIVE_SWEEP_DIVISOR {
         return Ok(());

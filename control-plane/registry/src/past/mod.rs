@@ -74,7 +74,7 @@ pub(crate) struct View {
 /// What all readers of the past in one server share.
 pub(crate) struct Shared {
     /// Held while the archive is written.
-    archiving: Mutex<()>,
+    archiving: Mutex<archiver::Passed>,
     /// Scans that run at once.
     scans: Semaphore,
     /// KiB of objects that were listed and are not sent yet.
@@ -159,20 +159,29 @@ impl Registry {
     /// Archives all that was written before the call, and then removes from the archive what is too old or too much.
     #[boxed]
     pub async fn archive(&self) -> Result<(), Status> {
-        let state = archiver::catch_up(&self.core, true).await?;
-        expiry::sweep_if_due(&self.core, state).await
+        self.archive_within(None).await
     }
 
-    /// Calls [`Registry::archive`] every few seconds, and never returns. Any number of servers may run it.
     #[boxed]
-    pub async fn keep_history(&self) {
+    async fn archive_within(&self, free_bytes: Option<u64>) -> Result<(), Status> {
+        let options = self.core.options.history.on_disk(free_bytes);
+        let state = archiver::catch_up(&self.core).await?;
+        expiry::sweep_if_due(&self.core, &options, state).await
+    }
+
+    /// Does [`Registry::archive`] every few seconds, and never returns. Any number of servers may run it. `free_bytes` tells the space
+    /// on the disk of the store if that is known, and may block.
+    #[boxed]
+    pub async fn keep_history(&self, free_bytes: Arc<dyn Fn() -> Option<u64> + Send + Sync>) {
         let mut failures = 0_u32;
         loop {
             tokio::time::sleep(limits::ARCHIVE_INTERVAL).await;
             if let Ok(mut views) = self.core.past.views.try_lock() {
                 views.retain(|(_, used)| used.elapsed() < limits::PAST_VIEW_IDLE_MAX);
             }
-            match self.archive().await {
+            let look = Arc::clone(&free_bytes);
+            let free = tokio::task::spawn_blocking(move || look()).await.ok().flatten();
+            match self.archive_within(free).await {
                 Ok(()) => failures = 0,
                 // Another server does it.
                 Err(why) if why.is(Reason::Conflict) => {}

@@ -5,6 +5,8 @@ use std::{
     time::Duration,
 };
 
+use crate::limits;
+
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// Resources that machines rewrite all the time, and that nobody brings back.
@@ -28,6 +30,7 @@ pub struct Options {
     /// keeps revisions. By default four hours for pods, and zero for Leases, Events, endpoints and IP addresses.
     pub resources: BTreeMap<String, Duration>,
     /// Bytes of changes in the archive, of which one resource may take half; default 512 MiB. Beyond that the oldest go.
+    /// It is less on a disk that has little space left.
     pub bytes_max: u64,
 }
 
@@ -54,11 +57,17 @@ impl Options {
             "" if retention.is_zero() => return Err("the default retention cannot be zero".to_owned()),
             "" => self.retention = retention,
             name if api::names::is_dns_subdomain(name) => {
-                _ = self.resources.insert(name.to_owned(), retention)
+                self.resources.insert(name.to_owned(), retention);
             }
             name => return Err(format!("{name:?} is not a resource such as pods or deployments.apps")),
         }
         Ok(())
+    }
+
+    /// The same with a budget that fits a disk with so many free bytes.
+    pub(super) fn on_disk(&self, free_bytes: Option<u64>) -> Self {
+        let room = free_bytes.map_or(u64::MAX, |free| free / limits::ARCHIVE_FREE_SPACE_DIVISOR);
+        Self { bytes_max: self.bytes_max.min(room.max(limits::ARCHIVE_BYTES_MIN)), ..self.clone() }
     }
 
     pub(super) fn retention_of(&self, resource: &str) -> Duration {
@@ -85,6 +94,14 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_budget_yields_to_a_disk_that_fills() {
+        let budget_mib = |free_mib: Option<u64>| {
+            Options::default().on_disk(free_mib.map(|free| free << 20)).bytes_max >> 20
+        };
+        assert_eq!([None, Some(50_000), Some(1_000), Some(0)].map(budget_mib), [512, 512, 250, 16]);
+    }
 
     #[test]
     fn a_rule_sets_the_default_or_one_resource() {

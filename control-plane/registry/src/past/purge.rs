@@ -32,7 +32,7 @@ pub(super) async fn secret(core: &Core, namespace: &str, name: &str) -> Result<u
     let kept = present.map_or(newest + 1, |kv| kv.mod_revision.0);
     let unchanged = vec![Compare::mod_revision(mark.clone(), marked)];
     archiver::write(core, unchanged, vec![Op::put(mark, kept.to_string())]).await?;
-    Box::pin(archiver::catch_up(core, true)).await?;
+    Box::pin(archiver::catch_up(core)).await?;
     let (mut rest, mut purged) = (Some(layout::versions(&name, kept - 1)), 0);
     while let Some(keys) = rest {
         let (kvs, next) = read::page(core, keys, 0, limits::ARCHIVE_TXN_OPS, false).await?;

@@ -115,7 +115,7 @@ impl<'a> Scan<'a> {
     async fn read_archive(&mut self) -> Result<Vec<Found>, Status> {
         let core = self.core;
         if self.state.position.revision < self.revision && !self.state.not_archived.contains(&self.resource) {
-            self.state = archiver::catch_up(core, false).await?;
+            self.state = archiver::catch_up(core).await?;
         }
         let is_kept = self.revision >= self.state.floor_of(&self.resource).revision;
         if !is_kept || self.state.not_archived.contains(&self.resource) {

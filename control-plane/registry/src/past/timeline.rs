@@ -25,7 +25,7 @@ pub(super) async fn stored_state(core: &Core) -> Result<Option<State>, Status> {
 pub(super) async fn state(core: &Core) -> Result<State, Status> {
     match stored_state(core).await? {
         Some(state) => Ok(state),
-        None => Box::pin(archiver::catch_up(core, true)).await,
+        None => Box::pin(archiver::catch_up(core)).await,
     }
 }
 

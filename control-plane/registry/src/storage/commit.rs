@@ -6,7 +6,9 @@
 use api::Status;
 use async_trait::async_trait;
 use bytes::Bytes;
-use store_client::{Compare, KeyRange, KeyValue, LeaseId, Op, OpResult, Order, Range, Revision, Target, Txn};
+use store_client::{
+    Compare, Error, KeyRange, KeyValue, LeaseId, Op, OpResult, Order, Range, Revision, Target, Txn,
+};
 
 use super::{codec, store::Storage};
 use crate::{Caller, admission::Admitted, past};
@@ -105,11 +107,21 @@ impl Live<'_> {
     ) -> Result<Outcome, Status> {
         let mut compare = vec![Compare::mod_revision(key.clone(), Revision(expected))];
         compare.extend(side.compare);
+        let is_deletion = matches!(op, Op::Delete { .. });
         let mut success = vec![op];
         success.extend(side.ops);
-        success.extend(self.1.map(past::journal_entry));
-        let txn = Txn { compare, success, failure: vec![Op::get(key)] };
-        let answer = self.0.request(self.0.kv.txn(txn)).await?;
+        let mut txn = Txn { compare, success, failure: vec![Op::get(key)] };
+        // A store that is out of space takes deletions, but no put. Making room matters more than who did it.
+        let without_author = (is_deletion && self.1.is_some()).then(|| txn.clone());
+        txn.success.extend(self.1.map(past::journal_entry));
+        let write = async {
+            let answer = self.0.kv.txn(txn).await;
+            match without_author {
+                Some(txn) if matches!(answer, Err(Error::NoSpace(_))) => self.0.kv.txn(txn).await,
+                _ => answer,
+            }
+        };
+        let answer = self.0.request(write).await?;
         if answer.succeeded {
             return Ok(Outcome::Done { revision: answer.revision.0, stored });
         }

@@ -167,6 +167,10 @@ async fn page(
     let mut listed =
         Listed { revision: view.revision, continue_token: String::new(), remaining: None, items: Vec::new() };
     let (mut unreadable, mut bytes) = (Vec::new(), 0);
+    // Pages shrink with what is left of the budget, so watches that nobody reads cannot use it up.
+    let share = core.past.held_kib.available_permits() * 1024
+        / (limits::PAST_HELD_BYTES_MAX / limits::PAST_PAGE_BYTES);
+    let page_bytes = share.max(limits::PAST_PAGE_BYTES_MIN);
     while let Some(chunk) = scan.next().await? {
         for found in chunk {
             let key = &found.name[source.prefix.len()..];
@@ -179,7 +183,7 @@ async fn page(
                 continue;
             }
             let count = listed.items.len() + unreadable.len();
-            if options.limit > 0 && (count >= options.limit || bytes >= limits::PAST_PAGE_BYTES) {
+            if options.limit > 0 && (count >= options.limit || bytes >= page_bytes) {
                 listed.continue_token = Token::new(view.revision, key).encode();
                 return Ok((listed, unreadable));
             }
@@ -211,10 +215,14 @@ impl AsRef<[u8]> for Held {
     }
 }
 
-/// Charges a list to the budget until its last object is dropped. No cache shares these objects, and clients may read slowly.
+/// Charges a long list to the budget until its last object is dropped. No cache shares these objects, and clients may read slowly.
 fn hold(core: &Core, items: &mut [Arc<Encoded>]) -> Result<(), Status> {
-    let kib = items.iter().map(|object| object.json.len()).sum::<usize>() / 1024;
-    let Some(last) = items.last_mut() else { return Ok(()) };
+    let Some((last, others)) = items.split_last_mut() else { return Ok(()) };
+    let bytes = others.iter().map(|object| object.json.len()).sum::<usize>();
+    if bytes < limits::PAST_PAGE_BYTES_MIN {
+        return Ok(());
+    }
+    let kib = (bytes + last.json.len()) / 1024;
     let share =
         Arc::clone(&core.past.held_kib).try_acquire_many_owned(u32::try_from(kib).unwrap_or(u32::MAX));
     let share =

@@ -75,7 +75,7 @@ async fn paged(then: &Registry, labels: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn the_archive_answers_as_the_store_did() {
-    let world = world().await;
+    let mut world = world().await;
     for (name, tier) in [("a", "x"), ("a-b", "y"), ("b", "x"), ("c", "x"), ("gone", "x")] {
         world.create("configmaps", config_map(name, json!({"tier": tier}))).await.unwrap();
     }
@@ -83,6 +83,7 @@ async fn the_archive_answers_as_the_store_did() {
     // More versions on each side of the moment than one read takes.
     let mut moment = world.now();
     for round in 0..1200 {
+        world.caller.user = format!("user-{}", round % 2);
         world.set("configmaps", "a", &round.to_string()).await;
         moment = if round == 600 { world.now() } else { moment };
     }
@@ -225,6 +226,30 @@ async fn a_resource_that_floods_the_archive_loses_its_own_past_only() {
     world.value_at(Moment::Revision(oldest.revision), "configmaps", "a").await.unwrap();
     let changes = world.changes(of("configmaps", "a")).await;
     assert!(!changes.is_empty() && changes.iter().all(|change| change.before.is_some()));
+}
+
+#[tokio::test]
+async fn a_burst_keeps_its_beginning_and_its_end_and_leases_cost_no_write() {
+    let world = world().await;
+    world.create("configmaps", config_map("a", json!({}))).await.unwrap();
+    for round in 0..200 {
+        world.set("configmaps", "a", &round.to_string()).await;
+    }
+    let end = world.now();
+    world.create("configmaps", config_map("b", json!({}))).await.unwrap();
+    world.outlive_window().await;
+    assert_eq!(world.value_at(end, "configmaps", "a").await.unwrap(), "199");
+    let changes = world.changes(Changes { namespace: "d".into(), ..Changes::default() }).await;
+    assert!(changes.is_sorted_by(|newer, older| newer.revision > older.revision));
+    assert!((20..200).contains(&changes.iter().filter(|change| change.name == "a").count()));
+
+    // The first round steps over what the store has compacted.
+    for (name, may_write) in [("first", true), ("second", false)] {
+        world.create("leases", json!({"metadata": {"name": name}})).await.unwrap();
+        let revision = world.kv.revision();
+        world.registry.archive().await.unwrap();
+        assert!(may_write || world.kv.revision() == revision);
+    }
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use futures::StreamExt as _;
 use registry::{EventKind, ListOptions, Options, PatchBody, Registry, WatchOptions};
 use serde_json::json;
 use store_client::{
-    Error, Kv, Lease, LeaseId, Range, RangeResult, Revision, Txn, TxnResult, Watch, WatchStream,
+    Error, Kv, Lease, LeaseId, Op, Range, RangeResult, Revision, Txn, TxnResult, Watch, WatchStream,
     memory::MemoryKv,
 };
 use tokio::sync::watch;
@@ -24,6 +24,8 @@ struct Held {
     quorum: bool,
     changes: bool,
     ranges: bool,
+    /// They are refused, as on a full disk.
+    puts: bool,
 }
 
 struct Link {
@@ -43,6 +45,9 @@ impl Kv for Link {
     }
 
     async fn txn(&self, txn: Txn) -> Result<TxnResult, Error> {
+        if self.held.borrow().puts && txn.success.iter().any(|op| matches!(op, Op::Put { .. })) {
+            return Err(Error::NoSpace("the disk is full".into()));
+        }
         self.kv.txn(txn).await
     }
 
@@ -211,4 +216,17 @@ async fn a_read_that_waits_for_a_cache_follows_it_through_a_change_of_the_defini
     };
     let (read, ()) = tokio::join!(server.get(&target, ""), change);
     read.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_without_space_still_deletes() {
+    let world = world().await;
+    create(&world, "a").await;
+    let (server, hold) = second(&world).await;
+    hold.send_modify(|held| held.puts = true);
+    let (target, strict) = (at("configmaps", "a"), World::strict());
+    let patch = PatchBody::Merge(json!({"data": {"k": "v"}}));
+    assert!(server.patch(&world.caller, &target, patch, &strict).await.is_err_and(|why| why.code == 503));
+    server.delete(&world.caller, &target, json!(null), &strict).await.unwrap();
+    assert_eq!(server.get(&target, "").await.unwrap_err().code, 404);
 }
