@@ -32,6 +32,7 @@ mod restore;
 mod rights;
 mod selection;
 mod timeline;
+mod turns;
 pub mod wire;
 
 use std::sync::Arc;
@@ -40,9 +41,8 @@ use api::{Reason, Status};
 use apiserver::endpoint::{Access, Action, Answer, Call, Service};
 use async_trait::async_trait;
 use http::Method;
-use tokio::sync::Semaphore;
 
-use crate::restore::Mode;
+use crate::{restore::Mode, turns::Turns};
 
 /// Has the API server answer the paths of this crate.
 pub fn serve(access: &Access) {
@@ -53,10 +53,7 @@ pub fn serve(access: &Access) {
         ("rollback", Operation::Restore(Mode::Rollback), limits::COMPARISONS_MAX),
         ("purge", Operation::Purge, limits::COMPARISONS_MAX),
     ] {
-        access.serve(
-            name,
-            Arc::new(Route { access: access.clone(), operation, turns: Semaphore::new(at_once) }),
-        );
+        access.serve(name, Arc::new(Route { access: access.clone(), operation, turns: Turns::new(at_once) }));
     }
 }
 
@@ -71,7 +68,7 @@ enum Operation {
 struct Route {
     access: Access,
     operation: Operation,
-    turns: Semaphore,
+    turns: Turns,
 }
 
 #[async_trait]
@@ -87,7 +84,7 @@ impl Service for Route {
         if call.method != method {
             return Err(Status::failure(Reason::MethodNotAllowed, format!("only {method} is allowed")));
         }
-        let turn = tokio::time::timeout(limits::TURN_WAIT_MAX, self.turns.acquire()).await;
+        let turn = tokio::time::timeout(limits::TURN_WAIT_MAX, self.turns.take(&call.caller.user)).await;
         let _turn = turn.map_err(|_| Status::too_many_requests("too many requests read the past", 1))?;
         let access = &self.access;
         match self.operation {

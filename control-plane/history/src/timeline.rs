@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::{
     fields::{self, View},
     limits,
-    restore::controller,
+    restore::{controller, is_claims, unbound},
     rights::Rights,
     selection::{self, Selection, is_namespaces, is_secrets},
     wire::{Action, Diff, Difference, Entry, Fields, History, Object},
@@ -34,8 +34,12 @@ impl Write {
         Self { change, before, after }
     }
 
-    /// What it means to a person, if anything; see [`meaning`].
+    /// What it means to a person, if anything; see [`meaning`]. The binding of a claim means nothing either.
     pub fn meaning(&self) -> Option<Action> {
+        if is_claims(&self.change.resource) && self.change.user.starts_with("system:") {
+            let (before, after) = (self.before.as_ref().map(unbound), self.after.as_ref().map(unbound));
+            return meaning(self.literal(), before.as_ref(), after.as_ref());
+        }
         meaning(self.literal(), self.before.as_ref(), self.after.as_ref())
     }
 

@@ -184,5 +184,14 @@ fn a_namespace_returns_with_its_data(cluster: &Cluster) -> anyhow::Result<()> {
     ensure!(wait_for("the database runs again", || exec("cat /data/rows || true"))?.contains("precious"));
     let again = kontiki(cluster, "undelete namespace/db")?;
     ensure!(!again.contains("created"), "{again}");
+
+    // Another tenant gets the name, and with it the past, but not the data.
+    kubectl(cluster, "delete namespace db")?;
+    kubectl(cluster, "create namespace db")?;
+    kubectl(cluster, "-n db create rolebinding next --clusterrole=admin --user=next")?;
+    wait_for("the next tenant may list", || kubectl(cluster, "-n db --as=next get pvc"))?;
+    let undelete = "/kontiki/v1/undelete?resource=pvc&namespace=db&name=data-log-0";
+    let answer = cluster.kubectl_with(&["--as=next", "create", "--raw", undelete, "-f", "-"], "");
+    ensure!(answer.as_ref().is_err_and(|why| why.to_string().contains("persistentvolumes")), "{answer:?}");
     Ok(())
 }

@@ -7,7 +7,7 @@ use client::{
     typed::Deletion,
     volumes::{self, SELECTED_NODE, annotation},
 };
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
 use serde_json::json;
 
 use super::{
@@ -101,10 +101,18 @@ impl Controller {
         let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
         let key =
             reference.and_then(|reference| reference.namespace.as_deref().zip(reference.name.as_deref()));
-        let claim = match key {
+        let mut claim = match key {
             Some((namespace, name)) => self.client.find::<PersistentVolumeClaim>(namespace, name).await?,
             None => None,
         };
+        // A claim that the volume names by UID was given it by somebody who may.
+        let remembered = reference.and_then(|reference| reference.uid.as_deref());
+        if let Some(new) = claim.as_ref().filter(|claim| remembered != Some(refs::uid(*claim))) {
+            let namespace = self.client.find::<Namespace>("", refs::namespace(new)).await?;
+            if !namespace.is_some_and(|namespace| plan::is_made_in(volume, &namespace)) {
+                claim = None;
+            }
+        }
         let node = self.nodes.list().into_iter().find(|node| plan::is_on(volume, node));
         Ok(match plan::reprieve(volume, claim.as_ref(), node.as_deref(), self.grace, clock::now()) {
             Reprieve::None => None,

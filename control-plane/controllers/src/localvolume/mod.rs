@@ -8,7 +8,8 @@
 //! says that the data must go, so nothing waits for an agent that is down.
 //!
 //! A released volume first waits for [`Options::local_volume_grace_seconds`], so that its claim can be undeleted: a claim of the same
-//! namespace and name that asks for the volume gets it back. It does not wait on a node with `DiskPressure`, nor if it is deleted itself.
+//! namespace and name that asks for the volume gets it back, unless the namespace was made anew: then somebody who may patch the volume
+//! has to free it for the claim. It does not wait on a node with `DiskPressure`, nor if it is deleted itself.
 //!
 //! All access modes are served: the volume can only be reached from its node, so the scheduler puts all pods there that use it.
 
@@ -50,6 +51,7 @@ struct Controller {
 pub(crate) fn rights() -> Rights {
     Rights::new()
         .allow(READ, "", &["persistentvolumeclaims", "persistentvolumes", "nodes"])
+        .allow(&["get"], "", &["namespaces"])
         .allow(READ, "storage.k8s.io", &["storageclasses"])
         .allow(&["create", "patch", "delete"], "", &["persistentvolumes"])
         .allow(&["patch"], "", &["persistentvolumeclaims", "nodes"])

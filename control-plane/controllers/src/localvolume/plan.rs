@@ -9,7 +9,7 @@ use client::{
 };
 use jiff::Timestamp;
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
+    core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
 use serde_json::json;
@@ -131,11 +131,18 @@ pub(super) enum Reprieve {
     Wait(Duration),
     /// Its claim is back, with this UID.
     Rebind(String),
-    /// It names the claim that is back, and the binder does the rest.
+    /// It names the claim that is back, or somebody has freed it for one, and the binder does the rest.
     Rebound,
 }
 
-/// `claim` has the name that the volume remembers, and `node` holds the data.
+/// Whether the namespace is the one in which the volume was made. A later one of that name may be another tenant's.
+pub(super) fn is_made_in(volume: &PersistentVolume, namespace: &Namespace) -> bool {
+    let times =
+        namespace.metadata.creation_timestamp.as_ref().zip(volume.metadata.creation_timestamp.as_ref());
+    times.is_some_and(|(namespace, volume)| namespace.0 <= volume.0)
+}
+
+/// `claim` has the name that the volume remembers, in the namespace that it [`is_made_in`]. `node` holds the data.
 pub(super) fn reprieve(
     volume: &PersistentVolume,
     claim: Option<&PersistentVolumeClaim>,
@@ -146,14 +153,22 @@ pub(super) fn reprieve(
     if refs::is_terminating(volume) {
         return Reprieve::None;
     }
+    let remembered =
+        volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()).map(|to| to.uid.as_deref());
+    if remembered == Some(None) {
+        return Reprieve::Rebound;
+    }
     let names_volume = |claim: &&PersistentVolumeClaim| {
         claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()) == Some(refs::name(volume))
             && !refs::is_terminating(*claim)
     };
     if let Some(claim) = claim.filter(names_volume) {
-        let remembered = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
         let uid = refs::uid(claim);
-        return if remembered == Some(uid) { Reprieve::Rebound } else { Reprieve::Rebind(uid.to_owned()) };
+        return if remembered == Some(Some(uid)) {
+            Reprieve::Rebound
+        } else {
+            Reprieve::Rebind(uid.to_owned())
+        };
     }
     if node.is_some_and(lacks_disk) || annotation(&volume.metadata, EPHEMERAL).is_some() {
         return Reprieve::None;
@@ -260,6 +275,14 @@ mod tests {
         assert_eq!(of(Some(&back), Some(&full), 90), Reprieve::Rebind("u".into()));
         let rebound = claim(json!({"/spec|volumeName": "v", "/metadata|uid": "old"}));
         assert_eq!(of(Some(&rebound), None, 90), Reprieve::Rebound);
+    }
+
+    #[test]
+    fn a_later_namespace_of_the_same_name_is_another() {
+        let made = |year: u16| json!({"metadata": {"creationTimestamp": format!("{year}-01-01T00:00:00Z")}});
+        let volume: PersistentVolume = serde_json::from_value(made(2026)).unwrap();
+        let of = |year: u16| is_made_in(&volume, &serde_json::from_value(made(year)).unwrap());
+        assert_eq!([of(2025), of(2026), of(2027)], [true, true, false]);
     }
 
     #[test]

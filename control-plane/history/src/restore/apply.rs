@@ -130,7 +130,16 @@ impl<'a> Writer<'a> {
         if !owners.is_empty() {
             object["metadata"]["ownerReferences"] = owners.into();
         }
-        let created = match self.write(Method::POST, &path(row, &key.namespace, ""), key, object).await {
+        // Before the claim is made, so that the data stays if the restore is cut off here.
+        if let Some(volume) = volume.filter(|_| !self.dry_run) {
+            let patch = json!({
+                "metadata": {"resourceVersion": meta::resource_version(&volume)},
+                "spec": {"claimRef": {"uid": null, "resourceVersion": null}},
+            });
+            let uri = format!("/api/v1/persistentvolumes/{}", encode(meta::name(&volume)));
+            self.access.json(self.caller, Method::PATCH, &uri, Some(&patch)).await?;
+        }
+        match self.write(Method::POST, &path(row, &key.namespace, ""), key, object).await {
             // The cluster is quicker at giving a new namespace its ServiceAccount.
             Err(status)
                 if status.is(Reason::AlreadyExists)
@@ -139,8 +148,8 @@ impl<'a> Writer<'a> {
             {
                 return self.update(key, row, then).await.map(|()| has_owners);
             }
-            created => created?,
-        };
+            created => drop(created?),
+        }
         if key == self.root && is_container(&key.resource) {
             self.is_container_new = true;
             if self.dry_run {
@@ -148,22 +157,16 @@ impl<'a> Writer<'a> {
                     .push("of its contents a dry run checks only your rights, not admission".to_owned());
             }
         }
-        if let Some(volume) = volume.filter(|_| !self.dry_run) {
-            let patch = json!({
-                "metadata": {"resourceVersion": meta::resource_version(&volume)},
-                "spec": {"claimRef": {"uid": meta::uid(&created), "resourceVersion": null}},
-            });
-            let uri = format!("/api/v1/persistentvolumes/{}", encode(meta::name(&volume)));
-            self.access.json(self.caller, Method::PATCH, &uri, Some(&patch)).await?;
-        }
         Ok(has_owners)
     }
 
-    /// Decides about the volume of a claim. Answers the volume if the caller has to bind it.
+    /// Decides about the volume of a claim. Answers the volume if the caller has to free it for the claim.
     async fn prepare_claim(&mut self, key: &Key, object: &mut Value) -> Result<Option<Value>, Status> {
         let Some(name) = content::volume(&key.resource, object).map(str::to_owned) else { return Ok(None) };
         let volume = self.get(GroupVersionResource::new("", "v1", "persistentvolumes"), "", &name).await?;
-        let rebinding = content::rebinding(object, volume.as_ref());
+        let namespace =
+            self.get(GroupVersionResource::new("", "v1", "namespaces"), "", &key.namespace).await?;
+        let rebinding = content::rebinding(object, volume.as_ref(), namespace.as_ref());
         if rebinding == Rebinding::Impossible {
             content::forget_volume(object);
             self.notes.push(format!(
@@ -192,8 +195,9 @@ impl<'a> Writer<'a> {
     }
 
     /// The references of an old object to those of its owners that exist, with the UIDs of today. With a reference to another
-    /// UID, the garbage collector would delete the object at once.
-    async fn owners(&self, key: &Key, then: &Value) -> Result<Vec<Value>, Status> {
+    /// UID, the garbage collector would delete the object at once. Anybody can write a reference to anything, so a new UID is
+    /// only for who may read the owner.
+    async fn owners(&mut self, key: &Key, then: &Value) -> Result<Vec<Value>, Status> {
         let catalog = self.access.registry().catalog();
         let (references, mut found): (Vec<Value>, _) = (content::owners(then).cloned().collect(), Vec::new());
         for mut reference in references {
@@ -207,9 +211,13 @@ impl<'a> Writer<'a> {
                 .find(|row| row.group == group && reference["kind"] == row.kind.as_str());
             let Some(row) = row.filter(|row| row.location.is_some()) else { continue };
             let namespace = if row.namespaced { key.namespace.as_str() } else { "" };
-            let owner =
-                self.get(row.gvr(), namespace, reference["name"].as_str().unwrap_or_default()).await?;
-            if let Some(owner) = owner.filter(|owner| !meta::is_terminating(owner)) {
+            let name = reference["name"].as_str().unwrap_or_default().to_owned();
+            let owner = self.get(row.gvr(), namespace, &name).await?;
+            let Some(owner) = owner.filter(|owner| !meta::is_terminating(owner)) else { continue };
+            let resource = row.group_resource();
+            if reference["uid"] == meta::uid(&owner)
+                || self.rights.require("get", &resource, namespace, &name).await.is_ok()
+            {
                 reference["uid"] = meta::uid(&owner).into();
                 found.push(reference);
             }
@@ -218,7 +226,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Gives an object the owners that were created after it.
-    async fn adopt(&self, key: &Key, row: &Resource, then: &Value) -> Result<(), Status> {
+    async fn adopt(&mut self, key: &Key, row: &Resource, then: &Value) -> Result<(), Status> {
         let owners = self.owners(key, then).await?;
         if !owners.is_empty() {
             let patch = json!({"metadata": {"ownerReferences": owners}});

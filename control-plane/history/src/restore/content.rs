@@ -177,13 +177,14 @@ pub fn give_up_address(service: &mut Value, refusal: &Status) -> Option<String> 
 pub enum Rebinding {
     /// The volume is free, or waits for this claim: controllers bind the two.
     Automatic,
-    /// The volume remembers the UID of the old claim, and must be told the new one.
+    /// The volume remembers the UID of the old claim, and who may patch it must make it forget that.
     ByCaller,
     /// The volume is gone, or another claim's.
     Impossible,
 }
 
-pub fn rebinding(claim: &Value, volume: Option<&Value>) -> Rebinding {
+/// `namespace` is the claim's, as it is now. One that is younger than the volume may be another tenant's, and gets nothing by itself.
+pub fn rebinding(claim: &Value, volume: Option<&Value>, namespace: Option<&Value>) -> Rebinding {
     let Some(volume) = volume.filter(|volume| !meta::is_terminating(volume)) else {
         return Rebinding::Impossible;
     };
@@ -194,9 +195,20 @@ pub fn rebinding(claim: &Value, volume: Option<&Value>) -> Rebinding {
     if reference["namespace"] != meta::namespace(claim) || reference["name"] != meta::name(claim) {
         return Rebinding::Impossible;
     }
+    let made = |object: &Value| object["metadata"]["creationTimestamp"].as_str().map(str::to_owned);
     let waits = meta::annotation(volume, "pv.kubernetes.io/provisioned-by") == Some("kontiki.io/local")
-        && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete";
+        && volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
+        && namespace.is_some_and(|namespace| made(namespace) <= made(volume));
     if waits || reference["uid"].is_null() { Rebinding::Automatic } else { Rebinding::ByCaller }
+}
+
+/// A claim without what controllers write to bind it.
+pub fn unbound(claim: &Value) -> Value {
+    let mut claim = claim.clone();
+    for path in BINDING.into_iter().chain(PROVISIONING) {
+        put(&mut claim, path, None);
+    }
+    claim
 }
 
 /// Makes a claim ask for a new volume.
@@ -250,14 +262,15 @@ mod tests {
     #[test]
     fn a_claim_takes_no_volume_of_another() {
         let claim = json!({"metadata": {"namespace": "a", "name": "data"}});
-        let of = |namespace: &str, policy: &str| {
-            let volume = json!({"metadata": {"annotations": {"pv.kubernetes.io/provisioned-by": "kontiki.io/local"}},
+        let of = |namespace: &str, policy: &str, year: &str| {
+            let volume = json!({"metadata": {"creationTimestamp": "2026", "annotations": {"pv.kubernetes.io/provisioned-by": "kontiki.io/local"}},
                 "spec": {"persistentVolumeReclaimPolicy": policy, "claimRef": {"namespace": namespace, "name": "data", "uid": "u"}}});
-            rebinding(&claim, Some(&volume))
+            rebinding(&claim, Some(&volume), Some(&json!({"metadata": {"creationTimestamp": year}})))
         };
-        assert_eq!(of("a", "Delete"), Rebinding::Automatic);
-        assert_eq!(of("a", "Retain"), Rebinding::ByCaller);
-        assert_eq!(of("b", "Delete"), Rebinding::Impossible);
-        assert_eq!(rebinding(&claim, None), Rebinding::Impossible);
+        assert_eq!(of("a", "Delete", "2025"), Rebinding::Automatic);
+        assert_eq!(of("a", "Delete", "2027"), Rebinding::ByCaller);
+        assert_eq!(of("a", "Retain", "2025"), Rebinding::ByCaller);
+        assert_eq!(of("b", "Delete", "2025"), Rebinding::Impossible);
+        assert_eq!(rebinding(&claim, None, None), Rebinding::Impossible);
     }
 }

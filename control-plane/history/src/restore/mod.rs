@@ -13,7 +13,7 @@ use registry::{
 };
 use tokio::time::Instant;
 
-pub use self::content::controller;
+pub use self::content::{controller, is_claims, unbound};
 use self::{
     apply::Writer,
     load::Loader,
