@@ -109,7 +109,7 @@ async fn c7_a_server_that_is_cut_off_ends_its_watches_with_a_bookmark_and_an_ele
     let world = world().await;
     let (server, hold) = second(&world).await;
     let mut watch = server.watch(&scope("configmaps"), &from(world.kv.revision().0)).await.unwrap();
-    hold.send_replace(Held { quorum: true, changes: true, ranges: true });
+    hold.send_replace(Held { quorum: true, changes: true, ranges: true, puts: false });
     tokio::time::sleep(Duration::from_secs(3)).await;
     hold.send_replace(Held::default());
     // Also a pause of the whole process.
@@ -118,9 +118,10 @@ async fn c7_a_server_that_is_cut_off_ends_its_watches_with_a_bookmark_and_an_ele
     let (_, name, revision) = next(&mut watch).await;
     assert_eq!(name, "a");
 
-    for held in
-        [Held { quorum: true, changes: true, ranges: true }, Held { changes: true, ..Held::default() }]
-    {
+    for held in [
+        Held { quorum: true, changes: true, ranges: true, puts: false },
+        Held { changes: true, ..Held::default() },
+    ] {
         let began = tokio::time::Instant::now();
         hold.send_replace(held);
         world.create("secrets", json!({"metadata": {"generateName": "unseen-"}})).await.unwrap();
