@@ -36,6 +36,7 @@ pub fn reserved(protocol: &str, port: i32) -> Option<&'static str> {
         ("TCP", 22) => Some("SSH"),
         ("TCP", 2379 | 2380) => Some("the store"),
         ("TCP", 6443) => Some("the API server"),
+        ("TCP", 7443) => Some("the console"),
         ("TCP", 10_250) => Some("the node agent"),
         ("TCP", 10_256) => Some("the health check of the service proxy"),
         ("UDP", 4789) => Some("VXLAN"),

@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn ports_of_the_nodes_and_of_others_are_never_given() {
-        for port in [1, 2, 3, 4, 22, 80, 443, 2379, 2380, 6443, 10_250, 10_256, 30_777] {
+        for port in [1, 2, 3, 4, 22, 80, 443, 2379, 2380, 6443, 7443, 10_250, 10_256, 30_777] {
             for addresses in [Value::Null, json!(["10.0.0.1"])] {
                 let (why, held) = claim("ns", json!({"ports": [{"port": port}], "externalIPs": addresses}));
                 assert!(why.contains(&format!("port {port} of")) && held.is_empty(), "{port}: {why}; {held}");
