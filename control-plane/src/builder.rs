@@ -307,9 +307,11 @@ impl Builder {
             )));
         }
         let mut options = join::server::prepare(options, invitation).await?;
-        if options.advertise.is_ipv6() && options.listen.ip().is_unspecified() {
-            // A socket of IPv6 takes IPv4 too.
-            options.listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
+        for listen in [&mut options.listen].into_iter().chain(&mut options.console_listen) {
+            if options.advertise.is_ipv6() && listen.ip().is_unspecified() {
+                // A socket of IPv6 takes IPv4 too.
+                listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
+            }
         }
         Ok(options)
     }

@@ -132,8 +132,11 @@ struct ConsoleFlags {
 }
 
 impl ConsoleFlags {
-    fn apply(self, options: &mut Options) {
-        let usual = SocketAddr::new(options.listen.ip(), kontiki::console::PORT);
+    fn apply(self, options: &mut Options, joins: bool) {
+        // A server that joins is given all addresses later, together with the port of its cluster.
+        let is_open = joins && options.listen == Options::default().listen;
+        let address = if is_open { IpAddr::from([0u8; 4]) } else { options.listen.ip() };
+        let usual = SocketAddr::new(address, kontiki::console::PORT);
         options.console_listen = self.console_listen.or(options.console_listen).or(Some(usual));
         options.console_oidc_client_id =
             self.console_oidc_client_id.or(options.console_oidc_client_id.take());
@@ -300,7 +303,7 @@ impl Server {
             self.encryption_provider_config.or(options.encryption_provider_config);
         options.authentication_config = self.authentication_config.or(options.authentication_config);
         options.token_auth_file = self.token_auth_file.or(options.token_auth_file);
-        self.console.apply(&mut options);
+        self.console.apply(&mut options, self.join.is_asked());
         self.access.apply(&mut options);
         let (audit, flags) = (&mut options.audit, self.audit);
         audit.policy_file = flags.audit_policy_file.or(audit.policy_file.take());
