@@ -14,6 +14,8 @@ pub struct Listeners {
     pub store: SocketAddr,
     /// The ports at which members of the store talk to each other.
     pub peer: SocketAddr,
+    /// The port of the console. It is open if the binary has the pages, and no other server was faster.
+    pub console_port: u16,
     /// The node's agent.
     pub agent: SocketAddr,
     /// The node's network namespace.
@@ -39,6 +41,7 @@ impl Listeners {
             api: (gateway, port("/servers/0/apiPort")?).into(),
             store: (Ipv4Addr::LOCALHOST, port("/servers/0/etcdPort")?).into(),
             peer: (Ipv4Addr::LOCALHOST, port("/servers/0/peerPort")?).into(),
+            console_port: port("/consolePort")?,
             agent: (text("/agents/0/address")?.parse::<Ipv4Addr>()?, port("/agents/0/port")?).into(),
             namespace: text("/agents/0/namespace")?.to_owned(),
             node: text("/agents/0/name")?.to_owned(),
