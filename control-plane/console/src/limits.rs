@@ -23,7 +23,7 @@ pub const LISTEN_RETRY: Duration = Duration::from_millis(250);
 pub const CODE_LIFETIME: Duration = Duration::from_secs(60);
 /// How long a session lasts at most: a working day, or a night.
 pub const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
-/// Codes of one user, and sessions of one user. A further one ends the oldest.
+/// Codes of one user within their lifetime, and sessions of one user. A further code is refused; a further session ends the oldest.
 pub const RECORDS_PER_USER_MAX: usize = 32;
 /// For one operation of the store.
 pub const STORE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -19,7 +19,7 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use store_client::{KeyRange, Kv, LeaseId, Op, OpResult, Range, Txn};
+use store_client::{Compare, KeyRange, Kv, LeaseId, Op, Range, Revision, Txn};
 
 use crate::limits;
 
@@ -42,6 +42,8 @@ pub(crate) struct Record {
     pub(crate) expires: Timestamp,
     #[serde(skip)]
     lease: LeaseId,
+    #[serde(skip)]
+    revision: Revision,
 }
 
 /// The two secrets of a session.
@@ -59,7 +61,8 @@ struct Place {
 }
 
 impl Sessions {
-    /// Makes a code that stands for the credential of `user`.
+    /// Makes a code that stands for the credential of `user`. That takes no right and writes to the store, so a user gets only few
+    /// within their lifetime.
     pub(crate) async fn issue_code(
         &self,
         user: &str,
@@ -68,6 +71,10 @@ impl Sessions {
     ) -> Result<(String, Timestamp), Status> {
         let code = new_token(user)?;
         let place = self.place(CODES, &code, "")?;
+        let issued = Range { count_only: true, ..Range::new(KeyRange::prefix(place.owner_prefix.clone())) };
+        if usize::try_from(in_time(self.kv.range(issued)).await?.count).is_ok_and(|count| count >= limits::RECORDS_PER_USER_MAX) {
+            return Err(Status::too_many_requests("too many sign-ins of this user within a minute", 10));
+        }
         Ok((code, self.put(&place, credential, limits::CODE_LIFETIME, now).await?))
     }
 
@@ -83,10 +90,15 @@ impl Sessions {
         let place = self.place(CODES, code, "").map_err(spent)?;
         // A read first, so that a wrong code costs no write.
         let record = self.get(&place, now).await.map_err(spent)?;
-        let delete = Txn { success: vec![Op::delete(place.key)], ..Txn::default() };
-        match in_time(self.kv.txn(delete)).await?.results.as_slice() {
-            [OpResult::Delete { deleted: 1, .. }] => Ok(record.credential),
-            _ => Err(spent(signed_out())),
+        // It stays, empty, until its lease ends: a code that was used counts too.
+        let spend = Txn {
+            compare: vec![Compare::mod_revision(place.key.clone(), record.revision)],
+            success: vec![place.put(Bytes::new(), record.lease)],
+            ..Txn::default()
+        };
+        match in_time(self.kv.txn(spend)).await?.succeeded {
+            true => Ok(record.credential),
+            false => Err(spent(signed_out())),
         }
     }
 
@@ -105,6 +117,7 @@ impl Sessions {
         let token = new_token(user)?;
         let place = self.place(SESSIONS, &token, &cookie)?;
         let expires = self.put(&place, credential, limits::SESSION_LIFETIME, now).await?;
+        self.end_oldest(&place.owner_prefix).await?;
         Ok((Secrets { token, cookie }, expires))
     }
 
@@ -140,7 +153,7 @@ impl Sessions {
         let record: Record =
             serde_json::from_slice(json.map_err(|_| signed_out())?).map_err(|_| signed_out())?;
         // The lease only removes the record: a new leader of the store may prolong it.
-        if now < record.expires { Ok(Record { lease: stored.lease, ..record }) } else { Err(signed_out()) }
+        if now < record.expires { Ok(Record { lease: stored.lease, revision: stored.mod_revision, ..record }) } else { Err(signed_out()) }
     }
 
     async fn put(
@@ -152,7 +165,7 @@ impl Sessions {
     ) -> Result<Timestamp, Status> {
         let longest = now.checked_add(lifetime).map_err(Status::internal)?;
         let expires = credential.expires().map_or(longest, |own| own.min(longest));
-        let record = Record { credential, expires, lease: LeaseId(0) };
+        let record = Record { credential, expires, lease: LeaseId(0), revision: Revision(0) };
         let mut value = serde_json::to_vec(&record).map_err(Status::internal)?;
         place
             .cipher
@@ -160,16 +173,8 @@ impl Sessions {
             .map_err(Status::internal)?;
         let ttl_s = (expires.as_second() - now.as_second()).max(0) + 1;
         let lease = in_time(self.kv.lease_grant(LeaseId(0), ttl_s)).await?.id;
-        let put = Op::Put {
-            key: place.key.clone().into(),
-            value: value.into(),
-            lease,
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        };
+        let put = place.put(value.into(), lease);
         in_time(self.kv.txn(Txn { success: vec![put], ..Txn::default() })).await?;
-        self.end_oldest(&place.owner_prefix).await?;
         Ok(expires)
     }
 
@@ -182,6 +187,13 @@ impl Sessions {
             _ = in_time(self.kv.lease_revoke(old.lease)).await;
         }
         Ok(())
+    }
+}
+
+impl Place {
+    fn put(&self, value: Bytes, lease: LeaseId) -> Op {
+        let key = self.key.clone().into();
+        Op::Put { key, value, lease, prev_kv: false, ignore_value: false, ignore_lease: false }
     }
 }
 
@@ -246,6 +258,17 @@ mod tests {
         assert_eq!(code_of(sessions.find(&as_session, at(1)).await), 401);
         assert_eq!(code_of(sessions.redeem(&code, at(59)).await), 200);
         assert_eq!(code_of(sessions.redeem(&code, at(59)).await), 401);
+    }
+
+    #[tokio::test]
+    async fn a_user_gets_few_codes_also_if_they_are_used() {
+        let sessions = sessions();
+        for _ in 0..limits::RECORDS_PER_USER_MAX {
+            let (code, _) = sessions.issue_code("ann", credential(), at(0)).await.unwrap();
+            sessions.redeem(&code, at(0)).await.unwrap();
+        }
+        assert_eq!(code_of(sessions.issue_code("ann", credential(), at(0)).await), 429);
+        assert_eq!(code_of(sessions.issue_code("bob", credential(), at(0)).await), 200);
     }
 
     #[tokio::test]
