@@ -12,6 +12,8 @@ pub(super) const PROBLEMS_PER_NAMESPACE_MAX: usize = 200;
 pub(super) const PROBLEMS_MAX: usize = 10_000;
 /// Most problems in an answer.
 pub(super) const PROBLEMS_SHOWN_MAX: usize = 100;
+/// Of these, so many of each namespace are shown before further ones of any.
+pub(super) const PROBLEMS_SHOWN_PER_NAMESPACE_MIN: usize = 5;
 /// Most nodes in an answer; those with problems come first, then the busiest.
 pub(super) const NODES_SHOWN_MAX: usize = 24;
 /// Most questions that one request asks the authorizer, which may be a webhook.

@@ -136,9 +136,9 @@ impl Service for Overview {
             survey.problem_counts.get(problem.namespace()) > Some(&PROBLEMS_PER_NAMESPACE_MAX)
         };
         let is_cut = visible.iter().any(overflows) || rights.answers.len() >= AUTHORIZATIONS_MAX;
-        let mut problems = one_per_object(visible);
+        let problems = one_per_object(visible);
         let has_more = is_cut || problems.len() > PROBLEMS_SHOWN_MAX;
-        problems.truncate(PROBLEMS_SHOWN_MAX);
+        let problems = shown(problems);
         let pods = survey.pods.iter().filter(|(of, _)| is_in_scope(of));
         let (all, failing) = pods.fold((0, 0), |sum, (_, counts)| (sum.0 + counts.0, sum.1 + counts.1));
         let plane = &survey.control_plane;
@@ -201,9 +201,32 @@ fn one_per_object(mut problems: Vec<&Problem>) -> Vec<&Problem> {
     problems
 }
 
+/// Those that fit into an answer, the most urgent first. One namespace does not push out the others.
+fn shown(problems: Vec<&Problem>) -> Vec<&Problem> {
+    let mut counts = HashMap::<&str, usize>::new();
+    let (mut shown, further): (Vec<&Problem>, Vec<&Problem>) = problems.into_iter().partition(|&problem| {
+        let count = counts.entry(problem.namespace()).or_default();
+        *count += 1;
+        problem.namespace().is_empty() || *count <= limits::PROBLEMS_SHOWN_PER_NAMESPACE_MIN
+    });
+    shown.extend(further);
+    shown.truncate(PROBLEMS_SHOWN_MAX);
+    shown.sort_by_key(|problem| problem.severity);
+    shown
+}
+
 #[cfg(test)]
 mod tests {
     use super::{problem::Severity, *};
+
+    #[test]
+    fn one_namespace_does_not_fill_the_answer() {
+        let of = |namespace, severity| Problem::of(Kind::POD.named(namespace, "p"), severity, "", String::new());
+        let mut all = vec![of("loud", Severity::Critical); PROBLEMS_SHOWN_MAX];
+        all.push(of("quiet", Severity::Warning));
+        let shown = shown(all.iter().collect());
+        assert_eq!((shown.len(), shown[PROBLEMS_SHOWN_MAX - 1].namespace()), (PROBLEMS_SHOWN_MAX, "quiet"));
+    }
 
     #[test]
     fn an_object_has_one_sentence_and_the_servers_any_number() {

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::LazyLock};
 
+use api::names::is_dns_subdomain;
 use jiff::Timestamp;
 use regex::bytes::Regex;
 use serde_json::Value;
@@ -9,7 +10,7 @@ use serde_json::Value;
 use super::{
     limits::{CRASH_MEMORY_S, SCHEDULING_GRACE_S, START_GRACE_S, USES_MAX},
     object::{Object, age_s, items, text, time},
-    problem::{Kind, Problem, Reference, Severity},
+    problem::{Kind, Problem, Reference, Severity, shortened},
 };
 
 /// The ways in which a pod fails. Of those in one workload the first is reported.
@@ -52,7 +53,7 @@ pub(super) fn fault(pod: &Object, now: Timestamp) -> Option<Fault> {
     let created = pod.metadata.creation_timestamp;
     let unready = pod.condition("Ready", "False");
     let since = unready.and_then(|condition| time(&condition["lastTransitionTime"])).or(created);
-    let found = |(symptom, cause)| Fault { symptom, cause, since, pod: pod.metadata.name.clone(), count: 1 };
+    let found = |(symptom, cause): (Symptom, String)| Fault { symptom, cause: shortened(&cause), since, pod: pod.metadata.name.clone(), count: 1 };
     let containers =
         || items(&pod.status["initContainerStatuses"]).chain(items(&pod.status["containerStatuses"]));
     if let Some(worst) = containers().filter_map(|container| of_container(container, now)).min() {
@@ -108,7 +109,9 @@ fn of_container(container: &Value, now: Timestamp) -> Option<(Symptom, String)> 
 
 /// What a person would call the pod's workload; the pod itself if no built-in controller owns it.
 pub(super) fn workload(pod: &Object) -> Reference {
-    let owned = pod.metadata.owner_references.iter().find(|owner| owner.controller).and_then(|owner| {
+    // The names in a pod's references are not validated, and may be megabytes long.
+    let controller = pod.metadata.owner_references.iter().find(|owner| owner.controller);
+    let owned = controller.filter(|owner| is_dns_subdomain(&owner.name)).and_then(|owner| {
         let kinds = [Kind::REPLICA_SET, Kind::STATEFUL_SET, Kind::DAEMON_SET, Kind::JOB];
         let group = owner.api_version.split('/').next();
         let kind = kinds.into_iter().find(|kind| kind.kind == owner.kind && Some(kind.group) == group)?;
@@ -140,7 +143,7 @@ pub(super) fn uses(pod: &Value) -> Vec<Reference> {
         }
     }
     let namespace = api::meta::namespace(pod);
-    let named = names.into_iter().filter_map(|(kind, name)| Some(kind.named(namespace, name.as_str()?)));
+    let named = names.into_iter().filter_map(|(kind, name)| Some(kind.named(namespace, name.as_str().filter(|name| is_dns_subdomain(name))?)));
     named.collect::<BTreeSet<_>>().into_iter().take(USES_MAX).collect()
 }
 
@@ -249,6 +252,7 @@ mod tests {
             ("apps/v1", "ReplicaSet", "web-5d4", "5d4", "Deployment shop/web"),
             ("apps/v1", "ReplicaSet", "web-5d4", "", "ReplicaSet shop/web-5d4"),
             ("apps/v1", "StatefulSet", "db", "", "StatefulSet shop/db"),
+            ("apps/v1", "StatefulSet", "no name", "", "Pod shop/p"),
             ("apps.kruise.io/v1", "StatefulSet", "db", "", "Pod shop/p"),
         ] {
             let owner = json!({"apiVersion": api_version, "kind": kind, "name": owner, "controller": true});

@@ -106,10 +106,7 @@ impl Problem {
     }
 
     pub(super) fn because(self, cause: &str) -> Self {
-        let mut characters = cause.trim().chars();
-        let mut cause: String = characters.by_ref().take(CAUSE_CHARS_MAX).collect();
-        cause.extend(characters.next().map(|_| '…'));
-        Self { cause, ..self }
+        Self { cause: shortened(cause), ..self }
     }
 
     pub(super) fn since(self, since: Option<Timestamp>) -> Self {
@@ -119,4 +116,12 @@ impl Problem {
     pub(super) fn namespace(&self) -> &str {
         self.object.as_ref().map_or("", |object| &object.namespace)
     }
+}
+
+/// A cause as it is kept.
+pub(super) fn shortened(cause: &str) -> String {
+    let mut characters = cause.trim().chars();
+    let mut short: String = characters.by_ref().take(CAUSE_CHARS_MAX).collect();
+    short.extend(characters.next().map(|_| '…'));
+    short
 }
