@@ -72,7 +72,9 @@ impl Sessions {
         let code = new_token(user)?;
         let place = self.place(CODES, &code, "")?;
         let issued = Range { count_only: true, ..Range::new(KeyRange::prefix(place.owner_prefix.clone())) };
-        if usize::try_from(in_time(self.kv.range(issued)).await?.count).is_ok_and(|count| count >= limits::RECORDS_PER_USER_MAX) {
+        if usize::try_from(in_time(self.kv.range(issued)).await?.count)
+            .is_ok_and(|count| count >= limits::RECORDS_PER_USER_MAX)
+        {
             return Err(Status::too_many_requests("too many sign-ins of this user within a minute", 10));
         }
         Ok((code, self.put(&place, credential, limits::CODE_LIFETIME, now).await?))
@@ -153,7 +155,11 @@ impl Sessions {
         let record: Record =
             serde_json::from_slice(json.map_err(|_| signed_out())?).map_err(|_| signed_out())?;
         // The lease only removes the record: a new leader of the store may prolong it.
-        if now < record.expires { Ok(Record { lease: stored.lease, revision: stored.mod_revision, ..record }) } else { Err(signed_out()) }
+        if now < record.expires {
+            Ok(Record { lease: stored.lease, revision: stored.mod_revision, ..record })
+        } else {
+            Err(signed_out())
+        }
     }
 
     async fn put(

@@ -221,7 +221,8 @@ mod tests {
 
     #[test]
     fn one_namespace_does_not_fill_the_answer() {
-        let of = |namespace, severity| Problem::of(Kind::POD.named(namespace, "p"), severity, "", String::new());
+        let of =
+            |namespace, severity| Problem::of(Kind::POD.named(namespace, "p"), severity, "", String::new());
         let mut all = vec![of("loud", Severity::Critical); PROBLEMS_SHOWN_MAX];
         all.push(of("quiet", Severity::Warning));
         let shown = shown(all.iter().collect());

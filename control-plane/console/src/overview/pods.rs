@@ -53,7 +53,13 @@ pub(super) fn fault(pod: &Object, now: Timestamp) -> Option<Fault> {
     let created = pod.metadata.creation_timestamp;
     let unready = pod.condition("Ready", "False");
     let since = unready.and_then(|condition| time(&condition["lastTransitionTime"])).or(created);
-    let found = |(symptom, cause): (Symptom, String)| Fault { symptom, cause: shortened(&cause), since, pod: pod.metadata.name.clone(), count: 1 };
+    let found = |(symptom, cause): (Symptom, String)| Fault {
+        symptom,
+        cause: shortened(&cause),
+        since,
+        pod: pod.metadata.name.clone(),
+        count: 1,
+    };
     let containers =
         || items(&pod.status["initContainerStatuses"]).chain(items(&pod.status["containerStatuses"]));
     if let Some(worst) = containers().filter_map(|container| of_container(container, now)).min() {
@@ -143,7 +149,9 @@ pub(super) fn uses(pod: &Value) -> Vec<Reference> {
         }
     }
     let namespace = api::meta::namespace(pod);
-    let named = names.into_iter().filter_map(|(kind, name)| Some(kind.named(namespace, name.as_str().filter(|name| is_dns_subdomain(name))?)));
+    let named = names.into_iter().filter_map(|(kind, name)| {
+        Some(kind.named(namespace, name.as_str().filter(|name| is_dns_subdomain(name))?))
+    });
     named.collect::<BTreeSet<_>>().into_iter().take(USES_MAX).collect()
 }
 

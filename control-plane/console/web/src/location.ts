@@ -6,7 +6,8 @@ export type Query = Record<string, string | number | boolean | undefined>;
 
 const address = signal(new URL(location.href));
 
-export const path = computed(() => address.value.pathname);
+/** With one slash in front: a link to `//name` would lead to another host. */
+export const path = computed(() => address.value.pathname.replace(/^\/+/, "/"));
 
 /** A parameter of the address, or "". A component that reads it follows it. */
 export const param = (name: string) => address.value.searchParams.get(name) ?? "";
