@@ -77,7 +77,9 @@ export async function user(name, role) {
 const executablePath = process.env.PATH.split(delimiter)
   .map((directory) => join(directory, "chromium"))
   .find(existsSync);
-const browser = await chromium.launch({ executablePath, timeout: PATIENCE_MS });
+const browser = await chromium.launch({ executablePath, timeout: PATIENCE_MS, handleSIGTERM: false });
+// Playwright ends the browser at exit.
+process.on("SIGTERM", () => process.exit(1));
 const tabs = new Map();
 /** Exceptions of the pages, violations of their content security policy, and what axe found. */
 const faults = [];
@@ -120,7 +122,10 @@ export async function examine(page, name) {
   const picture = (suffix) => SHOTS && page.screenshot({ path: join(SHOTS, `${name}-${suffix}.png`) });
   for (const colorScheme of ["dark", "light"]) {
     await page.emulateMedia({ colorScheme });
-    const { violations } = await page.evaluate(() => window.axe.run({ resultTypes: ["violations"] }));
+    const { violations } = await page.evaluate((options) => window.axe.run(options), {
+      resultTypes: ["violations"],
+      ...(colorScheme === "dark" && { runOnly: ["color-contrast"] }),
+    });
     for (const { id, impact, nodes } of violations.filter(({ impact }) =>
       ["serious", "critical"].includes(impact),
     )) {

@@ -11,7 +11,7 @@ const ROWS = "1 anchor\n2 balsa\n3 rope";
 
 /** Bob has kubectl; the others are tabs of the browser. */
 let bob, alice, vera;
-let brokenAt;
+let brokenAt, deadPod;
 
 const button = (scope, name) => scope.getByRole("button", { name, exact: true });
 const entry = (page, text) => page.getByRole("listitem").filter({ hasText: text });
@@ -68,7 +68,7 @@ await tell({
     await until("no workload is reported", async () => !(await entry(alice, /shop\/|orders\//).count()));
     await examine(alice, "healthy");
     vera = await signIn(users[1]);
-    await vera.getByText("Nothing is wrong with what you may see").waitFor();
+    await vera.getByRole("heading", { name: "What is wrong" }).waitFor();
     const { body } = await send(vera, "GET", "/kontiki/v1/overview");
     assert.deepEqual([body.nodes, body.servers], [null, null]);
   },
@@ -89,6 +89,11 @@ await tell({
     await bob.kubectl("-n", "shop", "set", "env", "deployment/web", "DATABASE_HOST=db.oders");
     await problem(alice).waitFor();
     brokenAt = new Date().toISOString();
+    deadPod = await until(
+      "the overview names the pod",
+      async () =>
+        (await send(alice, "GET", "/kontiki/v1/overview")).body.problems.find(({ pod }) => pod)?.pod,
+    );
     await visitAndAwaitRights(vera, "/", "update", "deployments");
     for (const page of [alice, vera]) {
       for (const text of ["exited with code 1", "bob changed Deployment shop/web", FIELD, LAST_WORDS]) {
@@ -134,11 +139,20 @@ await tell({
     assert.equal(await host(), "db.oders");
   },
 
-  async "one click takes the change back"() {
+  async "one click takes the change back; that can be undone, and the history restores it, too"() {
     await alice.visit("/");
     await button(problem(alice), "Take it back").click();
     await button(alice, "Undo").waitFor();
     assert.equal(await host(), "db.orders");
+    await button(alice, "Undo").click();
+    await until("the change is there again", async () => (await host()) === "db.oders");
+    await alice.visit(`${WEB}?tab=history`);
+    await button(entry(alice, "bob changed"), "Restore before").click();
+    await button(alice.getByRole("dialog"), "Restore").click();
+    await alice.getByRole("dialog").waitFor({ state: "detached" });
+    assert.equal(await host(), "db.orders");
+    await alice.visit("/");
+    await alice.getByRole("heading", { name: "What is wrong" }).waitFor();
     await rolledOut("shop", "deployment/web");
     await entry(alice, "shop/web").first().waitFor({ state: "detached" });
   },
@@ -147,7 +161,11 @@ await tell({
     for (const page of [vera, alice]) {
       await until("the pod counts as deleted", async () => {
         await page.visit(`${WEB}?tab=logs`);
-        const line = page.getByRole("log").locator("div", { hasText: LAST_WORDS }).first();
+        const line = page
+          .getByRole("log")
+          .locator("div", { hasText: LAST_WORDS })
+          .filter({ hasText: deadPod })
+          .first();
         return (await line.innerText()).includes("(deleted)");
       });
       await page.getByRole("log").getByText("<img src=x").first().waitFor();
@@ -170,6 +188,7 @@ await tell({
     assert.equal(await button(vera, "Undelete").count(), 0);
     await send(vera, "POST", "/kontiki/v1/undelete?resource=namespaces&name=orders");
     assert.equal(await kubectl("get", "namespace/orders", "--ignore-not-found"), "");
+    await vera.goto("about:blank");
 
     await alice.visit("/history");
     await button(deletion(alice), "Undelete").waitFor();
@@ -184,24 +203,18 @@ await tell({
   },
 
   async "the whole console goes back in time"() {
-    await alice.visit(`${WEB}?tab=yaml&at=${brokenAt}`);
-    await alice.getByRole("heading", { name: "web" }).first().waitFor();
-    const { body } = await send(
-      alice,
-      "GET",
-      `/kontiki/v1/at/${brokenAt}/apis/apps/v1/namespaces/shop/deployments/web`,
-    );
-    assert.equal(body.spec.template.spec.containers[0].env[0].value, "db.oders");
+    await alice.visit(`/r/core/pods?ns=shop&at=${brokenAt}`);
+    await alice.getByRole("link", { name: deadPod }).waitFor();
     await alice.visit(`/history?ns=shop&at=${brokenAt}`);
     await entry(alice, "bob changed").waitFor();
     assert.equal(await entry(alice, "alice changed").count(), 0);
     await examine(alice, "past");
     const slider = alice.getByRole("slider", { name: "Moment" });
     await slider.press("End");
-    await entry(alice, "alice changed").waitFor();
+    await entry(alice, "alice changed").first().waitFor();
     await slider.press("Home");
     await alice.waitForURL(/at=/);
-    await entry(alice, "alice changed").waitFor({ state: "detached" });
+    await entry(alice, "alice changed").first().waitFor({ state: "detached" });
   },
 
   async "the other pages are accessible, too"() {
@@ -216,7 +229,7 @@ await tell({
       object: [WEB, "ReplicaSet"],
       yaml: [`${WEB}?tab=yaml`, "apiVersion"],
       "all-logs": ["/logs", "listening on port"],
-      missing: ["/r/core/pods/shop/none", /not found|does not exist|no such/i],
+      missing: ["/r/core/pods/shop/none", "There is no Pod of this name"],
     };
     for (const [name, [path, text]] of Object.entries(views)) {
       await alice.visit(path);

@@ -66,7 +66,8 @@ export const Change = ({ of, children }: { of: Revision; children?: ComponentChi
   <div class="change">
     <div class="grow">
       <p>
-        <strong>{of.user || "Somebody"}</strong> {of.action === "updated" ? "changed" : of.action}{" "}
+        <strong class={of.user.startsWith("system:") ? "muted" : undefined}>{of.user || "Somebody"}</strong>{" "}
+        {of.action === "updated" ? "changed" : of.action}{" "}
         <ObjectLink {...of} tab="history">
           {describe(of)}
         </ObjectLink>{" "}
@@ -114,7 +115,7 @@ export function Restore({
               {all.slice(0, STEPS_SHOWN).map((step) => (
                 <li>
                   <Badge tone={STEP_TONES[step.action]}>{step.action}</Badge> {describe(step)}{" "}
-                  <span class="muted">{step.note}</span>
+                  <span class="muted">{step.note && `(${step.note})`}</span>
                   {step.error && <p class="notice bad">{step.error}</p>}
                   <Fields of={step} />
                 </li>

@@ -178,10 +178,18 @@ function Chart({ plot, samples }: { plot: Plot; samples: Samples }) {
       element,
     );
     const resizes = new ResizeObserver(() => chart.setSize({ width: element.clientWidth, height: HEIGHT }));
-    const themes = new MutationObserver(() => chart.redraw(false));
+    const redraw = () => chart.redraw(false);
+    const themes = new MutationObserver(redraw);
+    const system = matchMedia("(prefers-color-scheme: dark)");
+    system.onchange = redraw;
     resizes.observe(element);
     themes.observe(document.documentElement, { attributeFilter: ["data-theme"] });
-    return () => (resizes.disconnect(), themes.disconnect(), chart.destroy());
+    return () => {
+      system.onchange = null;
+      resizes.disconnect();
+      themes.disconnect();
+      chart.destroy();
+    };
   }, [samples]);
   const newest = plot.series.map(
     ([column, label]) => `${label} ${plot.unit(samples[column].findLast((value) => value !== null) ?? 0)}`,

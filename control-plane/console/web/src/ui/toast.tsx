@@ -3,7 +3,7 @@ import { Icon } from "./icon";
 
 const SHOWN_MS = 6_000;
 /** One with a button stays until the user has seen what the action did. */
-const OFFERED_MS = 30_000;
+const OFFERED_MS = 120_000;
 const SHOWN_MAX = 4;
 
 interface Toast {
@@ -30,6 +30,11 @@ export const Toasts = () => (
         {each.text}
         {each.action && (
           <button onClick={() => (remove(each), each.action?.run())}>{each.action.label}</button>
+        )}
+        {each.action && (
+          <button class="quiet" aria-label="Dismiss" onClick={() => remove(each)}>
+            <Icon name="close" />
+          </button>
         )}
       </p>
     ))}
