@@ -137,6 +137,10 @@ values 'ALERTS{alertstate="firing"}' alertname | paste -sd' '
 shown_to_stranger() { kubectl --as stranger get --raw /kontiki/v1/alerts | jq -r '.alerts[].name'; }
 await "a user without rights sees none of them" 1 shown_to_stranger
 
+"$kontiki" addon enable prometheus --image mixin:1 --storage 1 >/dev/null
+retention() { kubectl -n kube-system get deployment kontiki-prometheus -o json | grep -q 'retention.size=8192MB'; }
+await "retention follows the volume that exists, not the flag" 1 retention
+
 "$kontiki" addon disable prometheus --delete-data >/dev/null
 left() { kubectl get -A all,pvc,configmap,serviceaccount,networkpolicy,role,rolebinding,clusterrole,clusterrolebinding -l app.kubernetes.io/name=kontiki-prometheus -o name; }
 await "nothing is left of the add-on" 60 left

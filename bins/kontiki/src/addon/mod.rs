@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
+use api::quantity::Quantity;
 use clap::{Args, Subcommand, ValueEnum};
 use commands::program;
 use http::Method;
@@ -74,7 +75,7 @@ struct Enable {
     /// Seconds between scrapes, and between evaluations of rules
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=120))]
     interval: u32,
-    /// Size of its volume in GiB when that is made; it keeps 15 days, or what fits into four fifths of this
+    /// Size of its volume in GiB when that is made; it keeps 15 days, or what fits into four fifths of the volume
     #[arg(long, value_name = "GIB", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=65536))]
     storage: u32,
     /// Send alerts to this Alertmanager; may be repeated
@@ -98,10 +99,15 @@ impl Addon {
 impl Enable {
     async fn run(&self, api: &Api) -> anyhow::Result<()> {
         let Name::Prometheus = self.name;
-        let (mut objects, mut configuration) = (self.objects()?, Value::Null);
+        let claim = call(api, Method::GET, CLAIMS).await?;
+        let volume_mib = match &claim {
+            Some(claim) => size_mib(claim)?,
+            None => i64::from(self.storage) * 1024,
+        };
+        let (mut objects, mut configuration) = (self.objects(volume_mib)?, Value::Null);
         for (kind, collection) in COLLECTIONS {
             // A volume is not made smaller, and not every one can grow.
-            if collection == CLAIMS && call(api, Method::GET, collection).await?.is_some() {
+            if collection == CLAIMS && claim.is_some() {
                 continue;
             }
             let object = &mut objects[kind];
@@ -126,7 +132,7 @@ impl Enable {
     }
 
     /// The objects by kind, without their kind and metadata.
-    fn objects(&self) -> anyhow::Result<Value> {
+    fn objects(&self, volume_mib: i64) -> anyhow::Result<Value> {
         let mut objects: Value = serde_saphyr::from_str(include_str!("prometheus/objects.yaml"))?;
         let alertmanagers = json!([{"static_configs": [{"targets": self.alertmanager}]}]);
         let configuration = include_str!("prometheus/prometheus.yaml")
@@ -147,10 +153,20 @@ impl Enable {
             "--config.file=/etc/prometheus/prometheus.yaml",
             "--storage.tsdb.path=/prometheus",
             "--storage.tsdb.retention.time=15d",
-            format!("--storage.tsdb.retention.size={}MB", self.storage * 1024 * 4 / 5),
+            format!("--storage.tsdb.retention.size={}MB", volume_mib * 4 / 5),
         ]);
         Ok(objects)
     }
+}
+
+/// The size of the claim that exists. Retention follows it: by the flag's default, Prometheus would delete most of a larger volume's data.
+fn size_mib(claim: &Value) -> anyhow::Result<i64> {
+    if claim["metadata"]["deletionTimestamp"].is_string() {
+        bail!("the claim kube-system/{NAME} is still being deleted: try again when it is gone");
+    }
+    let size = claim["spec"]["resources"]["requests"]["storage"].as_str();
+    let size = size.and_then(|size| size.parse::<Quantity>().ok());
+    Ok(size.with_context(|| format!("the claim kube-system/{NAME} has no size"))?.units() >> 20)
 }
 
 fn read_rules(path: &Path) -> anyhow::Result<Value> {
