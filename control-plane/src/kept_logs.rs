@@ -1,6 +1,10 @@
 //! Joins the archive of logs and its forwarders to a node agent.
 
-use std::{path::Path, sync::Arc};
+use std::{
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use api::{
     log_search::{Found, Search},
@@ -30,8 +34,7 @@ impl KeptLogs {
     /// `None` if they are switched off. What was kept is removed then: its links would hold on to the disk.
     pub(crate) fn open(options: &Options, agent: &node_agent::Options) -> Result<Option<Self>, String> {
         let (budget, destinations) = settings(options)?;
-        // Links need the file system of the logs.
-        let root = agent.logs_dir().join("kept");
+        let root = directory(agent);
         if budget.bytes == 0 {
             if root.exists()
                 && let Err(error) = std::fs::remove_dir_all(&root)
@@ -93,6 +96,15 @@ impl node_agent::LogArchive for KeptLogs {
     fn search(&self, search: Search) -> BoxFuture<'static, Result<Found, String>> {
         self.archive.clone().search(search)
     }
+}
+
+/// Beside the agent's logs, because those are the `/var/log` of pods on a node that shares its machine: a symbolic link among the kept files
+/// would have root read and write anywhere. Only if the logs have a disk of their own is it among them, since hard links stay on one disk.
+fn directory(agent: &node_agent::Options) -> PathBuf {
+    let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
+    let logs = agent.logs_dir();
+    let has_own_disk = device(&logs).is_some_and(|disk| Some(disk) != device(&agent.root_dir));
+    if has_own_disk { logs.join("kept") } else { agent.root_dir.join("kept-logs") }
 }
 
 /// What the options say about logs, or what is wrong with that.

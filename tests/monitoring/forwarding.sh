@@ -103,7 +103,7 @@ restart_agent
 await "the collector gets more after the agent was killed" has in_rotel -gt $(($(in_rotel) + 100))
 stop_receivers
 kubectl delete deployment counter --cascade=foreground >/dev/null
-await "the logs of the deleted pod are compressed" compgen -G "$agent/data/agent/logs/kept/default_counter-*/*.zst"
+await "the logs of the deleted pod are compressed" compgen -G "$agent/data/agent/kept-logs/default_counter-*/*.zst"
 restart_agent
 start_receivers
 await "the deleted pod's lines are found" "$kontiki" logs deployment/counter --tail 1

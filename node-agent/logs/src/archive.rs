@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 
@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use proto::prometheus::{Format, Kind, Page};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
-use tracing::{debug, warn};
+use tracing::{debug, error, warn};
 
 use crate::{
     Budget, Identity, Protocol,
@@ -32,6 +32,8 @@ const IDENTITY: &str = "pod.json";
 const POSITIONS: &str = "sent.json";
 /// The extension of files that are not complete. They are removed at the start.
 const TEMPORARY: &str = "tmp";
+const OTHER_MOUNT: &str =
+    "no logs are kept, searched or forwarded: the logs of pods are on another mount than the kept ones";
 
 /// The logs of a node, those that the agent has removed included. A pod is known by the name of its log directory.
 pub struct Archive {
@@ -42,6 +44,8 @@ pub struct Archive {
     removed_bytes: AtomicU64,
     /// Bytes that were removed before a receiver had them, by protocol.
     lost_bytes: [AtomicU64; 2],
+    /// Whether a file could not be linked because the two directories are on different mounts.
+    is_across_mounts: AtomicBool,
     pub(crate) searches: Semaphore,
 }
 
@@ -78,7 +82,7 @@ pub(crate) enum State {
 }
 
 impl Archive {
-    /// Over the directory of all pods' logs, and one of its own on the same file system. What cannot be read there is left out.
+    /// Over the directory of all pods' logs, and one of its own on the same mount, which no pod may reach. What cannot be read there is left out.
     pub fn open(live: PathBuf, root: PathBuf, budget: Budget) -> Self {
         let pods = entries(&root).map(|entry| (file_name(&entry), load(&entry.path()))).collect();
         Self {
@@ -88,6 +92,7 @@ impl Archive {
             pods: Mutex::new(pods),
             removed_bytes: AtomicU64::new(0),
             lost_bytes: Default::default(),
+            is_across_mounts: AtomicBool::new(false),
             searches: Semaphore::new(limits::SEARCHES_MAX),
         }
     }
@@ -125,7 +130,8 @@ impl Archive {
         let mut pods = self.pods.lock();
         let known = pods.entry(pod.to_owned()).or_default();
         known.is_live = live.exists();
-        for container in entries(&live) {
+        // A pod with a hostPath volume can put anything there, such as a symbolic link to another directory.
+        for container in entries(&live).filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
             for file in entries(&container.path()) {
                 // Not the inode that the directory lists: on overlayfs that may be another.
                 let Ok(found) = file.metadata() else { continue };
@@ -134,7 +140,11 @@ impl Archive {
                     && let Err(error) = link(&file, &found, file_name(&container), &kept, known)
                     && error.kind() != io::ErrorKind::NotFound
                 {
-                    warn!(path = %file.path().display(), %error, "a log cannot be kept");
+                    if error.kind() != io::ErrorKind::CrossesDevices {
+                        warn!(path = %file.path().display(), %error, "a log cannot be kept");
+                    } else if !self.is_across_mounts.swap(true, Relaxed) {
+                        error!(kept = %self.root.display(), "{OTHER_MOUNT}");
+                    }
                 }
             }
         }
@@ -194,6 +204,11 @@ impl Archive {
         for name in names.iter().filter(|name| name.starts_with(prefix)) {
             self.keep(name);
         }
+    }
+
+    /// Why the archive has none of the logs, if that is so.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        if self.is_across_mounts.load(Relaxed) { Err(OTHER_MOUNT.to_owned()) } else { Ok(()) }
     }
 
     /// Looks at the index, which is locked meanwhile.
@@ -348,6 +363,10 @@ fn link(file: &DirEntry, found: &Metadata, container: String, kept: &Path, pod: 
 }
 
 fn name_link(link: &Path, container: String, restart: u32, pod: &mut Pod) -> io::Result<()> {
+    // The file may have been swapped for a symbolic link or a pipe since it was listed.
+    if !fs::symlink_metadata(link)?.is_file() {
+        return Ok(());
+    }
     let (file, mut head) = (File::open(link)?, Vec::new());
     (&file).take(limits::BLOCK_BYTES).read_to_end(&mut head)?;
     let Some(first) = head.split(|byte| *byte == b'\n').find_map(|raw| Record::parse(raw, 0)) else {

@@ -28,7 +28,7 @@ pub struct Owner {
 }
 
 impl Identity {
-    /// From the metadata of a pod. Labels beyond 8 KiB are left out.
+    /// From the metadata of a pod. Labels beyond 8 KiB are left out, and so is a controller whose name no object can have.
     pub fn new(
         namespace: &str,
         name: &str,
@@ -36,6 +36,8 @@ impl Identity {
         labels: &BTreeMap<String, String>,
         controller: Option<Owner>,
     ) -> Self {
+        let controller =
+            controller.filter(|owner| owner.kind.len() + owner.name.len() <= limits::OWNER_BYTES_MAX);
         let above = controller.as_ref().and_then(|owner| owner_of(owner, labels));
         let mut bytes = 0;
         let fitting = labels.iter().take_while(|(key, value)| {
@@ -82,6 +84,12 @@ fn owner_of(owner: &Owner, labels: &BTreeMap<String, String>) -> Option<Owner> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_huge_owner_is_not_repeated_with_every_line() {
+        let owner = Owner { kind: "Unknown".into(), name: "x".repeat(1 << 20) };
+        assert!(Identity::new("a", "p", "u", &BTreeMap::new(), Some(owner)).owners.is_empty());
+    }
 
     #[test]
     fn the_workload_follows_from_the_name_of_the_controller() {

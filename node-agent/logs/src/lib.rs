@@ -11,7 +11,7 @@
 //! pods/NS_POD_UID/CONTAINER/0.log      the runtime writes, the agent rotates and removes, collectors read
 //!        | hard link
 //!        v
-//! kept/NS_POD_UID/CONTAINER_0_T.log --- the agent's name is gone ---> CONTAINER_0_T_BYTES.zst --- budget, age ---> removed
+//! KEPT/NS_POD_UID/CONTAINER_0_T.log --- the agent's name is gone ---> CONTAINER_0_T_BYTES.zst --- budget, age ---> removed
 //!                 pod.json              namespace, labels, owner
 //!                 sent.json             how much of each file the receivers have
 //! ```

@@ -23,6 +23,8 @@ pub const MODIFIED_SLACK: SignedDuration = SignedDuration::from_secs(1);
 pub const LINE_BYTES_MAX: usize = 256 << 10;
 /// Bytes of a pod's labels that are kept. They are forwarded with every line.
 pub const LABELS_BYTES_MAX: usize = 8 << 10;
+/// Bytes of the kind and the name of an owner, which are forwarded with every line too. The API takes references of any length.
+pub const OWNER_BYTES_MAX: usize = 63 + 253;
 
 /// Searches at once. Each takes a thread and a few megabytes.
 pub const SEARCHES_MAX: usize = 4;

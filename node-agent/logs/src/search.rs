@@ -58,6 +58,7 @@ impl Archive {
         let horizon = if search.follow { now.checked_sub(limits::FOLLOW_DELAY).unwrap_or(now) } else { now };
         let horizon = search.until.map_or(horizon, |until| until.min(horizon));
         let (mut files, live) = self.files(search, &selector);
+        self.check()?;
         if search.newest {
             files.sort_by_key(|file| Reverse(file.last));
         } else {
@@ -115,7 +116,7 @@ impl Archive {
             };
             (search.namespace.is_empty() || named.namespace == search.namespace)
                 && (search.pod.is_empty() || named.name == search.pod)
-                && is_described()
+                && ((search.workload.is_empty() && search.selector.is_empty()) || is_described())
         });
         let live = pods.iter().any(|(_, is_live, _)| *is_live);
         (pods.into_iter().flat_map(|(_, _, files)| files).collect(), live)

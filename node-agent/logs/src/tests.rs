@@ -1,6 +1,8 @@
 //! The archive on a real directory, with a receiver on a real socket.
 
-use std::{collections::BTreeMap, fs, io::Write, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap, fs, io::Write, os::unix::fs::symlink, path::PathBuf, sync::Arc, time::Duration,
+};
 
 use api::log_search::{Found, Position, Search};
 use jiff::Timestamp;
@@ -165,6 +167,28 @@ fn logs_go_for_the_budget_for_a_full_disk_and_for_their_age() {
     node.archive.upkeep(Timestamp::now() + BUDGET.age * 2, &CancellationToken::new());
     assert_eq!(node.texts(&all()), ["live"]);
     assert!(!node.archive.shrink() && !node.dir.path().join("kept").join(WEB).exists());
+}
+
+#[test]
+fn symbolic_links_among_the_logs_are_not_followed() {
+    let node = Node::new();
+    node.write(WEB, [(1, "F secret")]);
+    let thief = node.log("evil_pod_u");
+    let container = thief.parent().unwrap();
+    fs::create_dir_all(container).unwrap();
+    symlink(node.log(WEB), &thief).unwrap();
+    symlink(node.log(WEB).parent().unwrap(), container.with_file_name("other")).unwrap();
+    assert!(node.texts(&Search { namespace: "evil".into(), ..all() }).is_empty());
+}
+
+#[test]
+fn a_search_fails_where_no_log_can_be_linked() {
+    let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
+    let archive = Arc::new(Archive::open(dir.path().join("pods"), elsewhere.path().to_owned(), BUDGET));
+    let node = Node { dir, archive };
+    node.write(WEB, [(1, "F one")]);
+    let found = node.archive.find(&all(), Timestamp::now(), &CancellationToken::new());
+    assert!(found.unwrap_err().contains("another mount"));
 }
 
 /// Answers one request, and gives its text.
