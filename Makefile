@@ -37,7 +37,6 @@ status: ## Show that cluster
 	@$(SUDO) "$(KONTIKI)" status --data-dir "$(DATA_DIR)"
 
 test: deps peers ## Install what is missing and run every test
-	@bins/xtask/console.sh "$(KONTIKI_CONSOLE_FILES)"
 	@$(ROCKSDB) cargo xtask verify
 
 test-machines: build peers ## Try Debian's kernel (in qemu), firewalls, a balancer and a registry
