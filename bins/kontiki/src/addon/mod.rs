@@ -105,6 +105,11 @@ impl Enable {
             None => i64::from(self.storage) * 1024,
         };
         let (mut objects, mut configuration) = (self.objects(volume_mib)?, Value::Null);
+        let servers: Value =
+            api.json(Method::GET, "/api/v1/namespaces/default/endpoints/kubernetes", None).await?;
+        if let Some(peers) = objects["NetworkPolicy"]["spec"]["ingress"][0]["from"].as_array_mut() {
+            peers.extend(address_blocks(&servers));
+        }
         for (kind, collection) in COLLECTIONS {
             // A volume is not made smaller, and not every one can grow.
             if collection == CLAIMS && claim.is_some() {
@@ -167,6 +172,15 @@ fn size_mib(claim: &Value) -> anyhow::Result<i64> {
     let size = claim["spec"]["resources"]["requests"]["storage"].as_str();
     let size = size.and_then(|size| size.parse::<Quantity>().ok());
     Ok(size.with_context(|| format!("the claim kube-system/{NAME} has no size"))?.units() >> 20)
+}
+
+/// The addresses of an Endpoints object, as peers of a NetworkPolicy. A server to which the node has no tunnel dials the pod itself.
+fn address_blocks(endpoints: &Value) -> Vec<Value> {
+    let subsets = endpoints["subsets"].as_array().into_iter().flatten();
+    let addresses = subsets.filter_map(|subset| subset["addresses"].as_array()).flatten();
+    let block =
+        |ip: &str| json!({"ipBlock": {"cidr": format!("{ip}/{}", if ip.contains(':') { 128 } else { 32 })}});
+    addresses.filter_map(|address| address["ip"].as_str()).map(block).collect()
 }
 
 fn read_rules(path: &Path) -> anyhow::Result<Value> {

@@ -27,7 +27,7 @@ RoleBinding:
   subjects: [{kind: ServiceAccount, namespace: kube-system, name: kontiki-prometheus}]
 ServiceAccount:
   apiVersion: v1
-# Prometheus answers whoever reaches it. Nodes do, and so the API server's proxy; pods only from namespaces with the label.
+# Prometheus answers whoever reaches it. Its node does, and the servers, which the command adds; pods only from namespaces with the label.
 NetworkPolicy:
   apiVersion: networking.k8s.io/v1
   spec:
