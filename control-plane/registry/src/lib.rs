@@ -62,6 +62,7 @@ pub mod offload;
 mod options;
 pub mod outbound;
 pub mod past;
+mod past_state;
 mod policy;
 pub mod references;
 mod registry;

@@ -18,7 +18,8 @@ use crate::{
     contract::Caller,
     custom, limits,
     outbound::{Authorization, Webhooks},
-    past::View,
+    past,
+    past_state::View,
     storage::{
         Storage,
         encryption::{Encryption, Overview, Rewritten},
@@ -192,7 +193,7 @@ impl Registry {
     #[boxed]
     pub async fn get(&self, target: &Target, resource_version: &str) -> Result<Bytes, Status> {
         if let Some(view) = &self.view {
-            return Box::pin(verbs::past::get(&self.core, view, target)).await;
+            return Box::pin(past::objects::get(&self.core, view, target)).await;
         }
         across_replacement(|| verbs::get::get(&self.core, target, resource_version)).await
     }
@@ -201,7 +202,7 @@ impl Registry {
     #[boxed]
     pub async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<Listed, Status> {
         if let Some(view) = &self.view {
-            return Ok(Box::pin(verbs::past::list(&self.core, view, scope, options)).await?.0);
+            return Ok(Box::pin(past::objects::list(&self.core, view, scope, options)).await?.0);
         }
         across_replacement(|| verbs::list::list(&self.core, scope, options)).await
     }
@@ -210,7 +211,7 @@ impl Registry {
     #[boxed]
     pub async fn watch(&self, scope: &Scope, options: &WatchOptions) -> Result<WatchStream, Status> {
         if self.view.is_some() {
-            return Box::pin(verbs::past::watch(self, scope, options)).await;
+            return Box::pin(past::objects::watch(self, scope, options)).await;
         }
         across_replacement(|| verbs::watch::watch(&self.core, scope, options)).await
     }

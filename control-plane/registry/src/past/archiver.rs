@@ -17,15 +17,7 @@ use super::{
     layout::{self, Author, Entry, JOURNAL, OBJECTS, STATE, State, VERSIONS, Version},
     read, timeline,
 };
-use crate::{clock, limits, verbs::Core};
-
-/// How far this server has looked beyond the stored position, and found nothing to archive. That is not worth a write.
-#[derive(Default)]
-pub(super) struct Passed {
-    /// The revision of the state for which it holds.
-    state_modified: i64,
-    position: Point,
-}
+use crate::{clock, limits, past_state::Passed, verbs::Core};
 
 /// Archives all that was written through the API before the call. It writes nothing if no archived resource has changed.
 /// Fails with `Conflict` if other servers were faster again and again.
@@ -46,7 +38,7 @@ pub(super) async fn catch_up(core: &Core) -> Result<State, Status> {
 async fn attempt(core: &Core, first: i64, until: i64, passed: &mut Passed) -> Result<State, Status> {
     let mut state = timeline::stored_state(core).await?.unwrap_or_default();
     if passed.state_modified == state.modified {
-        state.position = passed.position;
+        state.position = Point { revision: passed.revision, time: passed.time };
     }
     if state.modified == 0 {
         bridge(core, &mut state, first).await?;
@@ -59,7 +51,8 @@ async fn attempt(core: &Core, first: i64, until: i64, passed: &mut Passed) -> Re
         match collect(core, &state, until).await {
             Ok(batch) if batch.versions.is_empty() => {
                 state.position = batch.position;
-                *passed = Passed { state_modified: state.modified, position: batch.position };
+                let Point { revision, time } = batch.position;
+*passed = Passed { state_modified: state.modified, revision, time };
             }
             Ok(batch) => {
                 put_versions(core, &state, &batch.versions).await?;

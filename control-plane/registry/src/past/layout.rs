@@ -20,29 +20,14 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use store_client::{KeyRange, KeyValue, Op};
 
 use super::{Action, Point};
-use crate::{Caller, clock, limits};
+pub(super) use crate::storage::journal::{Author, JOURNAL};
 
 /// Where the objects of the present are.
-pub(crate) const OBJECTS: &str = "/registry/";
-pub(super) const JOURNAL: &str = "/history/author";
+pub(super) const OBJECTS: &str = "/registry/";
 pub(super) const STATE: &str = "/archive/state";
 pub(super) const LOG: &str = "/archive/log/";
 pub(super) const VERSIONS: &str = "/archive/objects/";
 pub(super) const PURGED: &str = "/archive/purged/";
-
-/// Who made a revision, and when.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Author {
-    /// Microseconds since 1970.
-    pub(super) time: i64,
-    pub(super) user: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub(super) impersonator: String,
-    /// In the archive: why the value is not there.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) lost: Option<String>,
-}
 
 /// How far the archive reaches. Every write to it compares this key, so servers cannot get in each other's way.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -85,15 +70,6 @@ pub(super) struct Version {
     pub(super) action: Action,
     pub(super) author: Author,
     pub(super) stored: Bytes,
-}
-
-/// The step of a transaction that records its author.
-pub(crate) fn journal_entry(caller: &Caller) -> Op {
-    let cut = |name: &str| -> String { name.chars().take(limits::AUTHOR_CHARS_MAX).collect() };
-    let time = clock::timestamp().as_microsecond();
-    let author =
-        Author { time, user: cut(&caller.user), impersonator: cut(&caller.impersonator), lost: None };
-    Op::put(JOURNAL, encode(&author))
 }
 
 impl State {

@@ -26,27 +26,24 @@ mod changes;
 mod expiry;
 mod layout;
 mod moment;
+pub(crate) mod objects;
 mod options;
 mod purge;
-pub(crate) mod read;
+mod read;
 mod timeline;
 
 use std::sync::Arc;
 
 use api::{GroupResource, Reason, Status, objects::Scope};
 use async_recursion::async_recursion as boxed;
-use tokio::{
-    sync::{Mutex, Semaphore},
-    time::Instant,
-};
+use tokio::time::Instant;
 
 pub use self::{
     changes::{Action, Change, Changes, Page},
     moment::{Moment, Point},
     options::{Options, parse_duration},
 };
-use crate::{Catalog, ListOptions, Listed, Registry, limits, verbs};
-pub(crate) use layout::{OBJECTS, journal_entry};
+use crate::{ListOptions, Listed, Registry, limits, past_state::View};
 
 /// The API as it was is served below this path and a [`Moment`].
 pub const PREFIX: &str = "/kontiki/v1/at/";
@@ -63,35 +60,6 @@ pub struct Unreadable {
     pub name: String,
     /// The reason: it was purged, or its encryption key is gone.
     pub why: String,
-}
-
-/// The moment that a [`Registry`] of the past shows.
-pub(crate) struct View {
-    pub(crate) revision: i64,
-    pub(crate) catalog: Arc<Catalog>,
-}
-
-/// What all readers of the past in one server share.
-pub(crate) struct Shared {
-    /// Held while the archive is written.
-    archiving: Mutex<archiver::Passed>,
-    /// Scans that run at once.
-    scans: Semaphore,
-    /// KiB of objects that were listed and are not sent yet.
-    pub(crate) held_kib: Arc<Semaphore>,
-    /// The latest views and their last use, the newest last.
-    views: Mutex<Vec<(Arc<View>, Instant)>>,
-}
-
-impl Default for Shared {
-    fn default() -> Self {
-        Self {
-            archiving: Mutex::default(),
-            scans: Semaphore::new(limits::PAST_SCANS_MAX),
-            held_kib: Arc::new(Semaphore::new(limits::PAST_HELD_BYTES_MAX / 1024)),
-            views: Mutex::default(),
-        }
-    }
 }
 
 impl Registry {
@@ -117,7 +85,7 @@ impl Registry {
         let mut views = self.core.past.views.lock().await;
         let view = match views.iter().position(|(view, _)| view.revision == revision) {
             Some(at) => views.remove(at).0,
-            None => Arc::new(View { revision, catalog: verbs::past::catalog(&self.core, revision).await? }),
+            None => Arc::new(View { revision, catalog: objects::catalog(&self.core, revision).await? }),
         };
         if views.len() >= limits::PAST_VIEWS_MAX {
             views.remove(0);
@@ -139,7 +107,7 @@ impl Registry {
         options: &ListOptions,
     ) -> Result<(Listed, Vec<Unreadable>), Status> {
         match &self.view {
-            Some(view) => verbs::past::list(&self.core, view, scope, options).await,
+            Some(view) => objects::list(&self.core, view, scope, options).await,
             None => Ok((self.list(scope, options).await?, Vec::new())),
         }
     }

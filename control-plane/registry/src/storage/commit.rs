@@ -10,8 +10,8 @@ use store_client::{
     Compare, Error, KeyRange, KeyValue, LeaseId, Op, OpResult, Order, Range, Revision, Target, Txn,
 };
 
-use super::{codec, store::Storage};
-use crate::{Caller, admission::Admitted, past};
+use super::{codec, journal, store::Storage};
+use crate::{Caller, admission::Admitted};
 
 /// What else must hold and happen in the same transaction: addresses taken and given back, fences.
 #[derive(Clone, Debug, Default)]
@@ -113,7 +113,7 @@ impl Live<'_> {
         let mut txn = Txn { compare, success, failure: vec![Op::get(key)] };
         // A store that is out of space takes deletions, but no put. Making room matters more than who did it.
         let without_author = (is_deletion && self.1.is_some()).then(|| txn.clone());
-        txn.success.extend(self.1.map(past::journal_entry));
+        txn.success.extend(self.1.map(journal::entry));
         let write = async {
             let answer = self.0.kv.txn(txn).await;
             match without_author {

@@ -22,6 +22,7 @@ mod feed;
 mod freshness;
 mod history;
 mod horizon;
+pub(crate) mod journal;
 mod objects;
 mod project;
 pub(crate) mod selection;

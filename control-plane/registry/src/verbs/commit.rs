@@ -302,7 +302,7 @@ impl Write<'_> {
 
 impl Core {
     /// A stored object as a facet of a served version.
-    pub(super) async fn show(&self, row: &Resource, facet: Facet, wire: Bytes) -> Result<Bytes, Status> {
+    pub(crate) async fn show(&self, row: &Resource, facet: Facet, wire: Bytes) -> Result<Bytes, Status> {
         if !row.is_converted() && facet != Facet::Scale {
             return Ok(wire);
         }

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Whether the fields of a selection are there only once a webhook has made the version of `row` from what is stored.
-pub(super) fn is_selected_converted(row: &Resource, selection: &Selection) -> bool {
+pub(crate) fn is_selected_converted(row: &Resource, selection: &Selection) -> bool {
     matches!(row.conversion, Conversion::Webhook(_)) && selection.names_declared_fields()
 }
 
@@ -70,7 +70,7 @@ impl Core {
     }
 
     /// Objects of the cache as `row` serves them, in their order.
-    pub(super) async fn served(
+    pub(crate) async fn served(
         &self,
         row: &Resource,
         mut objects: Vec<Arc<Encoded>>,
@@ -149,7 +149,7 @@ impl Core {
     }
 
     /// As [`Self::served`], with the facts that selections ask for read from what is served.
-    pub(super) async fn served_to_select(
+    pub(crate) async fn served_to_select(
         &self,
         row: &Resource,
         objects: Vec<Arc<Encoded>>,

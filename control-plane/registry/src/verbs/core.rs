@@ -22,7 +22,7 @@ use crate::{
     contract::{Caller, Encoded},
     limits,
     outbound::{Authorization, Webhooks},
-    past,
+    past_state,
     storage::{Cache, Commit, Dry, Live, Snapshot, Storage},
 };
 
@@ -40,7 +40,7 @@ pub(crate) struct Core {
     /// Lent by the transport, too: what callers may do.
     pub(crate) authorization: OnceLock<Arc<dyn Authorization>>,
     plugin_states: States,
-    pub(crate) past: past::Shared,
+    pub(crate) past: past_state::Shared,
     /// The revision up to which custom resources are served as they are defined; -1 until all definitions have been read once.
     pub(crate) followed: watch::Sender<i64>,
 }
@@ -65,7 +65,7 @@ impl Core {
             webhooks: OnceLock::new(),
             authorization: OnceLock::new(),
             plugin_states: States::default(),
-            past: past::Shared::default(),
+            past: past_state::Shared::default(),
             followed: watch::Sender::new(-1),
         }
     }
@@ -226,7 +226,7 @@ impl Lookup for Core {
 }
 
 /// Namespaces are for namespaced resources only.
-pub(super) fn check_scope(row: &Resource, namespace: &str, needs_namespace: bool) -> Result<(), Status> {
+pub(crate) fn check_scope(row: &Resource, namespace: &str, needs_namespace: bool) -> Result<(), Status> {
     match (row.namespaced, namespace.is_empty()) {
         (false, false) => Err(Status::no_such_resource()),
         (true, true) if needs_namespace => {

@@ -19,7 +19,7 @@ const WRITTEN_WITH_STATUS: [&str; 5] =
 
 /// A part of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Facet {
+pub(crate) enum Facet {
     /// Everything but what `status` owns.
     Main,
     /// The status, and of the metadata labels, annotations and finalizers.
@@ -38,7 +38,7 @@ pub(super) enum Facet {
 
 impl Facet {
     /// The facet behind a subresource that can be read and updated.
-    pub(super) fn of(row: &Resource, subresource: &str) -> Result<Self, Status> {
+    pub(crate) fn of(row: &Resource, subresource: &str) -> Result<Self, Status> {
         if subresource.is_empty() {
             return Ok(Self::Main);
         }

@@ -174,7 +174,7 @@ impl Position {
 }
 
 /// A resource version of a request; `None` when it is empty.
-pub(super) fn parse_version(text: &str) -> Result<Option<i64>, Status> {
+pub(crate) fn parse_version(text: &str) -> Result<Option<i64>, Status> {
     if text.is_empty() {
         return Ok(None);
     }

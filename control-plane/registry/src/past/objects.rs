@@ -12,17 +12,19 @@ use serde_json::Value;
 use store_client::{KeyValue, Revision};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{Core, convert::is_selected_converted, core::check_scope, facet::Facet, list::parse_version};
+use super::{
+    Unreadable,
+    layout::OBJECTS,
+    read::{Found, Scan},
+    read_only,
+};
 use crate::{
     Catalog, Registry, Resource,
     contract::{Encoded, Event, EventKind, ListOptions, Listed, WatchOptions, WatchStream},
     custom, limits,
-    past::{
-        OBJECTS, Unreadable, View,
-        read::{Found, Scan},
-        read_only,
-    },
+    past_state::View,
     storage::{Cache, codec, selection::Selection, token::Token},
+    verbs::{Core, convert::is_selected_converted, core::check_scope, facet::Facet, list::parse_version},
 };
 
 const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions/";
