@@ -66,7 +66,9 @@ fn flags(kontiki: &Path, command: &[&str]) -> anyhow::Result<String> {
 /// The first word of each line that is indented by two spaces and is no flag, argument or example.
 fn subcommands(help: &str) -> Vec<&str> {
     let words = help.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
-    words.filter(|word| word.starts_with(char::is_lowercase) && !matches!(*word, "help" | "kontiki")).collect()
+    words
+        .filter(|word| word.starts_with(char::is_lowercase) && !matches!(*word, "help" | "kontiki"))
+        .collect()
 }
 
 /// A row for each field of a struct whose keys are in camel case: key, default if it is a literal, and documentation.

@@ -172,6 +172,8 @@ fn packages() -> anyhow::Result<bool> {
     let members = metadata["workspace_members"].as_array().context("the workspace has no members")?;
     let mut arguments =
         vec!["package", "--workspace", "--no-verify", "--allow-dirty", "--offline", "--quiet"];
+    // A package's own lock file would name the published `base2histogram`, which our patch keeps cargo from ever fetching.
+    arguments.push("--exclude-lockfile");
     // Cargo would package these too, and fail at the first that depends on another of them.
     for package in metadata["packages"].as_array().into_iter().flatten() {
         if members.contains(&package["id"]) && package["publish"].as_array().is_some_and(Vec::is_empty) {

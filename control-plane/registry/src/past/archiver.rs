@@ -52,7 +52,7 @@ async fn attempt(core: &Core, first: i64, until: i64, passed: &mut Passed) -> Re
             Ok(batch) if batch.versions.is_empty() => {
                 state.position = batch.position;
                 let Point { revision, time } = batch.position;
-*passed = Passed { state_modified: state.modified, revision, time };
+                *passed = Passed { state_modified: state.modified, revision, time };
             }
             Ok(batch) => {
                 put_versions(core, &state, &batch.versions).await?;
