@@ -36,13 +36,13 @@ pub struct Options {
 /// What is switched off for the comparison.
 const PARTS: &str = "history,monitoring,console,kept-logs";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// Clients that write at once, each its own ConfigMap.
+/// Clients that write at once.
 const CLIENTS: usize = 32;
 
-/// Megabytes, percent of a core, and microseconds.
-type Costs = [f64; 3];
+/// Megabytes, percent of a core, and microseconds of CPU and of waiting.
+type Costs = [f64; 4];
 
-const ROWS: [Row<usize>; 3] = [
+const ROWS: [Row<usize>; 4] = [
     Row {
         figure: 0,
         target: "O1",
@@ -60,6 +60,14 @@ const ROWS: [Row<usize>; 3] = [
         floor: None,
     },
     Row { figure: 2, target: "O3", what: "CPU per write", unit: "us", goal: Goal::AtMost(1.05), floor: None },
+    Row {
+        figure: 3,
+        target: "O4",
+        what: "median write of one client",
+        unit: "us",
+        goal: Goal::AtMost(1.05),
+        floor: None,
+    },
 ];
 
 /// Runs the program.
@@ -78,13 +86,17 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         let with = measure(&kontiki, &[], options.quick).await?;
         let without = measure(baseline, off, options.quick).await?;
         for (name, costs) in [("with", with), ("without", without)] {
-            let [memory, idle, write] = costs.map(number);
-            println!("{name:>9}: idle {memory} MB and {idle} % of a core, {write} us for a write");
+            let [memory, idle, write, wait] = costs.map(number);
+            println!(
+                "{name:>9}: idle {memory} MB and {idle} % of a core, a write: {write} us of CPU, {wait} us alone"
+            );
         }
         figures.note(0, 0, with[0] - without[0]);
         figures.note(1, 0, with[1] - without[1]);
-        figures.note(2, 0, with[2]);
-        figures.note(2, 1, without[2]);
+        for figure in [2, 3] {
+            figures.note(figure, 0, with[figure]);
+            figures.note(figure, 1, without[figure]);
+        }
     }
     println!("\n{}", figures.table_of(Some("without"), &ROWS));
     Ok(())
@@ -108,24 +120,19 @@ async fn measure(kontiki: &Path, more: &[&str], quick: bool) -> anyhow::Result<C
     let idle = process::cpu_of(&pids)?.saturating_sub(before).as_secs_f64() / begin.elapsed().as_secs_f64();
     let resident = pids.iter().map(|pid| Ok(process::memory(*pid)?.resident)).sum::<anyhow::Result<u64>>()?;
 
-    let map = |client: usize, number: u64| {
-        let data = json!({"number": number.to_string(), "text": "x".repeat(1000)});
-        let metadata = json!({"name": format!("bench-{client}")});
-        Bytes::from(
-            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}).to_string(),
-        )
-    };
-    for client in 0..CLIENTS {
-        connection.json(Method::POST, MAPS, map(client, u64::MAX)).await?;
-    }
+    // Each write makes another object: of many updates of one, the archive would keep only some.
     let connection = &connection;
-    let update = |client: usize, number: u64| async move {
-        connection.json(Method::PUT, &format!("{MAPS}/bench-{client}"), map(client, number)).await.map(drop)
+    let create = |prefix: &'static str, number: u64| async move {
+        let metadata = json!({"name": format!("{prefix}-{number}")});
+        let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"text": "x".repeat(1000)}});
+        connection.json(Method::POST, MAPS, Bytes::from(map.to_string())).await.map(drop)
     };
     let before = process::cpu_of(&pids)?;
-    load::run(&pids, CLIENTS, Until::Count(writes), update).await?;
+    load::run(&pids, CLIENTS, Until::Count(writes), |_, number| create("many", number)).await?;
     // What is done about a write after it was answered counts, too.
     tokio::time::sleep(Duration::from_secs(settle_s)).await;
     let write_s = process::cpu_of(&pids)?.saturating_sub(before).as_secs_f64() / writes as f64;
-    Ok([resident as f64 / 1e6, idle * 100.0, write_s * 1e6])
+    let alone = load::run(&pids, 1, Until::Count(writes / 10), |_, number| create("one", number)).await?;
+    let wait_s = alone.latencies.quantile(0.5).as_secs_f64();
+    Ok([resident as f64 / 1e6, idle * 100.0, write_s * 1e6, wait_s * 1e6])
 }
