@@ -78,7 +78,8 @@ pub(crate) fn write_process(text: &mut String) {
     text.push_str(page.end().trim_end_matches("# EOF\n"));
 }
 
-#[cfg(all(test, feature = "monitoring", feature = "kube"))]
+#[cfg(test)]
+#[cfg(all(feature = "monitoring", feature = "kube"))]
 mod tests {
     use std::{collections::BTreeSet, time::Duration};
 
