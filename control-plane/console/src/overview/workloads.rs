@@ -89,7 +89,7 @@ pub(super) fn deletion(kind: Kind, object: &Object, now: Timestamp) -> Option<Pr
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::{super::pods::Symptom, *};
 
@@ -106,7 +106,7 @@ mod tests {
         let has = |kind: &str, status: &str| json!({"conditions": [{"type": kind, "status": status, "message": "why", "lastTransitionTime": THEN}]});
         let (rolling, rolled) =
             (json!({"replicas": 3, "updatedReplicas": 1}), json!({"replicas": 2, "updatedReplicas": 2}));
-        let cases: [(Kind, Value, Option<&Fault>, Option<&str>, &str); 10] = [
+        let cases = [
             (Kind::DEPLOYMENT, rolling.clone(), None, None, ""),
             (
                 Kind::DEPLOYMENT,
