@@ -94,7 +94,8 @@ recording() {
 		| select(.name == "code_verb:apiserver_request_total:increase1h" and (.query | test("code=~\"[35]")) | not)
 		| select(.query | contains("owner_kind=\"Node\"") | not) | "\(.name)\(.labels // {} | tojson) \(.query | @uri)"'
 }
-recording >"$work/empty"
+# The rates at which the error budget burns add up server errors, and have no data before the first of them.
+recording | grep -v '^apiserver_request:burnrate' >"$work/empty"
 count=$(wc -l <"$work/empty")
 [ "$count" -gt 40 ] || { echo "FAILED: only $count recording rules were loaded"; exit 1; }
 without_data() {
@@ -134,6 +135,21 @@ silent() {
 await "the right alerts fire" 150 silent "KubePodCrashLooping crash" "KubePersistentVolumeFillingUp small" \
 	"KubeNodeNotReady $victim" "KubeNodeUnreachable $victim" "KubeletInstanceUnreachable $victim"
 values 'ALERTS{alertstate="firing"}' alertname | paste -sd' '
+
+recording | grep '^apiserver_request:burnrate' >"$work/empty"
+kubectl apply -f - >/dev/null <<-END
+	apiVersion: admissionregistration.k8s.io/v1
+	kind: ValidatingWebhookConfiguration
+	metadata: {name: absent}
+	webhooks: [{name: absent.example.com, clientConfig: {url: "https://127.0.0.1:1"}, sideEffects: None, admissionReviewVersions: [v1],
+	  rules: [{apiGroups: [""], apiVersions: [v1], resources: [resourcequotas], operations: [CREATE]}]}]
+END
+burning() {
+	kubectl create quota "refused-$SECONDS" --hard pods=100 &>/dev/null
+	kubectl get --request-timeout 5s --raw '/api/v1/configmaps?resourceVersion=99999999999&resourceVersionMatch=NotOlderThan' &>/dev/null
+	without_data
+}
+await "$(wc -l <"$work/empty") more have data after a read and a write have failed" 90 burning
 shown_to_stranger() { kubectl --as stranger get --raw /kontiki/v1/alerts | jq -r '.alerts[].name'; }
 await "a user without rights sees none of them" 1 shown_to_stranger
 
