@@ -47,8 +47,9 @@ async function visitAndAwaitRights(page, path, verb, resource) {
   const isReview = (answer) =>
     answer.ok() &&
     [`"${verb}"`, `"${resource}"`].every((word) => answer.request().postData()?.includes(word));
-  const [review] = await Promise.all([page.waitForResponse(isReview), page.visit(path)]);
-  await review.finished();
+  // The view that is open may be asking the same question.
+  await page.goto("about:blank");
+  await Promise.all([page.waitForResponse(isReview), page.visit(path)]);
 }
 
 await tell({
