@@ -4,7 +4,7 @@ import type { Revision } from "../src/api/history";
 import { suspect } from "../src/pages/suspect";
 
 const at = (second: number) => new Date(second * 1000).toISOString();
-const change = (name: string, second: number, action = "updated") =>
+const change = (name: string, second: number, action = "updated", user = "bob") =>
   ({
     group: "",
     resource: "things",
@@ -13,6 +13,7 @@ const change = (name: string, second: number, action = "updated") =>
     revision: second,
     time: at(second),
     action,
+    user,
   }) as Revision;
 
 test("the last change before a problem is blamed, and taken back only if no later one would be lost", () => {
@@ -24,5 +25,10 @@ test("the last change before a problem is blamed, and taken back only if no late
   deepEqual(blamed(change("settings", 20), change("web", 5)), [5, true]);
   deepEqual(blamed(change("web", 20), change("web", 5)), [5, false]);
   deepEqual(blamed(change("web", 5, "created")), [5, false]);
+  deepEqual(blamed(change("node", 10, "updated", "system:serviceaccount:kube-system:node-controller")), [
+    10,
+    false,
+  ]);
+  deepEqual(blamed(change("web", 5, "updated", "system:serviceaccount:ci:deployer")), [5, true]);
   deepEqual(blamed(change("web", 20)), undefined);
 });

@@ -4,6 +4,8 @@ import { moment, type Query, withQuery } from "../location";
 
 /** How long the server may take to begin an answer. */
 const ANSWER_MS_MAX = 30_000;
+/** A restore may wait 10 seconds for its turn and then work for 40. */
+const WRITE_MS_MAX = 60_000;
 
 /** A refusal by the server, or with code 0 a server that cannot be reached. */
 export class ApiError extends Error {
@@ -34,13 +36,15 @@ export interface Options {
   body?: unknown;
   headers?: Record<string, string>;
   signal?: AbortSignal;
+  /** Sent without the session, which a refusal then does not end. */
+  isAnonymous?: boolean;
 }
 
 /** Resolves once a successful answer begins; its body may be a stream. */
 export async function request(path: string, options: Options = {}): Promise<Response> {
   const late = new AbortController();
-  const timer = setTimeout(() => late.abort(), ANSWER_MS_MAX);
-  const sent = token.peek();
+  const timer = setTimeout(() => late.abort(), options.method ? WRITE_MS_MAX : ANSWER_MS_MAX);
+  const sent = options.isAnonymous ? "" : token.peek();
   let response: Response;
   try {
     response = await fetch(withQuery(path, options.query ?? {}), {

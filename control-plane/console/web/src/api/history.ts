@@ -62,7 +62,7 @@ export const describe = ({ kind, namespace, name }: Reference) =>
   `${kind} ${namespace && `${namespace}/`}${name}`;
 
 /** Up to `limit` revisions, the newest first. */
-export async function history(query: Query, limit: number, signal: AbortSignal): Promise<History> {
+export async function history(query: Query, limit: number, signal?: AbortSignal): Promise<History> {
   const read = (more: Query) =>
     json<History>("/kontiki/v1/history", { query: { ...query, ...more }, signal });
   const all = await read({ limit });
@@ -72,6 +72,13 @@ export async function history(query: Query, limit: number, signal: AbortSignal):
     all.next = page.next;
   }
   return all;
+}
+
+/** Fails if the object has had more changes after this revision than the caller's `own`. */
+export async function ensureNewest(of: Revision, own = 0) {
+  const { items } = await history(selection(of), own + 1);
+  if (items.filter(({ revision }) => revision > of.revision).length > own)
+    throw new Error(`${describe(of)} was changed again meanwhile, so it is left as it is. See its history.`);
 }
 
 /** The steps that an operation takes, or with `dryRun` would take. */

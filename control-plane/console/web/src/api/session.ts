@@ -1,6 +1,6 @@
 // Signing in and out: by the code of `kontiki console`, or by OpenID Connect with PKCE.
 import { go, withQuery } from "../location";
-import { json, request, token } from "./client";
+import { hasCode, json, request, token } from "./client";
 
 const SESSION = "/console/v1/session";
 
@@ -15,13 +15,20 @@ export interface Provider {
   scope: string;
 }
 
-export const readSession = (signal: AbortSignal) => json<Session>(SESSION, { signal });
+export const readSession = (signal?: AbortSignal) => json<Session>(SESSION, { signal });
 
 export const readProvider = async (signal: AbortSignal) =>
   (await json<{ oidc: Provider | null }>("/console/v1/sign-in", { signal })).oidc;
 
+/** Anybody can send a link with a code of their own, so the session of another user is replaced only after a question. */
 export async function redeem(body: { code: string; verifier?: string }) {
-  token.value = (await json<{ token: string }>(SESSION, { body })).token;
+  const old = token.peek()
+    ? await readSession().catch((error) => (hasCode(error, 401) ? undefined : Promise.reject(error)))
+    : undefined;
+  const begun = await json<Session & { token: string }>(SESSION, { body, isAnonymous: true });
+  const isOther = old && old.user !== begun.user;
+  if (isOther && !confirm(`You are signed in as ${old.user}. Go on as ${begun.user} instead?`)) return;
+  token.value = begun.token;
 }
 
 export async function signOut() {

@@ -129,8 +129,15 @@ function Buttons({ of, open }: { of: Revision; open?: (restoration: Restoration)
 
 function RestoreButton({ of, open }: { of: Revision; open: (restoration: Restoration) => void }) {
   const isDeleted = of.action === "deleted";
+  // Among all writes, a deletion is the end of an object that was terminating: the server finds where that began.
+  const before = param("all") !== "true" && of.revision;
   const restoration: Restoration = isDeleted
-    ? { title: `Undelete ${describe(of)}`, confirm: "Undelete", operation: "undelete", query: selection(of) }
+    ? {
+        title: `Undelete ${describe(of)}`,
+        confirm: "Undelete",
+        operation: "undelete",
+        query: { ...selection(of), before },
+      }
     : {
         title: `Restore ${describe(of)} as it was before this change`,
         confirm: "Restore",

@@ -1,7 +1,15 @@
 // One problem of the overview: its cause, what changed before it, and what the pod said last.
 import { useState } from "preact/hooks";
 import { hasCode, messageOf } from "../api/client";
-import { describe, history, type Reference, restore, type Revision, selection } from "../api/history";
+import {
+  describe,
+  ensureNewest,
+  history,
+  type Reference,
+  restore,
+  type Revision,
+  selection,
+} from "../api/history";
 import { refresh, useLoad } from "../api/load";
 import { type Line, plain, search } from "../api/logs";
 import { useMay } from "../api/rights";
@@ -79,16 +87,18 @@ function Changes({ problem, object }: { problem: Problem; object: Reference }) {
   );
   if (!value && !error) return null;
   const found = value && suspect(value, problem.since);
+  // What is still being deleted cannot be undeleted.
+  const isOffered = found?.isReversible && problem.reason !== "DeletionStuck";
   const [newest] = value ?? [];
   return (
     <>
       <dt>Changed before</dt>
       <dd>
         {found ? (
-          <Change of={found.revision}>{found.isReversible && <TakeBack of={found.revision} />}</Change>
+          <Change of={found.revision}>{isOffered && <TakeBack of={found.revision} />}</Change>
         ) : (
           <p class="muted">
-            {value ? "The history has no change of it. " : `${messageOf(error)} `}
+            {value ? "No earlier change of it was found. " : `${messageOf(error)} `}
             <a href={href("/history", { ns: object.namespace })}>See what else changed</a>
           </p>
         )}
@@ -113,12 +123,14 @@ function TakeBack({ of }: { of: Revision }) {
   if (!useMay({ verb: isDeleted ? "create" : "update", group, resource, namespace, name })) return null;
   const fail = (error: unknown) => toast(messageOf(error), "bad");
   const undo = () =>
-    restore("rollback", { ...selection(of), to: of.revision })
+    ensureNewest(of, 1)
+      .then(() => restore("rollback", { ...selection(of), to: of.revision }))
       .then(() => toast(`${describe(of)} has the change again.`), fail)
       .finally(refresh);
   async function takeBack() {
     setBusy(true);
     try {
+      await ensureNewest(of);
       await (isDeleted
         ? restore("undelete", selection(of))
         : restore("rollback", { ...selection(of), before: of.revision }));

@@ -4,7 +4,7 @@ import { json } from "../api/client";
 import type { History } from "../api/history";
 import { useLoad } from "../api/load";
 import { duration } from "../format";
-import { moment, setParams } from "../location";
+import { moment, namespace, setParams } from "../location";
 import { Icon } from "../ui/icon";
 import "./slider.css";
 
@@ -16,8 +16,9 @@ const MARGIN = 0.98;
 
 export function Slider() {
   const [dragged, setDragged] = useState<number>();
-  const query = { resource: "namespaces", name: "default", limit: 1 };
-  const oldest = useLoad((signal) => json<History>("/kontiki/v1/history", { query, signal }), [], {
+  // The user may have rights in the chosen namespace only.
+  const query = { resource: "namespaces", name: namespace.value || "default", limit: 1 };
+  const oldest = useLoad((signal) => json<History>("/kontiki/v1/history", { query, signal }), [query], {
     keep: true,
   }).value?.oldest;
   if (!oldest) return null;

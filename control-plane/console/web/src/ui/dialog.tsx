@@ -3,6 +3,7 @@ import type { ComponentChildren } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { messageOf } from "../api/client";
 import { refresh } from "../api/load";
+import { toast } from "./toast";
 
 /** Open for as long as it is rendered. */
 export function Modal(props: {
@@ -49,13 +50,17 @@ export function Dialog(props: DialogProps) {
   const [error, setError] = useState("");
   async function submit(event: Event) {
     event.preventDefault();
+    const form = event.currentTarget as HTMLFormElement;
     setBusy(true);
     setError("");
     try {
       await props.onConfirm();
       props.onClose();
     } catch (failure) {
-      setError(messageOf(failure));
+      // Closing the dialog does not stop a write that was sent.
+      const isStopped = failure instanceof DOMException && failure.name === "AbortError";
+      if (form.isConnected) setError(messageOf(failure));
+      else if (!isStopped) toast(messageOf(failure), "bad");
     }
     setBusy(false);
     refresh();

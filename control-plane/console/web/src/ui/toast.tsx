@@ -1,4 +1,5 @@
 import { signal } from "@preact/signals";
+import { token } from "../api/client";
 import { Icon } from "./icon";
 
 const SHOWN_MS = 6_000;
@@ -13,6 +14,7 @@ interface Toast {
 }
 
 const toasts = signal<Toast[]>([]);
+token.subscribe(() => (toasts.value = []));
 const remove = (toast: Toast) => (toasts.value = toasts.value.filter((each) => each !== toast));
 
 /** Says for a few seconds how an action ended. */
