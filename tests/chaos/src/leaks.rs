@@ -41,7 +41,7 @@ pub fn residue(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
             for path in entries(&dir) {
                 if is_of_pod(&path) {
                     add("file", &path.to_string_lossy());
-                } else if !path.ends_with("images") {
+                } else if !KEPT.iter().any(|name| path.ends_with(name)) {
                     dirs.push(path);
                 }
             }
@@ -49,6 +49,9 @@ pub fn residue(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
     }
     Ok(all)
 }
+
+/// The directories whose contents are meant to outlive pods. Each has a budget of its own.
+const KEPT: [&str; 2] = ["images", "kept-logs"];
 
 /// Whether the last part of a path has a UID, the id of a sandbox or container, or an address in it.
 fn is_of_pod(path: &Path) -> bool {
