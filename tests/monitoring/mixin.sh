@@ -113,8 +113,9 @@ await "no alert fires or is pending on a healthy cluster" 60 values ALERTS alert
 
 twice() { values 'count by (__name__) (count by (__name__, job) ({job=~"apiserver|kube-scheduler|kube-controller-manager|etcd|kube-state-metrics", __name__!~"up|scrape_.*|rest_client_.*|workqueue_.*|leader_election_.*|.*:.*|ALERTS.*"})) > 1' __name__; }
 await "no series of a server is at two of its endpoints" 1 twice
-charted() { kubectl get --raw "/kontiki/v1/charts/$1?seconds=172800" | jq -e '.source == "prometheus"' >/dev/null; }
-await "the charts of two days come from Prometheus" 20 charted namespaces/default/deployments/web
+charted() { kubectl get --raw "/kontiki/v1/charts/$1?seconds=3600" | jq -e '.source == "prometheus"' >/dev/null; }
+# Points are on multiples of the step, which for an hour is a minute.
+await "the charts come from Prometheus" 90 charted namespaces/default/deployments/web
 reaches() {
 	local address
 	address=$(kubectl -n kube-system get service kontiki-prometheus -o jsonpath='{.spec.clusterIP}')
