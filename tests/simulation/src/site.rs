@@ -93,9 +93,11 @@ impl Machine {
     fn new() -> anyhow::Result<Self> {
         // Memory, where there is some: whatever is synced to it costs nothing.
         let memory = PathBuf::from("/dev/shm");
+        // The rest of the name follows from the seed. If another run of that seed had taken it, more random numbers would be drawn.
+        let prefix = format!("kontiki-simulation-{:07}-", std::process::id());
         let directory = match memory.is_dir() {
-            true => tempfile::tempdir_in(memory)?,
-            false => tempfile::tempdir()?,
+            true => tempfile::TempDir::with_prefix_in(prefix, memory)?,
+            false => tempfile::TempDir::with_prefix(prefix)?,
         };
         let (disk, engine) = (SimDisk::default(), MemoryEngine::new());
         Ok(Self { disk, engine, directory, running: None, ended: None })
