@@ -33,7 +33,7 @@ impl History {
 
 /// The template a revision holds.
 pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
-    let mut template = revision.data.as_ref()?.0.pointer("/spec/template")?.clone();
+    let mut template = revision.data.0.pointer("/spec/template")?.clone();
     template.as_object_mut()?.remove("$patch");
     serde_json::from_value(template).ok()
 }
@@ -55,13 +55,13 @@ pub(crate) async fn sync<O: Object>(
     let mut known: Vec<_> =
         owned.into_iter().filter(|r| refs::is_controlled_by(&r.metadata, refs::uid(owner))).collect();
     known.sort_by_key(|r| (r.revision, refs::name(&**r).to_owned()));
-    let highest = known.last().map_or(0, |r| r.revision);
+    let highest = known.last().and_then(|r| r.revision).unwrap_or(0);
     let same =
         |r: &Arc<ControllerRevision>| template(r).is_some_and(|t| comparable(&t) == comparable(wanted));
     let newest = match known.iter().rposition(same) {
         Some(index) => {
             let found = known.remove(index);
-            if found.revision < highest {
+            if found.revision.unwrap_or(0) < highest {
                 let name = refs::name(&*found).to_owned();
                 let patch = json!({"revision": highest.saturating_add(1)});
                 Arc::new(client.merge::<ControllerRevision>(refs::namespace(owner), &name, &patch).await?)
@@ -110,8 +110,8 @@ fn new_revision<O: Object>(
     let mut tree = serde_json::to_value(wanted).expect("a decoded template encodes");
     // Undo applies the data as a strategic patch that must replace the whole template.
     tree["$patch"] = Value::from("replace");
-    let mut revision = ControllerRevision { revision: number, ..ControllerRevision::default() };
-    revision.data = Some(RawExtension(json!({"spec": {"template": tree}})));
+    let mut revision = ControllerRevision { revision: Some(number), ..ControllerRevision::default() };
+    revision.data = RawExtension(json!({"spec": {"template": tree}}));
     let mut labels = wanted.metadata.as_ref().and_then(|m| m.labels.clone()).unwrap_or_default();
     labels.insert(HASH_LABEL.to_owned(), hash.clone());
     revision.metadata.labels = Some(labels);

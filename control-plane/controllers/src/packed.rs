@@ -80,21 +80,21 @@ impl<K: Workload> Cached for Packed<K> {
 
 impl Workload for Deployment {
     fn replicas(&self) -> Option<i32> {
-        self.spec.as_ref()?.replicas
+        self.spec.replicas
     }
 
     fn required_labels(&self) -> Option<&Labels> {
-        self.spec.as_ref()?.selector.match_labels.as_ref()
+        self.spec.selector.match_labels.as_ref()
     }
 }
 
 impl Workload for ReplicaSet {
     fn replicas(&self) -> Option<i32> {
-        self.spec.as_ref()?.replicas
+        self.spec.replicas
     }
 
     fn required_labels(&self) -> Option<&Labels> {
-        self.spec.as_ref()?.selector.match_labels.as_ref()
+        self.spec.selector.match_labels.as_ref()
     }
 }
 

@@ -224,6 +224,7 @@ fn node_info(options: &Options, inputs: &Inputs) -> NodeSystemInfo {
         machine_id: facts.machine_id.clone(),
         operating_system: "linux".into(),
         os_image: facts.os_image.clone(),
+        running_in_user_namespace: None,
         system_uuid: facts.system_uuid.clone(),
         swap: (facts.swap_bytes > 0)
             .then(|| NodeSwapStatus { capacity: i64::try_from(facts.swap_bytes).ok() }),

@@ -23,7 +23,7 @@ use crate::{
 
 impl Controller {
     pub(super) async fn apply(&self, key: &ObjectKey, set: &DaemonSet) -> Result<After, Error> {
-        let Some(spec) = &set.spec else { return Ok(After::Change) };
+        let spec = &set.spec;
         let history = history::sync(&self.client, &self.revisions, set, &spec.template).await?;
         let hash = history::hash(&history.newest).to_owned();
         let Examined { nodes, pods, rest, live } = self.examine(key, set, &hash);
@@ -61,7 +61,7 @@ impl Controller {
 
     /// Ready pods become available as time passes.
     fn recheck(&self, set: &DaemonSet, pods: &[Arc<Pod>]) -> After {
-        let min_ready = set.spec.as_ref().and_then(|s| s.min_ready_seconds).unwrap_or(0);
+        let min_ready = set.spec.min_ready_seconds.unwrap_or(0);
         let waits = pods.iter().filter_map(|p| crate::pods::available_in_seconds(p, min_ready, clock::now()));
         let next = waits.filter(|s| *s > 0 && min_ready > 0).min().and_then(|s| u64::try_from(s).ok());
         next.map_or(After::Change, |s| After::Delay(std::time::Duration::from_secs(s)))
@@ -70,7 +70,7 @@ impl Controller {
 
 /// A pod that can only go to this node.
 fn new_pod(set: &DaemonSet, node: &str, hash: &str) -> KubePod {
-    let template = set.spec.as_ref().map(|s| s.template.clone()).unwrap_or_default();
+    let template = set.spec.template.clone();
     let mut pod = from_template(set, &template);
     pod.metadata.labels.get_or_insert_default().insert(history::HASH_LABEL.to_owned(), hash.to_owned());
     let spec = pod.spec.get_or_insert_default();

@@ -83,7 +83,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
                     survey.reopen(plan::node_of(pod));
                 }
             }
-            concerned("DaemonSet", &sets, change, |set, l| selects(set.spec.as_ref().map(|s| &s.selector), l))
+            concerned("DaemonSet", &sets, change, |set, l| selects(Some(&set.spec.selector), l))
         }
     });
     enqueue(&controller.revisions, &queue, |change| owners(change, "DaemonSet"));
@@ -127,9 +127,10 @@ impl Reconcile for Controller {
             self.surveys.lock().remove(key);
             return Ok(After::Change);
         };
-        let Some(spec) = set.spec.as_ref().filter(|s| !labels::is_empty(&s.selector)) else {
+        let spec = &set.spec;
+        if labels::is_empty(&spec.selector) {
             return Ok(After::Change);
-        };
+        }
         if refs::is_terminating(&*set) {
             return Ok(After::Change);
         }

@@ -53,8 +53,7 @@ pub(super) struct Fit {
 
 /// `tolerations` are those of [`tolerations`].
 pub(super) fn fits(set: &DaemonSet, tolerations: &[Toleration], node: &Node) -> Fit {
-    let selected =
-        set.spec.as_ref().and_then(|s| s.template.spec.as_ref()).is_none_or(|s| fit::selects(s, node));
+    let selected = set.spec.template.spec.as_ref().is_none_or(|s| fit::selects(s, node));
     let may_stay = selected && fit::tolerates_all(tolerations, node, &["NoExecute"]);
     Fit { may_stay, may_run: may_stay && fit::tolerates_all(tolerations, node, &["NoSchedule"]) }
 }
@@ -66,7 +65,7 @@ pub(super) fn hash_of(pod: &Pod) -> &str {
 
 /// All tolerations of a pod of this set.
 pub(super) fn tolerations(set: &DaemonSet) -> Vec<Toleration> {
-    let spec = set.spec.as_ref().and_then(|s| s.template.spec.as_ref());
+    let spec = set.spec.template.spec.as_ref();
     let mut all = spec.and_then(|s| s.tolerations.clone()).unwrap_or_default();
     let host_network = spec.and_then(|s| s.host_network) == Some(true);
     let extra = host_network.then_some((NETWORK_UNAVAILABLE, "NoSchedule"));
@@ -99,7 +98,7 @@ pub(super) fn node_of(pod: &Pod) -> &str {
 
 /// The bounds of an update: how many nodes may miss their pod, and how many may have two.
 pub(super) fn update_bounds(set: &DaemonSet, desired: usize) -> Option<(usize, usize)> {
-    let strategy = set.spec.as_ref().and_then(|s| s.update_strategy.as_ref());
+    let strategy = set.spec.update_strategy.as_ref();
     if strategy.and_then(|s| s.type_.as_deref()) == Some("OnDelete") {
         return None;
     }
@@ -126,7 +125,7 @@ pub(super) fn plan(
     hash: &str,
     now: Timestamp,
 ) -> Plan {
-    let min_ready = set.spec.as_ref().and_then(|s| s.min_ready_seconds).unwrap_or(0);
+    let min_ready = set.spec.min_ready_seconds.unwrap_or(0);
     let mut by_node: BTreeMap<&str, Vec<Arc<Pod>>> = BTreeMap::new();
     for pod in all.iter().filter(|p| !refs::is_terminating(&***p) || !pods::is_terminal(p)) {
         by_node.entry(node_of(pod)).or_default().push(pod.clone());

@@ -115,11 +115,9 @@ fn basis(set: &DaemonSet, hash: &str) -> (String, Option<i64>, String) {
 
 /// Whether the pod is available and will stay with the DaemonSet.
 fn serves(set: &DaemonSet, pod: &Pod, now: Timestamp) -> bool {
-    set.spec.as_ref().is_some_and(|spec| {
-        pods::is_active(pod)
-            && pods::is_available(pod, spec.min_ready_seconds.unwrap_or(0), now)
-            && labels::matches(&spec.selector, pod.labels())
-    })
+    pods::is_active(pod)
+        && pods::is_available(pod, set.spec.min_ready_seconds.unwrap_or(0), now)
+        && labels::matches(&set.spec.selector, pod.labels())
 }
 
 #[cfg(test)]

@@ -55,9 +55,8 @@ impl Controller {
         error: Error,
     ) -> Result<(), Error> {
         let found = self.client.get::<ReplicaSet>(refs::namespace(set), refs::name(set)).await?;
-        let template = deployment.spec.as_ref().map(|s| &s.template);
         let ours = refs::is_controlled_by(&found.metadata, refs::uid(deployment));
-        if ours && template.is_some_and(|t| revision::has_template(&found, t)) {
+        if ours && revision::has_template(&found, &deployment.spec.template) {
             // The cache will show it; the next pass goes on from there.
             return Ok(());
         }
@@ -68,10 +67,9 @@ impl Controller {
     }
 
     async fn change(&self, deployment: &Deployment, set: &ReplicaSet, from: i32) -> Result<(), Error> {
-        let spec = set.spec.as_ref();
         let patch = json!({
             "metadata": {"annotations": set.metadata.annotations},
-            "spec": {"replicas": rolling::size(set), "minReadySeconds": spec.and_then(|s| s.min_ready_seconds)},
+            "spec": {"replicas": rolling::size(set), "minReadySeconds": set.spec.min_ready_seconds},
         });
         self.client.merge_seen(set, patch).await?;
         if rolling::size(set) != from {

@@ -131,7 +131,7 @@ impl Reconcile for Controller {
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(deployment) = self.deployments.get(key) else { return Ok(After::Change) };
         let deployment = deployment.unpack()?;
-        let Some(spec) = &deployment.spec else { return Ok(After::Change) };
+        let spec = &deployment.spec;
         if labels::is_empty(&spec.selector) {
             let message = "This deployment is selecting all pods. A non-empty selector is required.";
             self.recorder.warning(&deployment, "SelectingAll", message);

@@ -51,13 +51,12 @@ pub(super) struct Plan {
 pub(super) fn plan(observed: Observed<'_>) -> Plan {
     let mut draft = Draft::new(observed);
     let deployment = draft.deployment;
-    let spec = deployment.spec.as_ref();
     if refs::is_terminating(deployment) {
         let status = status::count(deployment, &draft.status, &draft.sets, draft.new, draft.now);
         return draft.finish(status);
     }
     status::note_pause(deployment, &mut draft.status, draft.now);
-    let paused = spec.and_then(|s| s.paused) == Some(true);
+    let paused = deployment.spec.paused == Some(true);
     if paused || scaling::is_scaling(&draft.sets, draft.bounds) {
         draft.revise();
         draft.scale();
@@ -97,8 +96,7 @@ impl<'a> Draft<'a> {
     fn new(observed: Observed<'a>) -> Self {
         let Observed { deployment, mut sets, running, now } = observed;
         sets.sort_by_key(rolling::by_age);
-        let template = deployment.spec.as_ref().map(|s| &s.template);
-        let new = template.and_then(|t| sets.iter().position(|set| revision::has_template(set, t)));
+        let new = sets.iter().position(|set| revision::has_template(set, &deployment.spec.template));
         Self {
             deployment,
             now,
@@ -121,11 +119,9 @@ impl<'a> Draft<'a> {
             self.old().map(|i| revision::revision(&self.sets[i])).max().unwrap_or(0).saturating_add(1);
         let set = &mut self.sets[new];
         revision::annotate(set, self.deployment, newest);
-        let min_ready = self.deployment.spec.as_ref().and_then(|s| s.min_ready_seconds);
-        if let Some(spec) = &mut set.spec
-            && spec.min_ready_seconds.unwrap_or(0) != min_ready.unwrap_or(0)
-        {
-            spec.min_ready_seconds = Some(min_ready.unwrap_or(0));
+        let min_ready = self.deployment.spec.min_ready_seconds;
+        if set.spec.min_ready_seconds.unwrap_or(0) != min_ready.unwrap_or(0) {
+            set.spec.min_ready_seconds = Some(min_ready.unwrap_or(0));
         }
         self.revision = Some(revision::revision(set));
         status::note_new_set(self.deployment, &mut self.status, refs::name(set), self.created, self.now);
@@ -133,14 +129,11 @@ impl<'a> Draft<'a> {
 
     /// The same, and creates it first if it is missing.
     fn revise_or_create(&mut self) {
-        if self.new.is_none()
-            && let Some(mut set) = revision::new_set(self.deployment)
-        {
+        if self.new.is_none() {
+            let mut set = revision::new_set(self.deployment);
             let total = rolling::total_size(&self.sets);
             let size = rolling::size_of_new(self.bounds, rolling::is_recreate(self.deployment), 0, total);
-            if let Some(spec) = &mut set.spec {
-                spec.replicas = Some(size);
-            }
+            set.spec.replicas = Some(size);
             revision::annotate_size(&mut set, self.bounds.desired, self.bounds.desired + self.bounds.surge);
             self.new = Some(self.sets.len());
             self.created = true;
@@ -194,9 +187,7 @@ impl<'a> Draft<'a> {
 
     fn resize(&mut self, index: usize, size: i32) {
         let set = &mut self.sets[index];
-        if let Some(spec) = &mut set.spec {
-            spec.replicas = Some(size);
-        }
+        set.spec.replicas = Some(size);
         revision::annotate_size(set, self.bounds.desired, self.bounds.desired + self.bounds.surge);
     }
 
@@ -208,7 +199,7 @@ impl<'a> Draft<'a> {
 
     /// Marks the oldest superfluous revisions for deletion, those that are empty and settled.
     fn clean_up(&mut self) {
-        let limit = self.deployment.spec.as_ref().and_then(|s| s.revision_history_limit);
+        let limit = self.deployment.spec.revision_history_limit;
         let Some(limit) = limit.filter(|l| *l != i32::MAX).and_then(|l| usize::try_from(l).ok()) else {
             return;
         };

@@ -31,7 +31,7 @@ pub(super) type Annotations = BTreeMap<String, String>;
 
 /// Whether the ReplicaSet has the Deployment's template, the hash label aside.
 pub(super) fn has_template(set: &ReplicaSet, template: &PodTemplateSpec) -> bool {
-    let own = set.spec.as_ref().and_then(|s| s.template.as_ref());
+    let own = set.spec.template.as_ref();
     own.is_some_and(|own| comparable(own) == comparable(template))
 }
 
@@ -82,8 +82,8 @@ pub(super) fn annotate_size(set: &mut ReplicaSet, desired: i32, max: i32) {
 }
 
 /// A ReplicaSet for the Deployment's present template, of size 0 and without annotations.
-pub(super) fn new_set(deployment: &Deployment) -> Option<ReplicaSet> {
-    let spec = deployment.spec.as_ref()?;
+pub(super) fn new_set(deployment: &Deployment) -> ReplicaSet {
+    let spec = &deployment.spec;
     let collisions = deployment.status.as_ref().and_then(|s| s.collision_count);
     let hash = template_hash(&spec.template, collisions);
     let mut template = spec.template.clone();
@@ -97,11 +97,11 @@ pub(super) fn new_set(deployment: &Deployment) -> Option<ReplicaSet> {
     set.metadata.namespace = deployment.metadata.namespace.clone();
     set.metadata.labels = Some(labels);
     set.metadata.owner_references = Some(vec![refs::controller_reference(deployment)]);
-    set.spec = Some(k8s_openapi::api::apps::v1::ReplicaSetSpec {
+    set.spec = k8s_openapi::api::apps::v1::ReplicaSetSpec {
         replicas: Some(0),
         min_ready_seconds: spec.min_ready_seconds,
         selector,
         template: Some(template),
-    });
-    Some(set)
+    };
+    set
 }

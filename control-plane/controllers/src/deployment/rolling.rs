@@ -21,18 +21,18 @@ pub(super) struct Bounds {
 
 /// Whether old pods go before new ones come.
 pub(super) fn is_recreate(deployment: &Deployment) -> bool {
-    let strategy = deployment.spec.as_ref().and_then(|s| s.strategy.as_ref());
+    let strategy = deployment.spec.strategy.as_ref();
     strategy.and_then(|s| s.type_.as_deref()) == Some("Recreate")
 }
 
 /// Surge is rounded up and unavailability down; if both come to nothing, one pod may be missing.
 pub(super) fn bounds(deployment: &Deployment) -> Bounds {
-    let spec = deployment.spec.as_ref();
-    let desired = spec.and_then(|s| s.replicas).unwrap_or(1);
+    let spec = &deployment.spec;
+    let desired = spec.replicas.unwrap_or(1);
     if is_recreate(deployment) {
         return Bounds { desired, surge: 0, unavailable: 0 };
     }
-    let strategy = spec.and_then(|s| s.strategy.as_ref()).and_then(|s| s.rolling_update.clone());
+    let strategy = spec.strategy.as_ref().and_then(|s| s.rolling_update.clone());
     let RollingUpdateDeployment { max_surge, max_unavailable } = strategy.unwrap_or_default();
     let quarter = || IntOrString::String("25%".to_owned());
     let surge = scaled(&max_surge.unwrap_or_else(quarter), desired, f64::ceil);
@@ -58,7 +58,7 @@ fn scaled(value: &IntOrString, total: i32, round: fn(f64) -> f64) -> i32 {
 
 /// The size a ReplicaSet is asked to have.
 pub(super) fn size(set: &ReplicaSet) -> i32 {
-    set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1)
+    set.spec.replicas.unwrap_or(1)
 }
 
 pub(super) fn available(set: &ReplicaSet) -> i32 {

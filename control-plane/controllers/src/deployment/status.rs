@@ -23,12 +23,12 @@ const NO_DEADLINE: i32 = i32::MAX;
 
 /// Seconds a rollout may take without progress.
 pub(super) fn deadline(deployment: &Deployment) -> Option<i64> {
-    let seconds = deployment.spec.as_ref().and_then(|s| s.progress_deadline_seconds);
+    let seconds = deployment.spec.progress_deadline_seconds;
     seconds.filter(|s| *s != NO_DEADLINE).map(i64::from)
 }
 
 fn condition<'a>(status: &'a DeploymentStatus, kind: &str) -> Option<&'a DeploymentCondition> {
-    status.conditions.iter().flatten().find(|c| c.type_ == kind)
+    status.conditions.iter().flatten().find(|c| c.type_.as_deref() == Some(kind))
 }
 
 /// A condition that begins now.
@@ -40,8 +40,8 @@ pub(super) fn begun(
     now: Timestamp,
 ) -> DeploymentCondition {
     DeploymentCondition {
-        type_: kind.to_owned(),
-        status: value.to_owned(),
+        type_: Some(kind.to_owned()),
+        status: Some(value.to_owned()),
         reason: Some(reason.to_owned()),
         message: Some(message),
         last_update_time: Some(whole_seconds(now)),
@@ -67,7 +67,7 @@ fn set(status: &mut DeploymentStatus, mut condition: DeploymentCondition) {
 
 fn remove(status: &mut DeploymentStatus, kind: &str) {
     if let Some(conditions) = &mut status.conditions {
-        conditions.retain(|c| c.type_ != kind);
+        conditions.retain(|c| c.type_.as_deref() != Some(kind));
     }
 }
 
@@ -77,7 +77,7 @@ pub(super) fn note_pause(deployment: &Deployment, status: &mut DeploymentStatus,
     if deadline(deployment).is_none() || progressing.as_deref() == Some(TIMED_OUT) {
         return;
     }
-    let paused = deployment.spec.as_ref().and_then(|s| s.paused) == Some(true);
+    let paused = deployment.spec.paused == Some(true);
     let noted = progressing.as_deref() == Some(PAUSED);
     if paused && !noted {
         set(status, begun(PROGRESSING, "Unknown", PAUSED, "Deployment is paused".to_owned(), now));
@@ -197,7 +197,7 @@ fn progress(
     } else if has_progressed(deployment.status.as_ref(), status) {
         let message = format!("{subject} is progressing.");
         let mut condition = begun(PROGRESSING, "True", "ReplicaSetUpdated", message, now);
-        if let Some(before) = before.filter(|b| b.status == "True") {
+        if let Some(before) = before.filter(|b| b.status.as_deref() == Some("True")) {
             condition.last_transition_time = before.last_transition_time;
         }
         // Replaced even if nothing but its time changes: the deadline starts again.
@@ -240,7 +240,7 @@ pub(super) fn recheck(
     now: Timestamp,
 ) -> Option<Duration> {
     let (deadline, condition) = (deadline(deployment)?, condition(status, PROGRESSING)?);
-    let paused = deployment.spec.as_ref().and_then(|s| s.paused) == Some(true);
+    let paused = deployment.spec.paused == Some(true);
     if paused || is_complete(deployment, status) || condition.reason.as_deref() == Some(TIMED_OUT) {
         return None;
     }
@@ -250,9 +250,9 @@ pub(super) fn recheck(
 
 fn failure(set: &ReplicaSet) -> Option<DeploymentCondition> {
     let conditions = set.status.as_ref()?.conditions.as_ref()?;
-    let found = conditions.iter().find(|c| c.type_ == REPLICA_FAILURE)?;
+    let found = conditions.iter().find(|c| c.type_.as_deref() == Some(REPLICA_FAILURE))?;
     Some(DeploymentCondition {
-        type_: REPLICA_FAILURE.to_owned(),
+        type_: Some(REPLICA_FAILURE.to_owned()),
         status: found.status.clone(),
         reason: found.reason.clone(),
         message: found.message.clone(),

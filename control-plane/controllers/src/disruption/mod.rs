@@ -73,7 +73,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     });
     enqueue(&controller.stateful_sets, &queue, {
         let budgets = controller.budgets.clone();
-        move |change| resized(&budgets, change, |s: &StatefulSet| s.spec.as_ref().and_then(|s| s.replicas))
+        move |change| resized(&budgets, change, |s: &StatefulSet| s.spec.replicas)
     });
     context.drive("disruption", controller, queue);
 }
@@ -160,7 +160,7 @@ impl Controller {
             }
             "StatefulSet" => {
                 let set = self.stateful_sets.find(namespace, name)?;
-                of(refs::uid(&*set), set.spec.as_ref()?.replicas)
+                of(refs::uid(&*set), set.spec.replicas)
             }
             _ => None,
         }

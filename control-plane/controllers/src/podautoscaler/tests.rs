@@ -71,7 +71,7 @@ impl Cluster {
     }
 
     async fn replicas(&self) -> Option<i32> {
-        self.client.get::<Deployment>("ns", "web").await.unwrap().spec.unwrap().replicas
+        self.client.get::<Deployment>("ns", "web").await.unwrap().spec.replicas
     }
 
     async fn event(&self, reason: &str) -> String {

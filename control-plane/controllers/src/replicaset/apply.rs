@@ -39,7 +39,7 @@ impl<S: Replicated> Controller<S> {
     }
 
     async fn create(&self, set: &S, view: &ReplicaSet, count: usize) -> Result<(), Error> {
-        let Some(template) = view.spec.as_ref().and_then(|s| s.template.as_ref()) else { return Ok(()) };
+        let Some(template) = view.spec.template.as_ref() else { return Ok(()) };
         self.control.create(set, count, &|_| from_template(set, template)).await.map(|_| ())
     }
 
@@ -62,7 +62,7 @@ impl<S: Replicated> Controller<S> {
 
 fn set_failure(status: &mut ReplicaSetStatus, failure: Option<(&str, String)>) {
     let mut conditions = status.conditions.take().unwrap_or_default();
-    let known = conditions.iter().position(|c| c.type_ == REPLICA_FAILURE);
+    let known = conditions.iter().position(|c| c.type_.as_deref() == Some(REPLICA_FAILURE));
     match (failure, known) {
         (None, Some(index)) => {
             conditions.remove(index);
@@ -70,8 +70,8 @@ fn set_failure(status: &mut ReplicaSetStatus, failure: Option<(&str, String)>) {
         // An old failure stays as it was first seen, as upstream does.
         (Some(_), Some(_)) | (None, None) => {}
         (Some((reason, message)), None) => conditions.push(ReplicaSetCondition {
-            type_: REPLICA_FAILURE.to_owned(),
-            status: "True".to_owned(),
+            type_: Some(REPLICA_FAILURE.to_owned()),
+            status: Some("True".to_owned()),
             reason: Some(reason.to_owned()),
             message: Some(message),
             last_transition_time: Some(clock::time()),

@@ -51,7 +51,7 @@ impl Replicated for ReplicationController {
     fn view(&self) -> Cow<'_, ReplicaSet> {
         Cow::Owned(ReplicaSet {
             metadata: self.metadata.clone(),
-            spec: self.spec.as_ref().map(spec),
+            spec: self.spec.as_ref().map(spec).unwrap_or_default(),
             status: self.status.as_ref().map(status),
         })
     }
@@ -84,8 +84,8 @@ fn status(status: &ReplicationControllerStatus) -> ReplicaSetStatus {
         last_transition_time: c.last_transition_time.clone(),
         message: c.message.clone(),
         reason: c.reason.clone(),
-        status: c.status.clone(),
-        type_: c.type_.clone(),
+        status: Some(c.status.clone()),
+        type_: Some(c.type_.clone()),
     };
     ReplicaSetStatus {
         available_replicas: status.available_replicas,
@@ -103,8 +103,8 @@ fn own_condition(c: ReplicaSetCondition) -> ReplicationControllerCondition {
         last_transition_time: c.last_transition_time,
         message: c.message,
         reason: c.reason,
-        status: c.status,
-        type_: c.type_,
+        status: c.status.unwrap_or_default(),
+        type_: c.type_.unwrap_or_default(),
     }
 }
 
@@ -125,7 +125,7 @@ mod tests {
         }))
         .unwrap();
         let view = controller.view().into_owned();
-        assert_eq!(view.spec.as_ref().unwrap().replicas, Some(2));
+        assert_eq!(view.spec.replicas, Some(2));
         assert_eq!(controller.required_labels(), Some(&[("a".to_owned(), "b".to_owned())].into()));
         let seen = view.status.unwrap();
         assert!(controller.changed(seen.clone()).is_none());

@@ -86,9 +86,10 @@ impl<S: Replicated> Reconcile for Controller<S> {
         };
         let set = set.unpack()?;
         let view = set.view();
-        let Some(spec) = view.spec.as_ref().filter(|s| !labels::is_empty(&s.selector)) else {
+        let spec = &view.spec;
+        if labels::is_empty(&spec.selector) {
             return Ok(After::Change);
-        };
+        }
         // Before the pods are read: they must be at least as new as the cache that satisfies.
         let is_current = self.control.expectations.satisfied(key, &self.pods);
         let mut candidates = self.pods.owned_by(refs::uid(&set));

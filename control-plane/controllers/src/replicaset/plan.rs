@@ -49,14 +49,14 @@ pub(super) fn plan(
 
 /// The number of pods asked for.
 pub(super) fn wanted(set: &ReplicaSet) -> usize {
-    let replicas = set.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1);
+    let replicas = set.spec.replicas.unwrap_or(1);
     usize::try_from(replicas).unwrap_or(0)
 }
 
 /// The status that these pods justify; conditions are left as they are.
 pub(super) fn status(set: &ReplicaSet, pods: &[Arc<Pod>], now: Timestamp) -> ReplicaSetStatus {
     let min_ready = min_ready_seconds(set);
-    let template = set.spec.as_ref().and_then(|s| s.template.as_ref());
+    let template = set.spec.template.as_ref();
     let template_labels = template.and_then(|t| t.metadata.as_ref()).and_then(|m| m.labels.as_ref());
     let active: Vec<&Arc<Pod>> = pods.iter().filter(|p| pods::is_active(p)).collect();
     let count = |test: &dyn Fn(&Pod) -> bool| number(active.iter().filter(|p| test(p)).count());
@@ -80,7 +80,7 @@ pub(super) fn recheck(set: &ReplicaSet, pods: &[Arc<Pod>], now: Timestamp) -> Op
 }
 
 fn min_ready_seconds(set: &ReplicaSet) -> i32 {
-    set.spec.as_ref().and_then(|s| s.min_ready_seconds).unwrap_or(0)
+    set.spec.min_ready_seconds.unwrap_or(0)
 }
 
 fn number(count: usize) -> i32 {

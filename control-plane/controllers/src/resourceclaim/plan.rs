@@ -66,7 +66,8 @@ pub(super) fn need<'a>(pod: &Pod, wanted: &'a PodResourceClaim, owned: &'a [Arc<
 
 /// The claim that a pod gets from a template.
 pub(super) fn from_template(pod: &Pod, name: &str, template: &ResourceClaimTemplate) -> ResourceClaim {
-    let written = template.spec.metadata.clone().unwrap_or_default();
+    let template = template.spec.clone().unwrap_or_default();
+    let written = template.metadata.unwrap_or_default();
     let mut annotations = written.annotations.unwrap_or_default();
     annotations.insert(POD_CLAIM_NAME.to_owned(), name.to_owned());
     ResourceClaim {
@@ -82,7 +83,7 @@ pub(super) fn from_template(pod: &Pod, name: &str, template: &ResourceClaimTempl
             }]),
             ..ObjectMeta::default()
         },
-        spec: template.spec.spec.clone(),
+        spec: template.spec,
         status: None,
     }
 }

@@ -22,7 +22,7 @@ use crate::{
 
 impl Controller {
     pub(super) async fn apply(&self, set: &StatefulSet, all: &[Arc<Pod>]) -> Result<After, Error> {
-        let Some(spec) = &set.spec else { return Ok(After::Change) };
+        let spec = &set.spec;
         let history = history::sync(&self.client, &self.revisions, set, &spec.template).await?;
         let plan = plan::plan(set, all, refs::name(&*history.newest), clock::now());
         if set.status.as_ref() != Some(&plan.status) {
@@ -167,7 +167,7 @@ impl Controller {
 
 /// Ready pods become available as time passes.
 fn recheck(set: &StatefulSet, all: &[Arc<Pod>]) -> After {
-    let min_ready = set.spec.as_ref().and_then(|s| s.min_ready_seconds).unwrap_or(0);
+    let min_ready = set.spec.min_ready_seconds.unwrap_or(0);
     let waits = all.iter().filter_map(|p| pods::available_in_seconds(p, min_ready, clock::now()));
     let next = waits.filter(|s| *s > 0 && min_ready > 0).min().and_then(|s| u64::try_from(s).ok());
     next.map_or(After::Change, |s| After::Delay(Duration::from_secs(s)))

@@ -26,7 +26,7 @@ pub(super) enum Owners {
 
 /// The parts of the retention policy: whether claims go with a pod that is scaled away, and with the set.
 fn policy(set: &StatefulSet) -> (bool, bool) {
-    let policy = set.spec.as_ref().and_then(|s| s.persistent_volume_claim_retention_policy.as_ref());
+    let policy = set.spec.persistent_volume_claim_retention_policy.as_ref();
     let deletes = |word: Option<&String>| word.is_some_and(|w| w == "Delete");
     (
         deletes(policy.and_then(|p| p.when_scaled.as_ref())),

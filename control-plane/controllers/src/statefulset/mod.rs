@@ -64,11 +64,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     enqueue_changes(&controller.sets, &queue);
     enqueue_pods(&controller.pods, &queue, {
         let sets = controller.sets.clone();
-        move |change| {
-            concerned("StatefulSet", &sets, change, |set, l| {
-                selects(set.spec.as_ref().map(|s| &s.selector), l)
-            })
-        }
+        move |change| concerned("StatefulSet", &sets, change, |set, l| selects(Some(&set.spec.selector), l))
     });
     enqueue(&controller.revisions, &queue, |change| owners(change, "StatefulSet"));
     context.drive("statefulset", controller, queue);
@@ -87,9 +83,10 @@ impl Reconcile for Controller {
             self.expectations.forget(key);
             return Ok(After::Change);
         };
-        let Some(spec) = set.spec.as_ref().filter(|s| !labels::is_empty(&s.selector)) else {
+        let spec = &set.spec;
+        if labels::is_empty(&spec.selector) {
             return Ok(After::Change);
-        };
+        }
         // Before the pods are read: they must be at least as new as the cache that satisfies.
         let is_current = self.expectations.satisfied(key, &self.pods);
         let mut candidates = self.pods.owned_by(refs::uid(&*set));

@@ -38,9 +38,9 @@ pub(super) fn ordinal(set: &str, pod: &str) -> Option<i32> {
 
 /// The ordinals the set should have.
 fn range(set: &StatefulSet) -> std::ops::Range<i32> {
-    let spec = set.spec.as_ref();
-    let start = spec.and_then(|s| s.ordinals.as_ref()).and_then(|o| o.start).unwrap_or(0);
-    start..start.saturating_add(spec.and_then(|s| s.replicas).unwrap_or(1))
+    let spec = &set.spec;
+    let start = spec.ordinals.as_ref().and_then(|o| o.start).unwrap_or(0);
+    start..start.saturating_add(spec.replicas.unwrap_or(1))
 }
 
 /// Whether the set should have a pod of this name.
@@ -84,7 +84,7 @@ struct Draft<'a> {
 
 impl<'a> Draft<'a> {
     fn new(set: &'a StatefulSet, all: &[Arc<Pod>], current: String, update: &'a str, now: Timestamp) -> Self {
-        let spec = set.spec.as_ref();
+        let spec = &set.spec;
         let numbered =
             all.iter().filter_map(|p| Some((ordinal(refs::name(set), refs::name(&**p))?, p.clone())));
         Self {
@@ -92,8 +92,8 @@ impl<'a> Draft<'a> {
             by_ordinal: numbered.collect(),
             current,
             update,
-            in_order: spec.and_then(|s| s.pod_management_policy.as_deref()) != Some("Parallel"),
-            min_ready: spec.and_then(|s| s.min_ready_seconds).unwrap_or(0),
+            in_order: spec.pod_management_policy.as_deref() != Some("Parallel"),
+            min_ready: spec.min_ready_seconds.unwrap_or(0),
             now,
             plan: Plan::default(),
         }
@@ -133,8 +133,7 @@ impl<'a> Draft<'a> {
     /// The wanted ordinals that have a pod, and as many of the others as one pass creates. There may be billions of those.
     fn ordinals(&self) -> BTreeSet<i32> {
         let range = range(self.set);
-        let claims =
-            self.set.spec.as_ref().and_then(|s| s.volume_claim_templates.as_ref()).map_or(0, Vec::len);
+        let claims = self.set.spec.volume_claim_templates.as_ref().map_or(0, Vec::len);
         let missing = range.clone().filter(|ordinal| !self.by_ordinal.contains_key(ordinal));
         let present = self.by_ordinal.keys().copied().filter(|ordinal| range.contains(ordinal));
         present.chain(missing.take((limits::BURST_PODS / (1 + claims)).max(1))).collect()
@@ -186,17 +185,17 @@ impl<'a> Draft<'a> {
     }
 
     fn is_on_delete(&self) -> bool {
-        let strategy = self.set.spec.as_ref().and_then(|s| s.update_strategy.as_ref());
+        let strategy = self.set.spec.update_strategy.as_ref();
         strategy.and_then(|s| s.type_.as_deref()) == Some("OnDelete")
     }
 
     fn partition(&self) -> i32 {
-        let strategy = self.set.spec.as_ref().and_then(|s| s.update_strategy.as_ref());
+        let strategy = self.set.spec.update_strategy.as_ref();
         strategy.and_then(|s| s.rolling_update.as_ref()).and_then(|r| r.partition).unwrap_or(0)
     }
 
     fn unavailable_max(&self) -> i32 {
-        let strategy = self.set.spec.as_ref().and_then(|s| s.update_strategy.as_ref());
+        let strategy = self.set.spec.update_strategy.as_ref();
         let value = strategy.and_then(|s| s.rolling_update.as_ref()).and_then(|r| r.max_unavailable.clone());
         let replicas = range(self.set).len();
         let count = match value {

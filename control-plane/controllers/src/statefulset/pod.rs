@@ -12,7 +12,7 @@ const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 
 pub(super) fn templates(set: &StatefulSet) -> &[PersistentVolumeClaim] {
-    set.spec.as_ref().and_then(|s| s.volume_claim_templates.as_deref()).unwrap_or_default()
+    set.spec.volume_claim_templates.as_deref().unwrap_or_default()
 }
 
 fn claim_name(set: &StatefulSet, template: &PersistentVolumeClaim, ordinal: i32) -> String {
@@ -33,7 +33,7 @@ pub(super) fn claim(
     let mut claim = template.clone();
     claim.metadata.name = Some(claim_name(set, template, ordinal));
     claim.metadata.namespace.clone_from(&set.metadata.namespace);
-    let selector = set.spec.as_ref().and_then(|s| s.selector.match_labels.clone());
+    let selector = set.spec.selector.match_labels.clone();
     claim.metadata.labels.get_or_insert_default().extend(selector.into_iter().flatten());
     claim.status = None;
     claim
@@ -51,7 +51,7 @@ pub(super) fn pod(set: &StatefulSet, template: &PodTemplateSpec, ordinal: i32, r
     labels.insert(history::HASH_LABEL.to_owned(), revision.to_owned());
     let spec = pod.spec.get_or_insert_default();
     spec.hostname = Some(name);
-    spec.subdomain = set.spec.as_ref().and_then(|s| s.service_name.clone()).filter(|s| !s.is_empty());
+    spec.subdomain = set.spec.service_name.clone().filter(|s| !s.is_empty());
     let volumes = spec.volumes.get_or_insert_default();
     for template in templates(set) {
         let volume_name = refs::name(template).to_owned();

@@ -18,7 +18,7 @@ async fn a_deployment_becomes_ready_pods_and_says_so() {
     let conditions = deployment.status.unwrap().conditions.unwrap();
     let shown: Vec<_> = conditions
         .iter()
-        .map(|c| (c.type_.as_str(), c.status.as_str(), c.reason.as_deref().unwrap()))
+        .map(|c| (c.type_.as_deref().unwrap(), c.status.as_deref().unwrap(), c.reason.as_deref().unwrap()))
         .collect();
     assert!(shown.contains(&("Available", "True", "MinimumReplicasAvailable")), "{shown:?}");
     let progressed = cluster

@@ -77,6 +77,7 @@ fn result(
         consumed_capacity: (!offer.consumed.is_empty()).then(|| consumed.collect()),
         binding_conditions: device.binding_conditions.clone(),
         binding_failure_conditions: device.binding_failure_conditions.clone(),
+        skip_node_operations: None,
     }
 }
 
@@ -97,13 +98,15 @@ fn configurations(
         }
         let of_class = wanted.iter().filter(|other| std::ptr::eq(other.class, first.class));
         let names: Vec<String> = of_class.map(|other| other.name.clone()).collect();
-        all.extend(first.class.spec.config.iter().flatten().map(|config| DeviceAllocationConfiguration {
+        let configs = first.class.spec.iter().flat_map(|spec| spec.config.iter().flatten());
+        all.extend(configs.map(|config| DeviceAllocationConfiguration {
             source: "FromClass".to_owned(),
             requests: Some(names.clone()),
             opaque: config.opaque.clone(),
         }));
     }
-    for config in requests.claims[claim].spec.devices.iter().flat_map(|asked| asked.config.iter().flatten()) {
+    let asked = requests.claims[claim].spec.as_ref().and_then(|spec| spec.devices.as_ref());
+    for config in asked.into_iter().flat_map(|asked| asked.config.iter().flatten()) {
         if served
             .iter()
             .any(|(request, one)| requests.requests[*request].is_among(*one, config.requests.as_deref()))

@@ -89,7 +89,8 @@ impl<'a> Requests<'a> {
     pub(crate) fn read(claims: Vec<&'a ResourceClaim>, devices: &'a Devices) -> Result<Self, Obstacle> {
         let (mut requests, mut size) = (Vec::new(), 0);
         for (at, claim) in claims.iter().copied().enumerate() {
-            for request in claim.spec.devices.iter().flat_map(|asked| asked.requests.iter().flatten()) {
+            let asked = claim.spec.as_ref().and_then(|spec| spec.devices.as_ref());
+            for request in asked.into_iter().flat_map(|asked| asked.requests.iter().flatten()) {
                 let mut alternatives = Vec::new();
                 if let Some(exactly) = &request.exactly {
                     let only = Alternative::read(request.name.clone(), &written!(exactly), claim, devices)?;
@@ -116,8 +117,8 @@ impl<'a> Requests<'a> {
     pub(super) fn constraints(&self, claim: usize) -> &'a [DeviceConstraint] {
         self.claims[claim]
             .spec
-            .devices
             .as_ref()
+            .and_then(|spec| spec.devices.as_ref())
             .and_then(|asked| asked.constraints.as_deref())
             .unwrap_or_default()
     }
@@ -147,7 +148,10 @@ impl<'a> Alternative<'a> {
             Obstacle::Unschedulable(format!("request {name}: device class {} does not exist", written.class))
         })?;
         let owners = [
-            (format!("class {}", written.class), class.spec.selectors.as_deref()),
+            (
+                format!("class {}", written.class),
+                class.spec.as_ref().and_then(|spec| spec.selectors.as_deref()),
+            ),
             (format!("claim {}", ObjectKey::of(&claim.metadata)), written.selectors),
         ];
         let mut selectors = Vec::new();

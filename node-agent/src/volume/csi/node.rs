@@ -91,6 +91,7 @@ async fn put(
     }
     let Some(mut present) = present else {
         let made = CSINode {
+            status: None,
             metadata: ObjectMeta {
                 name: Some(name.to_owned()),
                 owner_references: Some(vec![OwnerReference {
