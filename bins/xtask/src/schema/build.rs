@@ -9,6 +9,7 @@ use serde_json::{Map, Value};
 
 use super::defaults::Defaults;
 use super::facts::Facts;
+use super::source::MINOR;
 
 /// The derived files.
 pub struct Output {
@@ -18,9 +19,10 @@ pub struct Output {
     pub docs: Vec<u8>,
 }
 
-/// Derives the files.
+/// Derives the files. `previous` are the definitions of the minor version before.
 pub fn build(
     definitions: &Map<String, Value>,
+    previous: &Map<String, Value>,
     facts: &Facts<'_>,
     defaults: &Defaults,
 ) -> anyhow::Result<Output> {
@@ -30,7 +32,7 @@ pub fn build(
     let mut names: Vec<&String> = definitions.keys().collect();
     names.sort();
     for name in names {
-        write_type(&mut table, name, &definitions[name], facts, defaults, &mut docs)
+        write_type(&mut table, name, &definitions[name], previous.get(name), facts, defaults, &mut docs)
             .with_context(|| format!("type {name}"))?;
     }
     Ok(Output { table, docs: docs.deflate()? })
@@ -49,6 +51,7 @@ fn write_type(
     out: &mut String,
     name: &str,
     definition: &Value,
+    previous: Option<&Value>,
     facts: &Facts<'_>,
     defaults: &Defaults,
     docs: &mut Docs,
@@ -78,6 +81,9 @@ fn write_type(
         flags.push_str(&patch_flags(schema));
         if required.contains(&field.as_str()) {
             flags.push('r');
+        }
+        if previous.is_some_and(|previous| previous["properties"].get(field).is_none()) {
+            write!(flags, "+{MINOR}")?;
         }
         let merge_key = schema["x-kubernetes-patch-merge-key"].as_str().unwrap_or("");
         let proto = fact.proto.replace('-', "");

@@ -34,10 +34,11 @@ pub struct Options {
 /// Derives the table and writes it, or compares it.
 pub fn run(options: &Options) -> anyhow::Result<()> {
     let root = root()?;
-    let definitions = source::definitions(options.wheel.as_deref(), &root)?;
+    let definitions = source::definitions(source::MINOR, options.wheel.as_deref(), &root)?;
+    let previous = source::definitions(source::MINOR - 1, options.wheel.as_deref(), &root)?;
     let facts = facts::Facts::parse(include_str!("../../data/fields.txt"))?;
     let defaults = defaults::Defaults::parse(include_str!("../../data/defaults.json"))?;
-    let output = build::build(&definitions, &facts, &defaults)?;
+    let output = build::build(&definitions, &previous, &facts, &defaults)?;
     let directory = root.join(OUTPUT);
     for (name, bytes) in [("table.txt", output.table.into_bytes()), ("docs.zz", output.docs)] {
         let path = directory.join(name);
