@@ -4,6 +4,9 @@ use std::time::Duration;
 
 /// Wait between two tries of a step of the start that needs a leader of the store.
 pub(crate) const START_RETRY: Duration = Duration::from_millis(50);
+
+/// Time between two looks at the store's level while a server emulates an earlier version. Servers differ for no longer than this.
+pub(crate) const VERSION_POLL: Duration = Duration::from_millis(250);
 /// Wait between two looks at a CustomResourceDefinition that is not established yet. Usually the second look finds that it is.
 pub(crate) const CRD_POLL: Duration = Duration::from_millis(5);
 /// Longest time to install one CustomResourceDefinition: enough for several elections and webhook timeouts.

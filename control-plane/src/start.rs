@@ -60,9 +60,12 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     let mut tasks = Tasks::new();
     let stop = tasks.stop.clone();
     let (mut etcd_api, mut peer_routes) = (None, None);
+    // An etcd elsewhere has no level, and so no emulated version.
+    let mut version = registry::VersionSource::default();
     let (kv, store, remote): (Arc<dyn Kv>, _, _) = if plan.options.etcd_servers.is_empty() {
         let server = storage::start_member(&mut plan).await?;
         let handle = server.handle();
+        version = upgrade::emulation::source(&server);
         peer_routes = Some(server.peer_routes());
         etcd_api = Some((handle.clone(), server.client_routes()));
         tasks.spawn("the store", server.run(stop.clone()).map_err(Error::from).boxed());
@@ -85,7 +88,7 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     }
     let registry = Registry::start_encrypted(
         kv.clone(),
-        registry_options(&plan)?,
+        registry::Options { version, ..registry_options(&plan)? },
         storage::encryption(&plan)?,
         stop.clone(),
     );
@@ -193,6 +196,7 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     let (own_api, done) = (api.clone(), is_bootstrapped.clone());
     let data_dir = on_disk.map(|_| options.data_dir.clone());
     let bootstrapping = async move {
+        let version = registry.catalog().version();
         let Some(created) = stop.run_until_cancelled(bootstrap(&registry, dns_address, &own_api, crds)).await
         else {
             return Ok(());
@@ -202,7 +206,8 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
             stop.run_until_cancelled(backup::restore::clean_up(data_dir, &registry).boxed()).await;
         }
         done.cancel();
-        presence.run(stop).await;
+        let emulation = upgrade::emulation::end(registry.clone(), version).boxed();
+        futures::future::join(stop.run_until_cancelled(emulation), presence.run(stop.clone())).await;
         Ok::<(), Error>(())
     };
     tasks.spawn("bootstrap", bootstrapping.boxed());

@@ -180,7 +180,7 @@ impl Default for Options {
             static_pod_path: None,
             seccomp_default: false,
             allowed_unsafe_sysctls: Vec::new(),
-            kubelet_version: concat!("v1.36.0-kontiki", env!("CARGO_PKG_VERSION")).into(),
+            kubelet_version: concat!("v1.37.0-kontiki", env!("CARGO_PKG_VERSION")).into(),
             status_interval: Duration::from_secs(10),
             status_report_interval: Duration::from_secs(5 * 60),
             relist_interval: limits::RELIST_SLOW,

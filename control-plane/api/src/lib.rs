@@ -32,10 +32,12 @@ pub mod schema;
 pub mod selector;
 pub mod status;
 pub mod traffic_claims;
+mod version;
 
 pub use cidrs::{Cidrs, CidrsError, Family};
 pub use resource::{GroupResource, GroupVersionKind, GroupVersionResource};
 pub use status::{Reason, Status};
+pub use version::KubernetesVersion;
 
 /// What an IngressClass names as its controller when node agents serve its Ingresses.
 pub const INGRESS_CONTROLLER: &str = "kontiki.io/ingress";

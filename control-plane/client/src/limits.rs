@@ -47,6 +47,8 @@ pub const WATCH_RETRY_FIRST: Duration = Duration::from_millis(100);
 pub const WATCH_RETRY_MAX: Duration = Duration::from_secs(5);
 /// Longest wait of an informer for a custom resource that is usually not installed, and that every node asks for.
 pub const ABSENT_RETRY_MAX: Duration = Duration::from_secs(30);
+/// Time between two requests of a client that waits for a resource to be served. That may take days, and should be noticed soon.
+pub const SERVED_POLL: Duration = Duration::from_secs(5);
 /// Longest wait that a server can ask of an informer with `retryAfterSeconds`, before jitter.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(15);
 /// First and longest wait of one key after failures, as client-go.

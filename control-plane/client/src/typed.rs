@@ -199,6 +199,16 @@ impl Client {
         items.iter().map(|body| decode(body)).collect()
     }
 
+    /// Waits until the server has this resource. One that came with a new version of Kubernetes is served once the upgrade is
+    /// finalized. The caller needs the right to list it. Cancel-safe.
+    pub async fn until_served(&self, resource: &GroupVersionResource) {
+        let scope = Scope { resource: resource.clone(), namespace: String::new() };
+        let options = ListOptions { limit: 1, metadata_only: true, ..ListOptions::default() };
+        while self.objects.list(&scope, &options).await.is_err() {
+            tokio::time::sleep(limits::SERVED_POLL).await;
+        }
+    }
+
     /// Creates an object in the namespace its metadata names.
     pub async fn create<K: Object>(&self, object: &K) -> Result<K, Error> {
         let target = target_of(object);

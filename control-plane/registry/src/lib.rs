@@ -79,7 +79,7 @@ pub use contract::{
     PatchBody, WatchOptions, WatchStream, WriteOptions, Written,
 };
 pub use json::Json;
-pub use options::{Apis, InvalidOptions, Options};
+pub use options::{Apis, InvalidOptions, Options, VersionSource};
 pub use policy::type_warnings;
 pub use registry::{Registry, WeakRegistry};
 pub use storage::{Readiness, Snapshot, encryption};

@@ -1,5 +1,8 @@
 //! What can be set about the registry.
 
+use std::{fmt, sync::Arc};
+
+use api::KubernetesVersion;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +43,34 @@ impl Apis {
             Self::Generic if group.is_empty() => CORE.contains(&resource),
             Self::Generic => GROUPS.contains(&group),
         }
+    }
+}
+
+/// Says which version of Kubernetes is to be served now. By default that is always the binary's own.
+#[derive(Clone)]
+pub struct VersionSource(Arc<dyn Fn() -> KubernetesVersion + Send + Sync>);
+
+impl VersionSource {
+    /// `version` must not block. It is asked before the registry is ready, before a client is told that a resource does not exist, and by
+    /// [`Registry::follow_version`](crate::Registry::follow_version).
+    pub fn new(version: impl Fn() -> KubernetesVersion + Send + Sync + 'static) -> Self {
+        Self(Arc::new(version))
+    }
+
+    pub(crate) fn now(&self) -> KubernetesVersion {
+        (self.0)()
+    }
+}
+
+impl Default for VersionSource {
+    fn default() -> Self {
+        Self::new(|| KubernetesVersion::NEWEST)
+    }
+}
+
+impl fmt::Debug for VersionSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "VersionSource({})", self.now())
     }
 }
 
@@ -89,6 +120,9 @@ pub struct Options {
     pub admission: admission::Registry,
     /// Which built-in resources are served; default all of Kubernetes.
     pub apis: Apis,
+    /// Which version of Kubernetes is served; default the newest.
+    #[serde(skip)]
+    pub version: VersionSource,
     /// Whether and for how long the past is kept.
     #[serde(skip)]
     pub history: crate::past::Options,
@@ -113,6 +147,7 @@ impl Default for Options {
             disabled_admission_plugins: Vec::new(),
             admission: admission::Registry::default(),
             apis: Apis::default(),
+            version: VersionSource::default(),
             history: crate::past::Options::default(),
         }
     }

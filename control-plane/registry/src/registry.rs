@@ -127,7 +127,15 @@ impl Registry {
             }
         }
         self.core.ports().wait_filled(limits::CACHE_FILL_MAX).await?;
-        self.core.storage.catch_up().await
+        self.core.storage.catch_up().await?;
+        self.core.follow_version();
+        Ok(())
+    }
+
+    /// Serves the version of Kubernetes that [`Options::version`] names now, and returns it. Its default objects are made by
+    /// [`bootstrap::ensure`](crate::bootstrap::ensure).
+    pub fn follow_version(&self) -> api::KubernetesVersion {
+        self.core.follow_version()
     }
 
     /// Whether clients may be served now (invariant C7). Transports ask; the verbs do not.

@@ -17,6 +17,7 @@ mod cluster;
 #[cfg(feature = "node")]
 mod connection;
 mod controller;
+pub(crate) mod emulation;
 mod endpoint;
 #[cfg(test)]
 #[cfg(feature = "rocksdb")]

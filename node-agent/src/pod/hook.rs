@@ -32,7 +32,7 @@ pub async fn run(target: &Target<'_>, hook: &LifecycleHandler) -> Result<(), Str
     if let Some(action) = &hook.http_get {
         let get = Get::of(action, target.container, target.pod_ip)?;
         // As upstream: any answer at all means that the hook was heard.
-        return get.send("kube-lifecycle/1.36", limits::HTTP_HOOK_TIMEOUT).await.map(|_| ());
+        return get.send("kube-lifecycle/1.37", limits::HTTP_HOOK_TIMEOUT).await.map(|_| ());
     }
     if let Some(action) = &hook.sleep {
         tokio::time::sleep(Duration::from_secs(u64::try_from(action.seconds).unwrap_or(0))).await;

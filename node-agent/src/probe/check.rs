@@ -84,7 +84,7 @@ async fn exec(subject: &Subject, command: Vec<String>, limit: Duration) -> Findi
 }
 
 async fn http(get: &Get, limit: Duration) -> Finding {
-    match get.send("kube-probe/1.36", limit).await {
+    match get.send("kube-probe/1.37", limit).await {
         Ok(answer) if (200..300).contains(&answer.code) => Finding::Success,
         Ok(answer) if (300..400).contains(&answer.code) => {
             Finding::Warning(format!("Probe terminated redirects, Response body: {}", answer.body))

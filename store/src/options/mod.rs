@@ -150,7 +150,7 @@ pub struct Options {
     /// does not know; 86 400. Until then each member can go back to the old version. A cluster that was just founded
     /// does not wait.
     pub upgrade_delay_s: u64,
-    /// While this file exists, this member does not raise the cluster's level, and the delay does not begin. Give it to all
+    /// While this file exists, this member does not raise the cluster's level. When it is removed there is no delay. Give it to all
     /// members: the leader decides. `None` by default.
     pub upgrade_hold_file: Option<PathBuf>,
     /// A directory into which this member writes backups of itself; `None` for no backups.

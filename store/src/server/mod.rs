@@ -38,6 +38,7 @@ use listeners::certificates::Certificates;
 /// A member that is up. Dropping it stops it at once, as a crash would; [`Server::run`] stops it in order.
 pub struct Server {
     handle: Handle,
+    has_founded: bool,
     peer_routes: Routes,
     client_routes: Routes,
     tasks: Tasks,
@@ -145,12 +146,26 @@ impl Server {
         .listen(&mut tasks, listeners)?;
         bootstrap::found_cluster(&handle).await?;
         background::start_upgrades(&mut tasks, &handle, has_founded, &stop);
-        Ok(Self { handle, peer_routes, client_routes, tasks, stop, _lock: lock, _scratch: scratch })
+        Ok(Self {
+            handle,
+            has_founded,
+            peer_routes,
+            client_routes,
+            tasks,
+            stop,
+            _lock: lock,
+            _scratch: scratch,
+        })
     }
 
     /// The way to read, write and watch the store through this member.
     pub fn handle(&self) -> Handle {
         self.handle.clone()
+    }
+
+    /// Whether this member has founded its cluster at this start, alone or with others.
+    pub fn has_founded(&self) -> bool {
+        self.has_founded
     }
 
     /// The services that other members call, for a caller that has its own listener.

@@ -76,3 +76,19 @@ async fn a_new_cluster_waits_for_nothing_and_an_upgraded_one_for_its_delay() {
     wait_for("the cluster to rise", || (cluster.levels() == [Level::KNOWN; 3]).then_some(())).await;
     assert!(before.elapsed().as_secs() >= 3, "until then each can go back");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_held_cluster_rises_without_its_delay_when_it_is_released() {
+    let scratch = tempfile::tempdir().unwrap();
+    let hold = scratch.path().join("pending");
+    std::fs::write(&hold, "").unwrap();
+    let adjust = |options| Options { upgrade_hold_file: Some(hold.clone()), ..options };
+    let mut cluster = Cluster::start_on(scratch.path(), adjust, knowing(BEFORE)).await;
+    let before = cluster.levels();
+    for name in ["a", "b", "c"] {
+        cluster.run(name, Level::KNOWN).await;
+    }
+    assert_eq!(cluster.levels(), before);
+    std::fs::remove_file(&hold).unwrap();
+    wait_for("the cluster to rise", || (cluster.levels() == [Level::KNOWN; 3]).then_some(())).await;
+}

@@ -61,7 +61,7 @@ fn kubectl_finds_everything_where_it_expects_it(cluster: &Cluster) -> anyhow::Re
             Ok(())
         })
     };
-    contains(&["version"], &["Server Version: v1.36"])?;
+    contains(&["version"], &["Server Version: v1.37"])?;
     contains(
         &["api-resources"],
         &["deployments", "deploy", "apps/v1", "networkpolicies", "customresourcedefinitions"],

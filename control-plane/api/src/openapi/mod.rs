@@ -26,7 +26,7 @@ use crate::GroupVersionKind;
 use crate::schema::Table;
 
 /// The Kubernetes version whose API this is.
-pub const LEVEL: &str = "v1.36.0";
+pub const LEVEL: &str = "v1.37.0";
 
 /// One served resource.
 #[derive(Clone, Debug)]

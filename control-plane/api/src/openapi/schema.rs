@@ -92,7 +92,8 @@ impl Schemas {
         self.add_one(table, id);
         // What a custom table calls native is described, with words, in the built-in one.
         while let Some(wanted) = self.wanted.pop_first() {
-            let from = if Table::builtin().by_name(&wanted).is_some() { Table::builtin() } else { table };
+            let is_native = table.is_custom() && Table::builtin().by_name(&wanted).is_some();
+            let from = if is_native { Table::builtin() } else { table };
             if let Some(id) = from.by_name(&wanted) {
                 self.add_one(from, id);
             }

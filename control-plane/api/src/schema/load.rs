@@ -11,7 +11,8 @@
 //! Shapes are `object`, `quantity`, `intorstring`, `time`, `microtime` and `any`, with `!` when atomic. Types are
 //! `@name`, `[kind]type` (kind: nothing, `set`, or map keys), `{}type`, `{!}type` when atomic, `string(A|B)` for
 //! enums, `bytes`, `int32`, `int64`, `number` and `boolean`. Flags are `p` pointer, `e` omitempty, `z` omitzero,
-//! `r` required, and of strategic merge `m` merge, `R` replace, `k` retain keys.
+//! `r` required, and of strategic merge `m` merge, `R` replace, `k` retain keys. They end in `+37` if the field exists
+//! since Kubernetes 1.37 in a type that is older.
 //!
 //! `data/docs.zz` is a zlib stream of texts separated by NUL; documentation columns are indices into it.
 
@@ -24,14 +25,14 @@ use serde_json::Value;
 use super::builder::{Builder, list_kind, object, string};
 use super::shape::{DefaultRule, Field, Format, GoField, PatchStrategy, Shape};
 use super::table::{Doc, Docs, Table, TypeId};
-use crate::GroupVersionKind;
+use crate::{GroupVersionKind, KubernetesVersion};
 
 const TABLE: &str = include_str!("data/table.txt");
 const DOCS: &[u8] = include_bytes!("data/docs.zz");
 const FORMAT: &str = "kontiki-schema 1";
 
-/// The built-in table. The data is compiled in and a test loads it, so it is well formed.
-pub(super) fn builtin() -> Table {
+/// The built-in table with the fields of `version`. The data is compiled in and a test loads it, so it is well formed.
+pub(super) fn builtin(version: KubernetesVersion) -> Table {
     let lines = TABLE.strip_prefix(FORMAT).expect("the committed table has the format of this reader");
     let mut loader = Loader::default();
     for line in lines.lines().filter(|l| !l.is_empty() && !l.starts_with('\t')) {
@@ -40,7 +41,13 @@ pub(super) fn builtin() -> Table {
     let mut current: Option<(TypeId, Vec<Field>)> = None;
     for line in lines.lines().filter(|l| !l.is_empty()) {
         match (line.strip_prefix('\t'), &mut current) {
-            (Some(field), Some((_, fields))) => fields.push(loader.field(field)),
+            (Some(field), Some((_, fields))) => {
+                // It is read in any case, so that anonymous types get the same ids at every version.
+                let read = loader.field(field);
+                if since(field).is_none_or(|minor| minor <= version.minor()) {
+                    fields.push(read);
+                }
+            }
             _ => {
                 let name = line.split('\t').next().unwrap_or("");
                 let id = loader.builder.named(name).expect("all types were declared in the first pass");
@@ -54,6 +61,11 @@ pub(super) fn builtin() -> Table {
         loader.builder.set_fields(done, fields);
     }
     loader.builder.finish(Docs::Packed(DOCS, OnceLock::new()), None)
+}
+
+/// The minor version that added the field of this line.
+fn since(line: &str) -> Option<u8> {
+    line.split('\t').nth(2)?.split_once('+')?.1.parse().ok()
 }
 
 /// The texts of the packed documentation.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{LazyLock, OnceLock};
 
 use super::shape::{Field, Shape, Type};
-use crate::GroupVersionKind;
+use crate::{GroupVersionKind, KubernetesVersion};
 
 /// Fields of a type up to which one is found by a linear search; `PodSpec` has fewer.
 const LINEAR_SEARCH_FIELDS_MAX: usize = 48;
@@ -40,8 +40,14 @@ pub(super) enum Docs {
 impl Table {
     /// The table of all built-in kinds, loaded on first use (a few milliseconds).
     pub fn builtin() -> &'static Self {
-        static TABLE: LazyLock<Table> = LazyLock::new(super::load::builtin);
+        static TABLE: LazyLock<Table> = LazyLock::new(|| super::load::builtin(KubernetesVersion::NEWEST));
         &TABLE
+    }
+
+    /// The built-in table without the fields that came after `version`. A [`TypeId`] means the same in all of these tables.
+    pub fn builtin_at(version: KubernetesVersion) -> &'static Self {
+        static EMULATED: LazyLock<Table> = LazyLock::new(|| super::load::builtin(KubernetesVersion::OLDEST));
+        if version == KubernetesVersion::NEWEST { Self::builtin() } else { &EMULATED }
     }
 
     pub(super) fn new(

@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Kubernetes version this server is compatible with.
-pub const KUBERNETES_VERSION: &str = "1.36.0";
+pub const KUBERNETES_VERSION: &str = "1.37.0";
 
 /// Where encryption in the store is looked at and renewed.
 const ENCRYPTION: &str = "/kontiki/encryption";
@@ -80,7 +80,7 @@ pub async fn serve(handler: &Handler, context: &Context) -> Result<Response, Sta
         [] | [""] => Ok(reply::json(200, &json!({"paths": paths(context)}))),
         ["healthz", "plugins", name @ ..] => Ok(health::plugins(handler, &name.join("/"))),
         ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(&handler.readiness, context).await),
-        ["version"] => Ok(reply::json(200, &version())),
+        ["version"] => Ok(reply::json(200, &version(context.registry.catalog().version()))),
         ["metrics"] => Ok(metrics(handler)),
         ["metrics", "slis"] => Ok(health::indicators(&handler.readiness).await),
         ["metrics", component] => component_metrics(handler, component).await,
@@ -153,11 +153,14 @@ fn issuer(
     handler.authenticator.issuer().map(answer).ok_or_else(Status::no_such_resource)
 }
 
-fn version() -> serde_json::Value {
+/// As upstream, the version is the binary's, and what it serves is the emulation version.
+fn version(served: api::KubernetesVersion) -> serde_json::Value {
     let mut numbers = KUBERNETES_VERSION.split('.');
     json!({
         "major": numbers.next(),
         "minor": numbers.next(),
+        "emulationMajor": "1",
+        "emulationMinor": served.minor().to_string(),
         "gitVersion": format!("v{KUBERNETES_VERSION}+kontiki{}", env!("CARGO_PKG_VERSION")),
         "gitCommit": "",
         "gitTreeState": "clean",

@@ -35,7 +35,7 @@ pub async fn ensure(registry: &Registry) -> Result<(), Status> {
         create_missing(registry, object).await?;
     }
     let apis = registry.options().apis;
-    stream::iter(roles::all(apis).into_iter().chain(joining::all(apis)))
+    stream::iter(roles::all(apis, registry.catalog().version()).into_iter().chain(joining::all(apis)))
         .map(|object| reconcile_rbac(registry, object))
         .buffer_unordered(limits::BOOTSTRAP_PARALLEL)
         .try_collect::<()>()

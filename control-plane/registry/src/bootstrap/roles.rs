@@ -7,9 +7,10 @@
 //! | `paths PATHS \| VERBS` | a rule about other paths |
 //! | `aggregates` | it has the rules of the roles that go into it |
 //! | `into ROLES` | its rules go into these |
+//! | `since VERSION` | the role's lines below are left out while an earlier version is emulated; as its first line, the whole role is |
 //! | `bind KIND=NAME ...` | a binding with the role's name, or that after `as=`. Service accounts are those of `kube-system` |
 
-use api::meta;
+use api::{KubernetesVersion, meta};
 use serde_json::{Value, json};
 
 use crate::{
@@ -27,10 +28,23 @@ const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 /// may do is decided by its name alone, in the node authorizer.
 pub(super) const RETIRED_BINDING: &str = "kontiki:nodes";
 
-/// Every role and binding.
-pub(super) fn all(apis: Apis) -> Vec<Value> {
-    let roles = TABLE.split("\nrole ").skip(1).map(read);
+/// Every role and binding of a version.
+pub(super) fn all(apis: Apis, version: KubernetesVersion) -> Vec<Value> {
+    let roles = TABLE.split("\nrole ").skip(1).filter_map(|text| at(version, text)).map(|text| read(&text));
     roles.filter(|objects| is_needed(&objects[0], apis)).flatten().collect()
+}
+
+/// The lines of one role that hold at a version; `None` if the role came later.
+fn at(version: KubernetesVersion, text: &str) -> Option<String> {
+    let mut kept = Vec::new();
+    for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        match line.strip_prefix("since ").map(KubernetesVersion::parse) {
+            None => kept.push(line),
+            Some(since) if since.expect("the table names known versions") <= version => {}
+            Some(_) => return (kept.len() > 1).then(|| kept.join("\n")),
+        }
+    }
+    Some(kept.join("\n"))
 }
 
 /// A role that names a resource which is not served belongs to a component that does not run. Those that serve users and all controllers stay.
@@ -178,8 +192,16 @@ mod tests {
     }
 
     #[test]
+    fn newer_rules_and_roles_are_left_out_of_an_emulated_version() {
+        let (old, new) = (KubernetesVersion::V1_36, KubernetesVersion::V1_37);
+        assert_eq!(at(old, "r\n rule a\n since 1.37\n rule b").unwrap(), "r\nrule a");
+        assert_eq!(at(new, "r\n rule a\n since 1.37\n rule b").unwrap(), "r\nrule a\nrule b");
+        assert_eq!(at(old, "r\n # Why.\n since 1.37\n rule b"), None);
+    }
+
+    #[test]
     fn the_table_has_roles_with_their_bindings() {
-        let all = all(Apis::Kubernetes);
+        let all = all(Apis::Kubernetes, KubernetesVersion::NEWEST);
         let find = |kind: &str, name: &str| {
             all.iter().find(|one| one["kind"] == kind && meta::name(one) == name).unwrap()
         };

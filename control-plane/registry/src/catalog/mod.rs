@@ -9,7 +9,7 @@ mod rows;
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
 use api::{
-    GroupResource, GroupVersionKind, GroupVersionResource,
+    GroupResource, GroupVersionKind, GroupVersionResource, KubernetesVersion,
     schema::{Table, TypeId},
 };
 
@@ -127,14 +127,19 @@ pub struct Schema {
 
 #[derive(Clone, Debug)]
 enum Tables {
-    Builtin,
+    Builtin(KubernetesVersion),
     Own(Arc<Table>),
 }
 
 impl Schema {
     /// The type of a built-in kind.
     pub fn builtin(kind: &GroupVersionKind) -> Option<Self> {
-        Table::builtin().kind(kind).map(|ty| Self { table: Tables::Builtin, ty })
+        Self::builtin_at(kind, KubernetesVersion::NEWEST)
+    }
+
+    /// The same, without the fields that came after `version`.
+    fn builtin_at(kind: &GroupVersionKind, version: KubernetesVersion) -> Option<Self> {
+        Table::builtin().kind(kind).map(|ty| Self { table: Tables::Builtin(version), ty })
     }
 
     /// A type of a custom resource.
@@ -145,7 +150,7 @@ impl Schema {
     /// The table of the type.
     pub fn table(&self) -> &Table {
         match &self.table {
-            Tables::Builtin => Table::builtin(),
+            Tables::Builtin(version) => Table::builtin_at(*version),
             Tables::Own(table) => table,
         }
     }
@@ -210,6 +215,7 @@ impl Resource {
 /// Every resource that is served at one moment. Grows by building a new one.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
+    version: KubernetesVersion,
     rows: Vec<Arc<Resource>>,
     by_resource: HashMap<GroupVersionResource, Arc<Resource>>,
 }
@@ -217,18 +223,24 @@ pub struct Catalog {
 impl Catalog {
     /// The built-in kinds.
     pub fn builtin() -> Self {
-        Self::of(Apis::Kubernetes)
+        Self::of(Apis::Kubernetes, KubernetesVersion::NEWEST)
     }
 
-    /// The built-in kinds of one kind of control plane.
-    pub(crate) fn of(apis: Apis) -> Self {
-        let served = rows::ROWS.iter().filter(|row| apis.serves(row.group, row.plural));
-        Self::from_rows(served.map(|row| Arc::new(row.resource())).collect())
+    /// The built-in kinds of one kind of control plane, at one version.
+    pub(crate) fn of(apis: Apis, version: KubernetesVersion) -> Self {
+        let served =
+            rows::ROWS.iter().filter(|row| row.since <= version && apis.serves(row.group, row.plural));
+        Self::from_rows(version, served.map(|row| Arc::new(row.resource(version))).collect())
     }
 
-    fn from_rows(rows: Vec<Arc<Resource>>) -> Self {
+    /// The version of Kubernetes whose resources and fields it has. That is not the binary's own until an upgrade is finalized.
+    pub fn version(&self) -> KubernetesVersion {
+        self.version
+    }
+
+    fn from_rows(version: KubernetesVersion, rows: Vec<Arc<Resource>>) -> Self {
         let by_resource = rows.iter().map(|row| (row.gvr(), Arc::clone(row))).collect();
-        Self { rows, by_resource }
+        Self { version, rows, by_resource }
     }
 
     /// This catalog with other custom resources, all of them. Built-in ones stay, and are never hidden. Groups come in the order of their names,
@@ -242,13 +254,13 @@ impl Catalog {
             (row.group.clone(), Reverse(maturity(&row.version)), row.plural.clone())
         });
         rows.append(&mut custom);
-        Self::from_rows(rows)
+        Self::from_rows(self.version, rows)
     }
 
     /// This catalog without what is measured when it is read, such as metrics: that has no past.
     pub(crate) fn without_live_readings(&self) -> Self {
         let has_past = |row: &&Arc<Resource>| row.location.is_some() || !row.serves("list");
-        Self::from_rows(self.rows.iter().filter(has_past).cloned().collect())
+        Self::from_rows(self.version, self.rows.iter().filter(has_past).cloned().collect())
     }
 
     /// All rows; groups and their versions in upstream's order of preference.
@@ -293,7 +305,7 @@ fn owned(words: &[&str]) -> Vec<String> {
 }
 
 impl rows::Row {
-    fn resource(&self) -> Resource {
+    fn resource(&self, served: KubernetesVersion) -> Resource {
         let (group, version) = (self.group, self.version);
         let subresources = self.subresources.iter().map(|sub| Subresource {
             name: sub.name.into(),
@@ -329,7 +341,7 @@ impl rows::Row {
             columns: Vec::new(),
             deprecation: None,
             strategy: Particulars::Builtin(strategy),
-            schema: Schema::builtin(&GroupVersionKind::new(group, version, self.kind)),
+            schema: Schema::builtin_at(&GroupVersionKind::new(group, version, self.kind), served),
         }
     }
 }

@@ -1,4 +1,6 @@
-//! The built-in resources of Kubernetes v1.36 in the versions that are on by default, one row each.
+//! The built-in resources of Kubernetes v1.37 in the versions that are on by default, one row each.
+
+use api::KubernetesVersion;
 
 /// What discovery and the router know of a resource.
 pub(super) struct Row {
@@ -13,6 +15,8 @@ pub(super) struct Row {
     pub(super) subresources: &'static [Sub],
     /// Group and version of the stored form, where another than its own.
     pub(super) stored: Option<(&'static str, &'static str)>,
+    /// It is not served while an earlier version is emulated.
+    pub(super) since: KubernetesVersion,
 }
 
 /// A subresource; an empty kind is the kind of the resource itself.
@@ -48,11 +52,17 @@ impl Row {
         self.verbs = verbs;
         self
     }
+    const fn since(mut self, version: KubernetesVersion) -> Self {
+        self.since = version;
+        self
+    }
     const fn stored_as(mut self, group: &'static str, version: &'static str) -> Self {
         self.stored = Some((group, version));
         self
     }
 }
+
+const V1_37: KubernetesVersion = KubernetesVersion::V1_37;
 
 const ALL: &[&str] = &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 const NO_COLLECTION: &[&str] = &["create", "delete", "get", "list", "patch", "update", "watch"];
@@ -81,6 +91,7 @@ const fn row(
         verbs: ALL,
         subresources: &[],
         stored: None,
+        since: KubernetesVersion::OLDEST,
     }
 }
 const fn space(group: &'static str, version: &'static str, kind: &'static str, plural: &'static str) -> Row {

@@ -40,6 +40,7 @@ pub(crate) async fn current(core: &Core) -> Result<(), Status> {
     let cache = core.cache_of(GROUP, "v1", PLURAL).filter(|_| !known_bugs::is_on(Bug::K5));
     let Some(cache) = cache else { return Ok(()) };
     core.storage.be_current(&cache).await?;
+    core.follow_version();
     if settled(core).await { Ok(()) } else { Err(storage::behind()) }
 }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use api::{
-    GroupVersionKind, GroupVersionResource, Reason, Status,
+    GroupVersionKind, GroupVersionResource, KubernetesVersion, Reason, Status,
     objects::{Scope, Target},
 };
 use arc_swap::ArcSwap;
@@ -53,7 +53,7 @@ pub(crate) fn ports_location() -> StorageLocation {
 
 impl Core {
     pub(crate) fn new(storage: Storage, options: Options) -> Self {
-        let catalog = ArcSwap::from_pointee(Catalog::of(options.apis));
+        let catalog = ArcSwap::from_pointee(Catalog::of(options.apis, options.version.now()));
         Self {
             storage,
             options,
@@ -68,6 +68,17 @@ impl Core {
             past: past_state::Shared::default(),
             followed: watch::Sender::new(-1),
         }
+    }
+
+    /// Brings the built-in rows to the version that is to be served now, and returns it.
+    pub(crate) fn follow_version(&self) -> KubernetesVersion {
+        if self.catalog.load().version() != self.options.version.now() {
+            self.catalog.rcu(|catalog| {
+                let custom = catalog.rows().iter().filter(|row| row.is_custom()).cloned();
+                Catalog::of(self.options.apis, self.options.version.now()).with_custom(custom)
+            });
+        }
+        self.catalog.load().version()
     }
 
     /// Who decides what callers may do.

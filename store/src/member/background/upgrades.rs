@@ -17,22 +17,24 @@ use crate::machine::command::Command;
 
 /// As the leader, raises the level of the cluster when all members have known a higher one for
 /// [`upgrade_delay_s`](crate::Options::upgrade_delay_s). A cluster that this member has just founded does not wait,
-/// unless another member runs an older program.
+/// unless another member runs an older program. Nor does one whose hold file was removed: that ends the way back on purpose.
 #[boxed]
 pub async fn run(member: Handle, mut has_founded: bool) -> Result<(), Error> {
     let (machine, mut rise) = (member.machine().clone(), Rise::default());
     let mut ticks = interval(LEVEL_CHECK_INTERVAL);
+    let mut was_held = false;
     while machine.level() < machine.known_level() {
         ticks.tick().await;
         let hold = member.options().upgrade_hold_file.as_deref();
         let is_held = hold.is_some_and(|file| file.try_exists().unwrap_or(true));
+        was_held |= is_held;
         if is_held || !member.leadership_now().is_self {
             rise = Rise::default();
             continue;
         }
         let (known, awaited) = (known_levels(&member).await, rise.awaited());
         has_founded &= known.iter().flatten().all(|known| *known >= machine.known_level());
-        let delay = match has_founded {
+        let delay = match has_founded || was_held {
             true => Duration::ZERO,
             false => Duration::from_secs(member.options().upgrade_delay_s),
         };

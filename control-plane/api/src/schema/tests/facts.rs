@@ -159,10 +159,19 @@ fn enums_formats_and_descriptions_are_there() {
 #[test]
 fn loading_takes_milliseconds() {
     let begin = Instant::now();
-    let table = crate::schema::load::builtin();
+    let table = crate::schema::load::builtin(crate::KubernetesVersion::NEWEST);
     let took = begin.elapsed();
     println!("loading took {took:?}");
     assert!(table.kinds().count() > 0);
     // Unoptimised and on a busy machine; optimised code takes about a tenth.
     assert!(took < Duration::from_millis(500), "loading took {took:?}");
+}
+
+#[test]
+fn the_emulated_table_lacks_only_the_newer_fields() {
+    let (new, old) = (Table::builtin(), Table::builtin_at(crate::KubernetesVersion::V1_36));
+    assert!(new.types().map(|(id, ty)| (id, &ty.name)).eq(old.types().map(|(id, ty)| (id, &ty.name))));
+    let mount = new.by_name("io.k8s.api.core.v1.VolumeMount").unwrap();
+    assert!(new.field(mount, "bindMountOptions").is_some() && old.field(mount, "bindMountOptions").is_none());
+    assert_eq!(old.field(mount, "subPath").unwrap(), new.field(mount, "subPath").unwrap());
 }
