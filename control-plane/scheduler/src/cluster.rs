@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{Node as KubeNode, Taint};
 
 use crate::{
     census::Census,
-    devices::Devices,
+    devices::{Devices, extended::Providers},
     images::Images,
     pod::{HostPort, Pod, Requirements},
     resources::Resources,
@@ -33,6 +33,10 @@ pub struct Node {
     pub taints: Vec<Taint>,
     /// `spec.unschedulable`.
     pub unschedulable: bool,
+    /// `status.declaredFeatures`.
+    pub features: Vec<String>,
+    /// The extended resources that DeviceClasses provide. All nodes share it.
+    pub(crate) providers: Arc<Providers>,
     /// What pods may use in all.
     pub allocatable: Resources,
     /// How many pods it may run.
@@ -57,6 +61,11 @@ impl Node {
     /// What its pods ask for and are.
     pub fn requirements(&self) -> impl Iterator<Item = &Requirements> {
         self.pods.values().map(|pod| &*pod.requirements)
+    }
+
+    /// The DeviceClass whose devices stand for an extended resource here. What the node has itself comes first.
+    pub(crate) fn provider_of(&self, resource: &str) -> Option<&str> {
+        self.providers.get(resource).filter(|_| self.allocatable.get(resource) <= 0).map(String::as_str)
     }
 
     /// Adds a pod that it does not have yet.
@@ -131,6 +140,7 @@ pub struct Cluster {
     pub storage: Storage,
     /// Devices and the claims on them.
     pub devices: Devices,
+    providers: Arc<Providers>,
     /// The images on the nodes.
     pub images: Images,
     /// The selectors of Services and controllers.
@@ -189,7 +199,7 @@ impl Cluster {
         if let Some(slot) = self.slots.get(name) {
             return *slot;
         }
-        let node = Node { name: name.to_owned(), ..Node::default() };
+        let node = Node { name: name.to_owned(), providers: Arc::clone(&self.providers), ..Node::default() };
         let slot = match self.free.pop() {
             Some(slot) => {
                 self.nodes[slot] = node;
@@ -231,7 +241,9 @@ impl Cluster {
         let allocatable = Resources::read(allocatable);
         let pods_max = pods_max.map_or(0, Quantity::units);
         let unschedulable = spec.unschedulable.unwrap_or(false);
+        let features = status.and_then(|s| s.declared_features.as_deref()).unwrap_or_default();
         let same = entry.known
+            && entry.features == features
             && entry.labels == labels
             && entry.taints == taints
             && entry.allocatable == allocatable
@@ -244,11 +256,29 @@ impl Cluster {
         self.census.locate(slot, &labels);
         entry.labels = labels;
         entry.taints = taints;
+        entry.features = features.to_vec();
         entry.allocatable = allocatable;
         entry.pods_max = pods_max;
         entry.unschedulable = unschedulable;
         self.touch(slot);
         true
+    }
+
+    /// Tells the nodes which extended resources the DeviceClasses provide now.
+    pub(crate) fn update_providers(&mut self) {
+        let providers = self.devices.providers();
+        if *self.providers != providers {
+            self.providers = Arc::new(providers);
+            for slot in 0..self.nodes.len() {
+                self.nodes[slot].providers = Arc::clone(&self.providers);
+                self.touch(slot);
+            }
+        }
+    }
+
+    /// Whether a DeviceClass provides one of the pod's extended resources.
+    pub(crate) fn provides_to(&self, pod: &Pod) -> bool {
+        pod.shares.iter().any(|share| self.providers.contains_key(&share.resource))
     }
 
     /// A node went away. Its pods stay known until they go too.

@@ -45,3 +45,5 @@ pub const PRE_BIND_TIMEOUT: Duration = Duration::from_secs(60);
 pub const PRE_BINDING_MAX: usize = 4_096;
 /// Longest that a batch of bindings may take; then the outcome is unknown and the API's watch decides.
 pub const BIND_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time between two looks for a claim that the scheduler has created itself. The informer has it after a few milliseconds.
+pub(crate) const CREATED_POLL: Duration = Duration::from_millis(10);

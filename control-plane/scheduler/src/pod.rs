@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{
     Affinity, Pod as KubePod, PodResourceClaim, PodSpec, Toleration, TopologySpreadConstraint, Volume,
 };
 
-use crate::{profile, resources::Resources, workloads::Kind};
+use crate::{devices::extended::{self, Share}, plugins::node_declared_features, profile, resources::Resources, workloads::Kind};
 
 /// Reason of the condition of pods that had to make room.
 pub const PREEMPTED: &str = "PreemptionByScheduler";
@@ -87,6 +87,8 @@ pub struct Requirements {
     pub affinity: Affinity,
     /// What it tolerates.
     pub tolerations: Vec<Toleration>,
+    /// What its node must have declared.
+    pub features: Vec<&'static str>,
     /// How it must spread.
     pub spread: Vec<TopologySpreadConstraint>,
     /// Claims that it mounts. They do not change, and are judged for each pod anew.
@@ -101,7 +103,7 @@ pub struct Requirements {
     pub terminating: bool,
     /// Equal for pods that are judged alike.
     pub class: u64,
-    /// Equal for pods with equal requests, host ports, node selector, node affinity and tolerations.
+    /// Equal for pods with equal requests, host ports, node selector, node affinity, tolerations and features.
     pub local_class: u64,
 }
 
@@ -161,6 +163,10 @@ pub struct Pod {
     pub scheduler: String,
     /// Its ResourceClaims. They differ between pods of one class.
     pub device_claims: Vec<DeviceClaim>,
+    /// What its containers ask for of extended resources, while it has no node.
+    pub(crate) shares: Vec<Share>,
+    /// Whether its status names a claim for them. Its node will wait for that claim.
+    pub(crate) has_extended_claim: bool,
     /// What decides where it may go.
     pub requirements: Arc<Requirements>,
     /// What QueueSort said, while it waits for a node.
@@ -210,6 +216,8 @@ impl Pod {
                 .flatten()
                 .filter_map(|one| device_claim(pod, one))
                 .collect(),
+            shares: if spec.node_name.as_deref().is_none_or(str::is_empty) { extended::shares(spec) } else { Vec::new() },
+            has_extended_claim: status.is_some_and(|status| status.extended_resource_claim_status.is_some()),
             requirements: Arc::new(requirements(pod, spec, &namespace)),
             rank: 0,
             object: None,
@@ -272,6 +280,7 @@ fn requirements(pod: &KubePod, spec: &PodSpec, namespace: &str) -> Requirements 
         node_selector: spec.node_selector.clone().unwrap_or_default(),
         affinity: spec.affinity.clone().unwrap_or_default(),
         tolerations: spec.tolerations.clone().unwrap_or_default(),
+        features: node_declared_features::needed_by(spec),
         spread: spec.topology_spread_constraints.clone().unwrap_or_default(),
         claims: claims(pod, spec),
         controller,
@@ -328,6 +337,7 @@ fn local_class(requirements: &Requirements) -> u64 {
     requirements.scored.hash(&mut hasher);
     requirements.host_ports.hash(&mut hasher);
     requirements.node_selector.hash(&mut hasher);
+    requirements.features.hash(&mut hasher);
     requirements.affinity.node_affinity.as_ref().map(|affinity| format!("{affinity:?}")).hash(&mut hasher);
     for Toleration { effect, key, operator, toleration_seconds, value } in &requirements.tolerations {
         (effect, key, operator, toleration_seconds, value).hash(&mut hasher);

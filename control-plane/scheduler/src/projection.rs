@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::{
     api::core::v1::{
-        self, Affinity, ContainerPort, EphemeralVolumeSource, ImageVolumeSource,
+        self, Affinity, ContainerPort, ContainerRestartRule, PodExtendedResourceClaimStatus, EphemeralVolumeSource, ImageVolumeSource,
         PersistentVolumeClaimVolumeSource, PodCondition, PodResourceClaim, PodResourceClaimStatus,
         PodSchedulingGate, ResourceRequirements, Toleration, TopologySpreadConstraint,
     },
@@ -54,6 +54,7 @@ struct Container {
     ports: Option<Vec<ContainerPort>>,
     resources: Option<ResourceRequirements>,
     restart_policy: Option<String>,
+    restart_policy_rules: Option<Vec<ContainerRestartRule>>,
 }
 
 #[derive(Deserialize)]
@@ -70,6 +71,7 @@ struct Volume {
 struct Status {
     conditions: Option<Vec<PodCondition>>,
     container_statuses: Option<Vec<ContainerStatus>>,
+    extended_resource_claim_status: Option<PodExtendedResourceClaimStatus>,
     init_container_statuses: Option<Vec<ContainerStatus>>,
     nominated_node_name: Option<String>,
     phase: Option<String>,
@@ -118,8 +120,8 @@ impl From<Spec> for v1::PodSpec {
 }
 
 impl From<Container> for v1::Container {
-    fn from(Container { image, name, ports, resources, restart_policy }: Container) -> Self {
-        Self { image, name: name.unwrap_or_default(), ports, resources, restart_policy, ..Self::default() }
+    fn from(Container { image, name, ports, resources, restart_policy, restart_policy_rules }: Container) -> Self {
+        Self { image, name: name.unwrap_or_default(), ports, resources, restart_policy, restart_policy_rules, ..Self::default() }
     }
 }
 
@@ -135,6 +137,7 @@ impl From<Status> for v1::PodStatus {
         Self {
             conditions: status.conditions,
             container_statuses: converted(status.container_statuses),
+            extended_resource_claim_status: status.extended_resource_claim_status,
             init_container_statuses: converted(status.init_container_statuses),
             nominated_node_name: status.nominated_node_name,
             phase: status.phase,

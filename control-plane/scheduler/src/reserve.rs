@@ -18,7 +18,7 @@ use crate::{
     bind::Placed,
     devices::{Reservation, allocation},
     known::KnownPod,
-    limits::{CLAIM_RETRY, DEVICES_RECHECK, RELEASE_TIMEOUT},
+    limits::{CLAIM_RETRY, CREATED_POLL, DEVICES_RECHECK, RELEASE_TIMEOUT},
     pod::Pod,
 };
 
@@ -80,6 +80,12 @@ impl Reserver {
 
     /// One try. The inner error says why the reservation has become impossible.
     async fn write(&self, pod: &Pod, reservation: &mut Reservation) -> Result<Result<(), String>, Error> {
+        if let Some(extended) = reservation.extended.as_ref().filter(|_| reservation.uid.is_empty()) {
+            let Some(uid) = self.create(pod, &extended.claim).await? else {
+                return Ok(Err(format!("claim {} belongs to another pod", reservation.key)));
+            };
+            reservation.uid = uid;
+        }
         let key = &reservation.key;
         let mut claim: ResourceClaim = self.client.get(&key.namespace, &key.name).await?;
         if refs::uid(&claim) != reservation.uid || refs::is_terminating(&claim) {
@@ -116,7 +122,29 @@ impl Reserver {
             claim = self.write_status(&claim, status).await?;
         }
         reservation.latest = Some(Arc::new(claim));
+        if let Some(extended) = &reservation.extended {
+            let status = json!({"resourceClaimName": key.name, "requestMappings": extended.mappings});
+            let patch = json!({"metadata": {"uid": pod.uid}, "status": {"extendedResourceClaimStatus": status}});
+            // A conflict means that another pod has the name now, so trying again would not end.
+            match self.client.patch::<KubePod>(&pod.namespace, &pod.name, "status", PatchType::Merge, &patch).await {
+                Err(error) if error.is_conflict() => return Ok(Err(chain(&error))),
+                written => drop(written?),
+            }
+        }
         Ok(Ok(()))
+    }
+
+    /// Creates the claim of a pod's extended resources, and waits until the informer has it. Answers its UID, unless it is another's.
+    async fn create(&self, pod: &Pod, wanted: &ResourceClaim) -> Result<Option<String>, Error> {
+        let key = ObjectKey::of(&wanted.metadata);
+        let claim: ResourceClaim = match self.client.create(wanted).await {
+            Err(error) if error.is_already_exists() => self.client.get(&key.namespace, &key.name).await?,
+            created => created?,
+        };
+        while self.claims.revision() < refs::revision(&claim.metadata) {
+            tokio::time::sleep(CREATED_POLL).await;
+        }
+        Ok(refs::is_controlled_by(&claim.metadata, &pod.uid).then(|| refs::uid(&claim).to_owned()))
     }
 
     /// Whether the drivers are done with devices that must be attached or set up first.

@@ -182,6 +182,9 @@ impl Work {
             self.volumes_changed(&self.volumes_of(&placed));
             self.cluster.storage.settle(&placed.claims);
         }
+        // A claim that was just created must be known before its devices cease to be assumed.
+        let created = placed.devices.iter().filter(|one| one.extended.is_some()).map(|one| one.key.clone());
+        self.device_claims_changed(&created.collect());
         if self.cluster.devices.settle(&placed.devices) {
             self.devices_changed();
         }

@@ -193,10 +193,11 @@ fn resource_claim(registry: &Registry, name: &str, what: &Attributes) -> Decisio
     if what.verb != "get" || what.name.is_empty() || !what.subresource.is_empty() {
         return refuse("can only get individual resources of this type");
     }
-    // Claims that were made from a template are named in the status, which only the control plane writes.
+    // Claims that were made from a template or for extended resources are named in the status, which only the control plane writes.
     let made = |pod: &Value| {
         let statuses = pod.pointer("/status/resourceClaimStatuses").and_then(Value::as_array);
-        statuses.into_iter().flatten().any(|status| text(status, "/resourceClaimName") == what.name)
+        let extended = pod.pointer("/status/extendedResourceClaimStatus");
+        statuses.into_iter().flatten().chain(extended).any(|status| text(status, "/resourceClaimName") == what.name)
     };
     let found = any_pod(registry, name, &what.namespace, "", |pod| {
         names(pod, "resourceclaims", &what.name) || made(pod)

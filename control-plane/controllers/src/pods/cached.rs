@@ -10,7 +10,7 @@ use k8s_openapi::{
     Metadata, Resource,
     api::core::v1::{
         self, ContainerPort, EphemeralVolumeSource, NodeAffinity, PersistentVolumeClaimVolumeSource,
-        PodCondition, PodIP, PodResourceClaim, PodResourceClaimStatus, ResourceRequirements, Toleration,
+        PodCondition, PodIP, PodResourceClaim, PodExtendedResourceClaimStatus, PodResourceClaimStatus, ResourceRequirements, Toleration,
     },
     apimachinery::pkg::{
         api::resource::Quantity,
@@ -108,6 +108,7 @@ pub(crate) struct PodStatus {
     pub(crate) container_statuses: Option<List<ContainerStatus>>,
     pub(crate) init_container_statuses: Option<List<ContainerStatus>>,
     pub(crate) resource_claim_statuses: Option<Vec<PodResourceClaimStatus>>,
+    pub(crate) extended_resource_claim_status: Option<Box<PodExtendedResourceClaimStatus>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]

@@ -69,5 +69,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
 
 fn used_by(pod: &Pod) -> Vec<ObjectKey> {
     let names = plan::wanted(pod).iter().filter_map(|wanted| plan::claim_name(pod, wanted));
+    let extended = pod.status.as_ref().and_then(|status| status.extended_resource_claim_status.as_ref());
+    let names = names.chain(extended.map(|status| status.resource_claim_name.as_str()));
     names.map(|name| ObjectKey::new(refs::namespace(pod), name)).collect()
 }

@@ -1,4 +1,4 @@
-//! PodResizeValidator: a pod that runs cannot grow beyond its node.
+//! PodResizeValidator: a pod that runs cannot grow beyond its node, nor be resized in a way that the node has not declared.
 
 use api::{
     Status, meta,
@@ -9,7 +9,7 @@ use api::{
 use serde_json::Value;
 
 use super::{Operation, Request};
-use crate::strategy::rules::text;
+use crate::strategy::rules::{items, text};
 
 /// How an amount is written.
 type Count = fn(Quantity) -> i64;
@@ -30,12 +30,34 @@ pub(super) async fn check(request: &Request<'_>, pod: &Value) -> Result<(), Stat
     let Some(node) = request.find("", "nodes", "", name).await? else {
         return Err(request.forbid(&format!("node {name:?} not found")));
     };
-    let Some((kind, why)) = fault(&node.tree()?, pod) else { return Ok(()) };
+    let node = node.tree()?;
+    let lacking = request.old_object().map(|old| undeclared(&node, old, pod)).unwrap_or_default();
+    if !lacking.is_empty() {
+        let lacking = lacking.join(", ");
+        let why = format!("pod update requires features {lacking} which are not available on node {name:?}");
+        return Err(request.forbid(&why));
+    }
+    let Some((kind, why)) = fault(&node, pod) else { return Ok(()) };
     let mut status = request.forbid(&why);
     if let Some(details) = &mut status.details {
         details.causes.push(Cause { kind, message: String::new(), field: String::new() });
     }
     Err(status)
+}
+
+/// The features that this change needs and that the node lacks in `status.declaredFeatures` (KEP-5328).
+fn undeclared(node: &Value, old: &Value, new: &Value) -> Vec<&'static str> {
+    let differ = |old: &Value, new: &Value| old["resources"] != new["resources"];
+    let mut init = items(old["spec"].get("initContainers")).zip(items(new["spec"].get("initContainers")));
+    let needs = [
+        ("InPlacePodLevelResourcesVerticalScaling", differ(&old["spec"], &new["spec"])),
+        (
+            "InPlacePodVerticalScalingInitContainers",
+            init.any(|(old, new)| old["restartPolicy"] != "Always" && differ(old, new)),
+        ),
+    ];
+    let is_declared = |name: &str| items(node.pointer("/status/declaredFeatures")).any(|one| one == name);
+    needs.into_iter().filter(|(name, is_needed)| *is_needed && !is_declared(name)).map(|(name, _)| name).collect()
 }
 
 fn fault(node: &Value, pod: &Value) -> Option<(CauseType, String)> {
@@ -63,6 +85,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn an_init_container_is_resized_only_where_the_node_declares_that() {
+        const FEATURE: &str = "InPlacePodVerticalScalingInitContainers";
+        let pod = |policy: Option<&str>, cpu: &str| {
+            json!({"spec": {"initContainers": [{"restartPolicy": policy, "resources": {"requests": {"cpu": cpu}}}]}})
+        };
+        let (old, new) = (json!({}), json!({"status": {"declaredFeatures": [FEATURE]}}));
+        assert_eq!(undeclared(&old, &pod(None, "1"), &pod(None, "2")), [FEATURE]);
+        assert!(undeclared(&new, &pod(None, "1"), &pod(None, "2")).is_empty());
+        assert!(undeclared(&old, &pod(Some("Always"), "1"), &pod(Some("Always"), "2")).is_empty());
+    }
 
     #[test]
     fn a_pod_stays_within_its_node() {

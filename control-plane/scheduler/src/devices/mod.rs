@@ -11,6 +11,7 @@
 pub(crate) mod allocation;
 pub(crate) mod allocator;
 mod capacity;
+pub(crate) mod extended;
 mod pool;
 pub(crate) mod request;
 
@@ -24,6 +25,7 @@ use k8s_openapi::api::resource::v1::{AllocationResult, DeviceClass, ResourceClai
 
 use self::{
     capacity::Amounts,
+    extended::{ExtendedClaim, Providers},
     pool::{Pool, PoolId},
     request::Selectors,
 };
@@ -36,6 +38,8 @@ pub struct Reservation {
     pub(crate) allocation: Arc<AllocationResult>,
     /// The claim as the API last answered. The cache may not show that yet.
     pub(crate) latest: Option<Arc<ResourceClaim>>,
+    /// For the claim of the pod's extended resources. While `uid` is empty it has yet to be created.
+    pub(crate) extended: Option<Arc<ExtendedClaim>>,
 }
 
 impl Reservation {
@@ -46,6 +50,7 @@ impl Reservation {
             uid: refs::uid(claim).to_owned(),
             allocation,
             latest: None,
+            extended: None,
         }
     }
 }
@@ -90,7 +95,12 @@ impl Devices {
         }
     }
 
-    /// The same for a slice.
+    /// The class of each extended resource.
+    pub(crate) fn providers(&self) -> Providers {
+        extended::providers(self.classes.iter().map(|(name, class)| (name, &**class)))
+    }
+
+    /// A slice appeared, changed or, with `None`, went.
     pub(crate) fn put_slice(&mut self, name: &str, slice: Option<Arc<ResourceSlice>>) {
         if let Some(id) = self.slices.remove(name) {
             self.rebuild(&id, name, None);

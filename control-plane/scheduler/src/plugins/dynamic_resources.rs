@@ -13,6 +13,7 @@ use crate::{
     devices::{
         Devices, Reservation, allocation,
         allocator::{self, Allowance, Failure},
+        extended::ExtendedClaim,
         request::{Obstacle, Requests},
     },
     framework::{ClaimReservations, LastFilter, View},
@@ -38,14 +39,14 @@ pub(super) fn prepare_last<'a>(
     pod: &'a Pod,
     cluster: &'a Cluster,
 ) -> Result<Option<Box<dyn LastFilter + 'a>>, Obstacle> {
-    if pod.device_claims.is_empty() {
+    if pod.device_claims.is_empty() && !cluster.provides_to(pod) {
         return Ok(None);
     }
     Ok(Some(Box::new(DynamicResources::prepare(pod, &cluster.devices)?)))
 }
 
 pub(super) fn reserve(pod: &Pod, view: &View<'_>, claims: &mut ClaimReservations) -> bool {
-    if pod.device_claims.is_empty() {
+    if pod.device_claims.is_empty() && !view.cluster().provides_to(pod) {
         return true;
     }
     let plugin = DynamicResources::prepare(pod, &view.cluster().devices).ok();
@@ -100,6 +101,45 @@ impl<'a> DynamicResources<'a> {
         node: &Node,
         nodes: usize,
     ) -> Result<Result<Option<i64>, Reason>, Obstacle> {
+        let extended = ExtendedClaim::of(self.pod, node);
+        if extended.is_none() && self.pod.has_extended_claim {
+            return Ok(Err(Reason::unresolvable("resourceclaim not available on the node")));
+        }
+        match extended {
+            None => self.judge_claims(node, nodes),
+            Some(extended) => {
+                let mut with_it = self.with(&extended)?;
+                let judged = with_it.judge_claims(node, nodes);
+                (self.budget, self.stranded) = (with_it.budget, with_it.stranded);
+                judged
+            }
+        }
+    }
+
+    /// These claims and that of the extended resources, which an earlier attempt may have created. The budget moves there.
+    fn with<'b>(&mut self, extended: &'b ExtendedClaim) -> Result<DynamicResources<'b>, Obstacle>
+    where
+        'a: 'b,
+    {
+        let (mut allocated, mut unallocated): (Vec<_>, Vec<&'b ResourceClaim>) =
+            (self.allocated.clone(), self.unallocated.clone());
+        let (devices, key) = (self.devices, ObjectKey::of(&extended.claim.metadata));
+        if devices.claim(&key).is_some() {
+            let claim = find(self.pod, &DeviceClaim::Generated(key.name.clone()), devices);
+            let claim = claim.map_err(Obstacle::Unschedulable)?;
+            match devices.allocation(&key) {
+                Some(allocation) => allocated.push((claim, allocation)),
+                None => unallocated.push(&**claim),
+            }
+        } else {
+            unallocated.push(&extended.claim);
+        }
+        let requests = Requests::read(unallocated.clone(), devices)?;
+        let (budget, stranded) = (std::mem::take(&mut self.budget), self.stranded.take());
+        Ok(DynamicResources { pod: self.pod, devices, allocated, unallocated, requests, budget, stranded })
+    }
+
+    fn judge_claims(&mut self, node: &Node, nodes: usize) -> Result<Result<Option<i64>, Reason>, Obstacle> {
         let is_elsewhere = |allocation: &AllocationResult| {
             let nodes = allocation.node_selector.as_ref();
             nodes.is_some_and(|selector| !client::nodes::selects(selector, &node.name, &node.labels))
@@ -130,6 +170,14 @@ impl<'a> DynamicResources<'a> {
 
     /// What has to be written to the claims if the pod goes to this node; `None` if it does not fit there.
     pub(crate) fn decide(mut self, node: &Node) -> Option<Vec<Reservation>> {
+        let Some(extended) = ExtendedClaim::of(self.pod, node) else { return self.decide_claims(node) };
+        let mut reservations = self.with(&extended).ok()?.decide_claims(node)?;
+        let key = ObjectKey::of(&extended.claim.metadata);
+        reservations.iter_mut().find(|one| one.key == key)?.extended = Some(Arc::new(extended));
+        Some(reservations)
+    }
+
+    fn decide_claims(mut self, node: &Node) -> Option<Vec<Reservation>> {
         let choices =
             allocator::allocate(&self.requests, node, self.devices, SEARCH_STEPS_MAX, &mut self.budget)
                 .ok()?;

@@ -10,6 +10,7 @@ pub mod dynamic_resources;
 pub mod image_locality;
 pub mod inter_pod_affinity;
 pub mod node_affinity;
+pub(crate) mod node_declared_features;
 pub mod node_ports;
 pub mod node_unschedulable;
 pub mod resources_fit;
@@ -169,7 +170,7 @@ pub(crate) fn built_in() -> Vec<Arc<dyn SchedulerPlugin>> {
             binder: || Some(Arc::clone(&*default_binder::BINDER)),
             ..EMPTY
         },
-        BuiltIn { name: "NodeDeclaredFeatures", ..EMPTY },
+        BuiltIn { name: "NodeDeclaredFeatures", local: |_| Some(Box::new(node_declared_features::NodeDeclaredFeatures)), ..EMPTY },
         BuiltIn { name: "Coscheduling", permit: coscheduling::membership, ..EMPTY },
     ];
     all.into_iter().map(|plugin| Arc::new(plugin) as Arc<dyn SchedulerPlugin>).collect()

@@ -57,7 +57,9 @@ impl Local for ResourcesFit {
         if pods + 1 > node.pods_max {
             reasons.push(Reason::resolvable("Too many pods"));
         }
-        let extended = pod.requests.extended.keys().map(String::as_str).filter(|name| !self.is_ignored(name));
+        let extended = pod.requests.extended.keys().map(String::as_str);
+        // DynamicResources counts what a DeviceClass provides.
+        let extended = extended.filter(|name| !self.is_ignored(name) && node.provider_of(name).is_none());
         for name in ["cpu", "memory", "ephemeral-storage"].into_iter().chain(extended) {
             if reasons.len() >= crate::limits::INSUFFICIENT_REASONS_MAX {
                 return;

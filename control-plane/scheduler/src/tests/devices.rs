@@ -101,3 +101,36 @@ async fn a_pod_waits_for_its_device_to_be_attached_and_goes_elsewhere_if_that_fa
     report("m", "Attached").await;
     assert_eq!(api.bound("p").await, "m");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_class_provides_an_extended_resource_through_a_claim_of_the_pod() {
+    let api = with_device(json!({"name": "d"})).await;
+    let spec = json!({"containers": [{"name": "c", "resources": {"requests": {"gpu.io/gpu": "1"}}}]});
+    api.pod("p", spec.clone()).await;
+    api.event("FailedScheduling", "Insufficient gpu.io/gpu").await;
+    let named = json!({"spec": {"extendedResourceName": "gpu.io/gpu"}});
+    api.client.merge::<DeviceClass>("", "gpu", &named).await.unwrap();
+    assert_eq!(api.bound("p").await, "n");
+    let pod: Pod = api.client.get("ns", "p").await.unwrap();
+    let status = pod.status.unwrap().extended_resource_claim_status.unwrap();
+    let claim: ResourceClaim = api.client.get("ns", &status.resource_claim_name).await.unwrap();
+    let result = &allocation::results(allocation::of(&claim).unwrap())[0];
+    assert_eq!((&*result.device, &result.request), ("d", &status.request_mappings[0].request_name));
+    assert_eq!(allocation::consumers(&claim)[0].name, "p");
+
+    api.pod("q", spec).await;
+    api.event("FailedScheduling", "1 cannot allocate all claims").await;
+    write_status(&api, &status.resource_claim_name, json!({"allocation": null, "reservedFor": null})).await;
+    assert_eq!(api.bound("q").await, "n");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_waits_for_a_node_that_declares_what_it_needs() {
+    let api = Api::start().await;
+    let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [1]}});
+    api.pod("p", json!({"containers": [{"name": "c", "restartPolicyRules": [rule]}]})).await;
+    api.event("FailedScheduling", "didn't match Pod's required features").await;
+    let declared = json!({"status": {"declaredFeatures": ["RestartAllContainersOnContainerExits"]}});
+    api.client.patch::<Node>("", "n", "status", PatchType::Merge, &declared).await.unwrap();
+    assert_eq!(api.bound("p").await, "n");
+}

@@ -13,6 +13,7 @@ impl Work {
     pub(crate) fn device_classes_changed(&mut self, keys: &BTreeSet<ObjectKey>) {
         keys.iter()
             .for_each(|key| self.cluster.devices.put_class(&key.name, self.caches.device_classes.get(key)));
+        self.cluster.update_providers();
         self.devices_changed();
     }
 
@@ -46,7 +47,7 @@ impl Work {
     }
 
     pub(super) fn devices_changed(&mut self) {
-        self.help(|pod| !pod.device_claims.is_empty());
+        self.help(|pod| !pod.device_claims.is_empty() || !pod.shares.is_empty());
     }
 }
 
