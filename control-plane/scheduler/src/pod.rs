@@ -12,7 +12,13 @@ use k8s_openapi::api::core::v1::{
     Affinity, Pod as KubePod, PodResourceClaim, PodSpec, Toleration, TopologySpreadConstraint, Volume,
 };
 
-use crate::{devices::extended::{self, Share}, plugins::node_declared_features, profile, resources::Resources, workloads::Kind};
+use crate::{
+    devices::extended::{self, Share},
+    plugins::node_declared_features,
+    profile,
+    resources::Resources,
+    workloads::Kind,
+};
 
 /// Reason of the condition of pods that had to make room.
 pub const PREEMPTED: &str = "PreemptionByScheduler";
@@ -216,7 +222,11 @@ impl Pod {
                 .flatten()
                 .filter_map(|one| device_claim(pod, one))
                 .collect(),
-            shares: if spec.node_name.as_deref().is_none_or(str::is_empty) { extended::shares(spec) } else { Vec::new() },
+            shares: if spec.node_name.as_deref().is_none_or(str::is_empty) {
+                extended::shares(spec)
+            } else {
+                Vec::new()
+            },
             has_extended_claim: status.is_some_and(|status| status.extended_resource_claim_status.is_some()),
             requirements: Arc::new(requirements(pod, spec, &namespace)),
             rank: 0,

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::{
     api::core::v1::{
-        self, Affinity, ContainerPort, ContainerRestartRule, PodExtendedResourceClaimStatus, EphemeralVolumeSource, ImageVolumeSource,
-        PersistentVolumeClaimVolumeSource, PodCondition, PodResourceClaim, PodResourceClaimStatus,
-        PodSchedulingGate, ResourceRequirements, Toleration, TopologySpreadConstraint,
+        self, Affinity, ContainerPort, ContainerRestartRule, EphemeralVolumeSource, ImageVolumeSource,
+        PersistentVolumeClaimVolumeSource, PodCondition, PodExtendedResourceClaimStatus, PodResourceClaim,
+        PodResourceClaimStatus, PodSchedulingGate, ResourceRequirements, Toleration,
+        TopologySpreadConstraint,
     },
     apimachinery::pkg::{
         api::resource::Quantity,
@@ -120,8 +121,18 @@ impl From<Spec> for v1::PodSpec {
 }
 
 impl From<Container> for v1::Container {
-    fn from(Container { image, name, ports, resources, restart_policy, restart_policy_rules }: Container) -> Self {
-        Self { image, name: name.unwrap_or_default(), ports, resources, restart_policy, restart_policy_rules, ..Self::default() }
+    fn from(
+        Container { image, name, ports, resources, restart_policy, restart_policy_rules }: Container,
+    ) -> Self {
+        Self {
+            image,
+            name: name.unwrap_or_default(),
+            ports,
+            resources,
+            restart_policy,
+            restart_policy_rules,
+            ..Self::default()
+        }
     }
 }
 

@@ -124,9 +124,14 @@ impl Reserver {
         reservation.latest = Some(Arc::new(claim));
         if let Some(extended) = &reservation.extended {
             let status = json!({"resourceClaimName": key.name, "requestMappings": extended.mappings});
-            let patch = json!({"metadata": {"uid": pod.uid}, "status": {"extendedResourceClaimStatus": status}});
+            let patch =
+                json!({"metadata": {"uid": pod.uid}, "status": {"extendedResourceClaimStatus": status}});
             // A conflict means that another pod has the name now, so trying again would not end.
-            match self.client.patch::<KubePod>(&pod.namespace, &pod.name, "status", PatchType::Merge, &patch).await {
+            match self
+                .client
+                .patch::<KubePod>(&pod.namespace, &pod.name, "status", PatchType::Merge, &patch)
+                .await
+            {
                 Err(error) if error.is_conflict() => return Ok(Err(chain(&error))),
                 written => drop(written?),
             }

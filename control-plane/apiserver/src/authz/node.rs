@@ -197,7 +197,11 @@ fn resource_claim(registry: &Registry, name: &str, what: &Attributes) -> Decisio
     let made = |pod: &Value| {
         let statuses = pod.pointer("/status/resourceClaimStatuses").and_then(Value::as_array);
         let extended = pod.pointer("/status/extendedResourceClaimStatus");
-        statuses.into_iter().flatten().chain(extended).any(|status| text(status, "/resourceClaimName") == what.name)
+        statuses
+            .into_iter()
+            .flatten()
+            .chain(extended)
+            .any(|status| text(status, "/resourceClaimName") == what.name)
     };
     let found = any_pod(registry, name, &what.namespace, "", |pod| {
         names(pod, "resourceclaims", &what.name) || made(pod)

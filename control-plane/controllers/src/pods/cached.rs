@@ -10,7 +10,8 @@ use k8s_openapi::{
     Metadata, Resource,
     api::core::v1::{
         self, ContainerPort, EphemeralVolumeSource, NodeAffinity, PersistentVolumeClaimVolumeSource,
-        PodCondition, PodIP, PodResourceClaim, PodExtendedResourceClaimStatus, PodResourceClaimStatus, ResourceRequirements, Toleration,
+        PodCondition, PodExtendedResourceClaimStatus, PodIP, PodResourceClaim, PodResourceClaimStatus,
+        ResourceRequirements, Toleration,
     },
     apimachinery::pkg::{
         api::resource::Quantity,

@@ -57,7 +57,11 @@ fn undeclared(node: &Value, old: &Value, new: &Value) -> Vec<&'static str> {
         ),
     ];
     let is_declared = |name: &str| items(node.pointer("/status/declaredFeatures")).any(|one| one == name);
-    needs.into_iter().filter(|(name, is_needed)| *is_needed && !is_declared(name)).map(|(name, _)| name).collect()
+    needs
+        .into_iter()
+        .filter(|(name, is_needed)| *is_needed && !is_declared(name))
+        .map(|(name, _)| name)
+        .collect()
 }
 
 fn fault(node: &Value, pod: &Value) -> Option<(CauseType, String)> {
@@ -89,9 +93,7 @@ mod tests {
     #[test]
     fn an_init_container_is_resized_only_where_the_node_declares_that() {
         const FEATURE: &str = "InPlacePodVerticalScalingInitContainers";
-        let pod = |policy: Option<&str>, cpu: &str| {
-            json!({"spec": {"initContainers": [{"restartPolicy": policy, "resources": {"requests": {"cpu": cpu}}}]}})
-        };
+        let pod = |policy: Option<&str>, cpu: &str| json!({"spec": {"initContainers": [{"restartPolicy": policy, "resources": {"requests": {"cpu": cpu}}}]}});
         let (old, new) = (json!({}), json!({"status": {"declaredFeatures": [FEATURE]}}));
         assert_eq!(undeclared(&old, &pod(None, "1"), &pod(None, "2")), [FEATURE]);
         assert!(undeclared(&new, &pod(None, "1"), &pod(None, "2")).is_empty());

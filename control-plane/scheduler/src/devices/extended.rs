@@ -173,7 +173,8 @@ mod tests {
         let requests = made.claim.spec.unwrap().devices.unwrap().requests.unwrap();
         let counts: Vec<_> = requests.into_iter().map(|one| one.exactly.unwrap().count.unwrap()).collect();
         assert_eq!(counts, [1, 2, 1, 1]);
-        let users = made.mappings.iter().map(|one| format!("{} {}", one.container_name, &one.request_name[8..]));
+        let users =
+            made.mappings.iter().map(|one| format!("{} {}", one.container_name, &one.request_name[8..]));
         assert_eq!(users.collect::<Vec<_>>(), ["side 0", "init 1", "a 1", "init 2", "b 2", "b 3"]);
 
         node.allocatable.extended.insert("a.io/gpu".to_owned(), 1);

@@ -170,7 +170,11 @@ pub(crate) fn built_in() -> Vec<Arc<dyn SchedulerPlugin>> {
             binder: || Some(Arc::clone(&*default_binder::BINDER)),
             ..EMPTY
         },
-        BuiltIn { name: "NodeDeclaredFeatures", local: |_| Some(Box::new(node_declared_features::NodeDeclaredFeatures)), ..EMPTY },
+        BuiltIn {
+            name: "NodeDeclaredFeatures",
+            local: |_| Some(Box::new(node_declared_features::NodeDeclaredFeatures)),
+            ..EMPTY
+        },
         BuiltIn { name: "Coscheduling", permit: coscheduling::membership, ..EMPTY },
     ];
     all.into_iter().map(|plugin| Arc::new(plugin) as Arc<dyn SchedulerPlugin>).collect()
