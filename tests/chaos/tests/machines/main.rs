@@ -1,5 +1,7 @@
 //! Three servers and three nodes on machines that know only an address and a token, as docs/operations.md describes it.
 
+mod cable;
+mod clusterset;
 mod network;
 mod outages;
 

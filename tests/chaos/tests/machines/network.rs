@@ -5,26 +5,43 @@ use std::{
     fs::File,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    time::Duration,
 };
 
 use anyhow::{Context, ensure};
 use harness::{kontiki, program};
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::cable::Cable;
 
 /// The namespace of the bridge, in which people sit.
 const DESK: &str = "desk";
+
+/// Namespaces are named after the process, so it can have only one network at a time.
+static EXCLUSIVE: Mutex<()> = Mutex::new(());
 
 /// The machines, and what runs on them until this is dropped.
 pub struct Network {
     dir: tempfile::TempDir,
     machines: Vec<String>,
     running: BTreeMap<String, Child>,
+    /// The cables with a delay.
+    pub cables: Vec<Cable>,
+    _exclusive: MutexGuard<'static, ()>,
 }
 
 impl Network {
     /// Machines with these names, and these last bytes of their addresses in 192.0.2.0/24.
     pub fn new(machines: &[(&str, u8)]) -> anyhow::Result<Self> {
+        Self::with_delay(machines, Duration::ZERO)
+    }
+
+    /// The same with a delay in each direction of each cable. A packet between two machines passes two cables.
+    pub fn with_delay(machines: &[(&str, u8)], delay: Duration) -> anyhow::Result<Self> {
+        let _exclusive = EXCLUSIVE.lock();
         let dir = tempfile::Builder::new().prefix("kontiki-test-").tempdir()?;
-        let mut network = Self { dir, machines: Vec::new(), running: BTreeMap::new() };
+        let mut network =
+            Self { dir, machines: Vec::new(), running: BTreeMap::new(), cables: Vec::new(), _exclusive };
         network.add(DESK)?;
         network.ip(DESK, "link add switch type bridge")?;
         // A bridge without an address of its own changes it as ports come and go.
@@ -32,8 +49,16 @@ impl Network {
         network.ip(DESK, "addr add 192.0.2.250/24 dev switch")?;
         for (name, host) in machines {
             network.add(name)?;
-            network
-                .ip(DESK, &format!("link add {name} type veth peer name eth0 netns {}", namespace(name)))?;
+            if delay.is_zero() {
+                network.ip(
+                    DESK,
+                    &format!("link add {name} type veth peer name eth0 netns {}", namespace(name)),
+                )?;
+            } else {
+                network
+                    .cables
+                    .push(Cable::new([(&namespace(DESK), name), (&namespace(name), "eth0")], delay)?);
+            }
             network.ip(DESK, &format!("link set {name} master switch up"))?;
             network.ip(name, &format!("addr add 192.0.2.{host}/24 dev eth0"))?;
             network.ip(name, "link set eth0 up")?;
@@ -105,9 +130,13 @@ impl Network {
     /// Prints how the log of each machine ends.
     pub fn show_logs(&self) {
         for machine in &self.machines {
-            let log = std::fs::read_to_string(self.path(&format!("{machine}.log"))).unwrap_or_default();
-            let lines: Vec<&str> = log.lines().collect();
-            eprintln!("--- {machine}\n{}", lines[lines.len().saturating_sub(40)..].join("\n"));
+            let of_up = ["servers", "agents"].map(|kind| std::fs::read_dir(self.path(machine).join(kind)));
+            let of_up = of_up.into_iter().flatten().flatten().flatten().map(|entry| entry.path().join("log"));
+            for file in of_up.chain([self.path(&format!("{machine}.log"))]) {
+                let Ok(log) = std::fs::read_to_string(&file) else { continue };
+                let lines: Vec<&str> = log.lines().collect();
+                eprintln!("--- {}\n{}", file.display(), lines[lines.len().saturating_sub(40)..].join("\n"));
+            }
         }
     }
 }
@@ -121,7 +150,13 @@ impl Drop for Network {
         for machine in &self.machines {
             let is_node =
                 self.path(machine).join("options.json").exists() && !self.path(machine).join("left").exists();
-            let cleaned = if is_node { self.run(machine, "agent --clean-up") } else { Ok(String::new()) };
+            let cleaned = if self.path(machine).join("cluster.json").exists() {
+                self.run(machine, "down")
+            } else if is_node {
+                self.run(machine, "agent --clean-up")
+            } else {
+                Ok(String::new())
+            };
             let deleted = output(Command::new("ip").args(["netns", "del", &namespace(machine)]));
             if let Err(error) = cleaned.and(deleted) {
                 eprintln!("removing {machine}: {error:#}");
