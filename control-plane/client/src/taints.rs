@@ -10,7 +10,7 @@
 
 use k8s_openapi::api::{
     core::v1::{Taint, Toleration},
-    resource::v1::{DeviceTaint, DeviceToleration},
+    resource::v1::{DeviceTaint, DeviceTaintRule, DeviceToleration},
 };
 
 /// Whether one of the tolerations matches the taint of a node.
@@ -31,6 +31,15 @@ pub fn matches(toleration: &Toleration, taint: &Taint) -> bool {
 pub fn matches_device(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
     let DeviceToleration { key, operator, value, effect, .. } = toleration;
     fields_match([key, operator, value, effect], &taint.key, &taint.value, &taint.effect)
+}
+
+/// Whether a rule puts its taint on a device. An empty selector selects all devices, and a rule without one selects none.
+#[inline]
+pub fn selects_device(rule: &DeviceTaintRule, driver: &str, pool: &str, device: &str) -> bool {
+    rule.spec.device_selector.as_ref().is_some_and(|selector| {
+        let fields = [(&selector.driver, driver), (&selector.pool, pool), (&selector.device, device)];
+        fields.iter().all(|(wanted, name)| wanted.as_deref().is_none_or(|wanted| wanted == *name))
+    })
 }
 
 /// An empty key or effect of the toleration matches any, and an empty operator is `Equal`.

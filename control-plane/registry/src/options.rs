@@ -26,7 +26,7 @@ impl Apis {
     pub fn serves(self, group: &str, resource: &str) -> bool {
         const CORE: [&str; 6] =
             ["configmaps", "events", "namespaces", "resourcequotas", "secrets", "serviceaccounts"];
-        const GROUPS: [&str; 10] = [
+        const GROUPS: [&str; 11] = [
             "admissionregistration.k8s.io",
             "apiextensions.k8s.io",
             "apiregistration.k8s.io",
@@ -37,11 +37,12 @@ impl Apis {
             "events.k8s.io",
             "flowcontrol.apiserver.k8s.io",
             "rbac.authorization.k8s.io",
+            "storagemigration.k8s.io",
         ];
         match self {
             Self::Kubernetes => true,
             Self::Generic if group.is_empty() => CORE.contains(&resource),
-            Self::Generic => GROUPS.contains(&group),
+            Self::Generic => GROUPS.contains(&group) && resource != "podcertificaterequests",
         }
     }
 }

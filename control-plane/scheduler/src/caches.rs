@@ -1,13 +1,14 @@
 //! What the scheduler follows of the API.
 
-use client::{Informer, Informers, informer::Selection, typed::resource_of};
+use api::Reason;
+use client::{Client, Informer, Informers, informer::Selection, typed::resource_of};
 use k8s_openapi::api::{
     apps::v1::{ReplicaSet, StatefulSet},
     core::v1::{
         Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
     },
     policy::v1::PodDisruptionBudget,
-    resource::v1::{DeviceClass, ResourceClaim, ResourceSlice},
+    resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice},
     storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass},
 };
 
@@ -30,6 +31,8 @@ pub(crate) struct Caches {
     pub(crate) device_classes: Informer<DeviceClass>,
     pub(crate) device_claims: Informer<ResourceClaim>,
     pub(crate) slices: Informer<ResourceSlice>,
+    /// `wait_synced` does not wait for them: see [`Caches::wait_for_taint_rules`].
+    pub(crate) taint_rules: Informer<DeviceTaintRule>,
     pub(crate) workloads: [(Kind, Informer<Workload>); 4],
     /// Read when pods are to make room.
     pub(crate) budgets: Informer<PodDisruptionBudget>,
@@ -52,6 +55,7 @@ impl Caches {
             device_classes: informers.get(),
             device_claims: informers.get(),
             slices: informers.get(),
+            taint_rules: informers.separate().get::<DeviceTaintRule>().usually_absent(),
             workloads: [
                 (Kind::Service, resource_of::<Service>()),
                 (Kind::ReplicationController, resource_of::<ReplicationController>()),
@@ -60,6 +64,27 @@ impl Caches {
             ]
             .map(|(kind, resource)| (kind, informers.custom(&resource, Selection::default()))),
             budgets: informers.get(),
+        }
+    }
+
+    /// Waits until the DeviceTaintRules are known. While 1.36 is emulated there are none, and the scheduler may not list them.
+    pub(crate) fn wait_for_taint_rules(&self, client: Client) -> impl Future<Output = ()> + Send + use<> {
+        let rules = self.taint_rules.clone();
+        async move {
+            let forbidden = async {
+                while !client
+                    .list::<DeviceTaintRule>("", "")
+                    .await
+                    .is_err_and(|error| error.is(Reason::Forbidden))
+                {
+                    tokio::time::sleep(client::limits::SERVED_POLL).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = rules.wait_synced() => {}
+                () = forbidden => {}
+            }
         }
     }
 }

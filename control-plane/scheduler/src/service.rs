@@ -89,7 +89,7 @@ impl Plugin for Scheduling {
             .allow(READ, "policy", &["poddisruptionbudgets"])
             .allow(READ, "scheduling.x-k8s.io", &["podgroups"])
             .allow(READ, storage, &["storageclasses", "csinodes", "csidrivers", "csistoragecapacities"])
-            .allow(READ, devices, &["deviceclasses", "resourceclaims", "resourceslices"])
+            .allow(READ, devices, &["deviceclasses", "devicetaintrules", "resourceclaims", "resourceslices"])
             .allow(&["create"], "", &["pods/binding"])
             .allow(&["delete"], "", &["pods"])
             .allow(&["update"], "", &["pods/finalizers"])
@@ -110,9 +110,10 @@ impl Plugin for Scheduling {
     async fn run(&self, context: Context) -> Result<(), PluginError> {
         let mut work = Work::new(self.options.clone(), &context);
         let mut watched = work.watch_for_plugins();
+        let taint_rules = Box::pin(work.caches.wait_for_taint_rules(context.client.clone()));
         tokio::select! {
             () = context.shutdown.cancelled() => return Ok(()),
-            () = context.informers.wait_synced() => {}
+            _ = futures::future::join(context.informers.wait_synced(), taint_rules) => {}
         }
         let (mut pods, mut nodes) = (work.caches.pods.later_changes(), work.caches.nodes.later_changes());
         let mut namespaces = work.caches.namespaces.later_changes();
@@ -121,6 +122,7 @@ impl Plugin for Scheduling {
         let (mut classes, mut drivers) =
             (work.caches.classes.later_changes(), work.caches.drivers.later_changes());
         let mut provisioners = work.caches.provisioners.later_changes();
+        let mut taint_rules = work.caches.taint_rules.later_changes();
         let mut capacities = work.caches.capacities.later_changes();
         let (mut slices, mut device_classes) =
             (work.caches.slices.later_changes(), work.caches.device_classes.later_changes());
@@ -179,6 +181,7 @@ impl Plugin for Scheduling {
                 changed = provisioners.next_batch() => work.provisioners_changed(&changed),
                 changed = capacities.next_batch() => work.capacities_changed(&changed),
                 changed = device_classes.next_batch() => work.device_classes_changed(&changed),
+                _ = taint_rules.next_batch() => work.taint_rules_changed(),
                 changed = slices.next_batch() => work.slices_changed(&changed),
                 changed = device_claims.next_batch() => work.device_claims_changed(&changed),
                 changed = next_if_followed(&mut pod_groups) => work.pod_groups_changed(changed),

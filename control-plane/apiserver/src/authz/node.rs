@@ -20,6 +20,7 @@ pub fn governs(what: &Attributes) -> bool {
         (what.group.as_str(), what.resource.as_str()),
         ("", "nodes" | "pods" | "secrets" | "configmaps" | "serviceaccounts")
             | ("", "persistentvolumeclaims" | "persistentvolumes")
+            | ("certificates.k8s.io", "podcertificaterequests")
             | ("coordination.k8s.io", "leases")
             | ("storage.k8s.io", "csinodes" | "volumeattachments")
             | ("resource.k8s.io", "resourceclaims" | "resourceslices")
@@ -40,6 +41,7 @@ pub fn authorize(registry: &Registry, name: &str, what: &Attributes) -> Decision
         ("", "persistentvolumeclaims") => claim(registry, name, what),
         ("", "persistentvolumes") => volume(registry, name, what),
         ("", "serviceaccounts") => token(registry, name, what),
+        ("certificates.k8s.io", "podcertificaterequests") => own_certificate_requests(registry, name, what),
         ("coordination.k8s.io", "leases") => own_lease(name, what),
         ("storage.k8s.io", "csinodes") => own_named(name, what, "get create update patch delete"),
         ("storage.k8s.io", "volumeattachments") => own_attachment(registry, name, what),
@@ -90,6 +92,7 @@ const SHARED: &[(&str, &str, &str)] = &[
     ("authorization.k8s.io", "subjectaccessreviews", "create"),
     ("authorization.k8s.io", "localsubjectaccessreviews", "create"),
     ("certificates.k8s.io", "certificatesigningrequests", "create get list watch"),
+    ("certificates.k8s.io", "clustertrustbundles", "get list watch"),
 ];
 
 fn shared(what: &Attributes) -> Decision {
@@ -177,6 +180,19 @@ fn own_slices(registry: &Registry, name: &str, what: &Attributes) -> Decision {
         "list" | "watch" | "deletecollection" if selects_node(&what.field_selector, name) => allow(),
         "list" | "watch" | "deletecollection" => {
             refuse("can only list/watch/deletecollection resourceslices with spec.nodeName field selector")
+        }
+        _ => refuse(no_relationship(name)),
+    }
+}
+
+/// What is created is looked at by NodeRestriction.
+fn own_certificate_requests(registry: &Registry, name: &str, what: &Attributes) -> Decision {
+    match (what.verb.as_str(), what.subresource.as_str()) {
+        ("create", "") => allow(),
+        ("get", "") if node_of(registry, what).as_deref() == Some(name) => allow(),
+        ("list" | "watch", "") if selects_node(&what.field_selector, name) => allow(),
+        ("list" | "watch", "") => {
+            refuse("can only list/watch podcertificaterequests with spec.nodeName field selector")
         }
         _ => refuse(no_relationship(name)),
     }

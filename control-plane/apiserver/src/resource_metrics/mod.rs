@@ -31,7 +31,6 @@ use crate::{connect::node::NodeClient, request::Attributes};
 
 /// The API group.
 pub const GROUP: &str = "metrics.k8s.io";
-const API_VERSION: &str = "metrics.k8s.io/v1beta1";
 
 /// The resource metrics API: the nodes to scrape, and their last samples.
 pub struct ResourceMetrics {
@@ -61,7 +60,7 @@ pub async fn one(metrics: &ResourceMetrics, what: &Attributes) -> Result<Arc<Enc
     if found.is_empty() {
         return Err(not_found("", &what.resource, name));
     }
-    let measured = measured(metrics, &what.resource, &found).await;
+    let measured = measured(metrics, what, &found).await;
     measured.into_iter().next().ok_or_else(|| match what.resource.as_str() {
         "nodes" => not_found(GROUP, "nodemetrics", name),
         _ => not_found(GROUP, "podmetrics", &format!("{}/{name}", what.namespace)),
@@ -71,7 +70,7 @@ pub async fn one(metrics: &ResourceMetrics, what: &Attributes) -> Result<Arc<Enc
 /// What all selected nodes or pods use, as far as that is known.
 pub async fn many(metrics: &ResourceMetrics, what: &Attributes) -> Result<Vec<Arc<Encoded>>, Status> {
     let found = selected(metrics, what, &what.field_selector, &what.label_selector).await?;
-    Ok(measured(metrics, &what.resource, &found).await)
+    Ok(measured(metrics, what, &found).await)
 }
 
 /// The same for callers that do not speak HTTP: an object or a list.
@@ -83,7 +82,7 @@ pub async fn read(metrics: &ResourceMetrics, what: &Attributes) -> Result<Bytes,
     let texts: Result<Vec<Box<RawValue>>, _> =
         items.iter().map(|item| serde_json::from_slice(&item.json.bytes())).collect();
     let kind = if what.resource == "nodes" { "NodeMetricsList" } else { "PodMetricsList" };
-    let head = json!({"kind": kind, "apiVersion": API_VERSION, "metadata": {}}).to_string();
+    let head = json!({"kind": kind, "apiVersion": api_version(what), "metadata": {}}).to_string();
     let items = serde_json::to_string(&texts.map_err(Status::internal)?).map_err(Status::internal)?;
     // The list takes the place of the brace that ends the head.
     Ok(format!("{},\"items\":{items}}}", &head[..head.len() - 1]).into())
@@ -112,7 +111,17 @@ fn node_of<'a>(resource: &str, object: &'a Encoded) -> &'a str {
     if resource == "nodes" { &object.name } else { object.fields.get("spec.nodeName").unwrap_or_default() }
 }
 
-async fn measured(metrics: &ResourceMetrics, resource: &str, selected: &[Arc<Encoded>]) -> Vec<Arc<Encoded>> {
+/// The versions `v1` and `v1beta1` differ in nothing else.
+fn api_version(what: &Attributes) -> String {
+    format!("{GROUP}/{}", what.version)
+}
+
+async fn measured(
+    metrics: &ResourceMetrics,
+    what: &Attributes,
+    selected: &[Arc<Encoded>],
+) -> Vec<Arc<Encoded>> {
+    let resource = what.resource.as_str();
     metrics.samples.forget_old();
     let nodes: BTreeSet<&str> =
         selected.iter().map(|object| node_of(resource, object)).filter(|node| !node.is_empty()).collect();
@@ -121,11 +130,12 @@ async fn measured(metrics: &ResourceMetrics, resource: &str, selected: &[Arc<Enc
     let windows: HashMap<&str, Window> = join_all(looks).await.into_iter().flatten().collect();
     let object = |of: &Arc<Encoded>| {
         let window = windows.get(node_of(resource, of))?;
-        let usage = match resource {
+        let mut usage = match resource {
             "nodes" => window.of_node(),
             _ => window.of_pod(&of.namespace, &of.name),
-        };
-        Some(encoded(of, usage?))
+        }?;
+        usage["apiVersion"] = api_version(what).into();
+        Some(encoded(of, usage))
     };
     selected.iter().filter_map(object).collect()
 }

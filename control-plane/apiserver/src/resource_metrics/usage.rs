@@ -6,10 +6,7 @@ use api::quantity::Quantity;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{
-    API_VERSION,
-    exposition::{Point, Sample},
-};
+use super::exposition::{Point, Sample};
 
 /// A container must have run this long to be measured from its start, as in metrics-server: the first seconds are not like the others.
 const FRESH_MS_MIN: i64 = 10_000;
@@ -60,7 +57,7 @@ impl Used {
 }
 
 fn object(kind: &str, used: Used, field: &str, value: Value) -> Value {
-    json!({"kind": kind, "apiVersion": API_VERSION, "timestamp": time(used.until_ms),
+    json!({"kind": kind, "timestamp": time(used.until_ms),
         "window": api::duration::format(Duration::from_millis(used.until_ms.abs_diff(used.from_ms))), field: value})
 }
 
@@ -130,7 +127,7 @@ mod tests {
         let (before, last) =
             (sample(10_000, &[("a", 1.0), ("b", 2.0)]), sample(75_250, &[("a", 1.0), ("b", 67.25)]));
         let window = Window { before, last };
-        let expect = json!({"kind": "PodMetrics", "apiVersion": "metrics.k8s.io/v1beta1",
+        let expect = json!({"kind": "PodMetrics",
             "timestamp": "1970-01-01T00:01:15Z", "window": "1m5.25s", "containers": [
                 {"name": "a", "usage": {"cpu": "0", "memory": "2Ki"}},
                 {"name": "b", "usage": {"cpu": "1", "memory": "2Ki"}}]});

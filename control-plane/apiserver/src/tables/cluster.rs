@@ -21,8 +21,35 @@ pub(super) const TABLES: Tables = &[
     ("", "componentstatuses", COMPONENTS),
     ("resource.k8s.io", "resourceclaims", CLAIMS),
     ("resource.k8s.io", "resourceslices", SLICES),
+    ("resource.k8s.io", "devicetaintrules", TAINT_RULES),
+    ("storagemigration.k8s.io", "storageversionmigrations", MIGRATIONS),
     ("metrics.k8s.io", "nodes", USAGE),
     ("metrics.k8s.io", "pods", USAGE),
+];
+
+const TAINT_RULES: &[Column] = &[
+    NAME,
+    column("Key", "The key of the taint.", |row| text(row.object, "/spec/taint/key").into()),
+    column("Value", "The value of the taint.", |row| text(row.object, "/spec/taint/value").into()),
+    column("Effect", "The effect of the taint.", |row| text(row.object, "/spec/taint/effect").into()),
+    column("TimeAdded", "How long the taint has had its effect.", |row| {
+        cell::since(row, text(row.object, "/spec/taint/timeAdded")).into()
+    }),
+    AGE,
+];
+
+const MIGRATIONS: &[Column] = &[
+    NAME,
+    column("Resource", "The resource that is migrated.", |row| {
+        let (resource, group) =
+            (text(row.object, "/spec/resource/resource"), text(row.object, "/spec/resource/group"));
+        format!("{resource}.{group}").trim_end_matches('.').into()
+    }),
+    column("Status", "How far the migration is.", |row| {
+        let state =
+            ["Succeeded", "Failed", "Running"].into_iter().find(|kind| cell::condition(row.object, kind));
+        state.unwrap_or("Pending").into()
+    }),
 ];
 
 /// As metrics-server shows them.

@@ -20,12 +20,35 @@ pub(super) const TABLES: Tables = &[
     ("policy", "poddisruptionbudgets", BUDGETS),
     ("scheduling.k8s.io", "priorityclasses", PRIORITIES),
     ("certificates.k8s.io", "certificatesigningrequests", SIGNING_REQUESTS),
+    ("certificates.k8s.io", "clustertrustbundles", &[NAME, SIGNER]),
+    ("certificates.k8s.io", "podcertificaterequests", POD_CERTIFICATE_REQUESTS),
     (ADMISSION, "mutatingwebhookconfigurations", WEBHOOKS),
     (ADMISSION, "validatingwebhookconfigurations", WEBHOOKS),
     (ADMISSION, "validatingadmissionpolicies", POLICIES),
     (ADMISSION, "validatingadmissionpolicybindings", POLICY_BINDINGS),
     (FLOW, "flowschemas", FLOW_SCHEMAS),
     (FLOW, "prioritylevelconfigurations", PRIORITY_LEVELS),
+];
+
+const SIGNER: Column =
+    column("SignerName", "The signer.", |row| cell::or_none(text(row.object, "/spec/signerName")).into());
+
+const POD_CERTIFICATE_REQUESTS: &[Column] = &[
+    NAME,
+    column("PodName", "The pod that gets the certificate.", |row| text(row.object, "/spec/podName").into()),
+    column("ServiceAccountName", "The pod's service account.", |row| {
+        text(row.object, "/spec/serviceAccountName").into()
+    }),
+    column("NodeName", "The pod's node.", |row| text(row.object, "/spec/nodeName").into()),
+    SIGNER,
+    column("State", "Pending, Issued, Denied or Failed.", |row| {
+        let outcome =
+            ["Issued", "Denied", "Failed"].into_iter().find(|kind| cell::condition(row.object, kind));
+        outcome.unwrap_or("Pending").into()
+    }),
+    wide("UnverifiedUserAnnotations", "What the pod's author tells the signer.", |row| {
+        cell::labels(row.object.pointer("/spec/unverifiedUserAnnotations")).into()
+    }),
 ];
 
 const BINDINGS: &[Column] = &[

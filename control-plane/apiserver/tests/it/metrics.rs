@@ -26,6 +26,9 @@ async fn what_pods_and_nodes_use_is_measured_when_somebody_asks() {
     );
     let node = admin.get(&format!("{METRICS}/nodes/n1")).await.json();
     assert_eq!(node["usage"], json!({"cpu": "250m", "memory": "4Ki"}));
+    let stable = admin.get("/apis/metrics.k8s.io/v1/nodes/n1").await.json();
+    assert_eq!([&node["apiVersion"], &stable["apiVersion"]], ["metrics.k8s.io/v1beta1", "metrics.k8s.io/v1"]);
+    assert_eq!(stable["usage"], node["usage"]);
     assert_eq!(admin.get(&format!("{METRICS}/pods?labelSelector=x")).await.json()["items"], json!([]));
     let missing = admin.get(&format!("{METRICS}/namespaces/default/pods/none")).await;
     assert_eq!((missing.code.as_u16(), missing.message().as_str()), (404, "pods \"none\" not found"));

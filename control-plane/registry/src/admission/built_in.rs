@@ -48,6 +48,7 @@ built_in! {
     RuntimeClass,
     CertificateApproval,
     CertificateSigning,
+    ClusterTrustBundleAttest,
     CertificateSubjectRestriction,
     DefaultIngressClass,
     DenyServiceExternalIPs,
@@ -76,6 +77,7 @@ impl AdmissionPlugin for BuiltIn {
                 | Self::NodeRestriction
                 | Self::CertificateApproval
                 | Self::CertificateSigning
+                | Self::ClusterTrustBundleAttest
                 | Self::CertificateSubjectRestriction
                 | Self::CertificateRevocation
                 | Self::ResourceClaimAuthorization
@@ -109,7 +111,13 @@ impl AdmissionPlugin for BuiltIn {
             Self::DefaultStorageClass | Self::PersistentVolumeClaimResize => writes("persistentvolumeclaims"),
             Self::StorageObjectInUseProtection => stores && creates,
             Self::CertificateApproval => writes_signing_request("approval"),
-            Self::CertificateSigning => writes_signing_request("status"),
+            Self::CertificateSigning => {
+                writes_signing_request("status")
+                    || stores && request.is_for("certificates.k8s.io", "podcertificaterequests")
+            }
+            Self::ClusterTrustBundleAttest => {
+                stores && request.is_for("certificates.k8s.io", "clustertrustbundles")
+            }
             Self::CertificateSubjectRestriction => writes_signing_request(""),
             Self::DefaultIngressClass => stores && request.is_for("networking.k8s.io", "ingresses"),
             Self::DenyServiceExternalIPs => writes("services"),
@@ -161,6 +169,7 @@ impl AdmissionPlugin for BuiltIn {
             Self::CertificateApproval | Self::CertificateSigning | Self::CertificateSubjectRestriction => {
                 certificates::check(request, object)
             }
+            Self::ClusterTrustBundleAttest => certificates::check_attestation(request, object),
             Self::DenyServiceExternalIPs => external_ips::check(request, object),
             Self::PodResizeValidator => pod_resize::check(request, object).await,
             Self::CertificateRevocation => certificates::check_revocation(request),
@@ -179,5 +188,6 @@ async fn restrict_node(request: &Request<'_>, object: &Value) -> Result<(), Stat
     }
     node_restriction::check(request, request.stores_object().then_some(object))?;
     node_restriction::check_registration(request).await?;
+    node_restriction::check_pod_certificate(request, object).await?;
     node_restriction::check_departure_record(request).await
 }

@@ -1,12 +1,12 @@
-//! CertificateApproval, CertificateSigning and CertificateSubjectRestriction: who may decide about requests for
-//! certificates, and what nobody may ask for.
+//! CertificateApproval, CertificateSigning, ClusterTrustBundleAttest and CertificateSubjectRestriction: who may speak for a signer,
+//! and what nobody may ask for.
 
-use api::{Status, certificates::SigningRequest, revocation};
+use api::{Status, certificates::SigningRequest, revocation, status::Cause};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::Value;
 
 use super::{Operation, Request};
-use crate::strategy::rules::text;
+use crate::strategy::rules::{same, text};
 
 const GROUP: &str = "certificates.k8s.io";
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
@@ -14,6 +14,9 @@ pub(super) const MASTERS: &str = "system:masters";
 
 /// Checks a write of a signing request.
 pub(super) fn check(request: &Request<'_>, new: &Value) -> Result<(), Status> {
+    if request.is_for(GROUP, "podcertificaterequests") {
+        return check_pod_request(request, new);
+    }
     if request.resource().group != GROUP || request.resource().plural != "certificatesigningrequests" {
         return Ok(());
     }
@@ -29,6 +32,36 @@ pub(super) fn check(request: &Request<'_>, new: &Value) -> Result<(), Status> {
         }
         _ => Ok(()),
     }
+}
+
+/// Upstream reports this as a validation error.
+fn check_pod_request(request: &Request<'_>, new: &Value) -> Result<(), Status> {
+    let Some(old) = request.old_object() else { return Ok(()) };
+    let signer = text(old, "/spec/signerName");
+    if same(old.get("status"), new.get("status")) || is_permitted(request, "sign", signer) {
+        return Ok(());
+    }
+    let why = format!("User {:?} is not permitted to \"sign\" for signer {signer:?}", request.user().user);
+    Err(Status::invalid(
+        GROUP,
+        "PodCertificateRequest",
+        request.name(),
+        vec![Cause::forbidden("spec.signerName", &why)],
+    ))
+}
+
+/// Checks a write of a ClusterTrustBundle. Pods select bundles by label, so labels count as content; owners and finalizers do not.
+pub(super) fn check_attestation(request: &Request<'_>, new: &Value) -> Result<(), Status> {
+    let signer = text(new, "/spec/signerName");
+    let is_unchanged = request.old_object().is_some_and(|old| {
+        ["/spec", "/metadata/labels", "/metadata/annotations"]
+            .iter()
+            .all(|part| same(old.pointer(part), new.pointer(part)))
+    });
+    if signer.is_empty() || is_unchanged || is_permitted(request, "attest", signer) {
+        return Ok(());
+    }
+    Err(request.forbid(&format!("user not permitted to attest for signerName {signer:?}")))
 }
 
 /// The right to write ConfigMaps, which many have, is not enough to lock administrators out or to let revoked certificates in again.
@@ -57,10 +90,14 @@ fn restrict_subject(request: &Request<'_>, new: &Value) -> Result<(), Status> {
 }
 
 /// Rights are given for a signer, or for all signers of a domain.
-fn require(request: &Request<'_>, verb: &str, signer: &str) -> Result<(), Status> {
+fn is_permitted(request: &Request<'_>, verb: &str, signer: &str) -> bool {
     let all = format!("{}/*", signer.split('/').next().unwrap_or_default());
     let may = |name: &str| request.is_allowed(verb, GROUP, "signers", "", name);
-    if request.user().groups.iter().any(|group| group == MASTERS) || may(signer) || may(&all) {
+    request.user().groups.iter().any(|group| group == MASTERS) || may(signer) || may(&all)
+}
+
+fn require(request: &Request<'_>, verb: &str, signer: &str) -> Result<(), Status> {
+    if is_permitted(request, verb, signer) {
         return Ok(());
     }
     Err(request.forbid(&format!("user not permitted to {verb} requests with signerName {signer:?}")))

@@ -93,6 +93,55 @@ pub(super) async fn check_registration(request: &Request<'_>) -> Result<(), Stat
     )))
 }
 
+/// Signers believe what a PodCertificateRequest says of its pod. So a node may ask only for a pod that it runs, and only the signers
+/// that the pod names.
+pub(super) async fn check_pod_certificate(request: &Request<'_>, new: &Value) -> Result<(), Status> {
+    let Some(node) = node_of(request) else { return Ok(()) };
+    if !request.is_for("certificates.k8s.io", "podcertificaterequests") {
+        return Ok(());
+    }
+    let spec = &new["spec"];
+    if request.operation() != Operation::Create || text(spec, "/nodeName") != node {
+        return Err(request
+            .forbid(&format!("node {node:?} can only create requests with spec.nodeName set to itself")));
+    }
+    let namespace = request.namespace();
+    for (of, resource, namespace) in
+        [("node", "nodes", ""), ("serviceAccount", "serviceaccounts", namespace), ("pod", "pods", namespace)]
+    {
+        let (name, uid) = (text(spec, &format!("/{of}Name")), text(spec, &format!("/{of}UID")));
+        let Some(found) = request.find("", resource, namespace, name).await?.filter(|found| found.uid == uid)
+        else {
+            return Err(request.forbid(&format!("there is no {of} {name:?} with the UID {uid:?}")));
+        };
+        if of == "pod" {
+            let pod: Value = serde_json::from_slice(&found.json.bytes()).map_err(Status::internal)?;
+            if let Some(why) = foreign_pod(spec, &pod) {
+                return Err(request.forbid(&format!("pod {name:?} {why}")));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Why the spec of a PodCertificateRequest does not fit its pod.
+fn foreign_pod(spec: &Value, pod: &Value) -> Option<&'static str> {
+    let differs = |field: &str| pod["spec"][field] != spec[field];
+    let mut sources =
+        items(pod.at("/spec/volumes")).flat_map(|volume| items(volume.at("/projected/sources")));
+    if differs("nodeName") {
+        Some("is not running on the node named in the PodCertificateRequest")
+    } else if references::is_mirror(pod) {
+        Some("is a mirror pod")
+    } else if differs("serviceAccountName") {
+        Some("has another service account")
+    } else if !sources.any(|source| source["podCertificate"]["signerName"] == spec["signerName"]) {
+        Some("has no podCertificate volume for this signer")
+    } else {
+        None
+    }
+}
+
 /// A ConfigMap with the name of a node takes all rights from that node, and deleting it gives them back. So both take the right to delete the
 /// Node, whoever asks. Records have no data, which tells them from the ConfigMaps that add-ons keep in every namespace.
 pub(super) async fn check_departure_record(request: &Request<'_>) -> Result<(), Status> {

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::Catalog;
 
 /// Groups, and how much they are preferred over others; upstream's numbers.
-const GROUPS: [(&str, i64); 22] = [
+const GROUPS: [(&str, i64); 23] = [
     ("", 18_000),
     ("apps", 17_800),
     ("events.k8s.io", 17_750),
@@ -27,6 +27,7 @@ const GROUPS: [(&str, i64); 22] = [
     ("resource.k8s.io", 16_200),
     ("flowcontrol.apiserver.k8s.io", 16_100),
     ("internal.apiserver.k8s.io", 16_000),
+    ("storagemigration.k8s.io", 15_800),
     ("metrics.k8s.io", 100),
 ];
 

@@ -200,6 +200,10 @@ pub(super) static ROWS: &[Row] = &[
     cluster("certificates.k8s.io", "v1", "CertificateSigningRequest", "certificatesigningrequests")
         .short(&["csr"])
         .subs(&[own("approval", WRITE), own("status", WRITE)]),
+    cluster("certificates.k8s.io", "v1", "ClusterTrustBundle", "clustertrustbundles").since(V1_37),
+    space("certificates.k8s.io", "v1", "PodCertificateRequest", "podcertificaterequests")
+        .subs(STATUS)
+        .since(V1_37),
     space(NET, "v1", "Ingress", "ingresses").short(&["ing"]).subs(STATUS),
     cluster(NET, "v1", "IngressClass", "ingressclasses"),
     cluster(NET, "v1", "IPAddress", "ipaddresses").short(&["ip"]),
@@ -237,12 +241,18 @@ pub(super) static ROWS: &[Row] = &[
     cluster("node.k8s.io", "v1", "RuntimeClass", "runtimeclasses"),
     space("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices"),
     cluster(DRA, "v1", "DeviceClass", "deviceclasses"),
+    cluster(DRA, "v1", "DeviceTaintRule", "devicetaintrules").subs(STATUS).since(V1_37),
     space(DRA, "v1", "ResourceClaim", "resourceclaims").subs(STATUS),
     space(DRA, "v1", "ResourceClaimTemplate", "resourceclaimtemplates"),
     cluster(DRA, "v1", "ResourceSlice", "resourceslices"),
     cluster(FLOW, "v1", "FlowSchema", "flowschemas").subs(STATUS),
     cluster(FLOW, "v1", "PriorityLevelConfiguration", "prioritylevelconfigurations").subs(STATUS),
+    cluster("storagemigration.k8s.io", "v1", "StorageVersionMigration", "storageversionmigrations")
+        .subs(STATUS)
+        .since(V1_37),
     // Measured when somebody asks. An extension server may take this group over.
+    cluster("metrics.k8s.io", "v1", "NodeMetrics", "nodes").verbs(READ).since(V1_37),
+    space("metrics.k8s.io", "v1", "PodMetrics", "pods").verbs(READ).since(V1_37),
     cluster("metrics.k8s.io", "v1beta1", "NodeMetrics", "nodes").verbs(READ),
     space("metrics.k8s.io", "v1beta1", "PodMetrics", "pods").verbs(READ),
 ];

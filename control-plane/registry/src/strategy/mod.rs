@@ -13,8 +13,10 @@ use crate::{Caller, Options};
 
 mod admission_policy;
 mod autoscaler;
+mod certificates;
 mod claim_spec;
 pub(crate) mod claims;
+mod conditions;
 mod config;
 mod container;
 mod cronjob;
@@ -44,6 +46,7 @@ pub(crate) mod service_cidr;
 mod signing_request;
 mod storage;
 mod storage_driver;
+mod storage_migration;
 mod sysctl;
 mod warnings;
 pub(crate) mod webhook;
@@ -349,6 +352,10 @@ pub fn of(group: &str, plural: &str) -> &'static dyn Strategy {
         ("networking.k8s.io", "ipaddresses") => &misc::IpAddress,
         ("networking.k8s.io", "servicecidrs") => &service_cidr::ServiceCidr,
         ("certificates.k8s.io", "certificatesigningrequests") => &signing_request::SigningRequest,
+        ("certificates.k8s.io", "clustertrustbundles") => &certificates::TrustBundle,
+        ("certificates.k8s.io", "podcertificaterequests") => &certificates::PodRequest,
+        ("storagemigration.k8s.io", "storageversionmigrations") => &storage_migration::Migration,
+        ("resource.k8s.io", "devicetaintrules") => &devices::DeviceTaintRule,
         ("storage.k8s.io", "storageclasses") => &storage::StorageClass,
         ("storage.k8s.io", "volumeattributesclasses") => &storage::VolumeAttributesClass,
         ("storage.k8s.io", "csidrivers") => &storage_driver::CsiDriver,

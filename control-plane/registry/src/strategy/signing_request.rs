@@ -102,7 +102,7 @@ impl Strategy for SigningRequest {
             causes.push(Cause::invalid("spec.request", &request.into(), &why.to_string()));
         }
         usages(object, causes);
-        signer(text(object, "/spec/signerName"), causes);
+        signer("spec.signerName", text(object, "/spec/signerName"), causes);
         let lifetime = object.pointer("/spec/expirationSeconds").filter(|value| !value.is_null());
         if let Some(value) = lifetime.filter(|value| value.as_i64().is_none_or(|s| s < LIFETIME_MIN_S)) {
             let why = "may not specify a duration less than 600 seconds (10 minutes)";
@@ -178,8 +178,7 @@ fn usages(object: &Value, causes: &mut Vec<Cause>) {
 }
 
 /// `domain/path`, both of names separated by dots.
-fn signer(name: &str, causes: &mut Vec<Cause>) {
-    let path = "spec.signerName";
+pub(super) fn signer(path: &str, name: &str, causes: &mut Vec<Cause>) {
     let mut invalid = |value: &str, why: &str| causes.push(Cause::invalid(path, &value.into(), why));
     match (name, name.split_once('/')) {
         ("", _) => causes.push(Cause::required(path, "")),
@@ -248,7 +247,7 @@ mod tests {
             ("Example.com/own", 1),
             (LEGACY_SIGNER, 1),
         ] {
-            assert_eq!(faults(|causes| signer(name, causes)).len(), expect, "{name:?}");
+            assert_eq!(faults(|causes| signer("spec.signerName", name, causes)).len(), expect, "{name:?}");
         }
     }
 

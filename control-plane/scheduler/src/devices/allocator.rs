@@ -48,6 +48,8 @@ pub(super) struct Offer<'a> {
     /// Its place in the pool.
     pub(super) at: usize,
     usage: Option<&'a Usage>,
+    /// Whether the alternative tolerates its taints.
+    is_tolerated: bool,
     /// What the alternative takes of it, if it is shared.
     pub(super) consumed: Amounts,
 }
@@ -157,9 +159,10 @@ fn offers_for<'a>(
         let usage = devices.usage.get(&pool.id);
         for (at, device) in pool.devices().enumerate().filter(|(at, _)| pool.reach(*at).includes(node)) {
             let usage = usage.and_then(|of_pool| of_pool.get(&device.name));
-            let mut offer = Offer { pool, at, usage, consumed: Amounts::new() };
+            let is_tolerated = wanted.tolerates(devices, &pool.id, device);
+            let mut offer = Offer { pool, at, usage, is_tolerated, consumed: Amounts::new() };
             // A request for all devices cannot do without one, so for such a request it stays in the list and fails later.
-            let is_closed = offer.is_taken() && !wanted.has_admin_access || !wanted.tolerates(device);
+            let is_closed = offer.is_taken() && !wanted.has_admin_access || !is_tolerated;
             if is_closed && wanted.count.is_some() {
                 continue;
             }
@@ -305,7 +308,7 @@ impl<'s, 'a> Search<'s, 'a> {
     fn is_free(&self, next: &Chosen<'s, 'a>) -> bool {
         let (offer, device) = (next.offer, next.offer.device());
         let mut same = self.chosen.iter().filter(|chosen| chosen.offer.is(offer));
-        if !self.wanted(next).tolerates(device) {
+        if !offer.is_tolerated {
             return false;
         }
         if self.wanted(next).has_admin_access {

@@ -21,7 +21,9 @@ use std::{
 };
 
 use client::{ObjectKey, refs};
-use k8s_openapi::api::resource::v1::{AllocationResult, DeviceClass, ResourceClaim, ResourceSlice};
+use k8s_openapi::api::resource::v1::{
+    AllocationResult, DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice,
+};
 
 use self::{
     capacity::Amounts,
@@ -82,6 +84,8 @@ pub struct Devices {
     counted: HashMap<ObjectKey, Arc<AllocationResult>>,
     usage: HashMap<PoolId, HashMap<String, Usage>>,
     selectors: Selectors,
+    /// Taints that devices have besides those in their slices.
+    pub(crate) taint_rules: Vec<Arc<DeviceTaintRule>>,
     /// Claims that a pod is giving up. Nobody may count on their devices meanwhile.
     pub(crate) releasing: HashSet<ObjectKey>,
 }

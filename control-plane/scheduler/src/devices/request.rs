@@ -179,8 +179,11 @@ impl<'a> Alternative<'a> {
     }
 
     /// Whether no taint of the device keeps the request away.
-    pub(super) fn tolerates(&self, device: &Device) -> bool {
-        let mut taints = device.taints.iter().flatten();
+    pub(super) fn tolerates(&self, devices: &super::Devices, pool: &super::PoolId, device: &Device) -> bool {
+        let rules = devices.taint_rules.iter();
+        let rules =
+            rules.filter(|rule| client::taints::selects_device(rule, &pool.driver, &pool.name, &device.name));
+        let mut taints = device.taints.iter().flatten().chain(rules.map(|rule| &rule.spec.taint));
         taints.all(|taint| {
             !matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute")
                 || self.tolerations.iter().any(|toleration| client::taints::matches_device(toleration, taint))

@@ -3,7 +3,7 @@
 use api::objects::PatchType;
 use k8s_openapi::api::{
     core::v1::{Node, Pod},
-    resource::v1::{DeviceClass, ResourceClaim, ResourceSlice},
+    resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice},
 };
 use serde_json::{Value, json};
 
@@ -133,4 +133,25 @@ async fn a_pod_waits_for_a_node_that_declares_what_it_needs() {
     let declared = json!({"status": {"declaredFeatures": ["RestartAllContainersOnContainerExits"]}});
     api.client.patch::<Node>("", "n", "status", PatchType::Merge, &declared).await.unwrap();
     assert_eq!(api.bound("p").await, "n");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rule_keeps_pods_from_the_devices_that_it_selects_until_it_is_deleted() {
+    let api = with_device(json!({"name": "d"})).await;
+    let taint = json!({"key": "hot", "effect": "NoSchedule"});
+    for (name, selector) in
+        [("this", json!({"driver": "gpu.io"})), ("other", json!({"device": "e"})), ("none", Value::Null)]
+    {
+        api.create::<DeviceTaintRule>(
+            json!({"metadata": {"name": name}, "spec": {"deviceSelector": selector, "taint": taint}}),
+        )
+        .await;
+    }
+    claim(&api, "c").await;
+    api.pod("p", using("c")).await;
+    api.event("FailedScheduling", "1 cannot allocate all claims").await;
+    let before = tokio::time::Instant::now();
+    api.client.delete::<DeviceTaintRule>("", "this", &Default::default()).await.unwrap();
+    assert_eq!(api.bound("p").await, "n");
+    assert!(before.elapsed().as_secs() < 60, "{:?}", before.elapsed());
 }

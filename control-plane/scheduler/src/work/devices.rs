@@ -22,6 +22,11 @@ impl Work {
         self.devices_changed();
     }
 
+    pub(crate) fn taint_rules_changed(&mut self) {
+        self.cluster.devices.taint_rules = self.caches.taint_rules.list();
+        self.devices_changed();
+    }
+
     pub(crate) fn device_claims_changed(&mut self, keys: &BTreeSet<ObjectKey>) {
         let mut is_freed = false;
         for key in keys {

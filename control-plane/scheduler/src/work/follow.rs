@@ -36,6 +36,7 @@ impl Work {
         self.provisioners_changed(&provisioners);
         self.capacities_changed(&capacities);
         self.device_classes_changed(&device_classes);
+        self.taint_rules_changed();
         self.slices_changed(&slices);
         self.device_claims_changed(&device_claims);
         for which in 0..self.caches.workloads.len() {

@@ -4,6 +4,7 @@
 mod claim;
 mod claim_status;
 mod slice;
+mod taint_rule;
 
 use std::collections::HashSet;
 
@@ -13,11 +14,12 @@ use serde_json::{Value, json};
 
 use super::{
     Strategy,
-    rules::{dns_subdomain, items, qualified_name, subdomain, text},
+    rules::{dns_subdomain, items, label_value, one_of, qualified_name, subdomain, text},
 };
 
 pub(super) use claim::{ResourceClaim, ResourceClaimTemplate};
 pub(super) use slice::ResourceSlice;
+pub(super) use taint_rule::DeviceTaintRule;
 
 /// Entries of most lists: selectors, requests, constraints, configurations, allocated devices.
 const LIST_MAX: usize = 32;
@@ -130,6 +132,12 @@ fn driver_name(path: &str, name: &str, causes: &mut Vec<Cause>) {
         causes.push(Cause::too_long(path, DRIVER_BYTES_MAX));
     }
     dns_subdomain(path, &json!(name.to_lowercase()), causes);
+}
+
+fn taint(path: &str, taint: &Value, causes: &mut Vec<Cause>) {
+    qualified_name(&format!("{path}.key"), text(taint, "/key"), causes);
+    label_value(&format!("{path}.value"), &taint["value"], causes);
+    one_of(&format!("{path}.effect"), Some(&taint["effect"]), &EFFECTS, causes);
 }
 
 /// Subdomains with slashes between them.

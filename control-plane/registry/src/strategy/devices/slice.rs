@@ -4,14 +4,11 @@ use api::status::Cause;
 use expressions::devices::{ENTRIES_MAX, VALUE_BYTES_MAX, is_version};
 use serde_json::{Value, json};
 
-use super::{EFFECTS, LIST_MAX, attribute_name, binding_conditions, driver_name, list, pool_name, set};
+use super::{LIST_MAX, attribute_name, binding_conditions, driver_name, list, pool_name, set};
 use crate::strategy::{
     Context, Selectable, Strategy,
     pod_rules::node_selector,
-    rules::{
-        dns_label, dns_subdomain, entries, immutable, items, label_value, non_negative, one_of, positive,
-        qualified_name, quantity, text,
-    },
+    rules::{dns_label, dns_subdomain, entries, immutable, items, non_negative, positive, quantity, text},
 };
 
 /// Devices of one slice; half as many if any has taints or consumes counters.
@@ -159,9 +156,7 @@ fn device(path: &str, device: &Value, causes: &mut Vec<Cause>) {
         }
     }
     for (path, taint) in list(&at("taints"), &device["taints"], TAINTS_MAX, causes) {
-        qualified_name(&format!("{path}.key"), text(taint, "/key"), causes);
-        label_value(&format!("{path}.value"), &taint["value"], causes);
-        one_of(&format!("{path}.effect"), Some(&taint["effect"]), &EFFECTS, causes);
+        super::taint(&path, taint, causes);
     }
     counter_sets(
         &at("consumesCounters"),

@@ -9,7 +9,7 @@ use super::{
     environment::{self, Reference},
     rules::{self, dns_label, items, quantity, text},
 };
-use crate::strategy::claim_spec;
+use crate::strategy::{certificates::projection, claim_spec};
 
 /// The order in which upstream looks for sources, which decides which of two is one too many.
 const SOURCES: [&str; 30] = [
@@ -205,11 +205,24 @@ fn projected(path: &str, volume: &Value, causes: &mut Vec<Cause>) {
                     token(path, &at, of, causes);
                     ""
                 }
-                _ => "",
+                "clusterTrustBundle" => {
+                    projection::trust_bundle(&at, of, causes);
+                    ""
+                }
+                _ => {
+                    projection::pod_certificate(&at, of, causes);
+                    ""
+                }
             };
             // The path of a token gets a warning only.
-            let own = (of.get("path").is_some() && *kind != "serviceAccountToken").then_some(of);
-            for target in items(of.get("items")).chain(own).map(|item| text(item, "/path")) {
+            let fields = std::iter::once("path").filter(|_| *kind != "serviceAccountToken");
+            let own = fields.chain(projection::CERTIFICATE_PATHS).map(|field| (field, text(&of[field], "")));
+            for (field, target) in own.clone().filter(|(_, target)| !target.is_empty()) {
+                relative_path(&format!("{at}.{field}"), target, causes);
+            }
+            for target in
+                items(of.get("items")).map(|item| text(item, "/path")).chain(own.map(|(_, target)| target))
+            {
                 if !target.is_empty() && !taken.insert(target) {
                     let shown = if shown.is_empty() { target } else { shown };
                     causes.push(Cause::invalid(path, &shown.into(), "conflicting duplicate paths"));
