@@ -17,7 +17,9 @@ use tracing::{info, warn};
 use crate::{
     Component, agent_metrics, dns_process, image_import, ingress_proxy,
     join::upkeep::{self, Upkeep},
-    peers, ranges, resolver, tunnel,
+    peers, ranges,
+    remote_nodes::RemoteNodes,
+    resolver, tunnel,
 };
 pub use crate::{agent_options::Options, subprocess::run_subprocess};
 
@@ -153,8 +155,15 @@ impl Agent {
             events.run(ending).await;
             ("the events of the service proxy", Ok(()))
         });
+        let remote_nodes = RemoteNodes::new(&options);
+        let (remote, of, ending) = (remote_nodes.clone(), informers.clone(), stop.clone());
+        let client = Client::new(objects.clone());
+        parts.spawn(async move {
+            ending.run_until_cancelled(Box::pin(remote.run(&client, &of))).await;
+            ("the tunnel to other clusters", Ok(()))
+        });
         for proxy in options.proxies() {
-            let proxy = proxy.recording_to(recorder.clone());
+            let proxy = proxy.recording_to(recorder.clone()).following(remote_nodes.reachability());
             let (proxy, of, ending) = (proxy.reporting_to(health.clone()), informers.clone(), stop.clone());
             parts.spawn(async move {
                 proxy.run(of, ending).await;
@@ -182,6 +191,7 @@ impl Agent {
         policies.set_proxy_ports(&options.ingress_ports, &[]);
         let told = policies.clone();
         let server = server.telling_ports_to(Box::new(move |tcp, udp| told.set_proxy_ports(tcp, udp)));
+        let server = server.following(remote_nodes.reachability());
         let ingress_metrics = server.metrics();
         if options.disable.contains(&Component::Ingress) {
             drop(server);
@@ -242,6 +252,7 @@ impl Agent {
             certificates.write(client::clock::now().as_second(), text);
             monitor.write_metrics(text);
             counted.write_metrics(text);
+            remote_nodes.write_metrics(text);
         });
         let of = options.node_agent(socket);
         #[cfg(feature = "pod-logs")]
@@ -356,6 +367,7 @@ pub async fn clean_up(options: Options) -> Result<(), Error> {
     for proxy in options.proxies() {
         proxy.remove().await.map_err(|why| Error::Network(why.to_string()))?;
     }
+    RemoteNodes::new(&options).remove().await.map_err(Error::Network)?;
     Enforcer::new(options.policy()).remove().await.map_err(|why| Error::Network(why.to_string()))?;
     network::address::remove(ranges::dns_address(options.service_cidr)).await?;
     Ok(())

@@ -362,6 +362,11 @@ impl Options {
         })
     }
 
+    /// The node's WireGuard key for other clusters. The file exists while the cluster is in a cluster set.
+    pub fn clusterset_key_file(&self) -> PathBuf {
+        self.data_dir.join("clusterset-wireguard.key")
+    }
+
     /// One for each family.
     pub(crate) fn proxies(&self) -> Vec<Proxy> {
         let options = |(service_cidr, cluster_cidr)| proxy::Options {
@@ -376,7 +381,10 @@ impl Options {
     pub(crate) fn firewall(&self) -> firewall::Needs {
         let tunnel =
             if self.wireguard().is_some() { network::pod::WIREGUARD_PORT } else { network::pod::VXLAN_PORT };
-        let ports = vec![format!("{}/tcp", self.port), format!("{tunnel}/udp")];
+        let mut ports = vec![format!("{}/tcp", self.port), format!("{tunnel}/udp")];
+        ports.extend(
+            self.clusterset_key_file().exists().then(|| format!("{}/udp", client::remote_nodes::PORT)),
+        );
         firewall::Needs { ranges: self.cluster_cidr.iter().collect(), ports }
     }
 

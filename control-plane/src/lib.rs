@@ -93,6 +93,8 @@ pub mod ranges;
 #[cfg(feature = "node")]
 mod registration;
 #[cfg(feature = "node")]
+mod remote_nodes;
+#[cfg(feature = "node")]
 mod resolver;
 pub mod roles;
 #[doc(hidden)]

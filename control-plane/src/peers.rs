@@ -1,6 +1,6 @@
 //! Tells the pod network of a node where the other nodes and their pods are.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use client::{
@@ -53,13 +53,18 @@ pub(crate) async fn start_wireguard(
     network: &PodNetwork,
 ) -> Result<Option<String>, String> {
     if let Some(settings) = options.wireguard().filter(|settings| !settings.key_file.exists()) {
-        let mut key: [u8; 32] = rand::random();
-        // Clamped as in RFC 7748, which is how the device reports it.
-        key[0] &= 0xf8;
-        key[31] = (key[31] & 0x7f) | 0x40;
-        write_private(&settings.key_file, STANDARD.encode(key).as_bytes()).map_err(|why| chain(&why))?;
+        make_key(&settings.key_file)?;
     }
     network.start_wireguard().await.map_err(|why| chain(&why))
+}
+
+/// Writes a new private key for WireGuard.
+pub(crate) fn make_key(file: &Path) -> Result<(), String> {
+    let mut key: [u8; 32] = rand::random();
+    // Clamped as in RFC 7748, which is how the device reports it.
+    key[0] &= 0xf8;
+    key[31] = (key[31] & 0x7f) | 0x40;
+    write_private(file, STANDARD.encode(key).as_bytes()).map_err(|why| chain(&why))
 }
 
 /// Keeps the public key on the Node, also when that is made anew. Never ends, unless there is no key.
@@ -84,7 +89,7 @@ fn public_key(node: &Node) -> Option<&str> {
 }
 
 /// `None` for a node that has no pods to route to.
-fn peer(node: &Node) -> Option<Peer> {
+pub(crate) fn peer(node: &Node) -> Option<Peer> {
     let spec = node.spec.as_ref()?;
     let ranges = spec.pod_cidrs.clone().or_else(|| Some(vec![spec.pod_cidr.clone()?]))?;
     let addresses = node.status.as_ref()?.addresses.iter().flatten().filter(|one| one.type_ == "InternalIP");

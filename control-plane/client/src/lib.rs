@@ -21,6 +21,7 @@
 //! | [`election`] | the Lease and its fence | what leaders do |
 //! | [`labels`], [`nodes`], [`volumes`] | what selectors and claims ask for | who decides by them |
 //! | [`peers`] | what nodes need of each other | routes and rules |
+//! | [`remote_nodes`] | what nodes need of those in other clusters | tunnels, the hub |
 //! | [`attachments`] | what volumes on nodes are called | who attaches them |
 //! | [`local_volumes`] | what provisioner and node agents say to each other | how data is kept |
 //! | [`events`] | aggregation and rate of Events | who reports |
@@ -54,6 +55,7 @@ pub mod peers;
 mod plugin;
 pub mod queue;
 pub mod refs;
+pub mod remote_nodes;
 mod repair;
 pub mod taints;
 pub mod typed;

@@ -158,7 +158,8 @@ impl Followed {
     }
 }
 
-fn service_of(slice: &EndpointSlice) -> Option<ObjectKey> {
+/// The Service that a slice belongs to.
+pub fn service_of(slice: &EndpointSlice) -> Option<ObjectKey> {
     let name = slice.metadata.labels.as_ref()?.get("kubernetes.io/service-name")?;
     Some(ObjectKey::new(slice.metadata.namespace.as_deref()?, name))
 }

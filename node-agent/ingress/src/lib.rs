@@ -32,6 +32,7 @@ mod server;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod unreachable;
 mod upstream;
 mod worker;
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 use api::objects::Objects;
 use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
-use client::{Client, events::Recorder, informer::Informers};
+use client::{Client, events::Recorder, informer::Informers, remote_nodes::Reachability};
 use ipnet::IpNet;
 use routes::{Fault, Plan, backends::Backends, pattern};
 use tokio::sync::{Notify, watch};
@@ -46,6 +46,7 @@ pub struct Server {
     informers: Informers,
     metrics: Metrics,
     tell_ports: PortsHandler,
+    reachability: watch::Receiver<Reachability>,
 }
 
 /// Is called with the ports of TCP, and those of UDP.
@@ -54,7 +55,15 @@ pub type PortsHandler = Box<dyn Fn(&[u16], &[u16]) + Send + Sync>;
 impl Server {
     /// Serves nothing until [`Server::run`].
     pub fn new(options: Options, objects: Arc<dyn Objects>, informers: Informers) -> Self {
-        Self { options, objects, informers, metrics: Metrics::default(), tell_ports: Box::new(|_, _| ()) }
+        let (_, reachability) = watch::channel(Reachability::default());
+        Self {
+            options,
+            objects,
+            informers,
+            metrics: Metrics::default(),
+            tell_ports: Box::new(|_, _| ()),
+            reachability,
+        }
     }
 
     /// What it has served.
@@ -66,6 +75,12 @@ impl Server {
     #[must_use]
     pub fn telling_ports_to(self, tell: PortsHandler) -> Self {
         Self { tell_ports: tell, ..self }
+    }
+
+    /// The same, avoiding the endpoints in other clusters that are unreachable.
+    #[must_use]
+    pub fn following(self, reachability: watch::Receiver<Reachability>) -> Self {
+        Self { reachability, ..self }
     }
 
     /// Works until shutdown. The proxy's process goes on, for the next agent to take over; [`process::kill`] ends it.
@@ -101,11 +116,12 @@ impl Server {
         let mut followed = Followed::new(&self.informers, &changed);
         let mut materials = Materials::new(Arc::clone(&self.objects), Arc::clone(&changed), shutdown);
         let (mut told, mut is_first, patterns) = (BTreeSet::new(), true, pattern::Cache::default());
-        let mut over_budget = BTreeSet::new();
+        let (mut over_budget, mut reachability) = (BTreeSet::new(), self.reachability.clone());
         loop {
             followed.wait_synced().await;
             let patience = if is_first { limits::FIRST_MATERIAL_TIMEOUT } else { limits::MATERIAL_TIMEOUT };
             let mut snapshot = followed.snapshot(self.topology());
+            crate::unreachable::leave_out(&mut snapshot.slices, &reachability.borrow_and_update());
             let plan = plan_and_trim(&mut snapshot, &mut materials, &patterns, patience).await;
             followed.has_read(&snapshot.services);
             report(&plan, recorder, &mut told);
@@ -124,7 +140,10 @@ impl Server {
             if std::mem::take(&mut is_first) || *snapshots.borrow() != encoded {
                 snapshots.send_replace(encoded);
             }
-            changed.notified().await;
+            tokio::select! {
+                () = changed.notified() => {}
+                Ok(()) = reachability.changed() => {}
+            }
             tokio::time::sleep(limits::PLAN_DELAY).await;
         }
     }

@@ -98,6 +98,21 @@ pub async fn delete_of(address: IpAddr) -> io::Result<usize> {
         .map_err(io::Error::other)?
 }
 
+/// Deletes the flows of every protocol that were translated to an endpoint that is lost. A client that still tries to connect then gets
+/// another endpoint, and one that was connected gets a reset instead of waiting.
+#[cfg(feature = "proxy")]
+pub async fn delete_translated(
+    family: Family,
+    is_lost: impl Fn(IpAddr) -> bool + Send + 'static,
+) -> io::Result<usize> {
+    let (source, destination) = address_attributes(family);
+    let is_stale = move |entry: &[u8]| {
+        let end = |direction, kind| address(find(entry, direction)?, kind, family);
+        end(REPLY, source).is_some_and(|to| end(ORIGINAL, destination) != Some(to) && is_lost(to))
+    };
+    tokio::task::spawn_blocking(move || delete(family, &is_stale)).await.map_err(io::Error::other)?
+}
+
 fn delete(family: Family, is_stale: &dyn Fn(&[u8]) -> bool) -> io::Result<usize> {
     // One socket cannot answer a request while it is in the middle of a list.
     let (lister, deleter) = (open()?, open()?);
@@ -174,20 +189,29 @@ fn exchange(
     }
 }
 
-/// `None` for flows of other protocols.
-fn flow(entry: &[u8], family: Family, own: &BTreeSet<IpAddr>) -> Option<Flow> {
-    let (source, destination) = match family {
+/// The attributes of the source and the destination address.
+fn address_attributes(family: Family) -> (u16, u16) {
+    match family {
         Family::V4 => (1, 2),
         Family::V6 => (3, 4),
-    };
-    let end = |direction: u16, address: u16, port: u16| {
+    }
+}
+
+fn address(direction: &[u8], kind: u16, family: Family) -> Option<IpAddr> {
+    let address = find(find(direction, ADDRESSES)?, kind)?;
+    Some(match family {
+        Family::V4 => IpAddr::from(<[u8; 4]>::try_from(address).ok()?),
+        Family::V6 => IpAddr::from(<[u8; 16]>::try_from(address).ok()?),
+    })
+}
+
+/// `None` for flows of other protocols.
+fn flow(entry: &[u8], family: Family, own: &BTreeSet<IpAddr>) -> Option<Flow> {
+    let (source, destination) = address_attributes(family);
+    let end = |direction: u16, kind: u16, port: u16| {
         let direction = find(entry, direction)?;
         let transport = find(direction, TRANSPORT).filter(|of| find(of, PROTOCOL) == Some(&[UDP]))?;
-        let address = find(find(direction, ADDRESSES)?, address)?;
-        let address = match family {
-            Family::V4 => IpAddr::from(<[u8; 4]>::try_from(address).ok()?),
-            Family::V6 => IpAddr::from(<[u8; 16]>::try_from(address).ok()?),
-        };
+        let address = address(direction, kind, family)?;
         Some(SocketAddr::new(address, u16::from_be_bytes(find(transport, port)?.try_into().ok()?)))
     };
     let destination = end(ORIGINAL, destination, DESTINATION_PORT)?;

@@ -1,10 +1,12 @@
 //! Pod network, the service proxy and network policies.
 //!
 //! [`pod`] gives every pod of a node an address and connects nodes. Behind the feature `proxy`, services are translated
-//! to pods, and pods are closed to whom policies do not name. All of it works with IPv4, with IPv6 and with both.
+//! to pods, and pods are closed to whom policies do not name, and `clusterset` leads to the pods of other clusters. All of it works with IPv4, with IPv6 and with both.
 
 pub mod address;
 pub mod announce;
+#[cfg(feature = "proxy")]
+pub mod clusterset;
 mod conntrack;
 pub mod firewall;
 pub mod forwarding;

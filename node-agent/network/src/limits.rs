@@ -76,3 +76,13 @@ pub const WHOLE_PLAN_DELAY: Duration = Duration::from_secs(30);
 /// Refused Services that are tried again at one such look. Other changes wait meanwhile.
 #[cfg(feature = "proxy")]
 pub const RECHECKED_SERVICES_MAX: usize = 8;
+/// Time between rounds of probes of remote nodes, and so the time that an answer has.
+#[cfg(feature = "proxy")]
+pub const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Probes in a row that a remote node must miss to be unreachable. With 5 % of packets lost each way, that happens by chance once in
+/// three hours.
+#[cfg(feature = "proxy")]
+pub const PROBES_MISSED_MAX: u32 = 4;
+/// Probes in one round; their answers fit into a socket's default buffer. More remote nodes take turns.
+#[cfg(feature = "proxy")]
+pub const PROBES_PER_ROUND_MAX: usize = 128;

@@ -113,7 +113,7 @@ pub(super) fn modules(subject: &Subject) -> Result<Verdict, String> {
         ("veth", vec!["ip", "link", "add", "probe", "type", "veth"]),
         ("nf_tables nft_ct nft_chain_nat nft_masq nft_fib_inet", vec!["nft", NFT_PROBE]),
     ];
-    if has_wireguard(subject) {
+    if has_wireguard(subject) && !install::has_binary("wireguard-go") {
         probes.push(("wireguard", vec!["ip", "link", "add", "probe", "type", "wireguard"]));
     }
     let (mut missing, mut tried) = (Vec::new(), vec!["overlay"]);
@@ -308,6 +308,7 @@ pub(super) fn service(subject: &Subject) -> Result<Verdict, String> {
 fn has_wireguard(subject: &Subject) -> bool {
     subject.config.text("pod-encryption").as_deref() == Some("wireguard")
         || subject.node.as_ref().is_some_and(|node| node.pod_encryption == Some(PodEncryption::WireGuard))
+        || subject.node.as_ref().is_some_and(|node| node.clusterset_key_file().exists())
 }
 
 fn read(path: &str) -> String {

@@ -105,13 +105,18 @@ fn shared(what: &Attributes) -> Decision {
     if found { allow() } else { refuse("") }
 }
 
-/// Every node needs the settings of cluster DNS, the CAs to trust, the list of revoked certificates, and the owners of ports and hosts.
+/// Every node needs the settings of cluster DNS, the CAs to trust, the list of revoked certificates, the owners of ports and hosts, and
+/// the nodes of the other clusters in a cluster set.
 fn reads_node_settings(what: &Attributes) -> bool {
     what.is_read_only()
         && what.namespace == "kube-system"
         && matches!(
             what.name.as_str(),
-            "kube-dns" | crate::pki::CA_CONFIG_MAP | api::revocation::NAME | api::traffic_claims::NAME
+            "kube-dns"
+                | "kontiki-remote-nodes"
+                | crate::pki::CA_CONFIG_MAP
+                | api::revocation::NAME
+                | api::traffic_claims::NAME
         )
 }
 

@@ -249,7 +249,8 @@ pub async fn disconnect(id: &str) -> Result<()> {
     delete(host_end(id)).await
 }
 
-async fn delete(name: String) -> Result<()> {
+/// Removes an interface, on a thread of its own.
+pub async fn delete(name: String) -> Result<()> {
     thread::run(None, move |handle| async move { delete_with(&handle, &name).await }).await
 }
 

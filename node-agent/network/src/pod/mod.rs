@@ -20,16 +20,16 @@
 
 pub mod cni;
 mod error;
-mod ipam;
-mod links;
+pub(crate) mod ipam;
+pub(crate) mod links;
 mod nft;
 mod options;
 mod peers;
-mod routes;
+pub(crate) mod routes;
 mod thread;
-mod underlay;
+pub(crate) mod underlay;
 mod vxlan;
-mod wireguard;
+pub(crate) mod wireguard;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -41,7 +41,7 @@ use parking_lot::Mutex;
 use tracing::warn;
 
 pub use error::{Error, Result};
-pub use options::Options;
+pub use options::{Cni, Options};
 pub use peers::{Encapsulation, Peer};
 pub use vxlan::PORT as VXLAN_PORT;
 pub use wireguard::{PORT as WIREGUARD_PORT, WireGuard};
@@ -144,8 +144,13 @@ impl PodNetwork {
                 "WireGuard cannot be used with a CNI configuration: use the plugin's encryption".into(),
             ));
         }
-        let key = settings.public_key().await?;
-        wireguard::ensure(Vec::new(), underlay::mtu_of(&self.options.node_addresses).await?).await?;
+        let key = wireguard::public_key(&settings.key_file).await?;
+        wireguard::ensure(
+            wireguard::DEVICE,
+            Vec::new(),
+            underlay::mtu_of(&self.options.node_addresses).await?,
+        )
+        .await?;
         Ok(Some(key))
     }
 
@@ -365,7 +370,7 @@ impl PodNetwork {
     async fn route(&self, pod_cidrs: Vec<IpNet>, peers: Vec<Peer>) -> Result<()> {
         if let Some(settings) = &self.options.wireguard {
             let mtu = *self.mtu.lock();
-            let device = wireguard::ensure(pod_cidrs, mtu).await?;
+            let device = wireguard::ensure(wireguard::DEVICE, pod_cidrs, mtu).await?;
             let cidrs: BTreeSet<IpNet> =
                 peers.iter().flat_map(|peer| &peer.pod_cidrs).map(IpNet::trunc).collect();
             let routed = routes::set_through(device, cidrs).await;

@@ -110,7 +110,7 @@ pub fn tunnel_rules(options: &Options, peers: &[Peer]) -> String {
         "{{ \"{}\", \"{}\", \"{}\" }}",
         vxlan::device(Family::V4),
         vxlan::device(Family::V6),
-        wireguard::DEVICE
+        wireguard::device_name(wireguard::DEVICE)
     );
     let mut text = format!("add table inet {table}\n");
     for (chain, hook) in [
@@ -153,7 +153,8 @@ pub fn tunnel_rules(options: &Options, peers: &[Peer]) -> String {
 /// With WireGuard, nothing leaves for another node's pods in the clear, and nothing that claims to come from them is taken so.
 pub fn wireguard_rules(options: &Options) -> String {
     let Some(settings) = &options.wireguard else { return String::new() };
-    let (table, group, device) = (options.table(), options.interface_group(), wireguard::DEVICE);
+    let (table, group, device) =
+        (options.table(), options.interface_group(), wireguard::device_name(wireguard::DEVICE));
     let mut text = format!("add table inet {table}\n");
     for (chain, hook, address, interface) in [
         ("wireguard-in", "prerouting priority raw", "saddr", "iif"),

@@ -20,6 +20,15 @@ use crate::netlink::Subscription;
 const PROTOCOL: u8 = 177;
 /// The same for routes to the node's own pods.
 const LOCAL_PROTOCOL: u8 = 178;
+/// The same for routes into the tunnel to other clusters.
+#[cfg(feature = "proxy")]
+const CLUSTERS_PROTOCOL: u8 = 179;
+/// The same for the unreachable routes behind those.
+#[cfg(feature = "proxy")]
+const CLOSED_PROTOCOL: u8 = 180;
+/// The metric of the latter: above the default of both families.
+#[cfg(feature = "proxy")]
+const CLOSED_METRIC: u32 = 4096;
 /// The bits of the multicast groups `RTNLGRP_IPV4_ROUTE` and `RTNLGRP_IPV6_ROUTE`.
 const GROUPS: u32 = 0x440;
 /// The notification `RTM_DELROUTE`.
@@ -101,8 +110,9 @@ pub async fn set(own: Peer, peers: Vec<Peer>, encapsulation: Encapsulation) -> R
         let is_on_link = |address| paths.get(&address).is_some_and(|path| path.on_link);
         let routes = peers::plan(&own.addresses, &peers, encapsulation, is_on_link);
         let (tunneled, direct): (Vec<Route>, Vec<Route>) = routes.iter().partition(|route| route.tunneled);
-        let mut outcome = remove_others(&handle, routes.iter().map(|route| route.cidr).collect()).await;
-        outcome = outcome.and(links::delete_with(&handle, wireguard::DEVICE).await);
+        let mut outcome =
+            remove_others(&handle, PROTOCOL, routes.iter().map(|route| route.cidr).collect()).await;
+        outcome = outcome.and(links::delete_with(&handle, &wireguard::device_name(wireguard::DEVICE)).await);
         for route in &direct {
             outcome = outcome.and(add(&handle, route, None).await);
         }
@@ -119,13 +129,36 @@ pub async fn set(own: Peer, peers: Vec<Peer>, encapsulation: Encapsulation) -> R
 
 /// Makes our routes lead exactly these CIDRs into the device with this index, and removes the VXLAN devices.
 pub async fn set_through(device: u32, cidrs: BTreeSet<IpNet>) -> Result<()> {
+    let mut outcome = replace_all(PROTOCOL, cidrs, move |route| route.output_interface(device)).await;
+    for family in [Family::V4, Family::V6] {
+        outcome = outcome.and(links::delete(vxlan::device(family).to_owned()).await);
+    }
+    outcome
+}
+
+/// Leads exactly these pod CIDRs of other clusters into the device with this index.
+#[cfg(feature = "proxy")]
+pub async fn route_clusters(device: u32, cidrs: BTreeSet<IpNet>) -> Result<()> {
+    replace_all(CLUSTERS_PROTOCOL, cidrs, move |route| route.output_interface(device)).await
+}
+
+/// Refuses packets for exactly these CIDRs while no device takes them: they would follow the default route.
+#[cfg(feature = "proxy")]
+pub async fn refuse_clusters(cidrs: BTreeSet<IpNet>) -> Result<()> {
+    replace_all(CLOSED_PROTOCOL, cidrs, |route| route.kind(RouteType::Unreachable).priority(CLOSED_METRIC))
+        .await
+}
+
+/// Makes the routes of a protocol lead to exactly these CIDRs. When one of them cannot be made, the others still are.
+async fn replace_all(
+    protocol: u8,
+    cidrs: BTreeSet<IpNet>,
+    complete: impl Fn(RouteMessageBuilder<IpAddr>) -> RouteMessageBuilder<IpAddr> + Send + 'static,
+) -> Result<()> {
     thread::run(None, move |handle| async move {
-        let mut outcome = remove_others(&handle, cidrs.clone()).await;
-        for family in [Family::V4, Family::V6] {
-            outcome = outcome.and(links::delete_with(&handle, vxlan::device(family)).await);
-        }
+        let mut outcome = remove_others(&handle, protocol, cidrs.clone()).await;
         for cidr in cidrs {
-            let route = local(cidr)?.protocol(RouteProtocol::from(PROTOCOL)).output_interface(device).build();
+            let route = complete(local(cidr)?.protocol(RouteProtocol::from(protocol))).build();
             let added = handle.route().add(route).replace().execute().await;
             outcome = outcome.and(added.map_err(Error::netlink(format!("routing {cidr}"))));
         }
@@ -169,8 +202,8 @@ async fn add(handle: &Handle, route: &Route, tunnel: Option<u32>) -> Result<()> 
     added.map_err(Error::netlink(format!("routing {cidr} to {node}")))
 }
 
-async fn remove_others(handle: &Handle, wanted: BTreeSet<IpNet>) -> Result<()> {
-    for route in ours(handle, PROTOCOL).await? {
+async fn remove_others(handle: &Handle, protocol: u8, wanted: BTreeSet<IpNet>) -> Result<()> {
+    for route in ours(handle, protocol).await? {
         if destination(&route).is_none_or(|cidr| !wanted.contains(&cidr)) {
             handle
                 .route()

@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -24,12 +25,12 @@ use crate::{Family, limits};
 
 /// The UDP port. 51820 and 51821 are left to a VPN that the machine may have.
 pub const PORT: u16 = 51822;
-/// Name of the device.
+/// Name of the device, see [`device_name`].
 pub const DEVICE: &str = "kontiki-wg";
 /// Bytes that WireGuard adds to a packet over IPv6. Over IPv4 they are 20 fewer.
 const OVERHEAD: u32 = 80;
 /// The MTU of Ethernet, for a node whose own is not known.
-const USUAL_MTU: u32 = 1500;
+pub const USUAL_MTU: u32 = 1500;
 /// Seconds between keepalives. They open the way to a node behind NAT, and keep it open.
 const KEEPALIVE_S: u32 = 25;
 /// Seconds for which a handshake shows that a peer is where WireGuard last saw it. Handshakes are repeated every two minutes.
@@ -45,49 +46,76 @@ pub struct WireGuard {
     pub cluster_cidrs: Vec<IpNet>,
 }
 
-/// A peer of the device.
+/// A peer of a device.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Entry {
-    endpoint: Option<SocketAddr>,
-    allowed: BTreeSet<IpNet>,
+pub struct Entry {
+    pub endpoint: Option<SocketAddr>,
+    pub allowed: BTreeSet<IpNet>,
 }
 
-/// What the device has now.
+/// What a device has now.
 #[derive(Debug, Default)]
-struct Current {
-    has_our_key_and_port: bool,
+pub struct Current {
+    private_key: String,
+    port: Option<u16>,
     /// By public key.
-    entries: BTreeMap<String, Entry>,
+    pub entries: BTreeMap<String, Entry>,
     /// The keys of the peers that have a session.
-    live: BTreeSet<String>,
+    pub live: BTreeSet<String>,
+}
+
+/// A device that exists.
+pub struct Device<'a> {
+    pub name: &'a str,
+    pub port: u16,
+    pub key_file: &'a Path,
 }
 
 impl WireGuard {
-    fn private_key(&self) -> Result<String> {
-        let text = std::fs::read_to_string(&self.key_file).map_err(Error::file("reading", &self.key_file))?;
-        Ok(text.trim().to_owned())
-    }
-
-    pub(super) async fn public_key(&self) -> Result<String> {
-        Ok(wg(&["pubkey"], &self.private_key()?).await?.trim().to_owned())
-    }
-
-    /// Gives the device exactly these peers. Sessions go on.
+    /// Gives the device exactly these peers.
     pub(super) async fn configure(&self, own: &[IpAddr], peers: &[Peer]) -> Result<()> {
-        let key = self.private_key()?;
+        let name = device_name(DEVICE);
+        let device = Device { name: &name, port: PORT, key_file: &self.key_file };
+        device.configure(|current| plan(own, &self.cluster_cidrs, peers, current)).await
+    }
+}
+
+impl Device<'_> {
+    /// Gives the device its key and port, and exactly the peers that `plan` answers. Sessions go on.
+    pub async fn configure(&self, plan: impl FnOnce(&Current) -> BTreeMap<String, Entry>) -> Result<()> {
+        let (key, port) = (private_key(self.key_file)?, self.port);
         let now_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let current = parse(&wg(&["show", DEVICE, "dump"], "").await?, &key, now_s);
-        let wanted = plan(own, &self.cluster_cidrs, peers, &current);
-        if current.has_our_key_and_port && wanted == current.entries {
+        let current = parse(&wg(&["show", self.name, "dump"], "").await?, now_s);
+        let wanted = plan(&current);
+        if current.private_key == key && current.port == Some(port) && wanted == current.entries {
             return Ok(());
         }
-        let mut text = format!("[Interface]\nPrivateKey = {key}\nListenPort = {PORT}\n");
+        let mut text = format!("[Interface]\nPrivateKey = {key}\nListenPort = {port}\n");
         for (key, Entry { endpoint, allowed }) in &wanted {
             text += &format!("[Peer]\nPublicKey = {key}\nPersistentKeepalive = {KEEPALIVE_S}\n");
             text.extend(allowed.iter().map(|cidr| format!("AllowedIPs = {cidr}\n")));
             text.extend(endpoint.map(|endpoint| format!("Endpoint = {endpoint}\n")));
         }
-        wg(&["syncconf", DEVICE, "/dev/stdin"], &text).await.map(drop)
+        wg(&["syncconf", self.name, "/dev/stdin"], &text).await.map(drop)
+    }
+}
+
+fn private_key(file: &Path) -> Result<String> {
+    Ok(std::fs::read_to_string(file).map_err(Error::file("reading", file))?.trim().to_owned())
+}
+
+/// The public key for the private one in this file.
+pub async fn public_key(file: &Path) -> Result<String> {
+    Ok(wg(&["pubkey"], &private_key(file)?).await?.trim().to_owned())
+}
+
+/// What the device `base` is called in the network namespace of this thread. `wireguard-go` has a control socket for each name, in a
+/// directory that all namespaces of a machine share. So outside the namespace of process 1 the name ends in the namespace's number.
+pub fn device_name(base: &str) -> String {
+    let inode = |process: &str| std::fs::metadata(format!("/proc/{process}/ns/net")).map(|file| file.ino());
+    match (inode("thread-self"), inode("1")) {
+        (Ok(own), Ok(first)) if own != first => format!("{base}{:05x}", own & 0xf_ffff),
+        _ => base.to_owned(),
     }
 }
 
@@ -121,7 +149,7 @@ fn plan(
 }
 
 /// Whether this is 32 bytes in canonical base64. Nodes write their keys themselves, and one bad key would spoil the whole configuration.
-fn is_key(text: &str) -> bool {
+pub fn is_key(text: &str) -> bool {
     let [digits @ .., last, b'='] = text.as_bytes() else { return false };
     digits.len() == 42
         && digits.iter().all(|digit| digit.is_ascii_alphanumeric() || b"+/".contains(digit))
@@ -129,13 +157,11 @@ fn is_key(text: &str) -> bool {
 }
 
 /// Reads the output of `wg show DEVICE dump`: a line for the device, and one for each peer.
-fn parse(dump: &str, private_key: &str, now_s: u64) -> Current {
+fn parse(dump: &str, now_s: u64) -> Current {
     let mut current = Current::default();
     for line in dump.lines() {
         match line.split('\t').collect::<Vec<_>>()[..] {
-            [key, _, port, _] => {
-                current.has_our_key_and_port = key == private_key && port.parse::<u16>() == Ok(PORT)
-            }
+            [key, _, port, _] => (current.private_key, current.port) = (key.to_owned(), port.parse().ok()),
             [key, _, endpoint, allowed, handshake_s, _, _, _] => {
                 let allowed = allowed.split(',').filter_map(|cidr| cidr.parse().ok()).collect();
                 current.entries.insert(key.to_owned(), Entry { endpoint: endpoint.parse().ok(), allowed });
@@ -150,20 +176,25 @@ fn parse(dump: &str, private_key: &str, now_s: u64) -> Current {
 }
 
 /// Makes the device, and answers its index. `link_mtu` is that of the interface with the node's address.
-pub async fn ensure(pod_cidrs: Vec<IpNet>, link_mtu: Option<u32>) -> Result<u32> {
+pub async fn ensure(base: &'static str, pod_cidrs: Vec<IpNet>, link_mtu: Option<u32>) -> Result<u32> {
     thread::run(None, move |handle| async move {
-        if links::find(&handle, DEVICE).await?.is_none()
-            && let Err(refusal) = handle.link().add(LinkWireguard::new(DEVICE).build()).execute().await
-            && !start_in_user_space().await
+        let name = device_name(base);
+        if name != base {
+            // The device of an earlier version would hold the port.
+            links::delete_with(&handle, base).await?;
+        }
+        if links::find(&handle, &name).await?.is_none()
+            && let Err(refusal) = handle.link().add(LinkWireguard::new(&name).build()).execute().await
+            && !start_in_user_space(&name).await
         {
             return Err(Error::Invalid(format!(
                 "the kernel makes no WireGuard device ({refusal}): load the module wireguard, or install wireguard-go"
             )));
         }
-        let index = links::require(&handle, DEVICE).await?;
+        let index = links::require(&handle, &name).await?;
         let mtu = link_mtu.unwrap_or(USUAL_MTU).saturating_sub(OVERHEAD);
         let change = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
-        handle.link().set(change).execute().await.map_err(Error::netlink(format!("starting {DEVICE}")))?;
+        handle.link().set(change).execute().await.map_err(Error::netlink(format!("starting {name}")))?;
         // Peers accept only sources in our pod CIDRs, also from the node itself.
         for address in pod_cidrs.iter().filter_map(gateway) {
             links::add_address(&handle, index, address.into()).await?;
@@ -174,9 +205,11 @@ pub async fn ensure(pod_cidrs: Vec<IpNet>, link_mtu: Option<u32>) -> Result<u32>
 }
 
 /// The program goes into the background by itself, and ends when its device is deleted.
-async fn start_in_user_space() -> bool {
+async fn start_in_user_space(name: &str) -> bool {
     let mut command = Command::new("wireguard-go");
-    command.arg(DEVICE).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+    // In a process group of its own, it does not get the signals that end the agent.
+    command.arg(name).process_group(0);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
     matches!(timeout(limits::LOAD_TIMEOUT, command.status()).await, Ok(Ok(status)) if status.success())
 }
 
@@ -223,7 +256,7 @@ mod tests {
         let dump =
             format!("a\tb\t{PORT}\toff\n{KEY}\t(none)\t203.0.113.9:1024\t10.244.2.0/24\t1000\t1\t1\t25\n");
         let (current, peers) =
-            (parse(&dump, "a", 1000 + handshake_age_s), peers.iter().map(peer).collect::<Vec<_>>());
+            (parse(&dump, 1000 + handshake_age_s), peers.iter().map(peer).collect::<Vec<_>>());
         let planned =
             plan(&[IpAddr::from([192, 0, 2, 1])], &["10.244.0.0/16".parse().unwrap()], &peers, &current);
         planned.values().map(|entry| entry.endpoint.unwrap().to_string()).collect()

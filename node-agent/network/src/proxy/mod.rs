@@ -48,6 +48,7 @@ use client::{
     events::Recorder,
     informer::{Cached, Selection},
     peers::Peers,
+    remote_nodes::Reachability,
 };
 use ipnet::IpNet;
 use k8s_openapi::api::{
@@ -55,6 +56,7 @@ use k8s_openapi::api::{
     discovery::v1::EndpointSlice,
     networking::v1::ServiceCIDR,
 };
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
@@ -120,6 +122,7 @@ pub struct Proxy {
     loader: Arc<dyn Loader>,
     health: Health,
     recorder: Option<Recorder>,
+    reachability: watch::Receiver<Reachability>,
 }
 
 impl Proxy {
@@ -131,7 +134,8 @@ impl Proxy {
 
     /// A proxy that writes elsewhere, for tests.
     pub fn with_loader(options: Options, loader: Arc<dyn Loader>) -> Self {
-        Self { options, loader, health: Health::default(), recorder: None }
+        let (_, reachability) = watch::channel(Reachability::default());
+        Self { options, loader, health: Health::default(), recorder: None, reachability }
     }
 
     /// The same, telling there how it is doing.
@@ -142,6 +146,11 @@ impl Proxy {
     /// The same, making events about Services that it does not serve.
     pub fn recording_to(self, recorder: Recorder) -> Self {
         Self { recorder: Some(recorder), ..self }
+    }
+
+    /// The same, avoiding the endpoints in other clusters that are unreachable.
+    pub fn following(self, reachability: watch::Receiver<Reachability>) -> Self {
+        Self { reachability, ..self }
     }
 
     /// Follows services and endpoints until shutdown. The rules stay, so that traffic flows while the agent is
@@ -188,8 +197,11 @@ impl Proxy {
         let mut rechecks = tokio::time::interval(limits::SERVICES_RECHECK);
         rechecks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         look_at_machine(&mut planner).await;
+        let (mut reachability, mut avoided) = (self.reachability.clone(), Reachability::default());
         loop {
             self.health.loading(self.options.family());
+            let reachable = reachability.borrow_and_update().clone();
+            planner.put_reachability(reachable.clone());
             let whole = planner.whole();
             self.report(&whole.faults, &mut reported, &services);
             let failed = !self.apply(whole, &mut applied).await;
@@ -199,6 +211,7 @@ impl Proxy {
             if let Some(applied) = &applied {
                 self.health.loaded(self.options.family());
                 self.delete_stale_flows(&applied.desired, &mut cleaned).await;
+                self.delete_unreachable_flows(&applied.desired, reachable, &mut avoided).await;
             }
             retry = if failed { (retry * 2).min(RETRY_MAX) } else { RETRY_MIN };
             let retry_at = tokio::time::Instant::now() + retry;
@@ -215,6 +228,7 @@ impl Proxy {
                         (applied, cleaned) = (None, None);
                     }
                     _ = rechecks.tick() => has_changed = look_at_machine(&mut planner).await | self.retry_refused(&mut planner).await,
+                    Ok(()) = reachability.changed() => {}
                     _ = node_changes.next_batch() => has_changed = planner.put_nodes(&nodes.list()),
                     _ = claim_changes.next_batch() => has_changed = planner.put_claims(table().as_deref()),
                     _ = cidr_changes.next_batch() => planner.put_service_cidrs(&cidrs.list()),
@@ -328,6 +342,24 @@ impl Proxy {
                 warn!(error = %why, "UDP conntrack entries for removed endpoints could not be deleted")
             }
         }
+    }
+
+    /// Deletes the flows to unreachable endpoints. Those to one that is used for want of another stay, and may survive the outage.
+    /// `avoided` is the reachability for which this was last done.
+    async fn delete_unreachable_flows(
+        &self,
+        applied: &Desired,
+        now: Reachability,
+        avoided: &mut Reachability,
+    ) {
+        if now.clusters != avoided.clusters || !avoided.answering.is_subset(&now.answering) {
+            let (verdict, used) = (now.clone(), applied.hairpin.clone());
+            let is_lost = move |endpoint| verdict.is_unreachable(endpoint) && !used.contains(&endpoint);
+            if let Err(why) = conntrack::delete_translated(self.options.family(), is_lost).await {
+                return warn!(error = %why, "conntrack entries for unreachable endpoints could not be deleted");
+            }
+        }
+        *avoided = now;
     }
 
     /// Takes the rules away.

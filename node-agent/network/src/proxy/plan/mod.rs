@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use client::ObjectKey;
+use client::{ObjectKey, remote_nodes::Reachability};
 use ipnet::IpNet;
 use k8s_openapi::api::{
     core::v1::{ConfigMap, Node, Service},
@@ -159,6 +159,7 @@ pub struct Planner {
     /// The addresses of all nodes.
     nodes: BTreeSet<IpAddr>,
     machine: Machine,
+    reachability: Reachability,
     claims: Option<Claims>,
     /// Services that are left out, with what nft said.
     refused: Faults,
@@ -178,6 +179,7 @@ impl Planner {
             by_service: BTreeMap::new(),
             nodes: BTreeSet::new(),
             machine: Machine::default(),
+            reachability: Reachability::default(),
             claims: None,
             refused: Faults::new(),
             retries: BTreeSet::new(),
@@ -207,6 +209,11 @@ impl Planner {
     /// The machine was looked at again. True if it has changed.
     pub fn put_machine(&mut self, machine: Machine) -> bool {
         replace(&mut self.machine, machine)
+    }
+
+    /// Nodes of other clusters have stopped or begun to answer.
+    pub fn put_reachability(&mut self, reachability: Reachability) {
+        self.reachability = reachability;
     }
 
     /// Leaves a Service out because of what nft said, or takes it back. It is tried once more, and again after each change.
@@ -329,10 +336,14 @@ impl Planner {
     }
 
     /// Who gets new connections: the closest ready endpoints or, when none is ready, those that still serve while they
-    /// terminate.
+    /// terminate. Those in other clusters that are unreachable count only when no other is left.
     fn backs(&self, service: &ObjectKey, port: &Port, local_only: bool) -> Vec<Back> {
         let mut usable = self.endpoints(service, port);
         usable.retain(|(endpoint, _)| !local_only || endpoint.local);
+        let is_reachable = |endpoint: &Endpoint| !self.reachability.is_unreachable(endpoint.address);
+        if usable.iter().any(|(one, _)| (one.ready || one.serving_while_terminating) && is_reachable(one)) {
+            usable.retain(|(endpoint, _)| is_reachable(endpoint));
+        }
         if usable.iter().any(|(endpoint, _)| endpoint.ready) {
             usable.retain(|(endpoint, _)| endpoint.ready);
             if !local_only {

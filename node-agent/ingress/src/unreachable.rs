@@ -1,0 +1,58 @@
+//! Takes the endpoints in other clusters that this node does not reach out of slices. Pure.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use client::remote_nodes::Reachability;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+
+use crate::followed::service_of;
+
+/// A Service keeps them if it has no other ready endpoint.
+pub fn leave_out(slices: &mut [Arc<EndpointSlice>], reachability: &Reachability) {
+    if reachability.clusters.is_empty() {
+        return;
+    }
+    let is_lost = |endpoint: &Endpoint| {
+        endpoint.addresses.iter().any(|text| text.parse().is_ok_and(|ip| reachability.is_unreachable(ip)))
+    };
+    let serves = |endpoint: &Endpoint| {
+        !is_lost(endpoint) && endpoint.conditions.as_ref().is_none_or(|of| of.ready != Some(false))
+    };
+    let serving = slices.iter().filter(|slice| slice.endpoints.iter().flatten().any(serves));
+    let served: BTreeSet<_> = serving.filter_map(|slice| service_of(slice)).collect();
+    for slice in slices {
+        if slice.endpoints.iter().flatten().any(is_lost)
+            && service_of(slice).is_some_and(|service| served.contains(&service))
+            && let Some(endpoints) = &mut Arc::make_mut(slice).endpoints
+        {
+            endpoints.retain(|endpoint| !is_lost(endpoint));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_unreachable_endpoint_is_used_only_when_no_other_is_ready() {
+        let slice = |(service, address, ready): (&str, &str, bool)| {
+            let metadata = json!({"namespace": "shop", "labels": {"kubernetes.io/service-name": service}});
+            let endpoints = json!([{"addresses": [address], "conditions": {"ready": ready}}]);
+            let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints});
+            Arc::new(serde_json::from_value::<EndpointSlice>(slice).unwrap())
+        };
+        let mut slices = [
+            ("a", "10.1.0.2", true),
+            ("a", "10.2.0.2", true),
+            ("b", "10.1.0.3", false),
+            ("b", "10.2.0.3", true),
+        ]
+        .map(slice);
+        let clusters = ["10.2.0.0/16".parse().unwrap()].into();
+        leave_out(&mut slices, &Reachability { clusters, answering: BTreeSet::new() });
+        assert_eq!(slices.map(|slice| slice.endpoints.iter().flatten().count()), [1, 0, 1, 1]);
+    }
+}
