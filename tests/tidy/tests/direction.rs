@@ -21,6 +21,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("routes", &["api"]),
     ("controllers", &["api", "client", "routes"]),
     ("operations", &["api", "client"]),
+    ("multicluster", &["api", "client"]),
     ("history", &["api", "registry", "apiserver"]),
     ("monitoring", &["http-client", "proto", "api", "client", "registry", "apiserver"]),
     ("console", &["http-client", "api", "registry", "apiserver", "monitoring", "store-client"]),

@@ -115,6 +115,7 @@ const RULES: &[Rule] = &[
             "control-plane/client/",
             "control-plane/scheduler/",
             "control-plane/controllers/",
+            "control-plane/multicluster/",
             "control-plane/operations/",
             "control-plane/routes/",
             "control-plane/src/",

@@ -1,0 +1,1 @@
+//! What the nodes of different clusters need to know of each other.

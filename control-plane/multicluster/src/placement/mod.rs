@@ -1,0 +1,1 @@
+//! Workloads that the hub places in members.
