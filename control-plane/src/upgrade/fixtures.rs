@@ -4,7 +4,7 @@ use std::{path::Path, process::Command, time::Duration};
 
 use api::{
     GroupVersionResource,
-    objects::{Objects as _, Target, WriteOptions},
+    objects::{ListOptions, Objects as _, Scope, Target, WriteOptions},
 };
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -26,9 +26,48 @@ async fn the_data_directories_of_earlier_versions_are_opened() {
     }
 }
 
-async fn open(archive: &Path) {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_of_the_version_before_gets_nothing_new_until_it_is_finalized() {
+    /// What any server writes as it starts, and what the controllers make of the Deployment.
+    const LIVE: [&str; 7] =
+        ["deployments", "endpoints", "endpointslices", "events", "leases", "pods", "replicasets"];
+    let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap();
+    let directory = unpack(&Path::new(&package).join("../tests/data-directories/kubernetes-1.36.tar.gz"));
+    let server = ControlPlane::builder().data_dir(directory.path()).start().await.unwrap();
+    let objects = server.objects();
+    let revision =
+        |object: &Value| object["metadata"]["resourceVersion"].as_str().unwrap().parse::<u64>().unwrap();
+    let last = Target::new(GroupVersionResource::new("", "v1", "configmaps"), "default", "fixture");
+    let last = revision(&serde_json::from_slice(&objects.get(&last).await.unwrap()).unwrap());
+
+    let discovery = objects.discover().await.unwrap();
+    let mut written = Vec::new();
+    for served in discovery.resources.iter().filter(|served| served.verbs.iter().any(|verb| verb == "watch"))
+    {
+        let name = served.resource.resource.as_str();
+        assert!(!["clustertrustbundles", "storageversionmigrations"].contains(&name), "{name} is served");
+        let scope = Scope { resource: served.resource.clone(), namespace: String::new() };
+        for item in objects.list(&scope, &ListOptions::default()).await.unwrap().items {
+            let object: Value = serde_json::from_slice(&item).unwrap();
+            if revision(&object) > last && !LIVE.contains(&name) {
+                written.push(format!("{name}/{}", api::meta::name(&object)));
+            }
+        }
+    }
+    // It has the addresses of the servers.
+    written.retain(|name| name != "configmaps/cluster-info");
+    assert_eq!(written, [""; 0]);
+    server.stop().await.unwrap();
+}
+
+fn unpack(archive: &Path) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     assert!(Command::new("tar").arg("-xzf").arg(archive).current_dir(&directory).status().unwrap().success());
+    directory
+}
+
+async fn open(archive: &Path) {
+    let directory = unpack(archive);
     let server = ControlPlane::builder().data_dir(directory.path()).start().await.unwrap();
     let objects = server.objects();
     // Waits until custom resources are served.

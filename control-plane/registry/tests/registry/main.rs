@@ -10,6 +10,7 @@ mod conversions;
 mod custom;
 mod deletion;
 mod devices;
+mod emulation;
 mod encryption;
 mod errors;
 mod extensions;
