@@ -22,9 +22,7 @@ pub use self::{
 pub fn parts() -> Vec<Arc<dyn Part>> {
     vec![
         // Services.
-
-        // Network.
-
+        Arc::new(network::Network),
         // Placement.
     ]
 }

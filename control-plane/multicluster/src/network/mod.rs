@@ -1,1 +1,189 @@
-//! What the nodes of different clusters need to know of each other.
+//! The network between clusters: tells the nodes of every member where the nodes of the others are.
+//!
+//! ```text
+//!   Nodes of a ──publish──▶ ClusterNetwork at the hub ──validate──▶ ConfigMap in b ──▶ node agents of b
+//! ```
+//!
+//! The tunnels are the node agents' work. This part knows keys, endpoints and pod CIDRs, and believes a pod CIDR only within the writer's
+//! ClusterProfile. Remote nodes are forgotten when their cluster lists others or is no member any more, never because the hub is gone.
+
+mod limits;
+mod plan;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use client::{
+    Client, Context, Error, Informer, PluginError, Queue, Rights,
+    driver::{After, Reconcile},
+    informer::Selection,
+    remote_nodes::{self, RemoteNode},
+    typed::{Deletion, resource_of},
+};
+use k8s_openapi::{
+    api::core::v1::{ConfigMap, Node},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{HubResource, Member, Part, kind::kind};
+
+/// The name of a member's one ClusterNetwork.
+const NAME: &str = "nodes";
+
+/// The nodes of one member, in its namespace at the hub.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClusterNetwork {
+    /// Standard object metadata.
+    pub metadata: ObjectMeta,
+    /// What the member says of itself.
+    pub spec: ClusterNetworkSpec,
+}
+
+/// The content of a [`ClusterNetwork`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClusterNetworkSpec {
+    /// The nodes that have a key and pod CIDRs.
+    pub nodes: Vec<RemoteNode>,
+}
+
+kind!(ClusterNetwork, "multicluster.kontiki.io", "v1alpha1", "clusternetworks", NamespaceResourceScope);
+
+/// The part that connects the pod networks.
+pub struct Network;
+
+#[async_trait]
+impl Part for Network {
+    fn name(&self) -> &'static str {
+        "network"
+    }
+
+    fn hub_manifests(&self) -> Vec<&'static str> {
+        vec![include_str!("crd.yaml")]
+    }
+
+    fn rights(&self) -> Rights {
+        let verbs = ["get", "list", "watch", "update", "delete"];
+        let mirror = Rights::new().allow_named(&verbs, "", &["configmaps"], &[remote_nodes::NAME]);
+        let mirror = mirror.allow(&["create"], "", &["configmaps"]);
+        Rights::new().read::<Node>().in_namespace(remote_nodes::NAMESPACE, mirror)
+    }
+
+    fn hub_resources(&self) -> Vec<HubResource> {
+        vec![HubResource::published(resource_of::<ClusterNetwork>(), 1)]
+    }
+
+    async fn run_member(&self, context: Context, member: Member) -> Result<(), PluginError> {
+        let by_name = Selection::of_fields(&format!("metadata.name={}", remote_nodes::NAME));
+        let controller = Controller {
+            client: context.client.clone(),
+            nodes: context.informers.get(),
+            mirror: context
+                .informers
+                .select(Selection { namespace: remote_nodes::NAMESPACE.into(), ..by_name }),
+            networks: member.hub_informers.get(),
+            member,
+        };
+        let queue = Queue::<Task>::default();
+        let soon = |task: Task| {
+            let queue = queue.clone();
+            Arc::new(move || queue.add_after(task, limits::BATCH_DELAY))
+        };
+        let (publish, mirror) = (soon(Task::Publish), soon(Task::Mirror));
+        let (also_publish, also_mirror, at_once) = (publish.clone(), mirror.clone(), queue.clone());
+        controller.networks.on_change(move |_| {
+            also_publish();
+            also_mirror();
+        });
+        controller.nodes.on_change(move |_| publish());
+        controller.mirror.on_change(move |_| mirror());
+        // Nodes should close a new member's pod CIDRs before its endpoints arrive.
+        controller.member.clusters.on_change(move |_| at_once.add(Task::Mirror));
+        queue.add(Task::Publish);
+        context.drive("clusterset-network", controller, queue);
+        Ok(())
+    }
+
+    async fn leave(&self, client: &Client) -> Result<(), PluginError> {
+        let deletion = Deletion::default();
+        match client.delete::<ConfigMap>(remote_nodes::NAMESPACE, remote_nodes::NAME, &deletion).await {
+            Err(error) if !error.is_not_found() => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Task {
+    /// Write this cluster's nodes to the hub.
+    Publish,
+    /// Write the other clusters' nodes into the local ConfigMap.
+    Mirror,
+}
+
+struct Controller {
+    client: Client,
+    member: Member,
+    nodes: Informer<Node>,
+    mirror: Informer<ConfigMap>,
+    /// At the hub.
+    networks: Informer<ClusterNetwork>,
+}
+
+#[async_trait]
+impl Reconcile for Controller {
+    type Key = Task;
+
+    async fn reconcile(&self, task: &Task) -> Result<After, Error> {
+        match task {
+            Task::Publish => self.publish().await?,
+            Task::Mirror => self.mirror().await?,
+        }
+        Ok(After::Change)
+    }
+}
+
+impl Controller {
+    async fn publish(&self) -> Result<(), Error> {
+        self.networks.wait_synced().await;
+        let Member { hub, namespace, .. } = &self.member;
+        let spec = ClusterNetworkSpec { nodes: plan::own_nodes(self.nodes.list()) };
+        match self.networks.find(namespace, NAME) {
+            Some(published) if published.spec == spec => Ok(()),
+            Some(published) => {
+                hub.update(&ClusterNetwork { metadata: published.metadata.clone(), spec }).await.map(drop)
+            }
+            None => {
+                let (namespace, name) = (Some(namespace.clone()), Some(NAME.to_owned()));
+                let metadata = ObjectMeta { namespace, name, ..ObjectMeta::default() };
+                hub.create(&ClusterNetwork { metadata, spec }).await.map(drop)
+            }
+        }
+    }
+
+    async fn mirror(&self) -> Result<(), Error> {
+        let clusters = &self.member.clusters;
+        let current = self.mirror.find(remote_nodes::NAMESPACE, remote_nodes::NAME);
+        let mut claims = current.as_deref().map(remote_nodes::read).unwrap_or_default();
+        for network in self.networks.list().iter().filter(|one| one.metadata.name.as_deref() == Some(NAME)) {
+            if let Some(writer) = clusters.writer_of(client::refs::namespace(&**network)) {
+                claims.entry(writer.name).or_default().nodes.clone_from(&network.spec.nodes);
+            }
+        }
+        let mut others = clusters.list();
+        others.retain(|cluster| cluster.name != self.member.name);
+        let wanted = remote_nodes::config_map(&plan::remote_clusters(&others, &claims));
+        let data = |map: &ConfigMap| map.data.clone().unwrap_or_default();
+        match current {
+            Some(current) if data(&current) == data(&wanted) => Ok(()),
+            Some(current) => self
+                .client
+                .update(&ConfigMap { metadata: current.metadata.clone(), ..wanted })
+                .await
+                .map(drop),
+            None => self.client.create(&wanted).await.map(drop),
+        }
+    }
+}
