@@ -11,7 +11,7 @@
 //! |---|---|
 //! | 1 | everything that is not named below |
 //! | 2 | the state says at which level it is; a transaction changes, and looks at, a bounded number of keys and bytes, and a lease with more of them ends in parts |
-//! | 3 | the servers above the store serve the API of Kubernetes 1.37 |
+//! | 3 | the change log has authors; groups of keys have floors of their own, by rules of retention; the servers above the store serve the API of Kubernetes 1.37 |
 //!
 //! A new kind of command, table or record needs a new row here, and a check of
 //! [`Machine::level`](crate::machine::Machine::level) before it is used. This module only decides when to raise the
@@ -29,6 +29,8 @@ pub struct Level(pub u32);
 impl Level {
     /// The level of a new cluster, and of members that are so old that they do not know of levels.
     pub const FIRST: Self = Self(1);
+    /// From here on authors are recorded, and rules of retention apply.
+    pub const RETENTION: Self = Self(3);
     /// The highest level that this program knows.
     pub const KNOWN: Self = Self(3);
 }

@@ -481,3 +481,34 @@ pub(crate) const IN_MEMORY_SIZES: crate::Sizes = crate::Sizes {
 /// Bytes of memory that a machine is taken to have where the system is not asked.
 #[cfg(not(target_os = "linux"))]
 pub(crate) const MACHINE_MEMORY_BYTES: usize = 2 << 30;
+
+/// Groups of keys that have a floor and a size of their own. Further keys belong to the group of their rule. A large
+/// cluster has some hundred resources.
+pub const RETENTION_GROUPS_MAX: usize = 2048;
+
+/// Bytes of the prefix of such a group: all of them are in one record.
+pub const RETENTION_PREFIX_BYTES_MAX: usize = 384;
+
+/// Bytes that a change takes beside its key, its record and the value it replaced: revisions and heads.
+pub const RETENTION_CHANGE_BYTES: u64 = 32;
+
+/// Retention takes at most this fraction of the space that is left until puts are refused, so that it gives way first.
+pub const RETENTION_SPARE_DIVISOR: u64 = 4;
+
+/// Bytes that retention keeps however full the disk is: they would not save it, and somebody will ask what happened.
+pub const RETENTION_BYTES_MIN: u64 = 16 << 20;
+
+/// Records of the change log that are read for one page of changes, or to find a time: some tens of milliseconds.
+pub const CHANGES_WORK_PER_PAGE: usize = 100_000;
+
+/// The same for one of the chunks in which the log is read backwards.
+pub const CHANGES_WORK_PER_CHUNK: usize = 4096;
+
+/// As how many records the seek to a chunk counts.
+pub const CHANGES_WORK_PER_SEEK: usize = 8;
+
+/// Bytes for which a record counts once more, so that long keys make short pages.
+pub const CHANGES_RECORD_BYTES: usize = 256;
+
+/// Milliseconds by which the time of an author may differ from the leader's notes, and still find its revision.
+pub const AUTHOR_TIME_SLACK_MS: u64 = 2000;

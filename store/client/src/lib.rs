@@ -16,6 +16,7 @@ mod denial;
 mod error;
 pub mod limits;
 pub mod memory;
+pub mod past;
 pub mod remote;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -367,6 +368,17 @@ pub trait Kv: Send + Sync + 'static {
 
     /// Runs a transaction. An `Ok` answer is durable on a quorum (invariant S2).
     async fn txn(&self, txn: Txn) -> Result<TxnResult, Error>;
+
+    /// The same, and records who makes it with its changes, for [`Past::changes`](past::Past::changes). A store that
+    /// cannot record that runs the transaction all the same.
+    async fn txn_by(&self, txn: Txn, _author: past::Author) -> Result<TxnResult, Error> {
+        self.txn(txn).await
+    }
+
+    /// What the store keeps of its past; `None` if that is only the revisions since its last compaction.
+    fn past(&self) -> Option<&dyn past::Past> {
+        None
+    }
 
     /// Watches a range (invariant S3).
     async fn watch(&self, watch: Watch) -> Result<WatchStream, Error>;

@@ -39,3 +39,10 @@ pub const REMOTE_LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Logins of a remote store for one request, or for one watch without a success: a token may end while a request is under way,
 /// but when a fresh one is refused again and again, another will not help.
 pub const REMOTE_LOGINS_MAX: usize = 3;
+
+/// Bytes of the name of an author: two names of users. It is recorded with each change, and logs have commands with so
+/// many, so it must never be lowered.
+pub const AUTHOR_BYTES_MAX: usize = 600;
+
+/// Changes in one page of the past. They have no values, so a page is about a megabyte.
+pub const CHANGES_PER_PAGE_MAX: usize = 10_000;

@@ -42,6 +42,15 @@ pub fn txn(txn: &Txn) -> Result<(), Error> {
     Ok(())
 }
 
+/// Checks the author of a transaction.
+pub fn author(author: &crate::past::Author) -> Result<(), Error> {
+    let max = crate::limits::AUTHOR_BYTES_MAX;
+    if author.name.len() > max {
+        return Err(Error::TooLarge(format!("the name of an author has at most {max} bytes")));
+    }
+    Ok(())
+}
+
 /// Checks a request for a lease.
 pub fn lease_grant(ttl_s: i64) -> Result<(), Error> {
     if ttl_s > LEASE_TTL_S_MAX {

@@ -13,7 +13,7 @@
 //! |---|---|
 //! | revision | the image's newest plus a bump, so that no revision the old cluster has shown is assigned again, even those after the image was made |
 //! | compacted | the same: whoever watched or cached the old cluster is told that its revision is gone |
-//! | at an older revision | what was written later is left out; a key whose lease has ended since is kept without it |
+//! | at an older revision | what was written later is left out; a key whose lease has ended since is kept without it; a key whose value of then was purged is left out |
 //! | leases | keep their time to live and start over |
 //! | time index, and what clients had compacted of the past | dropped when history is, see above |
 //! | users and roles | as in the image, whatever the moment; auth stays on if it was |
@@ -326,6 +326,9 @@ impl Writer<'_> {
         let mut value = value.clone();
         if group != self.head {
             self.head = Bytes::copy_from_slice(group);
+            if matches!(Version::decode(&value)?, Version::Written { version: 0, .. }) {
+                value = Version::Deleted.encode();
+            }
             if let Version::Written { age, version, lease, value: written } = Version::decode(&value)?
                 && lease != 0
             {

@@ -2,7 +2,8 @@
 //!
 //! Every revision can be read here until the window of history is over. That holds also for revisions that clients have
 //! compacted, and that etcd's API therefore refuses: Kubernetes compacts what is older than five minutes. Revisions are
-//! removed sooner if the disk becomes full, or if a client compacts with `physical`.
+//! removed sooner if the disk becomes full, or if a client compacts with `physical`. Keys with a rule of
+//! [retention](crate::Options::history_retention) are kept longer, and a range can be read as far back as all its keys.
 //!
 //! The leader records once a second which revision is the newest (less often with a very long window), see
 //! [`times`](crate::mvcc::times). These records are replicated, so each member can answer for any time within the
@@ -10,6 +11,7 @@
 //! ahead by more than the window, history is removed too early; nothing else depends on clocks.
 
 mod error;
+mod past;
 pub mod time;
 mod undelete;
 
@@ -54,28 +56,38 @@ impl Handle {
 impl History<'_> {
     /// The revision that was the newest at a time, given in milliseconds since 1970 UTC, and when that was recorded.
     pub async fn revision_at(self, unix_ms: u64) -> Result<RevisionTime, Error> {
+        let oldest = self.member.machine().oldest_of(&KeyRange::From(bytes::Bytes::new()));
+        self.revision_since(unix_ms, oldest.any).await
+    }
+
+    /// The same, unless that is before `oldest`.
+    async fn revision_since(self, unix_ms: u64, oldest: Revision) -> Result<RevisionTime, Error> {
         self.member.read_index().await?;
         let now = self.member.unix_ms();
         if unix_ms >= now {
             return Ok(RevisionTime { unix_ms: now, revision: self.member.revision().0 });
         }
         let machine = self.member.machine().clone();
-        let found = self.member.run_read(move || Ok(machine.revision_at_time(unix_ms)?)).await?;
+        let found = self.member.run_read(move || Ok(machine.revision_at_time(unix_ms, oldest.0)?)).await?;
         found.map_err(|oldest| Error::Before { asked_unix_ms: unix_ms, oldest })
     }
 
     /// The revision of a moment. It may be one that cannot be read any more.
-    async fn resolve(self, moment: Moment) -> Result<Revision, Error> {
+    async fn resolve(self, keys: &KeyRange, moment: Moment) -> Result<Revision, Error> {
         match moment {
             Moment::Revision(0) => Ok(self.member.read_revision().await?),
             Moment::Revision(revision) => Ok(Revision(revision)),
-            Moment::UnixMs(time) => Ok(Revision(self.revision_at(time).await?.revision)),
+            Moment::UnixMs(time) => {
+                let oldest = self.member.machine().oldest_of(keys).all;
+                Ok(Revision(self.revision_since(time, oldest).await?.revision))
+            }
         }
     }
 
     /// Reads a range as it was at a moment.
     pub async fn range(self, range: Range, moment: Moment) -> Result<RangeResult, Error> {
-        let range = Range { revision: self.resolve(moment).await?, ..range };
+        let revision = self.resolve(&range.keys, moment).await?;
+        let range = Range { revision, ..range };
         validate::range(&range)?;
         self.member.read_index().await?;
         Ok(retry_if_auth_changes!(self.member, |member| {
@@ -87,7 +99,7 @@ impl History<'_> {
     /// Compares a range at two moments. The differences are found as they are read; dropping them ends the work.
     pub async fn diff(self, keys: KeyRange, from: Moment, to: Moment) -> Result<Diff, Error> {
         validate::keys(&keys)?;
-        let (from, to) = (self.resolve(from).await?, self.resolve(to).await?);
+        let (from, to) = (self.resolve(&keys, from).await?, self.resolve(&keys, to).await?);
         self.member.read_index().await?;
         let permit = self
             .member
@@ -96,8 +108,8 @@ impl History<'_> {
         let machine = self.member.machine().clone();
         self.member.auth().check_keys(&keys, Access::Read).await?;
         // These are checked again below. Here the caller sees the error at once, and not in place of the first piece.
-        machine.check_past(from)?;
-        machine.check_past(to)?;
+        machine.check_past(&keys, from)?;
+        machine.check_past(&keys, to)?;
         let (sender, pieces) = mpsc::channel(DIFF_PIECES_IN_FLIGHT);
         let member = self.member.clone();
         tokio::task::spawn_blocking(move || {

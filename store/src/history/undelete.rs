@@ -56,7 +56,7 @@ impl History<'_> {
     pub async fn undelete(self, ask: Undelete) -> Result<Undeleted, Error> {
         validate::keys(&ask.keys)?;
         let at = match ask.at {
-            Some(moment) => Some(self.resolve(moment).await?),
+            Some(moment) => Some(self.resolve(&ask.keys, moment).await?),
             None => None,
         };
         self.member.read_index().await?;
@@ -105,7 +105,7 @@ impl History<'_> {
                 }
                 ControlFlow::Continue(())
             })?;
-            Ok((lost, newer, examples, machine.oldest()))
+            Ok((lost, newer, examples, machine.oldest_of(&keys).all.0))
         };
         let (lost, count, examples, oldest) = self.member.run_read(looking).await?;
         match (lost, count) {
@@ -162,16 +162,20 @@ fn visit(
     at: Option<Revision>,
     take: &mut dyn FnMut(Lost) -> ControlFlow<()>,
 ) -> Result<(), Failure> {
-    let lost = |then: KeyValue, now: i64| Lost { key: then.key, value: then.value, now };
+    let mut lost = |then: KeyValue, now: i64| match then.version {
+        // Its value was purged.
+        0 => ControlFlow::Continue(()),
+        _ => take(Lost { key: then.key, value: then.value, now }),
+    };
     match at {
-        None => machine.deleted(keys, &mut |then| take(lost(then, 0))),
+        None => machine.deleted(keys, &mut |then| lost(then, 0)),
         Some(at) => {
             let newest = Revision(machine.revisions().current);
             machine.diff(keys, at, newest, &mut |difference| match (difference.before, difference.after) {
-                (Some(then), None) => take(lost(then, 0)),
+                (Some(then), None) => lost(then, 0),
                 // Only the lease differs: the value is there.
                 (Some(then), Some(now)) if then.value == now.value => ControlFlow::Continue(()),
-                (Some(then), Some(now)) => take(lost(then, now.mod_revision.0)),
+                (Some(then), Some(now)) => lost(then, now.mod_revision.0),
                 (None, _) => ControlFlow::Continue(()),
             })
         }

@@ -20,7 +20,7 @@ impl State {
             return Ok(());
         }
         match command {
-            Command::Txn(txn) => self.rights(caller)?.txn(txn, leases),
+            Command::Txn(txn) | Command::TxnBy(txn, _) => self.rights(caller)?.txn(txn, leases),
             Command::Compact(_) | Command::Alarm { .. } | Command::RaiseLevel(_) => Ok(self.root(caller)?),
             Command::LeaseGrant { .. } => Ok(self.require_user(caller).map(drop)?),
             Command::LeaseRevoke(id) => self.rights(caller)?.write_lease(*id, leases),

@@ -6,6 +6,8 @@
 use bincode::{BorrowDecode, Encode};
 use bytes::Bytes;
 use raft::CommandBytes;
+use store_client::limits::AUTHOR_BYTES_MAX;
+use store_client::past::Author;
 use store_client::{Compare, KeyRange, LeaseId, Op, Order, Range, Revision, Target, Txn};
 
 use crate::auth::change::ChangeRecord;
@@ -55,6 +57,8 @@ pub enum Command {
     },
     /// Raise the cluster to a level. Without effect if it is there or higher.
     RaiseLevel(Level),
+    /// Run a transaction, and record who makes its changes. From [`Level::RETENTION`] on.
+    TxnBy(Txn, Author),
 }
 
 impl Command {
@@ -93,6 +97,9 @@ impl Command {
                 CommandRecord::Alarm { member: *member, kind: *kind, by_hand: *by_hand, on: *on }
             }
             Self::RaiseLevel(level) => CommandRecord::Rise(level.0),
+            Self::TxnBy(txn, author) => {
+                CommandRecord::TxnBy { record: txn_record(txn), unix_us: author.unix_us, name: &author.name }
+            }
         }
     }
 
@@ -137,6 +144,12 @@ impl Command {
                 Self::Alarm { alarm: Alarm { member, kind, by_hand }, on }
             }
             CommandRecord::Rise(level) => Self::RaiseLevel(Level(level)),
+            CommandRecord::TxnBy { name, .. } if name.len() > AUTHOR_BYTES_MAX => {
+                return Err(codec::Error::Malformed(format!("an author of {} bytes", name.len())));
+            }
+            CommandRecord::TxnBy { record, unix_us, name } => {
+                Self::TxnBy(txn(&record, bytes)?, Author { unix_us, name: bytes.slice_ref(name) })
+            }
             CommandRecord::Auth(record) => Self::Auth(Change::of_record(&record)?),
             CommandRecord::TxnOfNobody(_) | CommandRecord::Of { .. } => {
                 return Err(codec::Error::Malformed("a command within a command".to_owned()));
@@ -183,6 +196,12 @@ enum CommandRecord<'a> {
     },
     /// Level 2.
     Rise(u32),
+    /// Level 3.
+    TxnBy {
+        record: TxnRecord<'a>,
+        unix_us: u64,
+        name: &'a [u8],
+    },
 }
 
 #[derive(Encode, BorrowDecode)]
@@ -364,6 +383,10 @@ mod tests {
         });
         let bytes = put.encode().unwrap();
         assert_eq!(format!("{:?}", Command::decode(&bytes).unwrap()), format!("{put:?}"));
+        let by_ann = Command::TxnBy(Txn::default(), Author { unix_us: 9, name: "ann".into() });
+        let bytes = by_ann.encode().unwrap();
+        assert_eq!(bytes.as_ref(), b"\x02\x0c\0\0\0\x09\x03ann");
+        assert_eq!(format!("{:?}", Command::decode(&bytes).unwrap()), format!("{by_ann:?}"));
         let renew = Command::LeaseRenew(vec![LeaseId(7)]);
         assert_eq!(renew.encode().unwrap().as_ref(), b"\x02\x04\x01\x0e");
         let former = Bytes::from_static(b"\x01\x04\0\0\0\x01\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0");

@@ -26,9 +26,12 @@ impl Commands {
     /// Counts a command, and returns its index in [`OPS`], if it has one.
     pub fn count(&mut self, command: &Command) -> Option<usize> {
         match command {
-            Command::Txn(txn) if txn.success.len() + txn.failure.len() > 1 => self.txns += 1,
+            Command::Txn(txn) | Command::TxnBy(txn, _) if txn.success.len() + txn.failure.len() > 1 => {
+                self.txns += 1
+            }
             Command::LeaseRenew(ids) => self.renewed += ids.len() as u64,
             Command::Txn(_)
+            | Command::TxnBy(..)
             | Command::LeaseGrant { .. }
             | Command::LeaseRevoke(_)
             | Command::LeaseExpire { .. }
@@ -67,7 +70,8 @@ impl Commands {
 /// The name of a command in the metrics of etcd, if etcd has such a command.
 fn op(command: &Command) -> Option<&'static str> {
     Some(match command {
-        Command::Txn(Txn { compare, success, failure }) => match success.as_slice() {
+        Command::Txn(Txn { compare, success, failure })
+        | Command::TxnBy(Txn { compare, success, failure }, _) => match success.as_slice() {
             [Op::Put { .. }] if compare.is_empty() && failure.is_empty() => "Put",
             [Op::Delete { .. }] if compare.is_empty() && failure.is_empty() => "DeleteRange",
             _ => "Txn",

@@ -12,7 +12,9 @@ use crate::limits::INLINE_KEYS_MAX;
 /// run inline, on a thread of the async runtime.
 pub(super) fn is_quick(command: &CommandBytes) -> bool {
     match Command::decoded(command) {
-        Ok((caller, Command::Txn(txn))) => keys_read(txn, caller).is_some_and(|keys| keys <= INLINE_KEYS_MAX),
+        Ok((caller, Command::Txn(txn) | Command::TxnBy(txn, _))) => {
+            keys_read(txn, caller).is_some_and(|keys| keys <= INLINE_KEYS_MAX)
+        }
         Ok((Caller::Trusted, Command::LeaseRenew(ids))) => ids.len() <= INLINE_KEYS_MAX,
         Ok((_, Command::LeaseGrant { .. })) => true,
         // What cannot be decoded is reported when it is applied.
@@ -39,7 +41,7 @@ fn keys_read(txn: &Txn, caller: &Caller) -> Option<usize> {
 /// memory as a whole.
 pub(super) fn is_wide(command: &CommandBytes) -> bool {
     match Command::decoded(command) {
-        Ok((_, Command::Txn(txn))) => deletes_range(txn),
+        Ok((_, Command::Txn(txn) | Command::TxnBy(txn, _))) => deletes_range(txn),
         Ok((_, Command::LeaseRevoke(_) | Command::LeaseExpire { .. })) => true,
         Ok(_) | Err(_) => false,
     }

@@ -69,6 +69,10 @@ fn execute(
     let index = committed.index.0;
     match command {
         Command::Txn(txn) => return Ok(Response::Txn(write_txn.txn(txn)?)),
+        Command::TxnBy(txn, author) => {
+            write_txn.set_author(author);
+            return Ok(Response::Txn(write_txn.txn(txn)?));
+        }
         Command::Compact(revision) => write_txn.compact(*revision)?,
         Command::RecordTime { unix_ms } => write_txn.record_time(*unix_ms)?,
         Command::Alarm { alarm, on } => write_txn.set_alarm(*alarm, *on),

@@ -15,6 +15,7 @@ use super::storage::Storage;
 use crate::limits::GC_BYTES_PER_FLUSH;
 use crate::metrics::Metrics;
 use crate::mvcc;
+use crate::mvcc::retention::{Collector, Plan};
 
 /// What came of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +34,8 @@ pub struct GarbageCollector {
     storage: Arc<Storage>,
     metrics: Arc<Metrics>,
     unflushed: Mutex<Unflushed>,
+    /// `None` until the first step on this state.
+    collector: Mutex<Option<Collector>>,
     /// There may be more to remove.
     work: Notify,
     /// Up to which revision somebody waits for the removal.
@@ -56,6 +59,7 @@ impl GarbageCollector {
             storage,
             metrics,
             unflushed: Mutex::default(),
+            collector: Mutex::default(),
             work: Notify::new(),
             requested: AtomicI64::new(0),
             collected: watch::Sender::new(0),
@@ -65,6 +69,11 @@ impl GarbageCollector {
     /// Removes one batch of the versions that only revisions before `until` need, as far as the store is compacted.
     /// Blocks.
     pub fn step(&self, until: i64) -> Result<GcStep, mvcc::Error> {
+        self.step_by(&Plan::uniform(until))
+    }
+
+    /// The same with rules of retention.
+    pub fn step_by(&self, plan: &Plan) -> Result<GcStep, mvcc::Error> {
         let _no_replacement = self.storage.lock_removal();
         let mut unflushed = self.unflushed.lock();
         // Deletions take space, too, until tables are compacted. On a full disk there may be more to delete than there
@@ -73,9 +82,14 @@ impl GarbageCollector {
             return Ok(GcStep::NoSpace);
         }
         let begin = Instant::now();
-        let until = until.min(self.storage.revisions().compacted);
-        self.storage.begin_removal(until);
-        let step = mvcc::gc::step(self.storage.engine().as_ref(), until)?;
+        let (storage, mut kept) = (self.storage.as_ref(), self.collector.lock());
+        // Taken, so that after an error nothing goes on from what was not written.
+        let mut collector = match kept.take() {
+            Some(collector) => collector,
+            None => Collector::open(storage.reader().as_ref())?,
+        };
+        let step = collector.step(storage.engine().as_ref(), plan, storage.revisions().compacted, storage)?;
+        let until = kept.insert(collector).collected();
         self.metrics.scrubbed(&step, begin.elapsed());
         unflushed.deleted_bytes += step.bytes;
         unflushed.written_bytes += step.written;
@@ -102,6 +116,7 @@ impl GarbageCollector {
     /// The state was replaced: what was deleted from the old one does not matter any more.
     pub(super) fn reset(&self) {
         *self.unflushed.lock() = Unflushed::default();
+        *self.collector.lock() = None;
     }
 
     /// There may be more to remove, or what was kept may be removed now.

@@ -4,14 +4,16 @@
 //! A compacted revision can be read here until its versions are [removed](super::gc).
 
 use bytes::Bytes;
+use store_client::past::{ChangePage, Changes, Oldest};
 use store_client::{Error as Refusal, KeyRange, KeyValue, Range, RangeResult, Revision};
 
 use super::Machine;
+use super::storage::Reach;
 use crate::auth::Caller;
 use crate::engine::Blocking;
 use crate::mvcc::response_memory::Reservation;
 use crate::mvcc::times::{self, RevisionTime};
-use crate::mvcc::{self, Failure, Revisions, check_readable, diff, history};
+use crate::mvcc::{self, Failure, Revisions, changes, check_readable, diff, history};
 use crate::watch::{History, Hub};
 
 impl Machine {
@@ -22,23 +24,64 @@ impl Machine {
         range: &Range,
         reservation: &Reservation,
     ) -> Result<RangeResult, Failure> {
-        self.range_since(caller, range, Blocking::Allowed, reservation, |_| self.oldest())
+        self.range_since(caller, range, Blocking::Allowed, reservation, Reach::Past(&range.keys))
     }
 
-    /// Refuses a revision that is not complete here any more, or does not exist yet.
-    pub fn check_past(&self, revision: Revision) -> Result<(), Refusal> {
-        check_readable(revision, Revisions { compacted: self.oldest(), ..self.revisions() })
+    /// The same for the first keys of a range.
+    pub fn past_page(&self, caller: &Caller, range: &Range) -> Result<RangeResult, Failure> {
+        self.page_since(caller, range, Reach::Past(&range.keys))
     }
 
-    /// The newest revision at a time. If that is not complete any more, the error has the oldest recorded time whose
-    /// revision is.
+    /// How far back a range is complete here.
+    pub fn oldest_of(&self, keys: &KeyRange) -> Oldest {
+        self.storage.oldest_of(keys)
+    }
+
+    /// Refuses a revision at which a range is not complete here any more, or that does not exist yet.
+    pub fn check_past(&self, keys: &KeyRange, revision: Revision) -> Result<(), Refusal> {
+        check_readable(revision, self.storage.readable(Reach::Past(keys), self.revisions()))
+    }
+
+    /// One page of the changes that are kept, the newest first.
+    pub fn past_changes(&self, caller: &Caller, asked: &Changes) -> Result<ChangePage, Failure> {
+        let read = || {
+            self.storage.read_one_state(Blocking::Allowed, |reader| {
+                let newest = self.revisions().current;
+                let until = if asked.until.0 > 0 { asked.until.0.min(newest) } else { newest };
+                let after = asked.after.max(self.oldest_of(&asked.keys).any).0;
+                let mut page = changes::page(reader, &asked.keys, after, until, asked.page_limit())?;
+                let floors = self.storage.floors();
+                page.records.retain(|record| record.revision.0 > floors.group_of(&record.key).1);
+                Ok::<_, Failure>(page)
+            })
+        };
+        self.read_as(caller, |rights| Ok(rights.read(&asked.keys)?), read)
+    }
+
+    /// The newest revision at a time, by the authors of the changes. See [`changes::revision_at`].
+    pub fn exact_revision_at(&self, unix_us: u64) -> Result<Option<Revision>, mvcc::Error> {
+        self.storage.read_one_state(Blocking::Allowed, |reader| {
+            Ok(changes::revision_at(reader, unix_us, self.revisions().current)?.map(Revision))
+        })
+    }
+
+    /// When a revision was made; 0 stands for the newest. See [`changes::time_of`].
+    pub fn time_of(&self, revision: Revision) -> Result<Option<u64>, Failure> {
+        let revisions = Revisions { compacted: 0, ..self.revisions() };
+        check_readable(revision, revisions)?;
+        let revision = if revision.0 > 0 { revision.0 } else { revisions.current };
+        Ok(changes::time_of(self.storage.reader().as_ref(), revision)?)
+    }
+
+    /// The newest revision at a time. If that is before the revision `oldest`, the error has the oldest recorded time
+    /// whose revision is not.
     pub fn revision_at_time(
         &self,
         unix_ms: u64,
+        oldest: i64,
     ) -> Result<Result<RevisionTime, Option<RevisionTime>>, mvcc::Error> {
         let reader = self.storage.reader();
         let found = times::at(reader.as_ref(), unix_ms)?;
-        let oldest = self.oldest();
         Ok(match found.filter(|time| time.revision >= oldest) {
             Some(time) => Ok(time),
             None => Err(times::oldest(reader.as_ref(), oldest)?),

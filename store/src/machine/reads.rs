@@ -7,6 +7,7 @@ use bytes::Bytes;
 use store_client::{LeaseId, Range, RangeResult, Revision, Txn, TxnResult};
 
 use super::Machine;
+use super::storage::Reach;
 use crate::auth::{Caller, authorization::Rights};
 use crate::engine::Blocking;
 use crate::lease;
@@ -26,20 +27,20 @@ impl Machine {
         blocking: Blocking,
         reservation: &Reservation,
     ) -> Result<RangeResult, Failure> {
-        self.range_since(caller, range, blocking, reservation, |revisions| revisions.compacted)
+        self.range_since(caller, range, blocking, reservation, Reach::Uncompacted)
     }
 
-    /// Reads a range at a revision that is not before `oldest`.
+    /// Reads a range at a revision that is within reach.
     pub(super) fn range_since(
         &self,
         caller: &Caller,
         range: &Range,
         blocking: Blocking,
         reservation: &Reservation,
-        oldest: impl Fn(Revisions) -> i64,
+        reach: Reach<'_>,
     ) -> Result<RangeResult, Failure> {
         let run = |reader: &dyn crate::engine::Reader, revisions: Revisions| {
-            check_readable(range.revision, Revisions { compacted: oldest(revisions), ..revisions })?;
+            check_readable(range.revision, self.storage.readable(reach, revisions))?;
             let at = if range.revision.0 > 0 { range.revision.0 } else { revisions.current };
             let bytes_max = reservation.bytes_max();
             let limits = scan::Limits { bytes_max, memory: (reservation, 0), keys_max: i64::MAX };
@@ -50,7 +51,7 @@ impl Machine {
             caller,
             |rights| Ok(rights.read(&range.keys)?),
             || {
-                let (revisions, result) = self.storage.read(blocking, run)?;
+                let (revisions, result) = self.storage.read_within(reach, blocking, run)?;
                 self.metrics.ranges.one();
                 Ok(RangeResult { revision: Revision(revisions.current), ..result })
             },
@@ -59,12 +60,23 @@ impl Machine {
 
     /// Reads the first keys of a range. See [`scan::page`].
     pub fn page(&self, caller: &Caller, range: &Range) -> Result<RangeResult, Failure> {
+        self.page_since(caller, range, Reach::Uncompacted)
+    }
+
+    /// The same at a revision that is within reach.
+    pub(super) fn page_since(
+        &self,
+        caller: &Caller,
+        range: &Range,
+        reach: Reach<'_>,
+    ) -> Result<RangeResult, Failure> {
         let read = || {
-            let (revisions, result) = self.storage.read(Blocking::Allowed, |reader, revisions| {
-                check_readable(range.revision, revisions)?;
-                let at = if range.revision.0 > 0 { range.revision.0 } else { revisions.current };
-                Ok((at, scan::page(reader, range, at, RANGE_STREAM_BYTES)?))
-            })?;
+            let (revisions, result) =
+                self.storage.read_within(reach, Blocking::Allowed, |reader, revisions| {
+                    check_readable(range.revision, self.storage.readable(reach, revisions))?;
+                    let at = if range.revision.0 > 0 { range.revision.0 } else { revisions.current };
+                    Ok((at, scan::page(reader, range, at, RANGE_STREAM_BYTES)?))
+                })?;
             self.metrics.ranges.one();
             Ok(RangeResult { revision: Revision(revisions.current), ..result })
         };

@@ -30,7 +30,7 @@ impl Machine {
         let replacement = self.storage.begin_replacement();
         self.gc.reset();
         self.auth.begin();
-        let (revisions, oldest) = replacement.replace_content(image)?;
+        let (revisions, floors) = replacement.replace_content(image)?;
         self.applying.lock().reset();
         let reader = self.storage.reader();
         let level = check_level(meta::read_level(reader.as_ref())?, self.known_level)?;
@@ -49,7 +49,7 @@ impl Machine {
         if auth.enabled {
             self.auth.close();
         }
-        replacement.set_revisions(revisions, oldest);
+        replacement.set_revisions(revisions, floors);
         self.lease_deadlines.replace(leases, Instant::now());
         self.token_deadlines.replace(token_renewals(&auth), Instant::now());
         self.auth.put(Arc::new(auth));

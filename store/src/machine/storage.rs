@@ -4,7 +4,7 @@
 //! | what happens | how a read notices |
 //! |---|---|
 //! | a batch is applied | it does not matter: a read at a revision ignores newer versions |
-//! | versions are [removed](super::gc) | the revision that was read is older than [`Storage::oldest`]: the read is repeated |
+//! | versions are [removed](super::gc) | the revision that was read is below the floor of its keys: the read is repeated |
 //! | the state is [replaced](super::snapshot) | the number of replacements has changed: the read is repeated |
 //!
 //! # Invariants
@@ -19,15 +19,19 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use store_client::KeyRange;
+use store_client::past::{Floors, Oldest};
 
 use crate::engine::{self, Blocking, Cursor, Engine, Reader};
+use crate::mvcc::retention::Readers;
 use crate::mvcc::{self, Failure, Revisions, diff, meta};
 
 pub(super) struct Storage {
     engine: Arc<dyn Engine>,
     revisions: RwLock<Revisions>,
-    /// The oldest revision that is complete here, whether or not clients have compacted it.
-    oldest: AtomicI64,
+    /// The oldest revision that is complete here of each group of keys, whether or not clients have compacted it.
+    floors: RwLock<Floors>,
+    /// From this revision on nothing was removed or purged, of any key.
+    untouched: AtomicI64,
     /// Counted up when a replacement of the state begins, and again when it ends: odd in between.
     replacements: AtomicU64,
     /// Held while versions are removed and while the state is replaced.
@@ -36,13 +40,22 @@ pub(super) struct Storage {
     stopping: AtomicBool,
 }
 
+/// How far back a read may go.
+#[derive(Clone, Copy)]
+pub(super) enum Reach<'a> {
+    /// To the last compaction, as in etcd.
+    Uncompacted,
+    /// To the floor of these keys.
+    Past(&'a KeyRange),
+}
+
 /// A long scan of a range. The cursor sees all versions of every revision that is readable now, whatever is removed
 /// later.
 pub(super) struct Scan<'a> {
     pub reader: &'a dyn Reader,
     pub cursor: Box<dyn Cursor + 'a>,
     pub revisions: Revisions,
-    /// [`Storage::oldest`] when the scan began.
+    /// The floor of the range when the scan began.
     pub oldest: i64,
 }
 
@@ -51,7 +64,7 @@ impl Storage {
     pub(super) fn open(engine: Arc<dyn Engine>) -> Result<Self, mvcc::Error> {
         let reader = engine.reader();
         let revisions = meta::read(reader.as_ref())?;
-        let oldest = meta::read_oldest(reader.as_ref())?;
+        let floors = meta::read_oldest(reader.as_ref())?;
         #[cfg(feature = "known-bugs")]
         let revisions = match raft::bugs::is_on(raft::bugs::Bug::M12) {
             true => Revisions { current: newest_of_keys(reader.as_ref())?.max(1), ..revisions },
@@ -60,7 +73,8 @@ impl Storage {
         Ok(Self {
             engine,
             revisions: RwLock::new(revisions),
-            oldest: AtomicI64::new(oldest),
+            untouched: AtomicI64::new(floors.highest()),
+            floors: RwLock::new(floors),
             replacements: AtomicU64::new(0),
             removal: Mutex::new(()),
             stopping: AtomicBool::new(false),
@@ -93,18 +107,22 @@ impl Storage {
 
     /// The oldest revision that is complete here, whether or not clients have compacted it.
     pub(super) fn oldest(&self) -> i64 {
-        self.oldest.load(Ordering::Acquire)
+        self.floors.read().highest()
+    }
+
+    /// The same of a range of keys.
+    pub(super) fn oldest_of(&self, keys: &KeyRange) -> Oldest {
+        self.floors.read().of_range(keys)
+    }
+
+    /// The same of each group of keys.
+    pub(super) fn floors(&self) -> Floors {
+        self.floors.read().clone()
     }
 
     /// Excludes that versions are removed or the state is replaced.
     pub(super) fn lock_removal(&self) -> MutexGuard<'_, ()> {
         self.removal.lock()
-    }
-
-    /// Versions that only revisions before `until` need are about to be removed. Must be called first: a read that then
-    /// finds its revision complete has seen all versions.
-    pub(super) fn begin_removal(&self, until: i64) {
-        self.oldest.fetch_max(until, Ordering::AcqRel);
     }
 
     /// Runs a read that needs all versions since the revision that it returns. If some were removed meanwhile, it runs
@@ -114,11 +132,33 @@ impl Storage {
         blocking: Blocking,
         run: impl Fn(&dyn Reader, Revisions) -> Result<(i64, T), Failure>,
     ) -> Result<(Revisions, T), Failure> {
+        self.read_within(Reach::Uncompacted, blocking, run)
+    }
+
+    /// The oldest revision that a read may ask for.
+    pub(super) fn readable(&self, reach: Reach<'_>, revisions: Revisions) -> Revisions {
+        match reach {
+            Reach::Uncompacted => revisions,
+            Reach::Past(keys) => Revisions { compacted: self.oldest_of(keys).all.0, ..revisions },
+        }
+    }
+
+    /// As [`Self::read`], for a read that may be of the past.
+    pub(super) fn read_within<T>(
+        &self,
+        reach: Reach<'_>,
+        blocking: Blocking,
+        run: impl Fn(&dyn Reader, Revisions) -> Result<(i64, T), Failure>,
+    ) -> Result<(Revisions, T), Failure> {
+        let oldest = || match reach {
+            Reach::Uncompacted => self.untouched.load(Ordering::Acquire),
+            Reach::Past(keys) => self.oldest_of(keys).all.0,
+        };
         loop {
             let ((revisions, is_complete), result) = self.read_one_state(blocking, |reader| {
                 let revisions = self.revisions();
                 let (at, result) = run(reader, revisions)?;
-                Ok::<_, Failure>(((revisions, at >= self.oldest()), result))
+                Ok::<_, Failure>(((revisions, at >= oldest()), result))
             })?;
             if is_complete {
                 return Ok((revisions, result));
@@ -172,7 +212,7 @@ impl Storage {
         let no_removal = self.lock_removal();
         let reader = self.engine.reader();
         let Some(cursor) = diff::cursor(reader.as_ref(), keys)? else { return Ok(None) };
-        let (revisions, oldest) = (self.revisions(), self.oldest());
+        let (revisions, oldest) = (self.revisions(), self.oldest_of(keys).all.0);
         drop(no_removal);
         run(Scan { reader: reader.as_ref(), cursor, revisions, oldest }).map(Some)
     }
@@ -198,6 +238,21 @@ impl Storage {
     }
 }
 
+/// Told first, so a read that afterwards finds its revision complete has seen all versions.
+impl Readers for Storage {
+    fn begin_removal(&self, collected: &Floors) {
+        self.untouched.fetch_max(collected.highest(), Ordering::AcqRel);
+        let mut floors = self.floors.write();
+        // They may be higher than what was collected, after a restore.
+        collected.groups().for_each(|(group, _)| floors.split(group));
+        floors.raise(|group| collected.group_of(group).1);
+    }
+
+    fn begin_purge(&self, revision: i64) {
+        self.untouched.fetch_max(revision, Ordering::AcqRel);
+    }
+}
+
 /// The state is being replaced. If this is dropped without [`end`](Self::end), readers never get a result: the member
 /// stops.
 pub(super) struct Replacement<'a> {
@@ -206,18 +261,19 @@ pub(super) struct Replacement<'a> {
 }
 
 impl Replacement<'_> {
-    /// Replaces the content of the engine by an image; returns the revisions that it has, and the oldest one that is
+    /// Replaces the content of the engine by an image; returns the revisions that it has, and the oldest ones that are
     /// complete.
-    pub(super) fn replace_content(&self, image: &Path) -> Result<(Revisions, i64), mvcc::Error> {
+    pub(super) fn replace_content(&self, image: &Path) -> Result<(Revisions, Floors), mvcc::Error> {
         self.storage.engine.restore(image)?;
         let reader = self.storage.reader();
         Ok((meta::read(reader.as_ref())?, meta::read_oldest(reader.as_ref())?))
     }
 
     /// Has readers see the revisions of the new state once the replacement ends.
-    pub(super) fn set_revisions(&self, revisions: Revisions, oldest: i64) {
+    pub(super) fn set_revisions(&self, revisions: Revisions, floors: Floors) {
         self.storage.set_revisions(revisions);
-        self.storage.oldest.store(oldest, Ordering::Release);
+        self.storage.untouched.store(floors.highest(), Ordering::Release);
+        *self.storage.floors.write() = floors;
     }
 
     /// The new state is complete.

@@ -5,6 +5,7 @@
 
 use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
+use store_client::past::{Author, Past};
 use store_client::{
     Error, KeyRange, Kv, Lease, LeaseId, Op, Range, RangeResult, Revision, Txn, TxnResult, Watch,
     WatchStream, validate,
@@ -16,6 +17,7 @@ use super::proposals::unexpected;
 use crate::auth::Caller;
 use crate::auth::authorization::Rights;
 use crate::engine::Blocking;
+use crate::level::Level;
 use crate::machine::{command::Command, response::Response};
 use crate::metrics::request_context::hold;
 use crate::mvcc::txn::is_read_only;
@@ -44,16 +46,16 @@ impl Kv for Handle {
     }
 
     async fn txn(&self, txn: Txn) -> Result<TxnResult, Error> {
-        validate::txn(&txn)?;
-        if is_read_only(&txn) {
-            // Boxed, because the future is large, and would make that of each write as large.
-            return Box::pin(self.read_only_txn(txn)).await;
-        }
-        self.check_disk_space(has_put(&txn))?;
-        match self.propose(&Command::Txn(txn)).await? {
-            Response::Txn(result) => Ok(result),
-            other => Err(unexpected(&other)),
-        }
+        self.run_txn(txn, None).await
+    }
+
+    async fn txn_by(&self, txn: Txn, author: Author) -> Result<TxnResult, Error> {
+        validate::author(&author)?;
+        self.run_txn(txn, (self.level() >= Level::RETENTION).then_some(author)).await
+    }
+
+    fn past(&self) -> Option<&dyn Past> {
+        Some(self)
     }
 
     async fn watch(&self, watch: Watch) -> Result<WatchStream, Error> {
@@ -100,6 +102,23 @@ impl Kv for Handle {
 }
 
 impl Handle {
+    async fn run_txn(&self, txn: Txn, author: Option<Author>) -> Result<TxnResult, Error> {
+        validate::txn(&txn)?;
+        if is_read_only(&txn) {
+            // Boxed, because the future is large, and would make that of each write as large.
+            return Box::pin(self.read_only_txn(txn)).await;
+        }
+        self.check_disk_space(has_put(&txn))?;
+        let command = match author {
+            Some(author) => Command::TxnBy(txn, author),
+            None => Command::Txn(txn),
+        };
+        match self.propose(&command).await? {
+            Response::Txn(result) => Ok(result),
+            other => Err(unexpected(&other)),
+        }
+    }
+
     async fn range_once(&self, range: Range) -> Result<RangeResult, Error> {
         if !range.serializable {
             self.read_index().await?;

@@ -8,15 +8,22 @@
 //! deletion is itself not needed any more. Changes of the compacted revision itself stay, because a watch may start
 //! there. No command reads what is removed, so the collector runs beside them. It never searches for versions: most of
 //! them are only on disk, and the disk is for commands.
+//!
+//! It goes to another revision for each group of keys, which [`retention`](super::retention) decides.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use store_client::past::Floors;
 
 use super::Error;
 use super::layout::{self, Done, Logged};
-use crate::engine::{Batch, Engine};
-use crate::limits::{GC_REVISIONS_PER_BATCH, GC_WRITES_PER_BATCH};
-use crate::mvcc::{meta, times};
+use super::retention::{Collector, Plan};
+use crate::engine::{Batch, Engine, Reader};
+use crate::limits::{GC_REVISIONS_PER_BATCH, GC_WRITES_PER_BATCH, RETENTION_CHANGE_BYTES};
 
 /// What one step removed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Step {
     /// Whether there is more.
     pub more: bool,
@@ -28,67 +35,117 @@ pub struct Step {
     pub written: u64,
 }
 
-/// Removes one batch of what nobody can read since the store was compacted at `compacted`. With the last batch it also
-/// removes the times of revisions before that.
+/// Removes one batch of what nobody can read since the store was compacted at `compacted`, of all keys alike. With the
+/// last batch it also removes the times of revisions before that.
 pub fn step(engine: &dyn Engine, compacted: i64) -> Result<Step, Error> {
-    let reader = engine.reader();
-    let from = meta::read_collected(reader.as_ref())?;
-    if from >= compacted {
-        return Ok(Step { more: false, versions: 0, bytes: 0, written: 0 });
-    }
-    let (lower, upper) = (layout::log_start(from), layout::log_start(compacted + 1));
+    Collector::open(engine.reader().as_ref())?.step(engine, &Plan::uniform(compacted), compacted, &())
+}
+
+/// What is to be removed.
+#[derive(Debug)]
+pub(super) struct Sweep {
+    /// Groups of keys, each with a compacted revision above its floor.
+    pub targets: BTreeMap<Bytes, i64>,
+    /// The batch ends with the revision that frees so many [bytes](kept_bytes).
+    pub bytes_max: u64,
+}
+
+/// One batch of a [`Sweep`], not written yet.
+#[derive(Debug, Default)]
+pub(super) struct Swept {
+    pub batch: Batch,
+    /// With the batch, each group of the sweep is collected up to here or to its target, whichever is less.
+    pub reached: i64,
+    /// As in [`Step`].
+    pub versions: u64,
+    pub bytes: u64,
+    /// The [bytes](kept_bytes) that it frees, by group.
+    pub freed: BTreeMap<Bytes, u64>,
+}
+
+/// Walks the change log for the group that is furthest behind, and for the others that it meets on the way.
+pub(super) fn sweep(reader: &dyn Reader, floors: &Floors, sweep: &Sweep) -> Result<Swept, Error> {
+    let spans = sweep.targets.iter().map(|(group, target)| (floors.group_of(group).1, *target));
+    let Some((from, until)) = spans.min() else { return Ok(Swept::default()) };
+    let (lower, upper) = (layout::log_start(from), layout::log_start(until + 1));
     let mut change_log = reader.scan_cursor(&lower, &upper);
-    let mut batch = Batch::default();
-    let (mut versions, mut bytes) = (0, 0);
-    let (mut reached, mut revisions) = (from, 0);
+    let mut swept = Swept { reached: from, ..Swept::default() };
+    let (mut revisions, mut freed) = (0, 0);
     change_log.seek(&lower)?;
     while let Some((entry, record)) = change_log.entry() {
         let revision = layout::log_revision(entry)?;
-        if revision != reached {
+        if revision != swept.reached {
             revisions += 1;
-            if revisions > GC_REVISIONS_PER_BATCH || batch.writes().len() >= GC_WRITES_PER_BATCH {
+            let is_full =
+                revisions > GC_REVISIONS_PER_BATCH || swept.batch.writes().len() >= GC_WRITES_PER_BATCH;
+            if is_full || freed >= sweep.bytes_max {
                 // The next batch begins with `reached` once more, which is harmless.
-                meta::write_collected(reached, &mut batch);
-                engine.write(&batch)?;
-                return Ok(Step { more: true, versions, bytes, written: bytes_of(&batch) });
+                return Ok(swept);
             }
-            reached = revision;
+            swept.reached = revision;
         }
         let logged = Logged::decode(record)?;
-        let (deleted, key) = (matches!(logged.done, Done::Deleted), logged.key);
-        // The versions before the changes of `from` were removed by the batch that ended there.
-        if let Some(before) = logged.before.filter(|_| revision > from) {
-            let older = revision.checked_sub(before.ago).filter(|older| *older > 0);
-            let older =
-                older.ok_or_else(|| Error::corrupt("log record", format!("{} before", before.ago)))?;
-            let version = layout::version_key(key, older).freeze();
-            versions += 1;
-            bytes += version.len() as u64 + before.value_bytes;
-            batch.delete_small(version, layout::record_bytes_max(before.value_bytes));
-        }
-        if revision < compacted {
-            batch.delete(bytes::Bytes::copy_from_slice(entry));
-            if deleted {
-                versions += 1;
-                batch.delete_small(layout::version_key(key, revision).freeze(), layout::record_bytes_max(0));
+        let (group, floor) = floors.group_of(logged.key);
+        if let Some(&target) =
+            sweep.targets.get(group).filter(|target| (floor..=**target).contains(&revision))
+        {
+            // The versions before the changes of the floor were removed by the batch that ended there.
+            if revision > floor {
+                swept.remove_replaced(&logged, revision)?;
+                let bytes = kept_bytes(record, &logged);
+                *swept.freed.entry(group.clone()).or_default() += bytes;
+                freed += bytes;
             }
-        }
-        #[cfg(feature = "known-bugs")]
-        if deleted && revision == compacted && raft::bugs::is_on(raft::bugs::Bug::M11) {
-            batch.delete(bytes::Bytes::copy_from_slice(entry));
-            batch.delete(layout::version_key(key, revision).freeze());
+            if revision < target || removes_last_deletion(&logged) {
+                swept.remove_change(entry, &logged, revision);
+            }
         }
         change_log.next()?;
     }
-    for time in times::before(reader.as_ref(), compacted)? {
-        batch.delete(time);
-    }
-    meta::write_collected(compacted, &mut batch);
-    engine.write(&batch)?;
-    Ok(Step { more: false, versions, bytes, written: bytes_of(&batch) })
+    Ok(Swept { reached: until, ..swept })
 }
 
-fn bytes_of(batch: &Batch) -> u64 {
+impl Swept {
+    /// Removes the version that a change replaced.
+    fn remove_replaced(&mut self, logged: &Logged<'_>, revision: i64) -> Result<(), Error> {
+        let Some(before) = logged.before else { return Ok(()) };
+        let older = revision.checked_sub(before.ago).filter(|older| *older > 0);
+        let older = older.ok_or_else(|| Error::corrupt("log record", format!("{} before", before.ago)))?;
+        let version = layout::version_key(logged.key, older).freeze();
+        self.versions += 1;
+        self.bytes += version.len() as u64 + before.value_bytes;
+        self.batch.delete_small(version, layout::record_bytes_max(before.value_bytes));
+        Ok(())
+    }
+
+    /// Removes a change from the log, and its version if that is a deletion.
+    fn remove_change(&mut self, entry: &[u8], logged: &Logged<'_>, revision: i64) {
+        self.batch.delete(Bytes::copy_from_slice(entry));
+        if logged.done == Done::Deleted {
+            self.versions += 1;
+            self.batch.delete_small(
+                layout::version_key(logged.key, revision).freeze(),
+                layout::record_bytes_max(0),
+            );
+        }
+    }
+}
+
+/// Bug M11, where it is switched on.
+fn removes_last_deletion(_logged: &Logged<'_>) -> bool {
+    #[cfg(feature = "known-bugs")]
+    return _logged.done == Done::Deleted && raft::bugs::is_on(raft::bugs::Bug::M11);
+    #[cfg(not(feature = "known-bugs"))]
+    false
+}
+
+/// Bytes that it takes to keep a change and the version that it replaced.
+pub(super) fn kept_bytes(record: &[u8], logged: &Logged<'_>) -> u64 {
+    let replaced = logged.before.map_or(0, |before| before.value_bytes);
+    replaced.saturating_add((record.len() + logged.key.len()) as u64 + RETENTION_CHANGE_BYTES)
+}
+
+pub(super) fn bytes_of(batch: &Batch) -> u64 {
     batch.writes().iter().map(|(key, _)| key.len() as u64).sum()
 }
 

@@ -7,12 +7,15 @@
 //! |---|---|
 //! | kind u8 | 1 written, 0 deleted (then nothing follows) |
 //! | varint | revision minus create revision |
-//! | varint | version |
+//! | varint | version; 0 if the value was [purged](super::retention) |
 //! | varint | lease |
 //! | rest | value |
 //!
 //! | record of the change log | |
 //! |---|---|
+//! | with an author: u8 | 6; from level 3 on |
+//! | with an author: varint | microseconds since 1970 UTC |
+//! | with an author: varint, as long | bytes of the name, name |
 //! | kind u8 | 3 put, 4 deleted, 5 put and then deleted by the same transaction |
 //! | varint | how many revisions before the key had been written, 0 when it did not exist |
 //! | unless 0: varint | bytes of the value it had |
@@ -21,6 +24,7 @@
 //! | 5: rest | version record of what was written |
 
 use bytes::{BufMut, Bytes, BytesMut};
+use store_client::past::Author;
 use store_client::{KeyRange, KeyValue, LeaseId, Revision};
 
 use super::Error;
@@ -60,6 +64,7 @@ const DELETED: u8 = 0;
 const LOGGED_WRITTEN: u8 = 3;
 const LOGGED_DELETED: u8 = 4;
 const LOGGED_PUT_THEN_DELETED: u8 = 5;
+const LOGGED_AUTHOR: u8 = 6;
 
 /// Both ends of a table: `tag <= key < tag + 1`.
 pub fn table(tag: u8) -> ([u8; 1], [u8; 1]) {
@@ -290,7 +295,19 @@ pub struct Before {
 impl<'a> Logged<'a> {
     /// The record's bytes.
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(1 + 3 * 10 + self.key.len());
+        self.encode_by(None)
+    }
+
+    /// The same with the author of the change.
+    pub fn encode_by(&self, author: Option<&Author>) -> Bytes {
+        let author_bytes = author.map_or(0, |author| 1 + 2 * 10 + author.name.len());
+        let mut out = BytesMut::with_capacity(author_bytes + 1 + 3 * 10 + self.key.len());
+        if let Some(author) = author {
+            out.put_u8(LOGGED_AUTHOR);
+            put_varint(author.unix_us, &mut out);
+            put_varint(author.name.len() as u64, &mut out);
+            out.put_slice(&author.name);
+        }
         out.put_u8(match self.done {
             Done::Written => LOGGED_WRITTEN,
             Done::Deleted => LOGGED_DELETED,
@@ -316,7 +333,7 @@ impl<'a> Logged<'a> {
     /// Reads a record.
     pub fn decode(record: &'a [u8]) -> Result<Self, Error> {
         let corrupt = || Error::corrupt("log record", format!("{} bytes", record.len()));
-        let (kind, mut rest) = record.split_first().ok_or_else(corrupt)?;
+        let (kind, mut rest) = split_author(record)?.1.split_first().ok_or_else(corrupt)?;
         if !(LOGGED_WRITTEN..=LOGGED_PUT_THEN_DELETED).contains(kind) {
             return Err(Error::corrupt("log record", format!("kind {kind}")));
         }
@@ -336,6 +353,24 @@ impl<'a> Logged<'a> {
         };
         Ok(Self { done, before, key })
     }
+}
+
+/// The time and the name of an author, borrowed from a record.
+pub type LoggedAuthor<'a> = (u64, &'a [u8]);
+
+/// The author that a record of the change log names.
+pub fn author_of(record: &[u8]) -> Result<Option<LoggedAuthor<'_>>, Error> {
+    Ok(split_author(record)?.0)
+}
+
+fn split_author(record: &[u8]) -> Result<(Option<LoggedAuthor<'_>>, &[u8]), Error> {
+    let Some((&LOGGED_AUTHOR, mut rest)) = record.split_first() else { return Ok((None, record)) };
+    let corrupt = || Error::corrupt("log record", format!("author in {} bytes", record.len()));
+    let unix_us = take_varint(&mut rest).ok_or_else(corrupt)?;
+    let length =
+        take_varint(&mut rest).and_then(|length| usize::try_from(length).ok()).ok_or_else(corrupt)?;
+    let (name, rest) = rest.split_at_checked(length).ok_or_else(corrupt)?;
+    Ok((Some((unix_us, name)), rest))
 }
 
 /// The key of a lease in the lease table.
@@ -469,6 +504,11 @@ mod tests {
         assert_eq!(passed.encode().as_ref(), written);
         let written = Logged { done: Done::Written, before: None, key: b"key" };
         assert_eq!(written.encode().as_ref(), b"\x03\x00key");
+        let by_ann = written.encode_by(Some(&Author { unix_us: 300, name: "ann".into() }));
+        assert_eq!(by_ann.as_ref(), b"\x06\xac\x02\x03ann\x03\x00key");
+        assert_eq!(Logged::decode(&by_ann).unwrap(), written);
+        assert_eq!(author_of(&by_ann).unwrap(), Some((300, &b"ann"[..])));
+        assert!((1..9).all(|length| Logged::decode(&by_ann[..length]).is_err()));
         for logged in [passed, written, Logged { done: Done::Deleted, before, key: b"" }] {
             assert_eq!(Logged::decode(&logged.encode()).unwrap(), logged);
         }

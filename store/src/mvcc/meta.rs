@@ -5,11 +5,13 @@
 //! | `format` | u8, the version of the layout |
 //! | `now` | current revision u64 LE, compacted revision u64 LE |
 //! | `position` | opaque record of Raft: how far the log has been applied |
-//! | `scrubbed` | u64 LE: up to which compacted revision this member has [removed](super::gc) what nobody can read |
+//! | `scrubbed` | u64 LE: up to which compacted revision this member has [removed](super::gc) what nobody can read; the highest of the floors |
+//! | `floors` | the same by group of keys, where they differ, from level 3 on. For each: varint revision, varint bytes of the prefix, prefix |
 //! | `begins` | i64 LE: the first revision of a state that was restored from a copy without history; missing where all history was there |
 //! | `level` | u32 LE: the [level](crate::level) of the cluster; missing at the first one |
 
 use bytes::{BufMut, Bytes, BytesMut};
+use store_client::past::Floors;
 
 use super::{Error, layout};
 use crate::engine::{Batch, Reader};
@@ -23,6 +25,7 @@ const NAME_FORMAT: &[u8] = b"format";
 const NAME_REVISIONS: &[u8] = b"now";
 const NAME_POSITION: &[u8] = b"position";
 const NAME_COLLECTED: &[u8] = b"scrubbed";
+const NAME_FLOORS: &[u8] = b"floors";
 const NAME_HISTORY_START: &[u8] = b"begins";
 const NAME_LEVEL: &[u8] = b"level";
 
@@ -111,9 +114,41 @@ pub fn read_collected(reader: &dyn Reader) -> Result<i64, Error> {
     reader.get(&key(NAME_COLLECTED))?.map_or(Ok(0), |record| revision_of(&record))
 }
 
+/// The same for each group of keys.
+pub fn read_floors(reader: &dyn Reader) -> Result<Floors, Error> {
+    let Some(record) = reader.get(&key(NAME_FLOORS))? else {
+        return Ok(Floors::uniform(read_collected(reader)?));
+    };
+    let mut rest = &record[..];
+    let mut groups = Vec::new();
+    while !rest.is_empty() {
+        let group = take_group(&mut rest);
+        groups.push(group.ok_or_else(|| Error::corrupt("floors", format!("{} bytes", record.len())))?);
+    }
+    Ok(groups.into_iter().collect())
+}
+
+fn take_group(rest: &mut &[u8]) -> Option<(Bytes, i64)> {
+    let floor = i64::try_from(layout::take_varint(rest)?).ok()?;
+    let length = usize::try_from(layout::take_varint(rest)?).ok()?;
+    let (prefix, behind) = rest.split_at_checked(length)?;
+    *rest = behind;
+    Some((Bytes::copy_from_slice(prefix), floor))
+}
+
 /// Records up to which compacted revision this member has removed what nobody can read.
-pub fn write_collected(revision: i64, batch: &mut Batch) {
-    batch.put(key(NAME_COLLECTED), Bytes::copy_from_slice(&revision.to_le_bytes()));
+pub fn write_floors(floors: &Floors, batch: &mut Batch) {
+    batch.put(key(NAME_COLLECTED), Bytes::copy_from_slice(&floors.highest().to_le_bytes()));
+    if floors.lowest() == floors.highest() {
+        return batch.delete(key(NAME_FLOORS));
+    }
+    let mut record = BytesMut::new();
+    for (prefix, floor) in floors.distinct() {
+        layout::put_varint(floor.cast_unsigned(), &mut record);
+        layout::put_varint(prefix.len() as u64, &mut record);
+        record.put_slice(prefix);
+    }
+    batch.put(key(NAME_FLOORS), record.freeze());
 }
 
 /// Records the first revision of a state that was restored from a copy without history.
@@ -121,13 +156,20 @@ pub fn write_history_start(revision: i64, batch: &mut Batch) {
     batch.put(key(NAME_HISTORY_START), Bytes::copy_from_slice(&revision.to_le_bytes()));
 }
 
-/// The oldest revision that this member has complete, whether or not clients have compacted it.
-pub fn read_oldest(reader: &dyn Reader) -> Result<i64, Error> {
-    let history_start = reader.get(&key(NAME_HISTORY_START))?.map_or(Ok(0), |record| revision_of(&record))?;
-    Ok(history_start.max(read_collected(reader)?))
+/// The first revision of a state that was restored from a copy without history; 0 for any other.
+pub fn read_history_start(reader: &dyn Reader) -> Result<i64, Error> {
+    reader.get(&key(NAME_HISTORY_START))?.map_or(Ok(0), |record| revision_of(&record))
 }
 
-/// What one entry of a state says of [`read_oldest`], which is the greatest of what all entries say.
+/// The oldest revision that this member has complete of each group of keys, whether or not clients have compacted it.
+pub fn read_oldest(reader: &dyn Reader) -> Result<Floors, Error> {
+    let (mut floors, history_start) = (read_floors(reader)?, read_history_start(reader)?);
+    floors.raise(|_| history_start);
+    Ok(floors)
+}
+
+/// What one entry of a state says of the oldest revision at which all keys are complete. That is the greatest of what
+/// all entries say.
 pub fn oldest_of(key: &[u8], record: &[u8]) -> Result<i64, Error> {
     match key.strip_prefix(&[layout::META]) {
         Some(NAME_COLLECTED | NAME_HISTORY_START) => revision_of(record),

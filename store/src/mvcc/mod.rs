@@ -14,7 +14,7 @@
 //! The newest version of a key is the first entry of its group, so a read at any revision is one seek. There is no
 //! index of all keys in memory, as etcd has it, only a bounded [cache](key_cache) of those written lately: the store
 //! needs as much memory for a hundred million keys as for a million. The change log is what watches read history from,
-//! and what [garbage collection](gc) walks.
+//! and what [garbage collection](gc) walks. How far it goes for which keys is decided by [`retention`].
 //!
 //! Commands write through a [`WriteTxn`], reads go through [`scan`].
 //!
@@ -30,6 +30,7 @@
 
 pub mod alarms;
 mod change_set;
+pub mod changes;
 mod crc_combine;
 pub mod diff;
 pub mod entry;
@@ -42,6 +43,7 @@ pub mod layout;
 pub mod meta;
 pub mod overlay;
 pub mod response_memory;
+pub mod retention;
 pub mod scan;
 pub mod times;
 pub mod txn;

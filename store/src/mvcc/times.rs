@@ -62,23 +62,24 @@ pub fn at(reader: &dyn Reader, unix_ms: u64) -> Result<Option<RevisionTime>, Err
 
 /// The first recorded time whose revision is not before `revision`.
 pub fn oldest(reader: &dyn Reader, revision: i64) -> Result<Option<RevisionTime>, Error> {
-    // The table is short: at most one entry for each second of the history window.
-    let (lower, upper) = table(TIMES);
-    let mut oldest = None;
-    visit(reader, &lower, &upper, &mut |time| {
-        if time.revision >= revision {
-            oldest = Some(time);
+    let reaching = |unix_ms| Ok::<_, Error>(at(reader, unix_ms)?.filter(|time| time.revision >= revision));
+    let Some(mut oldest) = reaching(u64::MAX)? else { return Ok(None) };
+    // A binary search over the times, because the table may hold days.
+    let mut low = 0;
+    while low < oldest.unix_ms {
+        let middle = low + (oldest.unix_ms - low) / 2;
+        match reaching(middle)? {
+            Some(time) => oldest = time,
+            None => low = middle + 1,
         }
-        time.revision >= revision
-    })?;
-    Ok(oldest)
+    }
+    Ok(Some(oldest))
 }
 
-/// The keys of the times whose revision is before `revision`.
-pub fn before(reader: &dyn Reader, revision: i64) -> Result<Vec<Bytes>, Error> {
-    let (lower, upper) = table(TIMES);
+/// The keys of the times up to `unix_ms` whose revision is before `revision`.
+pub fn before(reader: &dyn Reader, revision: i64, unix_ms: u64) -> Result<Vec<Bytes>, Error> {
     let mut before = Vec::new();
-    visit(reader, &lower, &upper, &mut |time| {
+    visit(reader, &time_key(unix_ms), &table(TIMES).1, &mut |time| {
         before.extend((time.revision < revision).then(|| time_key(time.unix_ms)));
         true
     })?;

@@ -105,6 +105,9 @@ pub struct Options {
     pub history_window_s: u64,
     /// How many revisions before the newest can be read, however old they are; 0 for no such limit.
     pub history_revisions: i64,
+    /// Which keys can be read as they were for longer than the window; none. Give the same to all members: each keeps
+    /// what its own options say.
+    pub history_retention: store_client::past::Retention,
     /// Operations that one transaction of an etcd client may have; 128, as etcd.
     pub txn_ops_max: usize,
     /// The kind of token that a client gets when it logs in; simple tokens.
@@ -184,6 +187,7 @@ impl Default for Options {
             replace_damaged: true,
             history_window_s: 14_400,
             history_revisions: 0,
+            history_retention: store_client::past::Retention::default(),
             txn_ops_max: 128,
             auth_token: TokenKind::Simple,
             client_cert_names: false,

@@ -125,7 +125,7 @@ fn show(result: Result<impl std::fmt::Debug, Error>) -> String {
 
 async fn on_model(model: &MemoryKv, command: &Command) -> String {
     match command {
-        Command::Txn(txn) => show(model.txn(txn.clone()).await),
+        Command::Txn(txn) | Command::TxnBy(txn, _) => show(model.txn(txn.clone()).await),
         Command::Compact(revision) => show(model.compact(*revision).await),
         Command::LeaseGrant { id, ttl_s } => show(model.lease_grant(*id, *ttl_s).await.map(drop)),
         Command::LeaseRevoke(id) => show(model.lease_revoke(*id).await),

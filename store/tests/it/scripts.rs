@@ -91,11 +91,20 @@ impl Script {
                 Ok(show_done(&done))
             }
             "note" => Ok(show_done(&self.local.run(Command::RecordTime { unix_ms: number(0) as u64 })?)),
-            "at" => Ok(match self.local.machine.revision_at_time(number(0) as u64).unwrap() {
-                Ok(noted) => format!("@{} noted at {}\n", noted.revision, noted.unix_ms),
-                Err(Some(oldest)) => format!("the oldest is @{} at {}\n", oldest.revision, oldest.unix_ms),
-                Err(None) => "nothing is readable\n".to_owned(),
-            }),
+            "at" => Ok(
+                match self
+                    .local
+                    .machine
+                    .revision_at_time(number(0) as u64, self.local.machine.oldest())
+                    .unwrap()
+                {
+                    Ok(noted) => format!("@{} noted at {}\n", noted.revision, noted.unix_ms),
+                    Err(Some(oldest)) => {
+                        format!("the oldest is @{} at {}\n", oldest.revision, oldest.unix_ms)
+                    }
+                    Err(None) => "nothing is readable\n".to_owned(),
+                },
+            ),
             "diff" => self.diff(&keys(words[0]), number(1), number(2)),
             "deleted" => {
                 let mut out = String::new();

@@ -4,6 +4,7 @@
 //! durability or members: one process, gone when dropped. Lease expiry follows tokio's clock, so a test with
 //! paused time decides when a lease ends. It must be used inside a tokio runtime.
 
+mod past;
 mod state;
 mod watch;
 
@@ -16,6 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::past::{Author, Past};
 use crate::{
     Error, Kv, Lease, LeaseId, Range, RangeResult, Revision, Txn, TxnResult, Watch, WatchStream, validate,
 };
@@ -77,7 +79,17 @@ impl Kv for MemoryKv {
 
     async fn txn(&self, txn: Txn) -> Result<TxnResult, Error> {
         validate::txn(&txn)?;
-        self.shared.state.lock().txn(&txn)
+        self.shared.state.lock().txn(&txn, None)
+    }
+
+    async fn txn_by(&self, txn: Txn, author: Author) -> Result<TxnResult, Error> {
+        validate::txn(&txn)?;
+        validate::author(&author)?;
+        self.shared.state.lock().txn(&txn, Some(&author))
+    }
+
+    fn past(&self) -> Option<&dyn Past> {
+        Some(self)
     }
 
     async fn watch(&self, watch: Watch) -> Result<WatchStream, Error> {

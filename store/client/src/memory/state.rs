@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::watch::{Watcher, select};
+use crate::past::{Author, Floors, Record, Retention};
 use crate::{
     Change, ChangeKind, Error, KeyRange, KeyValue, Lease, LeaseId, Op, OpResult, Range, RangeResult,
     Revision, Txn, TxnResult, Watch, WatchMessage, WatchStream, validate,
@@ -28,6 +29,10 @@ pub(super) struct State {
     history: BTreeMap<i64, Vec<Change>>,
     leases: BTreeMap<i64, LeaseEntry>,
     watchers: Vec<Watcher>,
+    pub(super) retention: Retention,
+    pub(super) floors: Floors,
+    /// The changes above the lowest floor, in revision order.
+    pub(super) log: Vec<Record>,
 }
 
 impl Default for State {
@@ -39,6 +44,9 @@ impl Default for State {
             history: BTreeMap::new(),
             leases: BTreeMap::new(),
             watchers: Vec::new(),
+            retention: Retention::default(),
+            floors: Floors::uniform(0),
+            log: Vec::new(),
         }
     }
 }
@@ -49,12 +57,17 @@ impl State {
         Ok(self.read(range, self.revision))
     }
 
-    pub(super) fn txn(&mut self, txn: &Txn) -> Result<TxnResult, Error> {
+    pub(super) fn past_range(&self, range: &Range) -> Result<RangeResult, Error> {
+        self.check_since(range, self.floors.of_range(&range.keys).all.0)?;
+        Ok(self.read(range, self.revision))
+    }
+
+    pub(super) fn txn(&mut self, txn: &Txn, author: Option<&Author>) -> Result<TxnResult, Error> {
         let plan = self.plan(txn);
         self.check(&plan)?;
         let mut changes = Vec::new();
         let result = self.execute(&plan, &mut changes);
-        self.commit(changes);
+        self.commit(changes, author);
         Ok(result)
     }
 
@@ -97,7 +110,7 @@ impl State {
         for key in lease.keys {
             self.delete(&KeyRange::Key(key), &mut changes);
         }
-        self.commit(changes);
+        self.commit(changes, None);
         Ok(Revision(self.revision))
     }
 
@@ -145,6 +158,10 @@ impl State {
         for change in self.history.get_mut(&revision.0).into_iter().flatten() {
             change.prev_kv = None;
         }
+        let is_kept = |group: &Bytes| self.retention.rule_of(group).is_some_and(|rule| rule.seconds > 0);
+        self.floors.raise(|group| if is_kept(group) { 0 } else { revision.0 });
+        let revision = Revision(self.floors.lowest().min(revision.0));
+        self.log.retain(|record| record.revision >= revision);
         for versions in self.keys.values_mut() {
             let kept = versions.partition_point(|version| version.mod_revision <= revision);
             versions.drain(..kept.saturating_sub(1));
@@ -156,11 +173,15 @@ impl State {
     }
 
     fn check_revision(&self, range: &Range) -> Result<(), Error> {
+        self.check_since(range, self.compacted)
+    }
+
+    fn check_since(&self, range: &Range, oldest: i64) -> Result<(), Error> {
         if range.revision.0 > self.revision {
             return Err(Error::FutureRevision { newest: Revision(self.revision) });
         }
-        if range.revision.0 > 0 && range.revision.0 < self.compacted {
-            return Err(Error::Compacted { oldest: Revision(self.compacted) });
+        if range.revision.0 > 0 && range.revision.0 < oldest {
+            return Err(Error::Compacted { oldest: Revision(oldest) });
         }
         Ok(())
     }
@@ -300,13 +321,20 @@ impl State {
     }
 
     /// Gives the changes their revision (S1: one per mutating transaction) and tells the watchers.
-    fn commit(&mut self, changes: Vec<Change>) {
+    fn commit(&mut self, changes: Vec<Change>, author: Option<&Author>) {
         if changes.is_empty() {
             return;
         }
         self.revision += 1;
         let revision = Revision(self.revision);
         self.watchers.retain(|watcher| watcher.publish(revision, &changes));
+        self.log.extend(changes.iter().map(|change| Record {
+            key: change.kv.key.clone(),
+            revision,
+            kind: change.kind,
+            existed: change.prev_kv.as_ref().is_some_and(|before| before.mod_revision < revision),
+            author: author.cloned(),
+        }));
         self.history.insert(self.revision, changes);
     }
 }

@@ -7,8 +7,9 @@
 //!
 //! Clients like Kubernetes compact much sooner than the window says. Such revisions stay on the disk until the window
 //! is over, and can be read through [`history`](crate::history), unless the disk becomes full or a client asks to have
-//! them removed.
+//! them removed. Keys with a rule of [retention](crate::mvcc::retention) stay longer.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use store_client::Revision;
@@ -19,9 +20,10 @@ use super::ticks;
 use crate::Error;
 use crate::limits::{
     HISTORY_SAMPLES, NOTE_INTERVAL_MIN, NOTE_INTERVAL_UNBOUNDED, NOTES_PER_WINDOW, REPLAY_MAX,
-    SPACE_CHECK_INTERVAL,
+    RETENTION_BYTES_MIN, RETENTION_SPARE_DIVISOR, SPACE_CHECK_INTERVAL,
 };
 use crate::machine::{GcStep, Machine, command::Command};
+use crate::mvcc::retention::Plan;
 
 /// For how long revisions are kept; `None` for ever.
 fn window(member: &Handle) -> Option<Duration> {
@@ -105,15 +107,25 @@ pub async fn remove_compacted(member: Handle) -> Result<(), Error> {
     read(&member, |machine| Ok(machine.engine().resume_compactions()?)).await?;
     let window = window(&member);
     loop {
-        let until = removable(&member, window).await?;
-        match read(&member, move |machine| machine.gc().step(until)).await? {
+        let planning = member.clone();
+        match read(&member, move |machine| machine.gc().step_by(&plan(&planning, window)?)).await? {
             GcStep::More => {}
             GcStep::NoSpace => tokio::time::sleep(SPACE_CHECK_INTERVAL).await,
             GcStep::Done => {
                 let more = member.machine().gc().work();
-                // What is compacted but within the window can be removed as time passes.
-                match window.filter(|_| until < member.machine().revisions().compacted) {
-                    Some(window) => drop(timeout(check_interval(window), more).await),
+                // What is compacted but kept can be removed as time passes, or as the disk fills.
+                let has_rules = !member.options().history_retention.rules.is_empty();
+                let interval = match window {
+                    _ if has_rules && member.shared.disk_space.is_scarce() => Some(SPACE_CHECK_INTERVAL),
+                    Some(window) if has_rules => Some(check_interval(window).min(NOTE_INTERVAL_UNBOUNDED)),
+                    None => has_rules.then_some(NOTE_INTERVAL_UNBOUNDED),
+                    Some(window) => {
+                        let machine = member.machine();
+                        (machine.oldest() < machine.revisions().compacted).then(|| check_interval(window))
+                    }
+                };
+                match interval {
+                    Some(interval) => drop(timeout(interval, more).await),
                     None => more.await,
                 }
             }
@@ -121,14 +133,26 @@ pub async fn remove_compacted(member: Handle) -> Result<(), Error> {
     }
 }
 
-/// The revision up to which compacted revisions may be removed from the disk.
-async fn removable(member: &Handle, window: Option<Duration>) -> Result<i64, Error> {
-    let is_scarce = member.shared.disk_space.is_scarce();
-    let Some(window) = window.filter(|_| !is_scarce) else { return Ok(i64::MAX) };
-    let start = window_start(member, window);
-    let before = read(member, move |machine| machine.last_revision_time(start)).await?;
-    let machine = member.machine();
-    Ok(before.map_or(0, |noted| noted.revision).max(machine.gc().requested()).max(machine.oldest()))
+/// What of the compacted revisions may be removed from the disk now. Blocks.
+fn plan(member: &Handle, window: Option<Duration>) -> Result<Plan, crate::mvcc::Error> {
+    let (machine, space) = (member.machine(), &member.shared.disk_space);
+    let revision_ago = |ago: Duration| {
+        machine
+            .last_revision_time(window_start(member, ago))
+            .map(|noted| noted.map_or(0, |noted| noted.revision))
+    };
+    let until = window.filter(|_| !space.is_scarce()).map_or(Ok(i64::MAX), revision_ago)?;
+    let mut retention = member.options().history_retention.clone();
+    let room = space.spare_bytes().map_or(u64::MAX, |spare| spare / RETENTION_SPARE_DIVISOR);
+    retention.bytes_max = retention.bytes_max.min(room.max(RETENTION_BYTES_MIN));
+    let mut revisions_ago: BTreeMap<u64, i64> =
+        retention.rules.iter().map(|rule| (rule.seconds, 0)).collect();
+    for (seconds, revision) in &mut revisions_ago {
+        *revision = revision_ago(Duration::from_secs(*seconds))?;
+    }
+    let longest = revisions_ago.keys().next_back().copied().unwrap_or(0);
+    let kept_since_ms = window_start(member, Duration::from_secs(longest));
+    Ok(Plan { until, least: machine.gc().requested(), retention, revisions_ago, kept_since_ms })
 }
 
 /// Runs something that waits for the disk.

@@ -39,6 +39,13 @@ impl DiskSpace {
     pub fn is_scarce(&self) -> bool {
         self.is_scarce.load(Ordering::Relaxed)
     }
+
+    /// Bytes that can be written until puts are refused; `None` if the disk was not checked.
+    pub fn spare_bytes(&self) -> Option<u64> {
+        let free_bytes = self.free_bytes.load(Ordering::Relaxed);
+        (free_bytes > 0 || self.is_full())
+            .then(|| free_bytes.saturating_sub(self.needed_bytes.load(Ordering::Relaxed)))
+    }
 }
 
 impl Maintenance<'_> {

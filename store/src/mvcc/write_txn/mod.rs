@@ -22,6 +22,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use store_client::past::Author;
 use store_client::{Change, Error as Refusal, Range, Revision};
 
 use super::alarms::Alarm;
@@ -46,6 +47,8 @@ pub struct WriteTxn<'a> {
     revisions: Revisions,
     /// Changes of the command that runs.
     changes: Vec<Change>,
+    /// Who makes them, if the command says so.
+    author: Option<Author>,
     /// What the command that runs has used of its limits.
     usage: Usage<'a>,
     first_changes: FirstChanges,
@@ -76,6 +79,7 @@ impl<'a> WriteTxn<'a> {
             overlay: Overlay::default(),
             revisions,
             changes: Vec::new(),
+            author: None,
             usage: Usage::of_command(),
             first_changes: FirstChanges::default(),
             change_sets: Vec::new(),
@@ -120,6 +124,7 @@ impl<'a> WriteTxn<'a> {
     pub fn command<T>(&mut self, run: impl FnOnce(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
         self.overlay.mark();
         self.usage.reset();
+        self.author = None;
         if self.first_changes.indexed > 0 {
             self.first_changes = FirstChanges::default();
         }
@@ -142,6 +147,11 @@ impl<'a> WriteTxn<'a> {
             self.change_sets.push(Arc::new(ChangeSet::new(revision, changes)));
         }
         result
+    }
+
+    /// Records who makes the changes of the command that runs.
+    pub fn set_author(&mut self, author: &Author) {
+        self.author = Some(author.clone());
     }
 
     /// Moves everything that is to be written into the batch; returns the revisions after it, and what changed.

@@ -1,6 +1,8 @@
 //! Writing and deleting keys: a version of the key, a record in the table of changes, and the attachment to a lease.
 
 use bytes::Bytes;
+use store_client::limits::TXN_OPS_MAX;
+use store_client::past::Author;
 use store_client::{Change, ChangeKind, KeyValue, LeaseId, Revision};
 
 use super::{Current, WriteTxn};
@@ -53,9 +55,15 @@ impl WriteTxn<'_> {
             let ago = Some(revision - before.kv.mod_revision.0).filter(|ago| *ago > 0)?;
             Some(Before { ago, value_bytes: before.value_bytes.into() })
         });
-        let logged = Logged { done, before, key };
+        let logged = Logged { done, before, key }.encode_by(self.author_of(self.changes.len()));
         self.overlay.put(layout::version_key(key, revision).freeze(), record);
-        self.overlay.put(log_key(revision, self.changes.len()), logged.encode());
+        self.overlay.put(log_key(revision, self.changes.len()), logged);
+    }
+
+    /// The author to record with the n-th change. One deletion of a range may make half a million changes, and those
+    /// beyond what a transaction can name have none.
+    fn author_of(&self, number: usize) -> Option<&Author> {
+        self.author.as_ref().filter(|_| number < TXN_OPS_MAX)
     }
 
     /// A transaction may put a key and delete it again, in two nested transactions, and watchers are told of both
@@ -75,7 +83,8 @@ impl WriteTxn<'_> {
         let at = log_key(revision, number);
         let logged = self.overlay.get(&at).cloned().flatten().expect("what was put is logged");
         let logged = Logged::decode(&logged).expect("it was encoded here");
-        let with_version = Logged { done: Done::PutThenDeleted(version), ..logged }.encode();
+        let with_version =
+            Logged { done: Done::PutThenDeleted(version), ..logged }.encode_by(self.author_of(number));
         self.overlay.put(at, with_version);
     }
 

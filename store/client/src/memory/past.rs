@@ -1,0 +1,72 @@
+//! The past of the memory store. It has no clock and no budget: what a rule keeps stays until a test says otherwise,
+//! and nothing is purged.
+
+use async_trait::async_trait;
+
+use super::MemoryKv;
+use crate::past::{ChangePage, Changes, Oldest, Past, Retention};
+use crate::{Error, KeyRange, Range, RangeResult, Revision, validate};
+
+impl MemoryKv {
+    /// An empty store whose compactions spare the [past](Past) of keys with a rule of more than 0 seconds.
+    pub fn with_retention(retention: &Retention) -> Self {
+        let kv = Self::new();
+        {
+            let mut state = kv.shared.state.lock();
+            retention.rules.iter().for_each(|rule| state.floors.split(rule.prefix.as_bytes()));
+            state.retention = retention.clone();
+        }
+        kv
+    }
+
+    /// Forgets the past of the keys with a prefix before a revision, as time or a budget would.
+    pub fn forget(&self, prefix: &str, revision: Revision) {
+        let floors = &mut self.shared.state.lock().floors;
+        floors.split(prefix.as_bytes());
+        floors.raise(|group| if group.starts_with(prefix.as_bytes()) { revision.0 } else { 0 });
+    }
+
+    /// The revisions that have an author, with their times.
+    fn times(&self) -> Vec<(Revision, u64)> {
+        let state = self.shared.state.lock();
+        state
+            .log
+            .iter()
+            .filter_map(|record| Some((record.revision, record.author.as_ref()?.unix_us)))
+            .collect()
+    }
+}
+
+#[async_trait]
+impl Past for MemoryKv {
+    async fn page_at(&self, range: Range) -> Result<RangeResult, Error> {
+        validate::range(&range)?;
+        self.shared.state.lock().past_range(&range)
+    }
+
+    async fn oldest(&self, keys: KeyRange) -> Result<Oldest, Error> {
+        Ok(self.shared.state.lock().floors.of_range(&keys))
+    }
+
+    async fn revision_at(&self, unix_us: u64) -> Result<Option<Revision>, Error> {
+        Ok(self.times().into_iter().rfind(|(_, time)| *time <= unix_us).map(|(revision, _)| revision))
+    }
+
+    async fn time_of(&self, revision: Revision) -> Result<u64, Error> {
+        let times = self.times();
+        Ok(times.iter().find(|(made, _)| *made >= revision).or(times.last()).map_or(0, |(_, time)| *time))
+    }
+
+    async fn changes(&self, asked: Changes) -> Result<ChangePage, Error> {
+        validate::keys(&asked.keys)?;
+        let state = self.shared.state.lock();
+        let records = state.log.iter().rev().filter(|record| {
+            asked.keys.contains(&record.key)
+                && record.revision.0 > asked.after.0.max(state.floors.group_of(&record.key).1)
+                && (asked.until.0 <= 0 || record.revision <= asked.until)
+        });
+        let mut page = ChangePage { records: records.cloned().collect(), next: None };
+        page.truncate(asked.page_limit());
+        Ok(page)
+    }
+}

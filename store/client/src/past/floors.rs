@@ -1,0 +1,144 @@
+//! The oldest revision at which each key can be read.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use super::Oldest;
+use crate::{KeyRange, Revision};
+
+/// A floor for each group of keys. A group is named by a prefix, and a key belongs to the group with the longest prefix
+/// of it. There is always the group of the empty prefix. The floor of a key never goes down.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Floors(BTreeMap<Bytes, i64>);
+
+impl Floors {
+    /// One floor for all keys.
+    pub fn uniform(floor: i64) -> Self {
+        Self(BTreeMap::from([(Bytes::new(), floor)]))
+    }
+
+    /// The groups with their floors, in key order.
+    pub fn groups(&self) -> impl ExactSizeIterator<Item = (&Bytes, i64)> {
+        self.0.iter().map(|(prefix, floor)| (prefix, *floor))
+    }
+
+    /// The group of a key, and its floor.
+    pub fn group_of(&self, mut key: &[u8]) -> (&Bytes, i64) {
+        loop {
+            let mut before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
+            let (prefix, floor) = before.next_back().expect("the empty prefix is before every key");
+            if key.starts_with(prefix) {
+                return (prefix, *floor);
+            }
+            // A prefix of the key that sorts before this one is a prefix of both.
+            key = &key[..prefix.iter().zip(key).take_while(|(one, other)| one == other).count()];
+        }
+    }
+
+    /// Makes a prefix a group, unless it is one. Its keys keep the floors they have.
+    pub fn split(&mut self, prefix: &[u8]) {
+        let (group, floor) = self.group_of(prefix);
+        if group.len() < prefix.len() {
+            self.0.insert(Bytes::copy_from_slice(prefix), floor);
+        }
+    }
+
+    /// Raises the floor of each group to what `to` says for its prefix, unless it is higher.
+    pub fn raise(&mut self, to: impl Fn(&Bytes) -> i64) {
+        self.0.iter_mut().for_each(|(prefix, floor)| *floor = to(prefix).max(*floor));
+    }
+
+    /// The groups whose floor differs from that of the group around them, and the group of the empty prefix.
+    /// [Collected](FromIterator), they give each key the same floor.
+    pub fn distinct(&self) -> impl Iterator<Item = (&Bytes, i64)> {
+        self.groups().filter(|(prefix, floor)| {
+            prefix.split_last().is_none_or(|(_, shorter)| self.group_of(shorter).1 != *floor)
+        })
+    }
+
+    /// The lowest floor of all.
+    pub fn lowest(&self) -> i64 {
+        self.0.values().copied().min().unwrap_or(0)
+    }
+
+    /// The highest floor of all: from there on every key can be read.
+    pub fn highest(&self) -> i64 {
+        self.0.values().copied().max().unwrap_or(0)
+    }
+
+    /// The floors within a range.
+    pub fn of_range(&self, keys: &KeyRange) -> Oldest {
+        let start = match keys {
+            KeyRange::Key(start) | KeyRange::Interval { start, .. } | KeyRange::From(start) => start,
+        };
+        let (around, floor) = self.group_of(start);
+        let mut floors = vec![floor];
+        // A floor changes only where a group begins or ends.
+        for prefix in self.0.keys().filter(|prefix| *prefix > start || around.starts_with(prefix)) {
+            let end = match KeyRange::prefix(prefix.clone()) {
+                KeyRange::Interval { end, .. } => Some(end),
+                KeyRange::Key(_) | KeyRange::From(_) => None,
+            };
+            let edges = std::iter::once(prefix).chain(&end).filter(|edge| keys.contains(edge));
+            floors.extend(edges.map(|edge| self.group_of(edge).1));
+        }
+        let revision = |floor: Option<&i64>| Revision(floor.copied().unwrap_or(0).max(1));
+        Oldest { all: revision(floors.iter().max()), any: revision(floors.iter().min()) }
+    }
+}
+
+impl FromIterator<(Bytes, i64)> for Floors {
+    fn from_iter<I: IntoIterator<Item = (Bytes, i64)>>(groups: I) -> Self {
+        let mut floors = Self::uniform(0);
+        floors.0.extend(groups);
+        floors
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_has_the_floors_of_the_keys_in_it() {
+        let groups: [(&[u8], i64); 7] =
+            [(b"", 5), (b"a", 2), (b"ab", 9), (b"aba", 3), (b"ac", 2), (b"b\xff", 7), (b"\xff", 4)];
+        let floors: Floors =
+            groups.iter().map(|(prefix, floor)| (Bytes::from_static(prefix), *floor)).collect();
+        let letters = [b'a', b'b', b'c', b'd', 0xff];
+        let mut keys = vec![Bytes::new()];
+        for _ in 0..3 {
+            let longer =
+                keys.iter().flat_map(|key| letters.map(|letter| Bytes::from([&key[..], &[letter]].concat())));
+            keys = longer.chain([Bytes::new()]).collect();
+        }
+        keys.sort();
+        let of_key = |key: &Bytes| {
+            let applying = groups.iter().filter(|(prefix, _)| key.starts_with(prefix));
+            applying.max_by_key(|(prefix, _)| prefix.len()).unwrap().1
+        };
+        let fewer: Floors = floors.distinct().map(|(prefix, floor)| (prefix.clone(), floor)).collect();
+        assert_eq!(fewer.groups().len(), groups.len() - 1);
+        for (at, start) in keys.iter().enumerate() {
+            let ends = keys[at + 1..].iter().step_by(3);
+            let intervals = ends.map(|end| KeyRange::Interval { start: start.clone(), end: end.clone() });
+            let others = [
+                KeyRange::Key(start.clone()),
+                KeyRange::From(start.clone()),
+                KeyRange::prefix(start.clone()),
+            ];
+            for range in intervals.chain(others) {
+                let within = || keys.iter().filter(|key| range.contains(key)).map(of_key);
+                let expected =
+                    Oldest { all: Revision(within().max().unwrap()), any: Revision(within().min().unwrap()) };
+                assert_eq!(
+                    (floors.of_range(&range), fewer.of_range(&range)),
+                    (expected, expected),
+                    "{range:?}"
+                );
+            }
+        }
+    }
+}

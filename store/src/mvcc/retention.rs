@@ -1,0 +1,232 @@
+//! What a member keeps of compacted revisions: which group of keys is [collected](super::gc) next, and how far.
+//!
+//! ```text
+//! change log   ----+-------------+--------------------+---------+---------> newest
+//!                floor of A    floor of B           counted   compacted
+//! ```
+//!
+//! Each group of keys has a floor. It rises when the rule of the group says that changes are too old, or when all groups
+//! together exceed the budget and this one is the largest. To know their sizes, the collector counts each change once it
+//! is compacted, and commands pay nothing for it. Only the floors are stored: a member that starts counts again.
+//!
+//! Rules apply from [`Level::RETENTION`] on. An earlier program knows one floor. It would remove a deletion without the
+//! versions that were kept before it, and so bring a deleted key back.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use store_client::past::{Floors, Retention};
+
+use super::gc::{self, Step, Sweep};
+use super::layout::{self, Logged, Version};
+use super::{Error, entry::Entry, meta, times};
+use crate::engine::{Batch, Engine, Reader};
+use crate::level::Level;
+use crate::limits::{GC_WRITES_PER_BATCH, RETENTION_GROUPS_MAX, RETENTION_PREFIX_BYTES_MAX};
+
+/// What may be removed now.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The floor of keys without a rule, and the highest that a rule gives.
+    pub until: i64,
+    /// The floor that all keys have at least.
+    pub least: i64,
+    /// The rules, with the budget that the disk allows.
+    pub retention: Retention,
+    /// For the seconds of each rule, the newest revision so long ago.
+    pub revisions_ago: BTreeMap<u64, i64>,
+    /// When the longest rule begins, in milliseconds since 1970 UTC. Later times are not searched for ones to remove.
+    pub kept_since_ms: u64,
+}
+
+impl Plan {
+    /// One floor for all keys.
+    pub fn uniform(until: i64) -> Self {
+        let retention = Retention::default();
+        Self { until, least: 0, retention, revisions_ago: BTreeMap::new(), kept_since_ms: u64::MAX }
+    }
+
+    /// The floor that the keys of a group are to have, whatever their size.
+    fn floor_of(&self, group: &[u8]) -> i64 {
+        let rule = self.retention.rule_of(group).filter(|rule| rule.seconds > 0);
+        let by_rule = rule.map(|rule| self.revisions_ago.get(&rule.seconds).copied().unwrap_or(0));
+        by_rule.unwrap_or(i64::MAX).min(self.until).max(self.least)
+    }
+}
+
+/// Is told what readers must know before the engine is changed.
+pub trait Readers {
+    /// Keys are about to lose what is below these floors.
+    fn begin_removal(&self, floors: &Floors);
+
+    /// Values that were replaced before a compacted revision are about to be erased.
+    fn begin_purge(&self, revision: i64);
+}
+
+/// Where nobody reads.
+impl Readers for () {
+    fn begin_removal(&self, _: &Floors) {}
+
+    fn begin_purge(&self, _: i64) {}
+}
+
+/// How far the collector is. Nobody else may remove versions while it is in use.
+#[derive(Debug)]
+pub struct Collector {
+    /// Up to where each group was collected.
+    floors: Floors,
+    /// Everything before this revision is left over from before a restore.
+    history_start: i64,
+    /// Bytes of the changes of each group above its floor, up to `counted`.
+    bytes: BTreeMap<Bytes, u64>,
+    counted: i64,
+}
+
+impl Collector {
+    /// Goes on where the state says.
+    pub fn open(reader: &dyn Reader) -> Result<Self, Error> {
+        let (floors, history_start) = (meta::read_floors(reader)?, meta::read_history_start(reader)?);
+        Ok(Self { floors, history_start, bytes: BTreeMap::new(), counted: 0 })
+    }
+
+    /// The revision up to which all keys were collected.
+    pub fn collected(&self) -> i64 {
+        self.floors.lowest()
+    }
+
+    /// Counts or removes one batch, and nothing beyond the revision `compacted`.
+    pub fn step(
+        &mut self,
+        engine: &dyn Engine,
+        plan: &Plan,
+        compacted: i64,
+        readers: &dyn Readers,
+    ) -> Result<Step, Error> {
+        let reader = engine.reader();
+        let has_rules =
+            !plan.retention.rules.is_empty() && meta::read_level(reader.as_ref())? >= Level::RETENTION;
+        let without_rules = Plan { least: plan.least, ..Plan::uniform(plan.until) };
+        let plan = if has_rules { plan } else { &without_rules };
+        plan.retention.rules.iter().for_each(|rule| self.floors.split(rule.prefix.as_bytes()));
+        self.counted = self.counted.max(self.floors.lowest());
+        // Counting comes first, so that nothing is removed that was not counted, and no purge is missed.
+        if has_rules && self.counted < compacted {
+            let written = self.count(engine, &plan.retention, compacted, readers)?;
+            if self.counted < compacted || written > 0 {
+                return Ok(Step { more: true, versions: 0, bytes: 0, written });
+            }
+        }
+        let Some(sweep) = self.next_sweep(plan, compacted) else { return Ok(Step::default()) };
+        let gc::Swept { mut batch, reached, versions, bytes, freed } =
+            gc::sweep(reader.as_ref(), &self.floors, &sweep)?;
+        self.floors.raise(|group| sweep.targets.get(group).map_or(0, |target| reached.min(*target)));
+        for (group, freed) in freed {
+            self.bytes.entry(group).and_modify(|bytes| *bytes = bytes.saturating_sub(freed));
+        }
+        let more = self.next_sweep(plan, compacted).is_some();
+        if !more {
+            for time in times::before(reader.as_ref(), self.floors.lowest(), plan.kept_since_ms)? {
+                batch.delete(time);
+            }
+        }
+        meta::write_floors(&self.floors, &mut batch);
+        readers.begin_removal(&self.floors);
+        engine.write(&batch)?;
+        Ok(Step { more, versions, bytes, written: gc::bytes_of(&batch) })
+    }
+
+    /// What is too old, or else the oldest of the largest group if all are too much.
+    fn next_sweep(&self, plan: &Plan, compacted: i64) -> Option<Sweep> {
+        let due = self.floors.groups().filter_map(|(group, floor)| {
+            let target = plan.floor_of(group).max(self.history_start).min(compacted);
+            (target > floor).then(|| (group.clone(), target))
+        });
+        let targets: BTreeMap<_, _> = due.collect();
+        if !targets.is_empty() {
+            return Some(Sweep { targets, bytes_max: u64::MAX });
+        }
+        let excess = self.bytes.values().sum::<u64>().saturating_sub(plan.retention.bytes_max);
+        let movable = self.bytes.iter().filter(|(group, _)| self.floors.group_of(group).1 < self.counted);
+        let (group, bytes) = movable.max_by_key(|(_, bytes)| **bytes).filter(|_| excess > 0)?;
+        // A part at a time, because soon another group may be the largest.
+        let bytes_max = excess.min(bytes / 8 + 1);
+        Some(Sweep { targets: BTreeMap::from([(group.clone(), self.counted)]), bytes_max })
+    }
+
+    /// Counts one batch of changes, and carries out the purges among them. Returns the bytes written for that.
+    fn count(
+        &mut self,
+        engine: &dyn Engine,
+        retention: &Retention,
+        compacted: i64,
+        readers: &dyn Readers,
+    ) -> Result<u64, Error> {
+        let reader = engine.reader();
+        let (lower, upper) = (layout::log_start(self.counted + 1), layout::log_start(compacted + 1));
+        let mut change_log = reader.scan_cursor(&lower, &upper);
+        change_log.seek(&lower)?;
+        let (mut records, mut written) = (0, 0);
+        while let Some((entry, record)) = change_log.entry() {
+            let revision = layout::log_revision(entry)?;
+            if revision != self.counted && records >= GC_WRITES_PER_BATCH {
+                return Ok(written);
+            }
+            (self.counted, records) = (revision, records + 1);
+            let logged = Logged::decode(record)?;
+            if let Some(prefix) = group_prefix(logged.key, retention.group_depth)
+                && self.floors.groups().len() < RETENTION_GROUPS_MAX
+            {
+                self.floors.split(prefix);
+            }
+            let (group, floor) = self.floors.group_of(logged.key);
+            if revision > floor {
+                *self.bytes.entry(group.clone()).or_default() += gc::kept_bytes(record, &logged);
+            }
+            let purges = retention.purge_prefix.as_ref();
+            if let Some(key) = purges.and_then(|prefix| logged.key.strip_prefix(prefix.as_bytes())) {
+                readers.begin_purge(revision);
+                written += purge(engine, key, revision)?;
+            }
+            change_log.next()?;
+        }
+        self.counted = compacted;
+        Ok(written)
+    }
+}
+
+/// A key up to its n-th slash.
+fn group_prefix(key: &[u8], depth: usize) -> Option<&[u8]> {
+    let bytes = key.iter().take(RETENTION_PREFIX_BYTES_MAX).enumerate();
+    let (at, _) = bytes.filter(|(_, byte)| **byte == b'/').nth(depth.checked_sub(1)?)?;
+    Some(&key[..=at])
+}
+
+/// Erases the values of a key that were replaced before a compacted revision. No command, watch or hash reads those.
+/// Returns the bytes written.
+fn purge(engine: &dyn Engine, key: &[u8], revision: i64) -> Result<u64, Error> {
+    let reader = engine.reader();
+    let (lower, upper) = (layout::version_key(key, revision - 1), layout::key_end(key));
+    let mut versions = reader.group_cursor(&lower, &upper);
+    versions.seek(&lower)?;
+    let (mut batch, mut written) = (Batch::default(), 0);
+    while versions.entry().is_some() {
+        // This passes the first version, which the key still had.
+        versions.next()?;
+        if let Some(entry) = Entry::at(versions.as_ref())?
+            && let Some(old) = entry.written()?
+            && let kv = old.key_value(Bytes::new(), false)?
+            && kv.version > 0
+        {
+            let age = entry.revision - kv.create_revision.0;
+            let place = layout::version_key(key, entry.revision).freeze();
+            // A put alone would leave the part of a long value that the engine stores elsewhere.
+            batch.delete(place.clone());
+            batch.put(place, Version::Written { age, version: 0, lease: 0, value: b"" }.encode());
+        }
+        if batch.writes().len() >= GC_WRITES_PER_BATCH || (versions.entry().is_none() && !batch.is_empty()) {
+            written += gc::bytes_of(&batch);
+            engine.write(&std::mem::take(&mut batch))?;
+        }
+    }
+    Ok(written)
+}
