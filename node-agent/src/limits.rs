@@ -263,6 +263,21 @@ pub const NEIGHBOR_PROBE_TIMEOUT: Duration = Duration::from_millis(700);
 pub const NEIGHBOR_RETRIES: u32 = 8;
 /// Time between their beginnings. With the three limits above, a dead neighbor is reported within four seconds.
 pub const NEIGHBOR_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Sources `podCertificate` of one pod. Each costs a key, which takes seconds to generate with RSA.
+pub const POD_CERTIFICATES_MAX: usize = 16;
+/// Pauses before the first looks at a new PodCertificateRequest. A signer that is at work answers within them, and the pod starts
+/// without a warning.
+pub const POD_CERTIFICATE_WAITS: [Duration; 5] = [
+    Duration::from_millis(100),
+    Duration::from_millis(200),
+    Duration::from_millis(400),
+    Duration::from_millis(800),
+    Duration::from_millis(1500),
+];
+/// Time between two looks at a request that is to replace a certificate.
+pub const POD_CERTIFICATE_POLL: Duration = Duration::from_secs(10);
+/// Wait after a signer denied or failed a request, before it is asked again.
+pub const POD_CERTIFICATE_RETRY: Duration = Duration::from_secs(300);
 /// Different service account tokens of one pod.
 pub const POD_TOKENS_MAX: usize = 256;
 /// Different ConfigMaps and Secrets that one pod refers to.

@@ -1,4 +1,4 @@
-//! The ConfigMaps and Secrets that pods of this node refer to: each is watched while some pod holds it, and
+//! The ConfigMaps, Secrets and ClusterTrustBundles that pods of this node refer to: each is watched while some pod holds it, and
 //! no other is ever read.
 
 use std::{
@@ -8,7 +8,10 @@ use std::{
 
 use api::objects::Objects;
 use client::{Informer, Informers, informer::Selection};
-use k8s_openapi::api::core::v1::{ConfigMap, Container, Pod, Secret};
+use k8s_openapi::api::{
+    certificates::v1::ClusterTrustBundle,
+    core::v1::{ClusterTrustBundleProjection, ConfigMap, Container, Pod, Secret},
+};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -25,9 +28,13 @@ pub enum Kind {
     ConfigMap,
     /// A Secret.
     Secret,
+    /// A ClusterTrustBundle.
+    TrustBundle,
+    /// All ClusterTrustBundles of a signer.
+    Signer,
 }
 
-/// One object, in the namespace of whoever refers to it.
+/// One object or signer. ConfigMaps and Secrets are in the namespace of whoever refers to them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Reference {
     /// What it is.
@@ -68,9 +75,19 @@ pub fn of(pod: &Pod) -> BTreeSet<Reference> {
             if let Some(secret) = &source.secret {
                 add(Kind::Secret, &secret.name);
             }
+            if let Some((kind, name)) = source.cluster_trust_bundle.as_ref().map(of_trust_bundle) {
+                add(kind, name);
+            }
         }
     }
     found
+}
+
+fn of_trust_bundle(source: &ClusterTrustBundleProjection) -> (Kind, &str) {
+    match &source.name {
+        Some(name) => (Kind::TrustBundle, name),
+        None => (Kind::Signer, source.signer_name.as_deref().unwrap_or_default()),
+    }
 }
 
 fn of_container(container: &Container, add: &mut impl FnMut(Kind, &str)) {
@@ -121,6 +138,7 @@ type Listeners = Mutex<Vec<Weak<Notify>>>;
 enum Copy {
     ConfigMap(Informer<ConfigMap>),
     Secret(Informer<Secret>),
+    TrustBundles(Informer<ClusterTrustBundle>),
 }
 
 impl References {
@@ -141,11 +159,15 @@ impl References {
         let objects: Arc<dyn Objects> =
             Arc::new(Throttled::new(Arc::clone(&self.shared.objects), limits::POD_REFERENCE_CALLS_MAX));
         for reference in of(pod).into_iter().take(limits::POD_REFERENCES_MAX) {
-            let key = (namespace.clone(), reference.clone());
+            let namespace = match reference.kind {
+                Kind::ConfigMap | Kind::Secret => namespace.as_str(),
+                Kind::TrustBundle | Kind::Signer => "",
+            };
+            let key = (namespace.to_owned(), reference.clone());
             // A new pod neither waits for an interrupted watch nor starts with its old copy.
             let found = watched.get(&key).and_then(Weak::upgrade).filter(|one| !one.source.is_resuming());
             let one = found.unwrap_or_else(|| {
-                let one = Arc::new(self.shared.watch(Arc::clone(&objects), &namespace, &reference));
+                let one = Arc::new(self.shared.watch(Arc::clone(&objects), namespace, &reference));
                 watched.insert(key, Arc::downgrade(&one));
                 one
             });
@@ -176,7 +198,8 @@ impl Shared {
             None => Informers::polling(objects, stop.clone(), limits::REFERENCE_POLL_PERIOD),
             Some(_) => Informers::new(objects, stop.clone()),
         };
-        let fields = format!("metadata.name={}", reference.name);
+        let field = if reference.kind == Kind::Signer { "spec.signerName" } else { "metadata.name" };
+        let fields = format!("{field}={}", reference.name);
         let selection = Selection { namespace: namespace.to_owned(), fields, ..Selection::default() };
         let listeners: Arc<Listeners> = Arc::default();
         let copy = match reference.kind {
@@ -191,6 +214,12 @@ impl Shared {
                 let heard = Arc::clone(&listeners);
                 informer.on_change(move |_| ring(&heard));
                 Copy::Secret(informer)
+            }
+            Kind::TrustBundle | Kind::Signer => {
+                let informer = informers.select::<ClusterTrustBundle>(selection);
+                let heard = Arc::clone(&listeners);
+                informer.on_change(move |_| ring(&heard));
+                Copy::TrustBundles(informer)
             }
         };
         Watched { copy, _slot: slot, source, listeners, _stop: stop.drop_guard() }
@@ -221,11 +250,24 @@ impl Hold {
                 match &watched.copy {
                     Copy::ConfigMap(informer) => informer.wait_synced().await,
                     Copy::Secret(informer) => informer.wait_synced().await,
+                    Copy::TrustBundles(informer) => informer.wait_synced().await,
                 }
             }
         };
         let late = "failed to sync configmap or secret cache: timed out waiting for the condition";
         tokio::time::timeout(limits::REFERENCE_TIMEOUT, all).await.map_err(|_| late.to_owned())
+    }
+
+    /// The bundle that a source names, or all bundles of its signer.
+    pub fn trust_bundles(
+        &self,
+        source: &ClusterTrustBundleProjection,
+    ) -> Result<Vec<Arc<ClusterTrustBundle>>, String> {
+        let (kind, name) = of_trust_bundle(source);
+        match &self.get(kind, name)?.copy {
+            Copy::TrustBundles(informer) => Ok(informer.list()),
+            Copy::ConfigMap(_) | Copy::Secret(_) => Ok(Vec::new()),
+        }
     }
 
     fn get(&self, kind: Kind, name: &str) -> Result<&Watched, String> {
@@ -243,14 +285,14 @@ impl env::Sources for Hold {
     fn config_map(&self, name: &str) -> Result<Option<Arc<ConfigMap>>, String> {
         match &self.get(Kind::ConfigMap, name)?.copy {
             Copy::ConfigMap(informer) => Ok(informer.find(&self.namespace, name)),
-            Copy::Secret(_) => Ok(None),
+            Copy::Secret(_) | Copy::TrustBundles(_) => Ok(None),
         }
     }
 
     fn secret(&self, name: &str) -> Result<Option<Arc<Secret>>, String> {
         match &self.get(Kind::Secret, name)?.copy {
             Copy::Secret(informer) => Ok(informer.find(&self.namespace, name)),
-            Copy::ConfigMap(_) => Ok(None),
+            Copy::ConfigMap(_) | Copy::TrustBundles(_) => Ok(None),
         }
     }
 }

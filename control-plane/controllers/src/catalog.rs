@@ -10,7 +10,8 @@ use crate::{
     deployment, devicetainteviction, disruption, endpoints, endpointslicemirroring, ephemeralvolume,
     garbagecollector, job, loadbalancer, localvolume, namespace, nodedeparture, nodeipam, nodelifecycle,
     nodettl, persistentvolume, podautoscaler, podgc, replicaset, resourceclaim, resourcequota,
-    serviceaccount, serviceaccounttoken, servicecidr, statefulset, volumeexpand, volumeprotection,
+    serviceaccount, serviceaccounttoken, servicecidr, statefulset, storagemigration, volumeexpand,
+    volumeprotection,
 };
 
 /// The name of the Lease and of the field manager that all controllers share, as upstream's.
@@ -57,6 +58,7 @@ const KUBERNETES: &[Row] = &[
     ("volumeattributesclass-protection-controller", Some("volumeattributesclass-protection-controller"), volumeprotection::attributes::rights, volumeprotection::attributes::start),
     ("resource-claim-controller", Some("resource-claim-controller"), resourceclaim::rights, resourceclaim::start),
     ("device-taint-eviction-controller", Some("device-taint-eviction-controller"), devicetainteviction::rights, devicetainteviction::start),
+    ("podcertificaterequest-cleaner-controller", Some("podcertificaterequestcleaner"), certificates::pod_requests::rights, certificates::pod_requests::start),
 ];
 
 /// The controllers that need none of those kinds.
@@ -68,6 +70,8 @@ const GENERIC: &[Row] = &[
     ("serviceaccount-token", None, serviceaccounttoken::rights, serviceaccounttoken::start),
     ("csrsigning", Some("certificate-controller"), certificates::signer_rights, certificates::start_signer),
     ("csrcleaner", Some("certificate-controller"), certificates::cleaner_rights, certificates::start_cleaner),
+    ("kube-apiserver-serving-clustertrustbundle-publisher-controller", Some("kube-apiserver-serving-clustertrustbundle-publisher"), certificates::trust_bundle::rights, certificates::trust_bundle::start),
+    ("storage-version-migrator-controller", Some("storage-version-migrator-controller"), storagemigration::rights, storagemigration::start),
     ("bootstrapsigner", Some("bootstrap-signer"), bootstraptoken::signer_rights, bootstraptoken::start_signer),
     ("tokencleaner", Some("token-cleaner"), bootstraptoken::cleaner_rights, bootstraptoken::start_cleaner),
     ("clusterrole-aggregation", Some("clusterrole-aggregation-controller"), clusterrole::rights, clusterrole::start),

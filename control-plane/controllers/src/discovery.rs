@@ -8,7 +8,7 @@ use api::{
     known_bugs::{self, Bug},
     objects::{Objects, Target},
 };
-use client::{Client, Error, Informers, error::chain};
+use client::{Client, Context, Error, Informers, error::chain};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
@@ -46,6 +46,18 @@ impl Recent {
         *self.0.lock() = Some((Instant::now(), fresh.clone()));
         Ok(fresh)
     }
+}
+
+/// Starts a controller once the server has the kind `K`, which a cluster that emulates an earlier version of Kubernetes has not.
+pub(crate) fn when_served<K: client::Object>(
+    context: &Context,
+    start: impl FnOnce(&Context) + Send + 'static,
+) {
+    let later = context.clone();
+    context.spawn(async move {
+        later.client.until_served(&client::typed::resource_of::<K>()).await;
+        start(&later);
+    });
 }
 
 /// The group of an `apiVersion`.
@@ -171,7 +183,7 @@ impl Drop for Served {
     }
 }
 
-fn definitions() -> GroupVersionResource {
+pub(crate) fn definitions() -> GroupVersionResource {
     GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions")
 }
 

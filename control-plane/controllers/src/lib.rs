@@ -32,11 +32,14 @@
 //! | `ephemeral-volume` | claims for the generic ephemeral volumes of pods |
 //! | `pvc-protection`, `pv-protection`, `volumeattributesclass-protection-controller` | the finalizers of what is in use |
 //! | `resource-claim-controller` | ResourceClaims from templates, and the release of their devices |
-//! | `device-taint-eviction-controller` | pods whose devices are tainted |
+//! | `device-taint-eviction-controller` | pods whose devices are tainted, and the status of DeviceTaintRules |
 //! | `namespace` | the content of namespaces that end |
 //! | `serviceaccount`, `root-ca-cert-publisher` | the default account and the root certificate of each namespace |
 //! | `serviceaccount-token` | the content of Secrets that hold a token of a service account |
 //! | `csrapproving`, `csrsigning`, `csrcleaner` | CertificateSigningRequests for the cluster's signers |
+//! | `podcertificaterequest-cleaner-controller` | PodCertificateRequests that are old |
+//! | `kube-apiserver-serving-clustertrustbundle-publisher-controller` | the ClusterTrustBundle with the cluster CA |
+//! | `storage-version-migrator-controller` | StorageVersionMigrations, and `storedVersions` of the definitions that they name |
 //! | `bootstrapsigner`, `tokencleaner` | signatures of `cluster-info`, and bootstrap tokens that have expired |
 //! | `clusterrole-aggregation` | rules of ClusterRoles that collect those of others |
 //! | `resourcequota` | what is enforced and used of ResourceQuotas |
@@ -90,6 +93,7 @@ mod serviceaccount;
 mod serviceaccounttoken;
 mod servicecidr;
 mod statefulset;
+mod storagemigration;
 mod template;
 #[cfg(test)]
 mod tests;

@@ -116,3 +116,19 @@ pub const WARM_UP_TIMEOUT: Duration = Duration::from_secs(10);
 pub const DISCOVERY_GRACE: Duration = Duration::from_secs(20);
 /// How long the measurement of a quota waits for the first list of a resource, which may never come.
 pub const QUOTA_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
+/// Age at which a PodCertificateRequest is deleted, whatever became of it, as upstream's. A node that still waits makes a new one.
+pub const POD_CERTIFICATE_REQUEST_AGE_MAX: Duration = Duration::from_secs(15 * 60);
+/// Time between two updates of a DeviceTaintRule's status while pods wait for their eviction.
+pub const TAINT_RULE_STATUS_PERIOD: Duration = Duration::from_secs(10);
+/// Storage version migrations that run at the same time; others wait.
+pub const MIGRATIONS_MAX: usize = 2;
+/// Objects of one page of a migration. Only their metadata is read.
+pub const MIGRATION_PAGE: u32 = 500;
+/// Writes of one migration under way at the same time: few, so that it does not crowd out other writers.
+pub const MIGRATION_WRITES: usize = 4;
+/// Wait before a migration begins, so that every server knows the storage version that was set just before it.
+pub const MIGRATION_SETTLE: Duration = Duration::from_secs(3);
+/// How long a migration waits for a resource that is not served, as one whose definition is applied along with it.
+pub const MIGRATION_RESOURCE_WAIT: Duration = Duration::from_secs(60);
+/// Bytes of the message that says why a migration failed. It quotes a refusal, which can be long.
+pub const MIGRATION_MESSAGE_BYTES_MAX: usize = 1024;

@@ -2,6 +2,7 @@
 
 mod attachments;
 mod bootstrap_tokens;
+mod certificates;
 mod decoding;
 mod deployments;
 mod jobs;
@@ -14,6 +15,7 @@ pub(crate) mod restricted;
 mod service_cidrs;
 mod services;
 mod stateful_sets;
+mod storage_migrations;
 mod volumes;
 
 use std::sync::Arc;

@@ -15,7 +15,7 @@ use crate::{
     references::Hold,
     shared::Shared,
     spec,
-    volume::{self, Failure, payload, token::Tokens},
+    volume::{self, Credentials, Failure, payload},
 };
 
 /// Sets all volumes up, or brings them up to date.
@@ -23,11 +23,11 @@ pub(super) async fn volumes(
     shared: Arc<Shared>,
     pod: Arc<Pod>,
     hold: Arc<Hold>,
-    tokens: Arc<Mutex<Tokens>>,
+    credentials: Arc<Mutex<Credentials>>,
     pod_ips: Vec<String>,
     cancel: CancellationToken,
 ) -> Outcome {
-    let outcome = set_up(Arc::clone(&shared), Arc::clone(&pod), &hold, &tokens, &pod_ips, &cancel).await;
+    let outcome = set_up(Arc::clone(&shared), Arc::clone(&pod), &hold, &credentials, &pod_ips, &cancel).await;
     if outcome.is_err() && !cancel.is_cancelled() {
         let volumes = shared.host.volumes_over_limit(&shared, spec::uid(&pod)).await;
         if !volumes.is_empty() {
@@ -41,7 +41,7 @@ async fn set_up(
     shared: Arc<Shared>,
     pod: Arc<Pod>,
     hold: &Hold,
-    tokens: &Mutex<Tokens>,
+    credentials: &Mutex<Credentials>,
     pod_ips: &[String],
     cancel: &CancellationToken,
 ) -> Result<Option<jiff::Timestamp>, Failure> {
@@ -51,15 +51,19 @@ async fn set_up(
     hold.synced().await.map_err(|message| Failure { volume: first, message })?;
     // One that cannot be set up keeps no other from being renewed: tokens end.
     let mut failed = None;
-    let mut tokens = tokens.lock().await;
+    let mut credentials = credentials.lock().await;
     for volume in &volumes {
         let asks = payload::tokens(volume);
-        if let Err(message) = tokens.refresh(&shared.client, &pod, &asks, now).await {
+        let tokens = credentials.tokens.refresh(&shared.client, &pod, &asks, now).await;
+        let certificates =
+            cancel.run_until_cancelled(credentials.certificates.refresh(&shared, &pod, volume)).await;
+        if let Err(message) = tokens.and(certificates.unwrap_or(Ok(()))) {
             failed.get_or_insert(Failure { volume: volume.name.clone(), message });
         }
     }
-    let (texts, due) = (tokens.texts(), tokens.due());
-    drop(tokens);
+    let (texts, certificates) = (credentials.tokens.texts(), credentials.certificates.issued());
+    let due = credentials.tokens.due().into_iter().chain(credentials.certificates.due(now)).min();
+    drop(credentials);
     let (mut claims, settled) = shared.host.claims(&shared, &pod, cancel).await;
     let (host_ips, allocatable) = (shared.host_ips(), shared.allocatable());
     let mut works = Vec::with_capacity(volumes.len());
@@ -67,7 +71,14 @@ async fn set_up(
         let facts = env::Facts { pod: &pod, pod_ips, host_ips: &host_ips, allocatable: &allocatable };
         let budget =
             crate::budget::Budget::new("the files of the pod's volumes", crate::limits::POD_FILES_BYTES_MAX);
-        let inputs = payload::Inputs { facts, sources: hold, tokens: &texts, budget };
+        let inputs = payload::Inputs {
+            facts,
+            sources: hold,
+            tokens: &texts,
+            certificates: &certificates,
+            trust_bundles: &|source| hold.trust_bundles(source),
+            budget,
+        };
         for volume in volumes.into_iter().filter(|volume| !settled.contains(&volume.name)) {
             match claims.remove(&volume.name).unwrap_or_else(|| volume::work(&inputs, &volume)) {
                 Ok(work) => works.push((volume, work)),

@@ -5,6 +5,7 @@
 //! data is, so that removing the pod's directory can never remove data.
 
 pub mod atomic;
+pub mod certificate;
 pub mod csi;
 mod fill;
 pub mod host;
@@ -12,6 +13,7 @@ pub mod mounts;
 pub mod payload;
 pub mod persistent;
 pub mod token;
+mod trust_bundle;
 
 use std::{
     fs, io,
@@ -34,6 +36,15 @@ use crate::{
     spec,
     sys::{Kernel, kernel::Tmpfs, tree},
 };
+
+/// What the API has issued for one pod. It is lost with the agent, and asked for anew.
+#[derive(Default)]
+pub struct Credentials {
+    /// Service account tokens.
+    pub tokens: token::Tokens,
+    /// Keys and certificates.
+    pub certificates: certificate::Certificates,
+}
 
 /// One volume that could not be set up.
 #[derive(Clone, Debug, PartialEq, Eq)]

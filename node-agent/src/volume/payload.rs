@@ -1,14 +1,21 @@
-//! The files a volume shows: computed from ConfigMaps, Secrets, fields and tokens; nothing is written here.
+//! The files a volume shows: computed from ConfigMaps, Secrets, fields, tokens and certificates; nothing is written here.
 
 use std::{
     collections::BTreeMap,
     path::{Component, Path, PathBuf},
+    sync::Arc,
 };
 
+use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Container, DownwardAPIVolumeFile, KeyToPath, Pod, ProjectedVolumeSource, Secret, Volume,
+    ClusterTrustBundleProjection, ConfigMap, Container, DownwardAPIVolumeFile, KeyToPath, Pod,
+    ProjectedVolumeSource, Secret, Volume,
 };
 
+use super::{
+    certificate::{Issued, Place},
+    trust_bundle,
+};
 use crate::{
     budget::Budget,
     env::{Facts, Sources, field},
@@ -41,6 +48,10 @@ pub struct TokenAsk {
     pub expiration_s: i64,
 }
 
+/// Finds the ClusterTrustBundles with the name or the signer of a source.
+pub type TrustBundles<'a> =
+    dyn Fn(&ClusterTrustBundleProjection) -> Result<Vec<Arc<ClusterTrustBundle>>, String> + 'a;
+
 /// What a volume is made from.
 pub struct Inputs<'a> {
     /// The pod and its node.
@@ -49,6 +60,10 @@ pub struct Inputs<'a> {
     pub sources: &'a dyn Sources,
     /// Tokens that were got for the pod.
     pub tokens: &'a BTreeMap<TokenAsk, String>,
+    /// Certificates that were issued for the pod.
+    pub certificates: &'a BTreeMap<Place, Arc<Issued>>,
+    /// ClusterTrustBundles.
+    pub trust_bundles: &'a TrustBundles<'a>,
     /// What is left for the files of all volumes of the pod.
     pub budget: Budget,
 }
@@ -79,13 +94,13 @@ pub fn of(inputs: &Inputs<'_>, volume: &Volume) -> Option<Result<Payload, String
     if let Some(source) = &volume.downward_api {
         return Some(downward(inputs, source.items.as_deref(), source.default_mode));
     }
-    volume.projected.as_ref().map(|source| projected(inputs, source))
+    volume.projected.as_ref().map(|source| projected(inputs, &volume.name, source))
 }
 
-fn projected(inputs: &Inputs<'_>, source: &ProjectedVolumeSource) -> Result<Payload, String> {
+fn projected(inputs: &Inputs<'_>, volume: &str, source: &ProjectedVolumeSource) -> Result<Payload, String> {
     let mode = source.default_mode;
     let mut payload = Payload::new();
-    for part in source.sources.iter().flatten() {
+    for (at, part) in source.sources.iter().flatten().enumerate() {
         if let Some(map) = &part.config_map {
             payload.extend(config_map(inputs, &map.name, map.items.as_deref(), mode, map.optional)?);
         }
@@ -97,18 +112,38 @@ fn projected(inputs: &Inputs<'_>, source: &ProjectedVolumeSource) -> Result<Payl
         }
         if let Some(token) = &part.service_account_token {
             let text = inputs.tokens.get(&ask(token)).ok_or("the service account token is not there yet")?;
-            let (mode, owner) = token_access(inputs.facts.pod, mode);
-            let mut file = Payload::new();
-            put(inputs, &mut file, &token.path, text.clone().into_bytes(), mode)?;
-            payload.extend(file.into_iter().map(|(path, file)| (path, File { owner, ..file })));
+            payload.extend(credential(inputs, &token.path, text.clone(), mode)?);
         }
-        if part.cluster_trust_bundle.is_some() || part.pod_certificate.is_some() {
-            return Err(
-                "projected volumes with cluster trust bundles or pod certificates are not supported".into()
-            );
+        if let Some(from) = &part.cluster_trust_bundle {
+            let text = trust_bundle::file(from, &(inputs.trust_bundles)(from)?, &inputs.budget)?;
+            payload.extend(credential(inputs, &from.path, text, mode)?);
+        }
+        if let Some(from) = &part.pod_certificate {
+            let issued = inputs
+                .certificates
+                .get(&(volume.to_owned(), at))
+                .ok_or("the certificate is not there yet")?;
+            for (path, text) in [
+                (&from.credential_bundle_path, format!("{}{}", issued.key, issued.chain)),
+                (&from.key_path, issued.key.clone()),
+                (&from.certificate_chain_path, issued.chain.clone()),
+            ] {
+                if let Some(path) = path.as_deref().filter(|path| !path.is_empty()) {
+                    payload.extend(credential(inputs, path, text, mode)?);
+                }
+            }
         }
     }
     Ok(payload)
+}
+
+/// One file that has the mode and owner of a token.
+fn credential(inputs: &Inputs<'_>, path: &str, text: String, mode: Option<i32>) -> Result<Payload, String> {
+    let (mode, owner) = token_access(inputs.facts.pod, mode);
+    let mut file = Payload::new();
+    put(inputs, &mut file, path, text.into_bytes(), mode)?;
+    file.values_mut().for_each(|file| file.owner = owner);
+    Ok(file)
 }
 
 /// Mode and owner of a token. It is closed to others where its readers are known: the pod's group, or the one user of all containers.
@@ -277,8 +312,6 @@ mod tests {
 
     #[test]
     fn one_large_key_cannot_be_shown_without_bound() {
-        use std::sync::Arc;
-
         use serde_json::json;
 
         struct Large;
@@ -292,11 +325,17 @@ mod tests {
                 Ok(None)
             }
         }
-        let (pod, tokens) = (Pod::default(), BTreeMap::new());
+        let (pod, tokens, certificates) = (Pod::default(), BTreeMap::new(), BTreeMap::new());
         let allocatable = field::Allocatable { cpu_millis: 1, memory_bytes: 1, disk_bytes: 1 };
         let facts = Facts { pod: &pod, pod_ips: &[], host_ips: &[], allocatable: &allocatable };
-        let inputs =
-            Inputs { facts, sources: &Large, tokens: &tokens, budget: Budget::new("files", 4 << 20) };
+        let inputs = Inputs {
+            facts,
+            sources: &Large,
+            tokens: &tokens,
+            certificates: &certificates,
+            trust_bundles: &|_| Ok(Vec::new()),
+            budget: Budget::new("files", 4 << 20),
+        };
         let items = json!([{"key": "k", "path": "a"}, {"key": "k", "path": "b"}]);
         let volume =
             serde_json::from_value(json!({"name": "v", "configMap": {"name": "c", "items": items}})).unwrap();

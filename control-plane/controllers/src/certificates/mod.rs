@@ -5,8 +5,10 @@
 
 mod addresses;
 mod nodes;
+pub(crate) mod pod_requests;
 mod rules;
 mod sign;
+pub(crate) mod trust_bundle;
 
 use api::certificates::SigningRequest;
 use async_trait::async_trait;

@@ -1,8 +1,11 @@
 //! Device taint eviction.
 //!
-//! Evicts the pods whose devices their driver has tainted with NoExecute, as soon as their claims tolerate that no longer.
+//! Evicts the pods whose devices their driver or a DeviceTaintRule has tainted with NoExecute, as soon as their claims tolerate that no longer.
 
 mod plan;
+mod status;
+
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use client::{
@@ -12,7 +15,7 @@ use client::{
     refs,
     typed::Deletion,
 };
-use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceSlice};
+use k8s_openapi::api::resource::v1::{DeviceTaintRule, ResourceClaim, ResourceSlice};
 
 use crate::{
     Options,
@@ -28,12 +31,15 @@ struct Controller {
     recorder: Recorder,
     claims: Informer<ResourceClaim>,
     slices: Informer<ResourceSlice>,
+    rules: Informer<DeviceTaintRule>,
+    evictions: Arc<status::Evictions>,
 }
 
 pub(crate) fn rights() -> Rights {
     Rights::new()
-        .allow(READ, "resource.k8s.io", &["resourceclaims", "resourceslices"])
-        .allow(&["get", "delete"], "", &["pods"])
+        .allow(READ, "resource.k8s.io", &["devicetaintrules", "resourceclaims", "resourceslices"])
+        .allow(&["update"], "resource.k8s.io", &["devicetaintrules/status"])
+        .allow(&["get", "list", "watch", "delete"], "", &["pods"])
         .allow(&["patch"], "", &["pods/status"])
 }
 
@@ -43,6 +49,9 @@ pub(crate) fn start(context: &Context, _: &Options) {
         recorder: context.recorder("device-taint-eviction-controller"),
         claims: context.informers.get(),
         slices: context.informers.get(),
+        // Nobody waits for them: there are none while 1.36 is emulated, and one that is known late only evicts late.
+        rules: context.informers.separate().get::<DeviceTaintRule>().usually_absent(),
+        evictions: Arc::default(),
     };
     controller.claims.add_index(BY_POOL, pools_of);
     controller.slices.add_index(BY_POOL, |slice| vec![pool_of(slice)]);
@@ -52,6 +61,13 @@ pub(crate) fn start(context: &Context, _: &Options) {
         let affected = claims.by_index(BY_POOL, &pool_of(change.object()));
         affected.iter().map(|claim| ObjectKey::of(&claim.metadata)).collect()
     });
+    let claims = controller.claims.clone();
+    enqueue(&controller.rules, &queue, move |change| {
+        let all = claims.list();
+        let affected = all.iter().filter(|claim| plan::selected(claim, change.object()).next().is_some());
+        affected.map(|claim| ObjectKey::of(&claim.metadata)).collect()
+    });
+    status::start(context, &controller);
     context.drive("device-taint-eviction", controller, queue);
 }
 
@@ -75,7 +91,10 @@ impl Reconcile for Controller {
         let Some(claim) = self.claims.get(key) else { return Ok(After::Change) };
         let slices: Vec<_> =
             pools_of(&claim).iter().flat_map(|pool| self.slices.by_index(BY_POOL, pool)).collect();
-        match plan::deadline(&claim, &slices) {
+        let rules = self.rules.list().into_iter().filter(|rule| plan::evicts(rule));
+        let rules: Vec<_> =
+            rules.filter_map(|rule| Some((plan::rule_deadline(&claim, &rule)?, rule))).collect();
+        match rules.iter().map(|(at, _)| *at).chain(plan::deadline(&claim, &slices)).min() {
             None => return Ok(After::Change),
             Some(at) if at > clock::now() => return Ok(after(at)),
             Some(_) => {}
@@ -86,6 +105,9 @@ impl Reconcile for Controller {
             let pod = self.client.find::<Pod>(&key.namespace, &consumer.name).await?;
             if let Some(pod) = pod.filter(|pod| refs::uid(pod) == consumer.uid && pods::is_active(pod)) {
                 self.evict(&pod).await?;
+                for (_, rule) in rules.iter().filter(|(at, _)| *at <= clock::now()) {
+                    self.evictions.count(rule);
+                }
             }
         }
         Ok(After::Change)

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::resource::v1::{
-    DeviceRequestAllocationResult, DeviceTaint, DeviceToleration, ResourceClaim, ResourceSlice,
+    DeviceRequestAllocationResult, DeviceTaint, DeviceTaintRule, DeviceToleration, ResourceClaim,
+    ResourceSlice,
 };
 
 const NO_EXECUTE: &str = "NoExecute";
@@ -31,6 +32,31 @@ pub(super) fn deadline(claim: &ResourceClaim, slices: &[Arc<ResourceSlice>]) -> 
             .min()
     };
     devices(claim).iter().filter_map(of_device).min()
+}
+
+/// The devices of a claim that a rule selects.
+pub(super) fn selected<'a>(
+    claim: &'a ResourceClaim,
+    rule: &'a DeviceTaintRule,
+) -> impl Iterator<Item = &'a DeviceRequestAllocationResult> {
+    devices(claim)
+        .iter()
+        .filter(|one| client::taints::selects_device(rule, &one.driver, &one.pool, &one.device))
+}
+
+/// Whether the effect of a rule makes pods leave.
+pub(super) fn evicts(rule: &DeviceTaintRule) -> bool {
+    rule.spec.taint.effect == NO_EXECUTE
+}
+
+/// As [`deadline`], for the taint of a rule. A device need not be published any more to have it. Its effect is taken for `NoExecute`,
+/// so that a rule can be tried out.
+pub(super) fn rule_deadline(claim: &ResourceClaim, rule: &DeviceTaintRule) -> Option<Timestamp> {
+    let until = |one: &DeviceRequestAllocationResult| {
+        let taint = DeviceTaint { effect: NO_EXECUTE.to_owned(), ..rule.spec.taint.clone() };
+        tolerated_until(&taint, one.tolerations.as_deref().unwrap_or_default())
+    };
+    selected(claim, rule).filter_map(until).min()
 }
 
 /// `None` means for ever. Of several tolerations the longest holds.

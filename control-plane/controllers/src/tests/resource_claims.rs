@@ -3,7 +3,7 @@
 use api::objects::PatchType;
 use k8s_openapi::api::{
     core::v1::{Node, Pod},
-    resource::v1::{ResourceClaim, ResourceClaimTemplate, ResourceSlice},
+    resource::v1::{DeviceTaintRule, ResourceClaim, ResourceClaimTemplate, ResourceSlice},
 };
 use serde_json::{Value, json};
 
@@ -104,4 +104,31 @@ async fn a_pod_leaves_a_device_that_gets_a_taint() {
     let evicted = cached(&evicted);
     let reason = crate::pods::condition(&evicted, "DisruptionTarget").unwrap().reason.as_deref();
     assert_eq!(reason, Some("DeletionByDeviceTaintManager"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rule_says_whom_it_would_evict_and_does_so_once_it_has_the_effect() {
+    let cluster = Cluster::start().await;
+    cluster.create::<ResourceClaim>(json!({"metadata": {"name": "c", "namespace": "ns"}, "spec": {}})).await;
+    allocate(&cluster, "c").await;
+    pod(&cluster, "p", json!({"name": "gpu", "resourceClaimName": "c"})).await;
+    reserved_for(&cluster, "c", 1).await;
+    for (name, device, effect) in [("other", "e", "NoExecute"), ("this", "d", "None")] {
+        let spec = json!({"deviceSelector": {"device": device}, "taint": {"key": "hot", "effect": effect}});
+        cluster.create::<DeviceTaintRule>(json!({"metadata": {"name": name}, "spec": spec})).await;
+    }
+    let says = async |name: &str, reason: &str| {
+        let said = async |c: &Cluster| {
+            let rule = c.client.get::<DeviceTaintRule>("", name).await.unwrap();
+            rule.status?.conditions?.pop().filter(|one| one.reason == reason)
+        };
+        cluster.wait(reason, said).await.message
+    };
+    says("other", "NotStarted").await;
+    assert!(says("this", "NoEffect").await.contains("1 allocated device selected. 1 pod would be evicted"));
+    assert!(!client::refs::is_terminating(&cluster.pods().await[0]));
+    let evict = json!({"spec": {"taint": {"effect": "NoExecute"}}});
+    cluster.client.merge::<DeviceTaintRule>("", "this", &evict).await.unwrap();
+    assert_eq!(says("this", "Completed").await, "1 pod evicted since starting the controller.");
+    assert!(client::refs::is_terminating(&cluster.pods().await[0]));
 }

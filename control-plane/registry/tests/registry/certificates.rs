@@ -1,12 +1,12 @@
-//! Requests for certificates: who they are from, and who may decide about them.
+//! Requests for certificates, and trust bundles: who they are from, and who may decide about them.
 
 use api::{GroupVersionResource, objects::Target};
 use base64::{Engine, engine::general_purpose::STANDARD};
-use rcgen::{CertificateParams, DnType, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
 use registry::{Caller, PatchBody, WriteOptions};
 use serde_json::{Value, json};
 
-use crate::support::{World, world};
+use crate::support::{self, World, world};
 
 fn at(name: &str) -> Target {
     Target::new(
@@ -74,4 +74,127 @@ async fn nobody_is_certified_as_master() {
     let mut nonsense = request("example.com/own", "dev");
     nonsense["spec"]["request"] = json!("eA==");
     assert_eq!(world.create_at(&at(""), nonsense).await.unwrap_err().code, 422);
+}
+
+fn of(plural: &str, namespace: &str, name: &str) -> Target {
+    Target::new(GroupVersionResource::new("certificates.k8s.io", "v1", plural), namespace, name)
+}
+
+#[tokio::test]
+async fn a_trust_bundle_has_distinct_cas_and_the_name_of_a_signer_that_its_author_attests() {
+    let world = world().await;
+    let certificate = |is_ca: IsCa| {
+        let mut params = CertificateParams::default();
+        params.is_ca = is_ca;
+        params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()
+    };
+    let (ca, leaf) = (certificate(IsCa::Ca(BasicConstraints::Unconstrained)), certificate(IsCa::NoCa));
+    let ann = Caller { user: "ann".into(), ..Caller::default() };
+    for (name, signer, pem, expect) in [
+        ("plain", "", ca.clone(), ""),
+        ("a.io:ca:1", "a.io/ca", ca.clone(), "not permitted to attest"),
+        ("a.io:ca:1", "", ca.clone(), "must not have \":\""),
+        ("other", "a.io/ca", ca.clone(), "must be named with prefix a.io:ca:"),
+        ("twice", "", ca.repeat(2), "duplicate trust anchor"),
+        ("leaf", "", leaf, "does not have the CA bit set"),
+        ("empty", "", "text".to_owned(), "at least one trust anchor"),
+    ] {
+        let bundle = json!({"metadata": {"name": name}, "spec": {"signerName": signer, "trustBundle": pem}});
+        let made =
+            world.registry.create(&ann, &of("clustertrustbundles", "", ""), bundle, &World::strict()).await;
+        let refusal = made.err().map(|status| status.message).unwrap_or_default();
+        assert!(refusal.contains(expect) && refusal.is_empty() == expect.is_empty(), "{name}: {refusal}");
+    }
+}
+
+/// A node with a pod that names the signer `a.io/ca`, and the spec of a request for it.
+async fn pod_request(world: &World, key: &KeyPair) -> Value {
+    let node = world.create("nodes", json!({"metadata": {"name": "n"}})).await.unwrap();
+    let mut pod = support::pod("p");
+    let source =
+        json!({"podCertificate": {"signerName": "a.io/ca", "keyType": "ECDSAP521", "keyPath": "key"}});
+    pod["spec"]["nodeName"] = json!("n");
+    pod["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": [source]}}]);
+    let pod = world.create("pods", pod).await.unwrap();
+    let account = world.get("serviceaccounts", "default").await.unwrap();
+    let request = CertificateParams::default().serialize_request(key).unwrap();
+    json!({"signerName": "a.io/ca", "podName": "p", "podUID": pod["metadata"]["uid"], "nodeName": "n", "nodeUID": node["metadata"]["uid"],
+        "serviceAccountName": "default", "serviceAccountUID": account["metadata"]["uid"], "stubPKCS10Request": STANDARD.encode(request.der())})
+}
+
+#[tokio::test]
+async fn a_node_asks_only_for_what_its_pods_name() {
+    let world = world().await;
+    let spec = pod_request(&world, &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512).unwrap()).await;
+    let other = world.create("nodes", json!({"metadata": {"name": "m"}})).await.unwrap();
+    let account = world.create("serviceaccounts", json!({"metadata": {"name": "root"}})).await.unwrap();
+    let mut forged = STANDARD.decode(spec["stubPKCS10Request"].as_str().unwrap()).unwrap();
+    *forged.last_mut().unwrap() ^= 1;
+    for (node, change, expect) in [
+        ("m", json!({}), "spec.nodeName set to itself"),
+        ("m", json!({"nodeName": "m", "nodeUID": other["metadata"]["uid"]}), "is not running on the node"),
+        ("n", json!({"podUID": "old"}), "there is no pod"),
+        (
+            "n",
+            json!({"serviceAccountName": "root", "serviceAccountUID": account["metadata"]["uid"]}),
+            "another service account",
+        ),
+        ("n", json!({"signerName": "b.io/ca"}), "no podCertificate volume for this signer"),
+        ("n", json!({"maxExpirationSeconds": 60}), "must be in the range"),
+        ("n", json!({"stubPKCS10Request": STANDARD.encode(forged)}), "invalid signature"),
+        ("n", json!({}), ""),
+    ] {
+        let mut request = json!({"metadata": {"name": "r"}, "spec": spec});
+        request["spec"].as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
+        let node = Caller {
+            user: format!("system:node:{node}"),
+            groups: vec!["system:nodes".into()],
+            ..Caller::default()
+        };
+        let made = world
+            .registry
+            .create(&node, &of("podcertificaterequests", "default", ""), request, &World::strict())
+            .await;
+        let refusal = made.err().map(|status| status.message).unwrap_or_default();
+        assert!(refusal.contains(expect) && refusal.is_empty() == expect.is_empty(), "{change}: {refusal}");
+    }
+}
+
+#[tokio::test]
+async fn a_pod_certificate_is_issued_once_by_its_signer_to_the_requested_key() {
+    let (world, key) = (world().await, KeyPair::generate().unwrap());
+    let request = json!({"metadata": {"name": "r"}, "spec": pod_request(&world, &key).await});
+    let made = world.create_at(&of("podcertificaterequests", "default", ""), request).await.unwrap();
+    let now: jiff::Timestamp = made["metadata"]["creationTimestamp"].as_str().unwrap().parse().unwrap();
+    let issued = |key: &KeyPair, life_s: u64, refresh_s: u64| {
+        let seconds = std::time::Duration::from_secs;
+        let mut params = CertificateParams::default();
+        params.not_before = rcgen::date_time_ymd(1970, 1, 1) + seconds(now.as_second().unsigned_abs());
+        params.not_after = params.not_before + seconds(life_s);
+        let condition = json!({"type": "Issued", "status": "True", "reason": "Test", "message": "", "lastTransitionTime": now.to_string()});
+        PatchBody::Merge(
+            json!({"status": {"conditions": [condition], "certificateChain": params.self_signed(key).unwrap().pem(),
+            "notBefore": now.to_string(), "notAfter": (now + seconds(life_s)).to_string(), "beginRefreshAt": (now + seconds(refresh_s)).to_string()}}),
+        )
+    };
+    let target = of("podcertificaterequests", "default", "r").subresource("status");
+    let ann = Caller { user: "ann".into(), ..Caller::default() };
+    let refused = world
+        .registry
+        .patch(&ann, &target, issued(&key, 3600, 1800), &WriteOptions::default())
+        .await
+        .unwrap_err();
+    assert!(refused.message.contains("not permitted to \"sign\""), "{refused}");
+    for (status, expect) in [
+        (issued(&KeyPair::generate().unwrap(), 3600, 1800), "not issued to the requested public key"),
+        (issued(&key, 3599, 1800), "must be >= 1 hour"),
+        (issued(&key, 86_401, 1800), "must be <= spec.maxExpirationSeconds"),
+        (issued(&key, 3600, 3001), "10 minutes before"),
+        (issued(&key, 3600, 1800), ""),
+        (issued(&key, 7200, 1800), "immutable after"),
+    ] {
+        let refusal =
+            world.patch(&target, status).await.err().map(|status| status.message).unwrap_or_default();
+        assert!(refusal.contains(expect) && refusal.is_empty() == expect.is_empty(), "{expect}: {refusal}");
+    }
 }

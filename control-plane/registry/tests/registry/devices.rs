@@ -147,3 +147,20 @@ async fn admin_access_needs_a_label_on_the_namespace() {
     world.list("namespaces", ListOptions::default()).await.unwrap();
     create(&world, "resourceclaims", "c", spec).await.unwrap();
 }
+
+#[tokio::test]
+async fn the_taint_of_a_rule_is_dated_anew_when_its_effect_changes() {
+    let world = crate::support::world().await;
+    let rules = api::GroupVersionResource::new("resource.k8s.io", "v1", "devicetaintrules");
+    let at = |name: &str| api::objects::Target::new(rules.clone(), "", name);
+    let long_ago = "2020-01-01T00:00:00Z";
+    let rule = json!({"metadata": {"name": "r"}, "spec": {"taint": {"key": "hot", "effect": "None", "timeAdded": long_ago}}});
+    world.create_at(&at(""), rule).await.unwrap();
+    let change = async |taint: serde_json::Value| {
+        world.patch(&at("r"), registry::PatchBody::Merge(json!({"spec": {"taint": taint}}))).await
+    };
+    assert_eq!(change(json!({"effect": "Sometimes"})).await.unwrap_err().code, 422);
+    assert_eq!(change(json!({"value": "very"})).await.unwrap()["spec"]["taint"]["timeAdded"], long_ago);
+    let evicting = change(json!({"effect": "NoExecute"})).await.unwrap();
+    assert!(evicting["spec"]["taint"]["timeAdded"].as_str().unwrap() > long_ago);
+}

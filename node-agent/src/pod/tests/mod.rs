@@ -1,5 +1,6 @@
 //! Lifecycles of pods: a worker on a runtime in memory, an API in memory, paused time.
 
+mod certificates;
 mod lifecycle;
 mod plan;
 mod resize;

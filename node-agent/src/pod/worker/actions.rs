@@ -29,10 +29,10 @@ impl Worker {
         let (shared, pod) = (Arc::clone(&self.shared), Arc::clone(&self.pod));
         let handle = match action {
             Action::MountVolumes => {
-                let (hold, tokens) = (Arc::clone(&self.hold), Arc::clone(&self.tokens));
+                let (hold, credentials) = (Arc::clone(&self.hold), Arc::clone(&self.credentials));
                 self.memory.volumes_due = None;
                 let ips = self.pod_ips(observed);
-                self.actions.spawn(effects::volumes(shared, pod, hold, tokens, ips, self.cancel.clone()))
+                self.actions.spawn(effects::volumes(shared, pod, hold, credentials, ips, self.cancel.clone()))
             }
             Action::CreateSandbox { attempt } => self.actions.spawn(effects::sandbox(shared, pod, attempt)),
             Action::StopSandbox { id } => self.actions.spawn(effects::stop_sandbox(shared, id)),

@@ -39,7 +39,7 @@ use crate::{
     shared::Shared,
     spec,
     sys::{Clock, clock::after},
-    volume::{self, token::Tokens},
+    volume::{self, Credentials},
 };
 
 /// What the API says of the pod.
@@ -104,7 +104,7 @@ pub struct Worker {
     hold: Arc<Hold>,
     sources_changed: Arc<Notify>,
     probes: probe::Set,
-    tokens: Arc<tokio::sync::Mutex<Tokens>>,
+    credentials: Arc<tokio::sync::Mutex<Credentials>>,
     last: PodStatus,
     /// When the clock was last read, to notice that it is set back.
     clock_read_at: Timestamp,
@@ -140,7 +140,7 @@ impl Worker {
             actions: JoinSet::new(),
             keys: HashMap::new(),
             cancel: CancellationToken::new(),
-            tokens: Arc::default(),
+            credentials: Arc::default(),
             shown: BTreeMap::new(),
             words: HashMap::new(),
             shared,
@@ -180,7 +180,7 @@ impl Worker {
             if after(now, limits::CLOCK_STEP_IGNORED) < std::mem::replace(&mut self.clock_read_at, now) {
                 self.memory.end_waits(now);
                 // Tokens that were issued in the future are not valid yet.
-                self.tokens = Arc::default();
+                self.credentials = Arc::default();
             }
             self.probe(&observed);
             let pod = Arc::clone(&self.pod);

@@ -1,0 +1,55 @@
+//! The cleaner of PodCertificateRequests. A node takes its certificate within seconds, and makes a new request for each refresh.
+
+use async_trait::async_trait;
+use client::{
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
+    driver::{After, Reconcile, after, enqueue_changes},
+    informer::PartialObject,
+    typed::{Deletion, resource_of},
+};
+use k8s_openapi::api::certificates::v1::PodCertificateRequest;
+
+use crate::{Options, discovery::when_served, limits};
+
+struct Cleaner {
+    client: Client,
+    requests: Informer<PartialObject>,
+}
+
+pub(crate) fn rights() -> Rights {
+    Rights::new().allow(
+        &["get", "list", "watch", "delete"],
+        "certificates.k8s.io",
+        &["podcertificaterequests"],
+    )
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
+    when_served::<PodCertificateRequest>(context, |context| {
+        let requests = context.informers.partial(&resource_of::<PodCertificateRequest>());
+        let queue = Queue::default();
+        enqueue_changes(&requests, &queue);
+        context.drive(
+            "podcertificaterequest-cleaner",
+            Cleaner { client: context.client.clone(), requests },
+            queue,
+        );
+    });
+}
+
+#[async_trait]
+impl Reconcile for Cleaner {
+    type Key = ObjectKey;
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        let Some(request) = self.requests.get(key) else { return Ok(After::Change) };
+        let created = request.metadata.creation_timestamp.as_ref();
+        let obsolete = created.and_then(|at| at.0.checked_add(limits::POD_CERTIFICATE_REQUEST_AGE_MAX).ok());
+        if let Some(at) = obsolete.filter(|at| *at > clock::now()) {
+            return Ok(after(at));
+        }
+        let deletion = Deletion { uid: request.metadata.uid.clone(), ..Deletion::default() };
+        self.client.delete::<PodCertificateRequest>(&key.namespace, &key.name, &deletion).await?;
+        Ok(After::Change)
+    }
+}

@@ -1,0 +1,197 @@
+//! The condition `EvictionInProgress` of DeviceTaintRules.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
+
+use async_trait::async_trait;
+use client::{
+    Client, Context, Error, Informer, ObjectKey, Queue, clock,
+    driver::{After, Reconcile, enqueue, enqueue_changes},
+    refs,
+};
+use k8s_openapi::{
+    api::resource::v1::{DeviceTaintRule, ResourceClaim, ResourceSlice},
+    apimachinery::pkg::apis::meta::v1::Condition,
+};
+use parking_lot::Mutex;
+
+use super::{Controller, plan};
+use crate::{
+    limits,
+    pods::{self, Pod},
+};
+
+const IN_PROGRESS: &str = "EvictionInProgress";
+/// The API takes no more conditions.
+const CONDITIONS_MAX: usize = 8;
+
+/// How many pods each rule has evicted in this term, and the rules whose status is to be written.
+#[derive(Default)]
+pub(super) struct Evictions {
+    /// By the UID of the rule.
+    counts: Mutex<HashMap<String, usize>>,
+    queue: Queue<ObjectKey>,
+}
+
+/// What a rule does to the cluster.
+#[derive(Default)]
+struct Impact {
+    published_devices: usize,
+    allocated_devices: usize,
+    /// Namespace and name of the pods that must leave, or would have to.
+    pods: BTreeSet<(String, String)>,
+    evicted: usize,
+}
+
+struct Reporter {
+    client: Client,
+    rules: Informer<DeviceTaintRule>,
+    claims: Informer<ResourceClaim>,
+    slices: Informer<ResourceSlice>,
+    pods: Informer<Pod>,
+    evictions: Arc<Evictions>,
+}
+
+impl Evictions {
+    pub(super) fn count(&self, rule: &DeviceTaintRule) {
+        *self.counts.lock().entry(refs::uid(rule).to_owned()).or_default() += 1;
+        self.queue.add(ObjectKey::of(&rule.metadata));
+    }
+}
+
+pub(super) fn start(context: &Context, of: &Controller) {
+    let reporter = Reporter {
+        client: of.client.clone(),
+        rules: of.rules.clone(),
+        claims: of.claims.clone(),
+        slices: of.slices.clone(),
+        pods: pods::follow(&context.informers),
+        evictions: Arc::clone(&of.evictions),
+    };
+    let (queue, rules) = (of.evictions.queue.clone(), of.rules.clone());
+    enqueue_changes(&of.rules, &queue);
+    enqueue(&of.claims, &queue, move |change| {
+        let all = rules.list();
+        let affected = all
+            .iter()
+            .filter(|rule| plan::evicts(rule) && plan::selected(change.object(), rule).next().is_some());
+        affected.map(|rule| ObjectKey::of(&rule.metadata)).collect()
+    });
+    context.drive_with(1, "device-taint-rule-status", reporter, queue);
+}
+
+#[async_trait]
+impl Reconcile for Reporter {
+    type Key = ObjectKey;
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        let Some(rule) = self.rules.get(key) else {
+            let all = self.rules.list();
+            self.evictions.counts.lock().retain(|uid, _| all.iter().any(|rule| refs::uid(&**rule) == uid));
+            return Ok(After::Change);
+        };
+        let mut rule = (*rule).clone();
+        let mut conditions = rule.status.take().and_then(|status| status.conditions).unwrap_or_default();
+        let before =
+            conditions.iter().position(|one| one.type_ == IN_PROGRESS).map(|at| conditions.remove(at));
+        // What a rule without eviction would do is said once for each of its specs.
+        let is_said = before.as_ref().is_some_and(|one| one.observed_generation == rule.metadata.generation);
+        if is_said && !plan::evicts(&rule) || conditions.len() >= CONDITIONS_MAX {
+            return Ok(After::Change);
+        }
+        let condition = condition(&rule, &self.impact(&rule), before.as_ref());
+        let next = if condition.status == "True" {
+            After::Delay(limits::TAINT_RULE_STATUS_PERIOD)
+        } else {
+            After::Change
+        };
+        if before.as_ref() != Some(&condition) {
+            conditions.push(condition);
+            rule.status.get_or_insert_default().conditions = Some(conditions);
+            self.client.update_status(&rule).await?;
+        }
+        Ok(next)
+    }
+}
+
+impl Reporter {
+    fn impact(&self, rule: &DeviceTaintRule) -> Impact {
+        let evicted = self.evictions.counts.lock().get(refs::uid(rule)).copied().unwrap_or(0);
+        let mut impact = Impact { evicted, ..Impact::default() };
+        if !plan::evicts(rule) {
+            for slice in self.slices.list() {
+                let spec = &slice.spec;
+                let selected = spec.devices.iter().flatten().filter(|one| {
+                    client::taints::selects_device(rule, &spec.driver, &spec.pool.name, &one.name)
+                });
+                impact.published_devices += selected.count();
+            }
+        }
+        for claim in self.claims.list() {
+            impact.allocated_devices += plan::selected(&claim, rule).count();
+            if plan::rule_deadline(&claim, rule).is_none() {
+                continue;
+            }
+            let namespace = refs::namespace(&*claim);
+            for consumer in claim.status.iter().flat_map(|status| status.reserved_for.iter().flatten()) {
+                let pod = self.pods.find(namespace, &consumer.name);
+                if pod.is_some_and(|pod| refs::uid(&*pod) == consumer.uid && pods::is_active(&pod)) {
+                    impact.pods.insert((namespace.to_owned(), consumer.name.clone()));
+                }
+            }
+        }
+        impact
+    }
+}
+
+/// Reasons and messages are those of kube-controller-manager.
+fn condition(rule: &DeviceTaintRule, impact: &Impact, before: Option<&Condition>) -> Condition {
+    let counted =
+        |count: usize, one: &str, many: &str| format!("{count} {}", if count == 1 { one } else { many });
+    let pending = impact.pods.len();
+    let namespaces: BTreeSet<_> = impact.pods.iter().map(|(namespace, _)| namespace).collect();
+    let namespaces = counted(namespaces.len(), "namespace", "different namespaces");
+    let (reason, mut message) = match rule.spec.taint.effect.as_str() {
+        "NoExecute" if pending > 0 => (
+            "PodsPendingEviction",
+            format!("{} to be evicted in {namespaces}.", counted(pending, "pod needs", "pods need")),
+        ),
+        "NoExecute" if impact.evicted > 0 => ("Completed", String::new()),
+        "NoExecute" => ("NotStarted", String::new()),
+        "None" => {
+            let published = counted(impact.published_devices, "published device", "published devices");
+            let allocated = counted(impact.allocated_devices, "allocated device", "allocated devices");
+            let mut message = format!("{published} selected. {allocated} selected.");
+            if pending > 0 {
+                let pods = counted(pending, "pod", "pods");
+                message =
+                    format!("{message} {pods} would be evicted in {namespaces} if the effect was NoExecute.");
+            }
+            (
+                "NoEffect",
+                format!(
+                    "{message} This information will not be updated again. Recreate the DeviceTaintRule to trigger an update."
+                ),
+            )
+        }
+        _ => ("OtherEffect", "Eviction only happens for the NoExecute effect.".to_owned()),
+    };
+    if impact.evicted > 0 {
+        message = format!(
+            "{message} {} evicted since starting the controller.",
+            counted(impact.evicted, "pod", "pods")
+        );
+    }
+    let status = if pending > 0 && plan::evicts(rule) { "True" } else { "False" };
+    let since = before.filter(|one| one.status == status).map(|one| one.last_transition_time.clone());
+    Condition {
+        type_: IN_PROGRESS.to_owned(),
+        status: status.to_owned(),
+        reason: reason.to_owned(),
+        message: message.trim_start().to_owned(),
+        observed_generation: rule.metadata.generation,
+        last_transition_time: since.unwrap_or_else(clock::time),
+    }
+}

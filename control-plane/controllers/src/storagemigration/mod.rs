@@ -1,0 +1,193 @@
+//! The storage version migrator.
+//!
+//! Sends an empty patch to every object of a resource. The server writes an object anew if it is stored in an old version or under an
+//! old encryption key, and else writes nothing. `status.resourceVersion` is the revision at which the migration began: after a
+//! restart, objects that were written since are skipped. At the end a CustomResourceDefinition has one stored version.
+
+mod plan;
+
+use api::{
+    Reason, Status,
+    discovery::ApiResource,
+    objects::{List, ListOptions, PatchType, Scope, Target},
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use client::{
+    Client, Context, Error, Informer, ObjectKey, Queue, Rights, clock,
+    driver::{After, Reconcile, enqueue_changes},
+    informer::PartialObject,
+    refs,
+    typed::decode,
+};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use k8s_openapi::api::storagemigration::v1::StorageVersionMigration as Migration;
+use serde_json::{Value, json};
+
+use self::plan::State;
+use crate::{Options, discovery, limits};
+
+struct Migrator {
+    client: Client,
+    migrations: Informer<Migration>,
+}
+
+pub(crate) fn rights() -> Rights {
+    Rights::new()
+        .allow(&["list", "patch"], "*", &["*"])
+        .allow(&["get"], "apiextensions.k8s.io", &["customresourcedefinitions"])
+        .allow(&["get", "watch"], "storagemigration.k8s.io", &["storageversionmigrations"])
+        .allow(&["update"], "storagemigration.k8s.io", &["storageversionmigrations/status"])
+}
+
+pub(crate) fn start(context: &Context, _: &Options) {
+    discovery::when_served::<Migration>(context, |context| {
+        let migrator = Migrator { client: context.client.clone(), migrations: context.informers.get() };
+        let queue = Queue::default();
+        enqueue_changes(&migrator.migrations, &queue);
+        context.drive_with(limits::MIGRATIONS_MAX, "storage-version-migrator", migrator, queue);
+    });
+}
+
+#[async_trait]
+impl Reconcile for Migrator {
+    type Key = ObjectKey;
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        // The cache may not show yet that the last pass has finished it.
+        let Some(migration) = self.unfinished(&key.name, None).await? else { return Ok(After::Change) };
+        let wanted = migration.spec.clone().unwrap_or_default().resource;
+        let served = discovery::discover(&self.client).await?;
+        let resource = served.preferred().find(|one| {
+            (&one.resource.group, &one.resource.resource) == (&wanted.group, &wanted.resource)
+                && one.supports("list")
+                && one.supports("patch")
+        });
+        let created = migration.metadata.creation_timestamp.as_ref();
+        let is_young = created.is_some_and(|at| {
+            clock::now().duration_since(at.0).unsigned_abs() < limits::MIGRATION_RESOURCE_WAIT
+        });
+        let state = match resource {
+            Some(resource) => Box::pin(self.migrate(&migration, resource)).await?,
+            None if is_young || served.has_failed(&wanted.group) => {
+                return Ok(After::Delay(limits::MIGRATION_SETTLE));
+            }
+            None => State::Failed("the resource is not served, or is not stored".to_owned()),
+        };
+        if state != State::Running
+            && let Some(latest) = self.unfinished(&key.name, Some(refs::uid(&migration))).await?
+        {
+            self.client.update_status(&plan::in_state(&latest, &state, &clock::time())).await?;
+        }
+        Ok(After::Change)
+    }
+}
+
+impl Migrator {
+    async fn unfinished(&self, name: &str, uid: Option<&str>) -> Result<Option<Migration>, Error> {
+        if self.migrations.find("", name).is_none_or(|cached| plan::is_finished(&cached)) {
+            return Ok(None);
+        }
+        let latest = self.client.find::<Migration>("", name).await?;
+        Ok(latest.filter(|one| !plan::is_finished(one) && uid.is_none_or(|uid| uid == refs::uid(one))))
+    }
+
+    /// `Running` means that the migration was deleted meanwhile. After an error it goes on with the next pass.
+    async fn migrate(&self, migration: &Migration, resource: &ApiResource) -> Result<State, Error> {
+        let definition = self.definition(resource).await?;
+        tokio::time::sleep(limits::MIGRATION_SETTLE).await;
+        let mut page = self.page(resource, String::new()).await?;
+        let began_at = match plan::began_at(migration) {
+            Some(revision) => revision,
+            None => {
+                let mut running = plan::in_state(migration, &State::Running, &clock::time());
+                running.status.get_or_insert_default().resource_version = Some(page.resource_version.clone());
+                self.client.update_status(&running).await?;
+                u64::MAX
+            }
+        };
+        let done_after = plan::done_after(began_at, definition.as_ref());
+        loop {
+            let objects: Vec<PartialObject> =
+                page.items.iter().map(|body| decode(body)).collect::<Result<_, _>>()?;
+            let mut targets = Vec::new();
+            for object in objects.iter().filter(|one| refs::revision(&one.metadata) <= done_after) {
+                let key = ObjectKey::of(&object.metadata);
+                targets.push(Target::new(resource.resource.clone(), &key.namespace, &key.name));
+            }
+            let writes = stream::iter(targets).map(|target| self.rewrite(target));
+            match writes.buffer_unordered(limits::MIGRATION_WRITES).try_collect::<()>().await {
+                Ok(()) => {}
+                Err(error) if error.status().is_some_and(plan::is_final) => {
+                    return Ok(State::Failed(client::error::chain(&error)));
+                }
+                Err(error) => return Err(error),
+            }
+            if page.continue_token.is_empty() {
+                break;
+            }
+            if self.unfinished(refs::name(migration), Some(refs::uid(migration))).await?.is_none() {
+                return Ok(State::Running);
+            }
+            page = self.page(resource, page.continue_token).await?;
+        }
+        if let Some(definition) = &definition {
+            self.trim_stored_versions(definition).await?;
+        }
+        Ok(State::Succeeded)
+    }
+
+    async fn definition(&self, resource: &ApiResource) -> Result<Option<Value>, Error> {
+        if !resource.custom {
+            return Ok(None);
+        }
+        let name = format!("{}.{}", resource.resource.resource, resource.resource.group);
+        let found = self.client.objects().get(&Target::new(discovery::definitions(), "", &name)).await;
+        decode(&found.map_err(|status| failed("get the definition", &name, status))?).map(Some)
+    }
+
+    async fn page(&self, resource: &ApiResource, continue_token: String) -> Result<List, Error> {
+        let scope = Scope { resource: resource.resource.clone(), namespace: String::new() };
+        let options = ListOptions {
+            limit: limits::MIGRATION_PAGE,
+            continue_token,
+            metadata_only: true,
+            ..ListOptions::default()
+        };
+        let page = self.client.objects().list(&scope, &options).await;
+        page.map_err(|status| failed("list", &resource.resource.resource, status))
+    }
+
+    async fn rewrite(&self, target: Target) -> Result<(), Error> {
+        let (objects, options) = (self.client.objects(), self.client.write_options());
+        match objects.patch(&target, PatchType::Merge, Bytes::from_static(b"{}"), options).await {
+            Ok(_) => Ok(()),
+            // A resource that is not served any more says the same as an object that is gone, but names none.
+            Err(status)
+                if status.is(Reason::NotFound)
+                    && status.details.as_ref().is_some_and(|details| details.name == target.name) =>
+            {
+                Ok(())
+            }
+            Err(status) => {
+                let name = format!("{}/{}", target.scope.namespace, target.name);
+                Err(failed("migrate", name.trim_start_matches('/'), status))
+            }
+        }
+    }
+
+    /// It is refused with a conflict if the definition is no longer the one that the objects were written by.
+    async fn trim_stored_versions(&self, definition: &Value) -> Result<(), Error> {
+        let Some(version) = plan::storage_version(definition) else { return Ok(()) };
+        let name = api::meta::name(definition);
+        let patch = json!({"metadata": {"resourceVersion": api::meta::resource_version(definition)}, "status": {"storedVersions": [version]}});
+        let target = Target::new(discovery::definitions(), "", name).subresource("status");
+        let (objects, options) = (self.client.objects(), self.client.write_options());
+        let patched = objects.patch(&target, PatchType::Merge, patch.to_string().into(), options).await;
+        patched.map(drop).map_err(|status| failed("set the stored versions of", name, status))
+    }
+}
+
+fn failed(doing: &'static str, what: &str, status: Status) -> Error {
+    Error::Api { doing, what: what.to_owned(), source: Box::new(status) }
+}

@@ -1,0 +1,88 @@
+//! What a migration writes, and what its status says. Pure.
+
+use api::Status;
+use k8s_openapi::{
+    api::storagemigration::v1::StorageVersionMigration as Migration,
+    apimachinery::pkg::apis::meta::v1::{Condition, Time},
+};
+use serde_json::Value;
+
+/// How far a migration is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    Running,
+    Succeeded,
+    /// With the reason.
+    Failed(String),
+}
+
+pub(super) fn is_finished(migration: &Migration) -> bool {
+    let mut conditions = migration.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|one| one.status == "True" && matches!(one.type_.as_str(), "Succeeded" | "Failed"))
+}
+
+/// The revision at which the migration began, if it has.
+pub(super) fn began_at(migration: &Migration) -> Option<u64> {
+    migration.status.as_ref()?.resource_version.as_deref()?.parse().ok()
+}
+
+/// The revision after which a written object needs no migration. None counts if the definition has changed since the beginning,
+/// because its storage version may have.
+pub(super) fn done_after(began_at: u64, definition: Option<&Value>) -> u64 {
+    let changed_at = definition.map_or(0, |one| api::meta::resource_version(one).parse().unwrap_or(u64::MAX));
+    if changed_at > began_at { u64::MAX } else { began_at }
+}
+
+/// The version in which a CustomResourceDefinition has its objects stored.
+pub(super) fn storage_version(definition: &Value) -> Option<&str> {
+    definition["spec"]["versions"].as_array()?.iter().find(|one| one["storage"] == true)?["name"].as_str()
+}
+
+/// Whether a write was refused for a reason that another attempt would meet again, such as a policy.
+pub(super) fn is_final(refusal: &Status) -> bool {
+    matches!(refusal.code, 400 | 403 | 405 | 413 | 415 | 422)
+}
+
+/// The migration with the conditions of a state. Those of others stay.
+pub(super) fn in_state(migration: &Migration, state: &State, now: &Time) -> Migration {
+    let (kind, reason, message) = match state {
+        State::Running => ("Running", "StorageVersionMigrationInProgress", ""),
+        State::Succeeded => ("Succeeded", "StorageVersionMigrationSucceeded", ""),
+        State::Failed(why) => (
+            "Failed",
+            "StorageVersionMigrationFailed",
+            &why[..why.floor_char_boundary(crate::limits::MIGRATION_MESSAGE_BYTES_MAX)],
+        ),
+    };
+    let condition = |kind: &str, status: &str, message: &str| Condition {
+        type_: kind.to_owned(),
+        status: status.to_owned(),
+        reason: reason.to_owned(),
+        message: message.to_owned(),
+        last_transition_time: now.clone(),
+        observed_generation: None,
+    };
+    let mut migration = migration.clone();
+    let conditions = migration.status.get_or_insert_default().conditions.get_or_insert_default();
+    conditions.retain(|one| one.type_ != kind && one.type_ != "Running");
+    if *state != State::Running {
+        conditions.push(condition("Running", "False", ""));
+    }
+    conditions.push(condition(kind, "True", message));
+    migration
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn later_writes_count_as_migrated_unless_the_definition_changed_meanwhile() {
+        let definition = |revision: &str| json!({"metadata": {"resourceVersion": revision}});
+        assert_eq!(done_after(10, None), 10);
+        assert_eq!(done_after(10, Some(&definition("10"))), 10);
+        assert_eq!(done_after(10, Some(&definition("11"))), u64::MAX);
+    }
+}

@@ -1,0 +1,254 @@
+//! Certificates of pods: a key is generated, a PodCertificateRequest is made for it, and both are replaced when the signer says.
+//!
+//! A key is never written anywhere but to the pod's volume, which is in memory. Requests are polled and not watched: most are answered
+//! at once, and a watch would take one of the connection's streams.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use api::objects::{ListOptions, Scope};
+use aws_lc_rs::signature::Ed25519KeyPair;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use client::{error::chain, refs, typed};
+use jiff::Timestamp;
+use k8s_openapi::api::{
+    certificates::v1::PodCertificateRequest,
+    core::v1::{Pod, PodCertificateProjection, ServiceAccount, Volume},
+};
+use rcgen::{CertificateParams, DistinguishedName, KeyPair, RsaKeySize};
+use serde_json::json;
+
+use super::trust_bundle;
+use crate::{limits, shared::Shared, spec, sys::clock::after};
+
+/// The name of a volume, and the place of a source in it.
+pub type Place = (String, usize);
+
+/// A key with its certificates, both in PEM.
+pub struct Issued {
+    /// In PKCS #8.
+    pub key: String,
+    /// The pod's certificate, then those of intermediate CAs.
+    pub chain: String,
+    refresh_at: Timestamp,
+    not_after: Timestamp,
+}
+
+/// The certificates of one pod.
+#[derive(Default)]
+pub struct Certificates(BTreeMap<Place, Slot>);
+
+/// One source.
+#[derive(Default)]
+struct Slot {
+    issued: Option<Arc<Issued>>,
+    /// The next key. It is kept until it has a certificate, because generating one can be expensive.
+    key: Option<Key>,
+    /// The name of the request for that key.
+    request: Option<String>,
+    /// When a signer that has refused is asked again, and what it said.
+    refused: Option<(Timestamp, String)>,
+}
+
+struct Key {
+    pem: String,
+    /// An empty PKCS #10 request that is signed with the key.
+    request: Vec<u8>,
+}
+
+/// What a signer has made of a request.
+enum Answer {
+    Pending,
+    /// The request was deleted.
+    Gone,
+    Refused(String),
+    Issued {
+        chain: String,
+        refresh_at: Timestamp,
+        not_after: Timestamp,
+    },
+}
+
+impl Certificates {
+    /// Gets the certificates of a volume that are missing or due. One that cannot be replaced stays.
+    pub async fn refresh(&mut self, shared: &Shared, pod: &Pod, volume: &Volume) -> Result<(), String> {
+        let mut outcome = Ok(());
+        let sources = volume.projected.as_ref().and_then(|projected| projected.sources.as_deref());
+        for (at, source) in sources.unwrap_or_default().iter().enumerate() {
+            let Some(source) = &source.pod_certificate else { continue };
+            let place = (volume.name.clone(), at);
+            if self.0.len() >= limits::POD_CERTIFICATES_MAX && !self.0.contains_key(&place) {
+                return Err(format!("a pod may have at most {} certificates", limits::POD_CERTIFICATES_MAX));
+            }
+            outcome =
+                outcome.and(Box::pin(self.0.entry(place).or_default().refresh(shared, pod, source)).await);
+        }
+        outcome
+    }
+
+    /// What the sources have now.
+    pub fn issued(&self) -> BTreeMap<Place, Arc<Issued>> {
+        self.0.iter().filter_map(|(place, slot)| Some((place.clone(), slot.issued.clone()?))).collect()
+    }
+
+    /// When the first is to be looked at again.
+    pub fn due(&self, now: Timestamp) -> Option<Timestamp> {
+        let first = self.0.values().filter_map(|slot| Some(slot.issued.as_ref()?.refresh_at)).min()?;
+        Some(first.max(after(now, limits::POD_CERTIFICATE_POLL)))
+    }
+}
+
+impl Slot {
+    async fn refresh(
+        &mut self,
+        shared: &Shared,
+        pod: &Pod,
+        source: &PodCertificateProjection,
+    ) -> Result<(), String> {
+        let now = shared.clock.now();
+        if self.issued.as_ref().is_some_and(|issued| issued.refresh_at > now) {
+            return Ok(());
+        }
+        if let Some((_, why)) = self.refused.as_ref().filter(|(until, _)| *until > now) {
+            return Err(why.clone());
+        }
+        let key = match self.key.take() {
+            Some(key) => key,
+            None => {
+                let key_type = source.key_type.clone();
+                tokio::task::spawn_blocking(move || generate(&key_type))
+                    .await
+                    .map_err(|why| why.to_string())??
+            }
+        };
+        let key = &*self.key.insert(key);
+        let (name, waits) = match self.request.clone() {
+            Some(name) => (name, &limits::POD_CERTIFICATE_WAITS[..1]),
+            None => (create(shared, pod, source, key).await?, &limits::POD_CERTIFICATE_WAITS[..]),
+        };
+        self.request = Some(name.clone());
+        for wait in waits {
+            tokio::time::sleep(*wait).await;
+            match answer(read(shared, pod, &name).await?, key) {
+                Answer::Pending => {}
+                Answer::Gone => {
+                    self.request = None;
+                    break;
+                }
+                Answer::Refused(why) => {
+                    self.request = None;
+                    self.refused = Some((after(now, limits::POD_CERTIFICATE_RETRY), why.clone()));
+                    return Err(why);
+                }
+                Answer::Issued { chain, refresh_at, not_after } => {
+                    // A node whose clock is far ahead must not ask without pause.
+                    let refresh_at = refresh_at.max(after(now, limits::POD_CERTIFICATE_RETRY));
+                    let issued = Issued { key: key.pem.clone(), chain, refresh_at, not_after };
+                    *self = Self { issued: Some(Arc::new(issued)), ..Self::default() };
+                    return Ok(());
+                }
+            }
+        }
+        let waiting =
+            format!("the signer {} has not issued the PodCertificateRequest {name} yet", source.signer_name);
+        match &self.issued {
+            Some(issued) if issued.not_after > now => Ok(()),
+            Some(_) => Err(format!("the certificate has expired, and {waiting}")),
+            None => Err(waiting),
+        }
+    }
+}
+
+fn generate(key_type: &str) -> Result<Key, String> {
+    let rsa = |size| KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, size);
+    let key = match key_type {
+        "RSA3072" => rsa(RsaKeySize::_3072),
+        "RSA4096" => rsa(RsaKeySize::_4096),
+        "ECDSAP256" => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256),
+        "ECDSAP384" => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384),
+        "ECDSAP521" => KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512),
+        "ED25519" => {
+            // Version 1 of PKCS #8, because OpenSSL 3.0 cannot read version 2.
+            let document = Ed25519KeyPair::generate().and_then(|key| key.to_pkcs8v1());
+            let document = document.map_err(|why| format!("generating a key: {why}"))?;
+            let der: &[u8] = document.as_ref();
+            KeyPair::try_from(der)
+        }
+        other => return Err(format!("unknown key type {other:?}")),
+    };
+    let key = key.map_err(|why| format!("generating a key: {why}"))?;
+    let mut empty = CertificateParams::default();
+    empty.distinguished_name = DistinguishedName::new();
+    let request = empty.serialize_request(&key).map_err(|why| format!("signing a request: {why}"))?;
+    Ok(Key { pem: key.serialize_pem(), request: request.der().to_vec() })
+}
+
+/// Makes a request, which the pod owns, and answers its name.
+async fn create(
+    shared: &Shared,
+    pod: &Pod,
+    source: &PodCertificateProjection,
+    key: &Key,
+) -> Result<String, String> {
+    let node = shared.own_node.list().pop().ok_or("the node is not registered yet")?;
+    let account = spec::of(pod).service_account_name.as_deref().unwrap_or("default");
+    let account = shared
+        .client
+        .get::<ServiceAccount>(spec::namespace(pod), account)
+        .await
+        .map_err(|why| chain(&why))?;
+    let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": spec::name(pod), "uid": spec::uid(pod)});
+    let request = json!({
+        "metadata": {"namespace": spec::namespace(pod), "generateName": "req-", "ownerReferences": [owner]},
+        "spec": {
+            "signerName": source.signer_name,
+            "podName": spec::name(pod), "podUID": spec::uid(pod),
+            "serviceAccountName": refs::name(&account), "serviceAccountUID": refs::uid(&account),
+            "nodeName": refs::name(&*node), "nodeUID": refs::uid(&*node),
+            "maxExpirationSeconds": source.max_expiration_seconds,
+            "unverifiedUserAnnotations": source.user_annotations,
+            "stubPKCS10Request": STANDARD.encode(&key.request),
+        },
+    });
+    let request: PodCertificateRequest = serde_json::from_value(request).map_err(|why| why.to_string())?;
+    let created = shared.client.create(&request).await.map_err(|why| chain(&why))?;
+    Ok(refs::name(&created).to_owned())
+}
+
+/// It lists, because the authorizer may not know a new request yet and would refuse to get it.
+async fn read(shared: &Shared, pod: &Pod, name: &str) -> Result<Option<PodCertificateRequest>, String> {
+    let node = spec::of(pod).node_name.as_deref().unwrap_or_default();
+    let scope = Scope {
+        resource: typed::resource_of::<PodCertificateRequest>(),
+        namespace: spec::namespace(pod).to_owned(),
+    };
+    let options = ListOptions {
+        field_selector: format!("metadata.name={name},spec.nodeName={node}"),
+        ..ListOptions::default()
+    };
+    let found = shared.client.objects().list(&scope, &options).await;
+    let found = found.map_err(|why| format!("reading the PodCertificateRequest {name}: {why}"))?;
+    found.items.first().map(|body| typed::decode(body)).transpose().map_err(|why| chain(&why))
+}
+
+/// The API server has checked that an issued certificate is one for the key of its request.
+fn answer(request: Option<PodCertificateRequest>, key: &Key) -> Answer {
+    let Some(request) = request.filter(|request| request.spec.stub_pkc_s10_request.0 == key.request) else {
+        return Answer::Gone;
+    };
+    let status = request.status.unwrap_or_default();
+    if let Some(refusal) = status.conditions.iter().flatten().find(|one| one.type_ != "Issued") {
+        let (outcome, reason, message) = (refusal.type_.to_lowercase(), &refusal.reason, &refusal.message);
+        return Answer::Refused(format!(
+            "the signer {} {outcome} the request: {reason}: {message}",
+            request.spec.signer_name
+        ));
+    }
+    match (status.certificate_chain, status.begin_refresh_at, status.not_after) {
+        (Some(chain), Some(refresh_at), Some(not_after)) => Answer::Issued {
+            chain: trust_bundle::certificates(&chain).collect(),
+            refresh_at: refresh_at.0,
+            not_after: not_after.0,
+        },
+        _ => Answer::Pending,
+    }
+}

@@ -1,0 +1,80 @@
+//! The file of a `clusterTrustBundle` source. Pure.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use k8s_openapi::api::{certificates::v1::ClusterTrustBundle, core::v1::ClusterTrustBundleProjection};
+use rustls_pki_types::{CertificateDer, pem::PemObject as _};
+
+use crate::budget::Budget;
+
+/// Characters of a line of PEM (RFC 7468).
+const LINE: usize = 64;
+
+/// Each certificate of the selected bundles once, in an order that does not depend on theirs. `bundles` are those with the source's name
+/// or signer. A signer without a label selector selects none.
+pub(super) fn file(
+    source: &ClusterTrustBundleProjection,
+    bundles: &[Arc<ClusterTrustBundle>],
+    budget: &Budget,
+) -> Result<String, String> {
+    let is_selected = |bundle: &ClusterTrustBundle| {
+        let labels = bundle.metadata.labels.as_ref();
+        source.name.is_some()
+            || source
+                .label_selector
+                .as_ref()
+                .is_some_and(|selector| client::labels::matches(selector, labels))
+    };
+    let mut anchors = BTreeSet::new();
+    for bundle in bundles.iter().filter(|bundle| is_selected(bundle)) {
+        budget.spend(bundle.spec.trust_bundle.len())?;
+        anchors.extend(certificates(&bundle.spec.trust_bundle));
+    }
+    if anchors.is_empty() && source.optional != Some(true) {
+        return Err(match &source.name {
+            Some(name) => format!("clustertrustbundle {name:?} not found"),
+            None => "combination of signerName and labelSelector matched zero ClusterTrustBundles".to_owned(),
+        });
+    }
+    Ok(anchors.into_iter().collect())
+}
+
+/// The certificates of a text, each as one block of PEM, without what stood between them.
+pub(super) fn certificates(pem: &str) -> impl Iterator<Item = String> {
+    CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok).map(|der| {
+        let text = STANDARD.encode(der);
+        let lines: Vec<_> = text.as_bytes().chunks(LINE).map(String::from_utf8_lossy).collect();
+        format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn selected_bundles_are_merged_without_duplicates_and_comments() {
+        let pem = |bodies: &[&str]| {
+            let block =
+                |body: &&str| format!("-----BEGIN CERTIFICATE-----\n{body}\n-----END CERTIFICATE-----\n");
+            bodies.iter().map(block).collect::<Vec<_>>().concat()
+        };
+        let bundles: Vec<Arc<ClusterTrustBundle>> = from_value(json!([
+            {"metadata": {"labels": {"live": "yes"}}, "spec": {"trustBundle": format!("ours\n{}", pem(&["CCCC", "AAAA"]))}},
+            {"metadata": {}, "spec": {"trustBundle": pem(&["BBBB", "AAAA"])}},
+        ]))
+        .unwrap();
+        for (source, expect) in [
+            (json!({"labelSelector": {}}), Some(pem(&["AAAA", "BBBB", "CCCC"]))),
+            (json!({"labelSelector": {"matchLabels": {"live": "yes"}}}), Some(pem(&["AAAA", "CCCC"]))),
+            (json!({}), None),
+            (json!({"optional": true}), Some(String::new())),
+        ] {
+            let made = file(&from_value(source.clone()).unwrap(), &bundles, &Budget::new("files", 1 << 20));
+            assert_eq!(made.ok(), expect, "{source}");
+        }
+    }
+}
