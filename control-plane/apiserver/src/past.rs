@@ -5,12 +5,15 @@ use http::Request;
 use hyper::body::Incoming;
 use registry::past::{self, Moment};
 
-use crate::{connect, context::Context, discovery, reply::Response, request::Attributes, rest};
+use crate::{
+    authz::Authorizer, connect, context::Context, discovery, reply::Response, request::Attributes, rest,
+};
 
 /// Executes an authorized request that names a moment.
 pub async fn serve(
     verbs: &rest::Handler,
     documents: &discovery::Handler,
+    authorizer: &Authorizer,
     context: &Context,
     request: Request<Incoming>,
 ) -> Result<Response, Status> {
@@ -24,6 +27,12 @@ pub async fn serve(
         Err(status) if !what.is_resource() && is_about_moment(&status) => context.registry.clone(),
         registry => registry?,
     };
+    if let Some(revision) = registry.revision().filter(|_| !what.namespace.is_empty()) {
+        let everywhere = Box::new(Attributes { namespace: String::new(), ..what.clone() });
+        if !Box::pin(authorizer.authorize(&context.who, &everywhere)).await.is_allowed() {
+            context.registry.check_same_namespace(&what.namespace, revision).await?;
+        }
+    }
     let then = Context {
         registry,
         lifecycle: context.lifecycle.clone(),

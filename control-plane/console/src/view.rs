@@ -52,8 +52,15 @@ impl View {
     ) -> Result<(), Status> {
         let list = Action { verb: "list", group, resource, namespace, ..Action::default() };
         self.access.require(&self.caller, list).await?;
-        if self.past.is_some() {
-            self.access.require(&self.caller, Action { verb: past::VERB, ..list }).await?;
+        let Some(revision) = self.past else { return Ok(()) };
+        self.access.require(&self.caller, Action { verb: past::VERB, ..list }).await?;
+        if namespace.is_empty() {
+            return Ok(());
+        }
+        for verb in ["list", past::VERB] {
+            if !self.access.may(&self.caller, Action { verb, namespace: "", ..list }).await {
+                return self.access.registry().check_same_namespace(namespace, revision).await;
+            }
         }
         Ok(())
     }

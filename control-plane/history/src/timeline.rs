@@ -133,9 +133,12 @@ impl<'a> Scan<'a> {
                 || (is_namespaces(&change.resource) && change.name == self.selection.namespace);
             let name = if is_named { change.name.as_str() } else { "" };
             match self.rights.follow(&change.resource, &change.namespace, name).await {
-                Ok(()) => visible.push(change),
-                Err(refusal) if refusal.is(Reason::Forbidden) => {}
+                Ok(()) => {}
+                Err(refusal) if refusal.is(Reason::Forbidden) => continue,
                 Err(failure) => return Err(failure),
+            }
+            if self.rights.reaches(&change.resource, &change.namespace, name, change.revision).await? {
+                visible.push(change);
             }
         }
         Ok(visible)

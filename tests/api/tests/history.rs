@@ -185,13 +185,29 @@ fn a_namespace_returns_with_its_data(cluster: &Cluster) -> anyhow::Result<()> {
     let again = kontiki(cluster, "undelete namespace/db")?;
     ensure!(!again.contains("created"), "{again}");
 
-    // Another tenant gets the name, and with it the past, but not the data.
+    // Another tenant gets the name, but neither the past nor the data.
+    let set = get(cluster, "-n db statefulset log")?;
+    let then = set["metadata"]["resourceVersion"].as_str().context("no resource version")?;
     kubectl(cluster, "delete namespace db")?;
     kubectl(cluster, "create namespace db")?;
     kubectl(cluster, "-n db create rolebinding next --clusterrole=admin --user=next")?;
     wait_for("the next tenant may list", || kubectl(cluster, "-n db --as=next get pvc"))?;
     let undelete = "/kontiki/v1/undelete?resource=pvc&namespace=db&name=data-log-0";
-    let answer = cluster.kubectl_with(&["--as=next", "create", "--raw", undelete, "-f", "-"], "");
-    ensure!(answer.as_ref().is_err_and(|why| why.to_string().contains("persistentvolumes")), "{answer:?}");
+    for (more, expect) in [(String::new(), "no deletion"), (format!("&to={then}"), "cluster-wide rights")] {
+        let path = format!("{undelete}{more}");
+        let answer = cluster.kubectl_with(&["--as=next", "create", "--raw", &path, "-f", "-"], "");
+        ensure!(answer.as_ref().is_err_and(|why| why.to_string().contains(expect)), "{answer:?}");
+    }
+    for path in [
+        format!("at/{then}/api/v1/namespaces/db/persistentvolumeclaims"),
+        format!("table?version=v1&resource=persistentvolumeclaims&namespace=db&at={then}"),
+        format!("search?q=data-log&at={then}"),
+        "history?namespace=db".to_owned(),
+    ] {
+        let read = |user: &str| kubectl(cluster, &format!("{user}get --raw /kontiki/v1/{path}"));
+        ensure!(read("")?.contains("data-log-0"), "{path}");
+        let said = read("--as=next ").unwrap_or_else(|why| why.to_string());
+        ensure!(!said.contains("data-log-0"), "{path}: {said}");
+    }
     Ok(())
 }

@@ -328,7 +328,8 @@ impl HandlerChain {
             }
             let answer = match what.is_resource() {
                 _ if !is_present => {
-                    Box::pin(past::serve(&self.rest, &self.discovery, context, request)).await?
+                    let authorizer = &self.readiness.authorizer;
+                    Box::pin(past::serve(&self.rest, &self.discovery, authorizer, context, request)).await?
                 }
                 true => Box::pin(rest::dispatch(&self.rest, context, request)).await?,
                 false if self.services.has(&what.path) => {

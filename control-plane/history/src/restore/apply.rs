@@ -27,6 +27,8 @@ pub struct Writer<'a> {
     caller: &'a Caller,
     rights: Rights<'a>,
     root: &'a Key,
+    /// The oldest revision that the restore reads.
+    oldest: i64,
     dry_run: bool,
     /// Whether the root is a namespace or a definition that this restore has created.
     is_container_new: bool,
@@ -40,9 +42,10 @@ impl<'a> Writer<'a> {
         caller: &'a Caller,
         rights: Rights<'a>,
         root: &'a Key,
+        oldest: i64,
         dry_run: bool,
     ) -> Self {
-        Self { access, caller, rights, root, dry_run, is_container_new: false, notes: Vec::new() }
+        Self { access, caller, rights, root, oldest, dry_run, is_container_new: false, notes: Vec::new() }
     }
 
     /// Fails if nothing could be done: the only step has failed, or the one that all others need.
@@ -109,7 +112,7 @@ impl<'a> Writer<'a> {
 
     async fn may_read(&mut self, key: &Key) -> Result<(), Status> {
         let name = if key == self.root { key.name.as_str() } else { "" };
-        self.rights.read(&key.resource, &key.namespace, name).await
+        self.rights.read_at(&key.resource, &key.namespace, name, self.oldest).await
     }
 
     /// Answers whether the object has all of its owners.

@@ -57,9 +57,10 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
         (None, None) if mode == Mode::Rollback && is_namespace => {
             return Err(Status::bad_request("the rollback of a namespace needs a moment"));
         }
-        (None, None) => before_last(registry, &root, mode).await?,
+        (None, None) => Box::pin(before_last(registry, &mut rights, &root, mode)).await?,
     };
     let point = registry.resolve(moment).await?;
+    rights.read_at(&root.resource, &root.namespace, &root.name, point.revision).await?;
     let past = registry.at(Moment::Revision(point.revision)).await?;
     let mut loader = Loader::new(registry, &past, mode);
     Box::pin(loader.load(&root, is_namespace)).await?;
@@ -68,20 +69,23 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
     let intent = Intent { mode, prune: query.flag("prune"), root: &root };
     let tasks = plan::plan(&items, intent);
     let dry_run = query.flag("dryRun");
-    let writer = Writer::new(access, &call.caller, rights, &root, dry_run);
+    let writer = Writer::new(access, &call.caller, rights, &root, point.revision, dry_run);
     let steps = Box::pin(writer.apply(tasks, gaps, deadline)).await?;
     let complete = steps.iter().all(|step| step.error.is_none());
     Ok(Report { time: point.time, revision: point.revision, dry_run, complete, steps })
 }
 
 /// The moment before the last deletion of an object or, for a rollback, before its last change.
-async fn before_last(registry: &Registry, root: &Key, mode: Mode) -> Result<Moment, Status> {
+async fn before_last(registry: &Registry, rights: &mut Rights<'_>, root: &Key, mode: Mode) -> Result<Moment, Status> {
     let Key { resource, namespace, name } = root.clone();
     let mut asked = Changes { resource: Some(resource), namespace, name, ..Changes::default() };
     let deadline = Instant::now() + limits::DIFF_SCAN_MAX;
-    loop {
+    'pages: loop {
         let page = registry.changes(&asked).await?;
         for change in page.changes {
+            if !rights.reaches(&root.resource, &root.namespace, &root.name, change.revision).await? {
+                break 'pages;
+            }
             let write = Write::new(change);
             if write.meaning().is_some_and(|action| mode == Mode::Rollback || action == Action::Deleted) {
                 return Ok(Moment::Revision(write.change.revision - 1));

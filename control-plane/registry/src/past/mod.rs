@@ -77,6 +77,29 @@ impl Registry {
         timeline::oldest(&self.core, &state, &resource.to_string()).await
     }
 
+    /// The revision at which the present namespace of this name was created, if there is one.
+    #[boxed]
+    pub async fn namespace_created(&self, name: &str) -> Result<Option<i64>, Status> {
+        let key = format!("{}{name}", crate::catalog::prefix("", "namespaces"));
+        Ok(read::one(&self.core, &key, 0).await?.0.map(|kv| kv.create_revision.0))
+    }
+
+    /// Fails with `Expired` if a revision is from before the present namespace of this name. What was there may have been another
+    /// tenant's, so a transport checks this for every caller whose rights hold only in the namespace.
+    #[boxed]
+    pub async fn check_same_namespace(&self, name: &str, revision: i64) -> Result<(), Status> {
+        let why = match self.namespace_created(name).await? {
+            Some(created) if created <= revision => return Ok(()),
+            Some(created) => {
+                format!("the oldest that can be read is {}", self.resolve(Moment::Revision(created)).await?)
+            }
+            None => "it does not exist".to_owned(),
+        };
+        Err(Status::expired(format!(
+            "that moment is too old for the namespace {name:?}: {why}. The past of an earlier namespace takes cluster-wide rights"
+        )))
+    }
+
     /// The registry as it was. Its catalog, `get`, `list` and `watch` answer for that moment, and it refuses writes.
     #[boxed]
     pub async fn at(&self, moment: Moment) -> Result<Self, Status> {
