@@ -124,6 +124,9 @@ pub struct Rollback {
     /// To the moment before this revision of `kontiki history`
     #[arg(long, value_name = "REVISION", conflicts_with = "to")]
     before: Option<u64>,
+    /// Do nothing if an object that would be written was changed after this revision, which a dry run names
+    #[arg(long, value_name = "REVISION")]
+    unchanged_since: Option<u64>,
     /// Also delete what was made since, except claims
     #[arg(long)]
     prune: bool,
@@ -266,7 +269,9 @@ impl Rollback {
     pub fn run(self) -> anyhow::Result<()> {
         let before = self.before.map(|revision| revision.to_string());
         let flags = [("dryRun", self.dry_run), ("prune", self.prune)];
-        restore("rollback", &self.selection, &[("to", &self.to), ("before", &before)], &flags, self.json)
+        let since = self.unchanged_since.map(|revision| revision.to_string());
+        let values = [("to", &self.to), ("before", &before), ("unchangedSince", &since)];
+        restore("rollback", &self.selection, &values, &flags, self.json)
     }
 }
 
@@ -286,6 +291,9 @@ fn restore(
         ask::<Report>(&api, Method::POST, command, &query).await
     }))??;
     print(&if json { as_json(&report)? } else { describe(&report) })?;
+    if command == "rollback" && report.dry_run && !report.steps.is_empty() && !json {
+        println!("To do this only if nobody changes these objects meanwhile: --unchanged-since {}", report.planned_at);
+    }
     let failed = report.steps.iter().filter(|step| step.error.is_some()).count();
     ensure!(
         report.complete,

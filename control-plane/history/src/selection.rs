@@ -80,12 +80,17 @@ pub fn moment(query: &Query, key: &str) -> Result<Option<Moment>, Status> {
 
 /// The revision before the one that the parameter `before` names.
 pub fn before(query: &Query) -> Result<Option<i64>, Status> {
-    let Some(text) = query.get("before").filter(|text| !text.is_empty()) else { return Ok(None) };
+    Ok(revision(query, "before")?.map(|revision| revision - 1))
+}
+
+/// A parameter that is a revision.
+pub fn revision(query: &Query, key: &str) -> Result<Option<i64>, Status> {
+    let Some(text) = query.get(key).filter(|text| !text.is_empty()) else { return Ok(None) };
     // Revision 0 would mean the newest.
     let revision = text.parse::<i64>().ok().filter(|revision| *revision > 1);
     let revision =
-        revision.ok_or_else(|| Status::bad_request(format!("before: {text:?} is no revision above 1")))?;
-    Ok(Some(revision - 1))
+        revision.ok_or_else(|| Status::bad_request(format!("{key}: {text:?} is no revision above 1")))?;
+    Ok(Some(revision))
 }
 
 #[cfg(test)]

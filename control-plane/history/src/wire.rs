@@ -170,6 +170,9 @@ pub struct Report {
     pub time: Timestamp,
     /// Its revision.
     pub revision: i64,
+    /// The revision of the present that the steps were planned for. Give that of a dry run as `unchangedSince`.
+    #[serde(default)]
+    pub planned_at: i64,
     /// Whether nothing was stored.
     pub dry_run: bool,
     /// Whether no step failed.

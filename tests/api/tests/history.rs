@@ -75,9 +75,17 @@ fn a_change_is_named_and_taken_back(cluster: &Cluster) -> anyhow::Result<()> {
     ensure!(diff.contains("past begins at") && diff.contains("created deployment/web"), "{diff}");
 
     let image = || kubectl(cluster, "-n shop get deployment web -o jsonpath={..image}");
-    ensure!(kontiki(cluster, "rollback deployment/web -n shop --dry-run")?.contains("would update"));
-    ensure!(image()? == "web:2");
+    let plan = kontiki(cluster, "rollback deployment/web -n shop --dry-run")?;
+    ensure!(plan.contains("would update") && image()? == "web:2", "{plan}");
+    let seen = plan.split_whitespace().last().context("a dry run names a revision")?;
+    let rollback = format!("rollback deployment/web -n shop --to {good} --unchanged-since {seen}");
+    kubectl(cluster, "-n shop set image deployment/web web=web:3")?;
+    ensure!(kontiki(cluster, &rollback).is_err_and(|why| why.to_string().contains("was changed after")));
+    ensure!(image()? == "web:3");
+    // That changes the resource version and the status, and the content is as the dry run saw it.
     kontiki(cluster, "rollback deployment/web -n shop")?;
+    ensure!(image()? == "web:2");
+    kontiki(cluster, &rollback)?;
     ensure!(image()? == "web:1");
     kontiki(cluster, &format!("rollback namespace/shop --to {good} --prune --dry-run"))?;
     kontiki(cluster, &format!("rollback namespace/shop --to {good}"))?;

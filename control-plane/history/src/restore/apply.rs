@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use api::{GroupVersionResource, Reason, Status, meta, objects::Target};
 use apiserver::endpoint::{Access, encode};
 use http::Method;
-use registry::{Caller, Resource};
+use registry::{Caller, Resource, past::Moment};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -16,6 +16,7 @@ use super::{
     plan::{Key, Task},
 };
 use crate::{
+    fields::{self, View},
     limits,
     rights::Rights,
     selection::{self, is_namespaces},
@@ -46,6 +47,21 @@ impl<'a> Writer<'a> {
         dry_run: bool,
     ) -> Self {
         Self { access, caller, rights, root, oldest, dry_run, is_container_new: false, notes: Vec::new() }
+    }
+
+    /// Fails with `Conflict` if an object that a task would write was changed after a revision.
+    pub async fn check_unchanged(&mut self, tasks: &[Task<'_>], since: i64) -> Result<(), Status> {
+        let seen = self.access.registry().at(Moment::Revision(since)).await?;
+        for Task { key, item, verb, .. } in tasks {
+            if *verb != Verb::Skip
+                && self.may_read(key).await.is_ok()
+                && !is_same(find(&seen, &item.row, key).await?.as_ref(), item.now.as_ref())
+            {
+                let why = format!("{key} was changed after revision {since}, so nothing was restored");
+                return Err(Status::failure(Reason::Conflict, why));
+            }
+        }
+        Ok(())
     }
 
     /// Fails if nothing could be done: the only step has failed, or the one that all others need.
@@ -81,8 +97,8 @@ impl<'a> Writer<'a> {
                         }
                     })
                 }
-                (Verb::Update, Some(then), _) => Box::pin(self.update(key, &item.row, then)).await,
-                (Verb::Delete, _, Some(now)) => self.delete(key, &item.row, now).await,
+                (Verb::Update, Some(then), now) => Box::pin(self.update(key, &item.row, then, now.as_ref())).await,
+                (Verb::Delete, _, Some(now)) => Box::pin(self.delete(key, &item.row, now)).await,
                 _ => Ok(()),
             };
             let error = match outcome {
@@ -149,7 +165,7 @@ impl<'a> Writer<'a> {
                     && self.is_container_new
                     && is_namespaces(&self.root.resource) =>
             {
-                return self.update(key, row, then).await.map(|()| has_owners);
+                return self.update(key, row, then, None).await.map(|()| has_owners);
             }
             created => drop(created?),
         }
@@ -240,10 +256,19 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    async fn update(&mut self, key: &Key, row: &Resource, then: &Value) -> Result<(), Status> {
+    /// The object as it is. Fails if that is not what the step was planned for.
+    async fn current(&self, key: &Key, row: &Resource, planned: Option<&Value>) -> Result<Option<Value>, Status> {
+        let now = find(self.access.registry(), row, key).await?;
+        if planned.is_some() && now.is_some() && !is_same(planned, now.as_ref()) {
+            return Err(Status::failure(Reason::Conflict, format!("{key} was changed meanwhile, and is left as it is")));
+        }
+        Ok(now)
+    }
+
+    async fn update(&mut self, key: &Key, row: &Resource, then: &Value, planned: Option<&Value>) -> Result<(), Status> {
         let mut attempts = 1;
         loop {
-            let now = find(self.access.registry(), row, key).await?;
+            let now = self.current(key, row, planned).await?;
             let now = now.ok_or_else(|| Status::not_found(&key.resource, &key.name))?;
             let object = content::for_update(&key.resource, then, &now);
             match self.write(Method::PUT, &path(row, &key.namespace, &key.name), key, object).await {
@@ -255,20 +280,21 @@ impl<'a> Writer<'a> {
         }
     }
 
-    async fn delete(&self, key: &Key, row: &Resource, now: &Value) -> Result<(), Status> {
-        let mut options =
-            json!({"propagationPolicy": "Background", "preconditions": {"uid": meta::uid(now)}});
-        if self.dry_run {
-            options["dryRun"] = json!(["All"]);
+    async fn delete(&self, key: &Key, row: &Resource, planned: &Value) -> Result<(), Status> {
+        let (uri, mut attempts) = (path(row, &key.namespace, &key.name), 1);
+        while let Some(now) = self.current(key, row, Some(planned)).await? {
+            let preconditions = json!({"uid": meta::uid(&now), "resourceVersion": meta::resource_version(&now)});
+            let mut options = json!({"propagationPolicy": "Background", "preconditions": preconditions});
+            if self.dry_run {
+                options["dryRun"] = json!(["All"]);
+            }
+            match self.access.json(self.caller, Method::DELETE, &uri, Some(&options)).await {
+                Err(status) if status.is(Reason::Conflict) && attempts < limits::WRITE_ATTEMPTS_MAX => attempts += 1,
+                Err(status) if !status.is(Reason::NotFound) => return Err(status),
+                _ => break,
+            }
         }
-        match self
-            .access
-            .json(self.caller, Method::DELETE, &path(row, &key.namespace, &key.name), Some(&options))
-            .await
-        {
-            Err(status) if !status.is(Reason::NotFound) => Err(status),
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     /// Sends an object. A Service is sent again without each address that is taken.
@@ -309,6 +335,16 @@ impl<'a> Writer<'a> {
             Err(status) if status.is(Reason::NotFound) => Ok(None),
             Err(status) => Err(status),
         }
+    }
+}
+
+/// Whether two states of an object differ in status at most, which controllers write all the time.
+fn is_same(a: Option<&Value>, b: Option<&Value>) -> bool {
+    match (a, b) {
+        (Some(a), Some(b)) => {
+            fields::compare(a, b, View { with_status: false, hides_values: true }).changes.is_empty()
+        }
+        _ => a.is_none() && b.is_none(),
     }
 }
 

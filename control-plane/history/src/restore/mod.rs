@@ -60,8 +60,11 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
         (None, None) => Box::pin(before_last(registry, &mut rights, &root, mode)).await?,
     };
     let point = registry.resolve(moment).await?;
-    rights.read_at(&root.resource, &root.namespace, &root.name, point.revision).await?;
+    let since = selection::revision(query, "unchangedSince")?;
+    let oldest = since.map_or(point.revision, |since| since.min(point.revision));
+    rights.read_at(&root.resource, &root.namespace, &root.name, oldest).await?;
     let past = registry.at(Moment::Revision(point.revision)).await?;
+    let planned_at = registry.resolve(Moment::Revision(0)).await?.revision;
     let mut loader = Loader::new(registry, &past, mode);
     Box::pin(loader.load(&root, is_namespace)).await?;
     let Loader { items, gaps, .. } = loader;
@@ -69,10 +72,13 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
     let intent = Intent { mode, prune: query.flag("prune"), root: &root };
     let tasks = plan::plan(&items, intent);
     let dry_run = query.flag("dryRun");
-    let writer = Writer::new(access, &call.caller, rights, &root, point.revision, dry_run);
+    let mut writer = Writer::new(access, &call.caller, rights, &root, oldest, dry_run);
+    if let Some(since) = since {
+        Box::pin(writer.check_unchanged(&tasks, since)).await?;
+    }
     let steps = Box::pin(writer.apply(tasks, gaps, deadline)).await?;
     let complete = steps.iter().all(|step| step.error.is_none());
-    Ok(Report { time: point.time, revision: point.revision, dry_run, complete, steps })
+    Ok(Report { time: point.time, revision: point.revision, planned_at, dry_run, complete, steps })
 }
 
 /// The moment before the last deletion of an object or, for a rollback, before its last change.

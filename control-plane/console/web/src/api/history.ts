@@ -82,12 +82,12 @@ export async function ensureNewest(of: Revision, own = 0) {
 }
 
 /** The steps that an operation takes, or with `dryRun` would take. */
-export const steps = async (operation: Operation, query: Query, signal?: AbortSignal) =>
-  (await json<{ steps: Step[] }>(`/kontiki/v1/${operation}`, { method: "POST", query, signal })).steps;
+export const report = (operation: Operation, query: Query, signal?: AbortSignal) =>
+  json<{ steps: Step[]; plannedAt: number }>(`/kontiki/v1/${operation}`, { method: "POST", query, signal });
 
 /** Carries an operation out. Fails if any of its steps does; the others stay done. */
 export async function restore(operation: Operation, query: Query): Promise<Step[]> {
-  const done = await steps(operation, query);
+  const done = (await report(operation, query)).steps;
   const failed = done.filter((step) => step.error);
   const [first] = failed;
   if (first) throw new Error(`${failed.length} of ${done.length} failed. ${describe(first)}: ${first.error}`);

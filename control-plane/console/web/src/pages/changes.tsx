@@ -4,10 +4,10 @@ import { useState } from "preact/hooks";
 import {
   type Changed,
   type Operation,
+  report,
   restore,
   type Revision,
   type Step,
-  steps,
   describe,
 } from "../api/history";
 import { useLoad } from "../api/load";
@@ -98,13 +98,16 @@ export function Restore({
   query,
   onClose,
 }: Restoration & { onClose: () => void }) {
-  const plan = useLoad((signal) => steps(operation, { ...query, dryRun: true }, signal), [operation, query]);
+  const plan = useLoad((signal) => report(operation, { ...query, dryRun: true }, signal), [operation, query]);
   const writes = (all: Step[]) => all.filter((step) => step.action !== "skip").length;
-  const run = async () => toast(`Restored ${count(writes(await restore(operation, query)), "object")}.`);
+  async function run() {
+    const done = await restore(operation, { ...query, unchangedSince: plan.value?.plannedAt });
+    toast(`Restored ${count(writes(done), "object")}.`);
+  }
   return (
-    <Dialog wide {...{ title, confirm, onClose }} onConfirm={run} disabled={!writes(plan.value ?? [])}>
+    <Dialog wide {...{ title, confirm, onClose }} onConfirm={run} disabled={!writes(plan.value?.steps ?? [])}>
       <Await of={plan}>
-        {(all) => (
+        {({ steps: all }) => (
           <>
             <p class="muted">
               {writes(all)

@@ -133,7 +133,7 @@ function TakeBack({ of }: { of: Revision }) {
       await ensureNewest(of);
       await (isDeleted
         ? restore("undelete", selection(of))
-        : restore("rollback", { ...selection(of), before: of.revision }));
+        : restore("rollback", { ...selection(of), before: of.revision, unchangedSince: of.revision }));
       toast(
         `${describe(of)} is as it was before.`,
         "good",
