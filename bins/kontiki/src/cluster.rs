@@ -56,6 +56,18 @@ impl Cluster {
         Api::new(config)
     }
 
+    /// Whether a flag names a kubeconfig or a context.
+    pub fn is_named(&self) -> bool {
+        self.kubeconfig.is_some() || self.context.is_some()
+    }
+
+    /// The kubeconfig, with the chosen context as its current one.
+    pub fn chosen(&self) -> anyhow::Result<Kubeconfig> {
+        let mut kubeconfig = self.read()?;
+        kubeconfig.current_context = self.context.clone().or(kubeconfig.current_context);
+        Ok(kubeconfig)
+    }
+
     fn read(&self) -> anyhow::Result<Kubeconfig> {
         if let Some(path) = &self.kubeconfig {
             return Ok(Kubeconfig::read_from(path)?);

@@ -12,10 +12,14 @@ use commands::{
 use kontiki::join::tokens::Tokens;
 use kontiki::past::{self, Moment};
 use kontiki::pki::{self, Pki};
+use serde_json::{Value, json};
+
+use crate::cluster::Cluster;
 
 /// Print a kubeconfig for a user of a cluster, or write the certificates of a node.
 ///
-/// Run it on a server: it reads the cluster's keys.
+/// Run it on a server: it reads the cluster's keys. With --at it runs anywhere, and prints the context of your own kubeconfig at that
+/// moment, unless you ask for a directory, server, user or group.
 #[derive(Args)]
 pub struct Kubeconfig {
     /// Directory of a cluster that `up` started, or of a server [default: that of the installed server, or .kontiki]
@@ -24,9 +28,9 @@ pub struct Kubeconfig {
     /// URL of the API server [default: the address that machines join with]
     #[arg(long = "server", value_name = "URL")]
     servers: Vec<String>,
-    /// User name in the client certificate
-    #[arg(long, default_value = "kubernetes-admin")]
-    user: String,
+    /// User name in the client certificate [default: kubernetes-admin]
+    #[arg(long)]
+    user: Option<String>,
     /// Group of the user; may be repeated [default: system:masters for kubernetes-admin]
     #[arg(long = "group")]
     groups: Vec<String>,
@@ -42,10 +46,23 @@ pub struct Kubeconfig {
     /// Directory for the certificates of the node
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
+    #[command(flatten)]
+    cluster: Cluster,
 }
 
 impl Kubeconfig {
     pub fn run(self) -> anyhow::Result<()> {
+        let needs_keys = self.user.is_some() || !self.groups.is_empty() || !self.servers.is_empty();
+        anyhow::ensure!(
+            !self.cluster.is_named() || (self.at.is_some() && !needs_keys),
+            "--kubeconfig and --context need --at, and exclude --server, --user and --group"
+        );
+        if let Some(at) = self.at
+            && (self.cluster.is_named() || !(needs_keys || self.data_dir.is_some()))
+        {
+            println!("{:#}", at_moment(&serde_json::to_value(self.cluster.chosen()?)?, at)?);
+            return Ok(());
+        }
         let (dir, port) = config::find_server(self.data_dir, None)?;
         let layout = Layout::new(&dir);
         anyhow::ensure!(
@@ -67,23 +84,57 @@ impl Kubeconfig {
         } else {
             self.servers
         };
-        let groups = match (self.user.as_str(), self.groups.is_empty()) {
+        let user = self.user.as_deref().unwrap_or("kubernetes-admin");
+        let groups = match (user, self.groups.is_empty()) {
             ("kubernetes-admin", true) => vec!["system:masters".to_owned()],
             _ => self.groups,
         };
         let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
-        let client = pki.client(&self.user, &groups)?;
+        let client = pki.client(user, &groups)?;
         let name = |n: usize| if n == 0 { "kontiki".to_owned() } else { format!("kontiki-{}", n + 1) };
         let context = |(n, url): (usize, String)| match self.at {
-            Some(at) => {
-                (format!("{}-at-{at}", name(n)), format!("{}{}{at}", url.trim_end_matches('/'), past::PREFIX))
-            }
+            Some(at) => (format!("{}-at-{at}", name(n)), address_at(&url, at)),
             None => (name(n), url),
         };
         let named: Vec<_> = servers.into_iter().enumerate().map(context).collect();
         print!("{}", pki::kubeconfig(pki.ca(), &client, &named));
         Ok(())
     }
+}
+
+/// A kubeconfig that has only the current context of another, at a moment.
+fn at_moment(kubeconfig: &Value, at: Moment) -> anyhow::Result<Value> {
+    let find = |list: &str, name: &Value| {
+        kubeconfig[list].as_array().into_iter().flatten().find(|entry| entry["name"] == *name).cloned()
+    };
+    let current = &kubeconfig["current-context"];
+    let name = format!("{}-at-{at}", current.as_str().context("no context is current: give --context")?);
+    let mut context = find("contexts", current).with_context(|| format!("there is no context {current}"))?;
+    let mut cluster = find("clusters", &context["context"]["cluster"]).context("the context has no cluster")?;
+    let mut user = find("users", &context["context"]["user"]);
+    let address = address_at(cluster["cluster"]["server"].as_str().context("the cluster has no server")?, at);
+    cluster["cluster"]["server"] = address.into();
+    cluster["name"] = name.as_str().into();
+    context["name"] = name.as_str().into();
+    context["context"]["cluster"] = name.as_str().into();
+    // The new file may be put into another directory.
+    for entry in user.iter_mut().chain([&mut cluster]) {
+        for file in ["/cluster/certificate-authority", "/user/client-certificate", "/user/client-key", "/user/tokenFile"] {
+            if let Some(Value::String(path)) = entry.pointer_mut(file).filter(|path| **path != "") {
+                *path = std::path::absolute(&*path)?.to_string_lossy().into_owned();
+            }
+        }
+    }
+    Ok(json!({
+        "apiVersion": "v1", "kind": "Config", "current-context": name,
+        "clusters": [cluster], "contexts": [context], "users": user.as_slice(),
+    }))
+}
+
+/// The address of a server at a moment, in the place of one that it may name already.
+fn address_at(url: &str, at: Moment) -> String {
+    let server = url.split_once(past::PREFIX).map_or(url, |(server, _)| server);
+    format!("{}{}{at}", server.trim_end_matches('/'), past::PREFIX)
 }
 
 fn parse_moment(text: &str) -> Result<Moment, String> {

@@ -36,10 +36,15 @@ fn revision(cluster: &Cluster) -> anyhow::Result<String> {
     Ok(list["metadata"]["resourceVersion"].as_str().context("a list has a resource version")?.to_owned())
 }
 
-/// Runs kubectl with what `kontiki kubeconfig --at` prints.
+/// Runs kubectl with what `kontiki kubeconfig --at` prints. For a revision that reads a kubeconfig, and else the cluster's keys.
 fn kubectl_at(cluster: &Cluster, moment: &str, arguments: &str) -> anyhow::Result<String> {
     let mut command = Command::new(harness::kontiki()?);
-    let made = command.args(["kubeconfig", "--at", moment, "--data-dir"]).arg(cluster.data_dir()).output()?;
+    command.args(["kubeconfig", "--at", moment]);
+    match moment.parse::<u64>() {
+        Ok(_) => command.env("KUBECONFIG", cluster.data_dir().join("kubeconfig")),
+        Err(_) => command.arg("--data-dir").arg(cluster.data_dir()),
+    };
+    let made = command.output()?;
     ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(file.path(), &made.stdout)?;
