@@ -1,7 +1,5 @@
 //! `kontiki history`, `diff`, `undelete` and `rollback`
 
-use std::io::Write as _;
-
 use ::history::wire::{self, Action, Fields, Object, Report, Verb};
 use anyhow::{Context as _, bail, ensure};
 use apiserver::endpoint::Query;
@@ -164,7 +162,8 @@ impl Selection {
 
 impl History {
     pub fn run(self) -> anyhow::Result<()> {
-        print(&program::block_on(Box::pin(self.answer()))??)
+        print(&program::block_on(Box::pin(self.answer()))??);
+        Ok(())
     }
 
     async fn answer(&self) -> anyhow::Result<Vec<String>> {
@@ -222,7 +221,8 @@ impl History {
 
 impl Diff {
     pub fn run(self) -> anyhow::Result<()> {
-        print(&program::block_on(Box::pin(self.answer()))??)
+        print(&program::block_on(Box::pin(self.answer()))??);
+        Ok(())
     }
 
     async fn answer(&self) -> anyhow::Result<Vec<String>> {
@@ -290,7 +290,7 @@ fn restore(
         add(&mut query, values, flags);
         ask::<Report>(&api, Method::POST, command, &query).await
     }))??;
-    print(&if json { as_json(&report)? } else { describe(&report) })?;
+    print(&if json { as_json(&report)? } else { describe(&report) });
     if command == "rollback" && report.dry_run && !report.steps.is_empty() && !json {
         println!("To do this only if nobody changes these objects meanwhile: --unchanged-since {}", report.planned_at);
     }
@@ -385,10 +385,8 @@ fn as_json(value: &impl serde::Serialize) -> anyhow::Result<Vec<String>> {
 }
 
 /// Names and values are other people's text, and must not steer the terminal.
-fn print(lines: &[String]) -> anyhow::Result<()> {
-    let text: String = lines.iter().map(|line| line.replace(char::is_control, "\u{fffd}") + "\n").collect();
-    match std::io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),
-        _ => Ok(()),
+fn print(lines: &[String]) {
+    for line in lines {
+        println!("{}", line.replace(char::is_control, "\u{fffd}"));
     }
 }

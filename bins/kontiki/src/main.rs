@@ -1,11 +1,14 @@
 //! Kontiki: a Kubernetes-compatible cluster in one binary.
 
-use std::io::Write;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::help::Grouped as _;
+
+// Its macros hold only for the modules below it.
+#[macro_use]
+mod output;
 
 mod addon;
 mod agent;
@@ -108,6 +111,8 @@ fn main() -> ExitCode {
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
+        // The reader of a stream has gone. A shell gives this code to a program that SIGPIPE has ended.
+        Err(error) if is_closed_pipe(&error) => ExitCode::from(141),
         Err(error) => {
             ::store::stderr::say(&format!("kontiki: {error:#}\n"));
             error
@@ -115,6 +120,10 @@ fn main() -> ExitCode {
                 .map_or(ExitCode::FAILURE, |error| error.exit_code().into())
         }
     }
+}
+
+fn is_closed_pipe(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(store_ctl::Error::File(why)) if why.kind() == std::io::ErrorKind::BrokenPipe)
 }
 
 fn run(command: Command) -> anyhow::Result<()> {
@@ -152,7 +161,8 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "kontiki", &mut script);
-            Ok(std::io::stdout().write_all(&script)?)
+            print!("{}", String::from_utf8_lossy(&script));
+            Ok(())
         }
         Command::Version => {
             println!("kontiki {}", env!("CARGO_PKG_VERSION"));

@@ -61,7 +61,7 @@ pub fn say(text: &str) {
         QUEUE.push(text.as_bytes());
         QUEUE.flush(STDERR_PATIENCE);
     } else {
-        eprint!("{text}");
+        write_all(&mut io::stderr(), text.as_bytes());
     }
 }
 

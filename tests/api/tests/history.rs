@@ -36,6 +36,18 @@ fn what_was_changed_or_deleted_comes_back() -> anyhow::Result<()> {
     share(&Cluster::up(1, 1)?, &TESTS)
 }
 
+#[test]
+fn a_closed_pipe_is_no_panic() -> anyhow::Result<()> {
+    for (line, code) in [("version", 0), ("completion bash", 0), ("history --kubeconfig /nowhere", 1)] {
+        let (reader, writer) = std::io::pipe()?;
+        drop(reader);
+        let mut command = Command::new(harness::kontiki()?);
+        let status = command.args(line.split(' ')).stdout(writer.try_clone()?).stderr(writer).status()?;
+        ensure!(status.code() == Some(code), "kontiki {line}: {status}");
+    }
+    Ok(())
+}
+
 fn kontiki(cluster: &Cluster, line: &str) -> anyhow::Result<String> {
     let mut command = Command::new(harness::kontiki()?);
     let output =
