@@ -100,6 +100,7 @@ pub mod roles;
 #[doc(hidden)]
 pub mod rotation;
 mod scheduling;
+#[cfg(any(feature = "history", feature = "monitoring", feature = "console"))]
 mod services;
 mod start;
 mod storage;

@@ -1,57 +1,51 @@
 //! Starts what stands on the API server's [`endpoint`](apiserver::endpoint): history, monitoring and the console. Each is a cargo feature,
 //! and a [`Component`](crate::Component) that can be switched off.
 
-#![allow(dead_code, unused_variables, unused_mut, reason = "what is used depends on the features")]
-
-use std::net::SocketAddr;
-
 use apiserver::endpoint::Access;
 
-use crate::{Error, Options, pki::Pki, tasks::Tasks};
+use crate::{Error, Options};
 
 /// The parts of a server that is bound and does not answer yet.
 pub(crate) struct Wiring<'a> {
     pub(crate) options: &'a Options,
+    #[cfg(feature = "console")]
     pub(crate) api: &'a apiserver::Handle,
     pub(crate) access: Access,
     /// The server's member of the store, unless the store is elsewhere.
+    #[cfg(feature = "console")]
     pub(crate) member: Option<store::Handle>,
     /// The store below the API.
+    #[cfg(feature = "console")]
     pub(crate) kv: std::sync::Arc<dyn store_client::Kv>,
     /// A task must not end before `tasks.stop`, or the server ends with it.
-    pub(crate) tasks: &'a mut Tasks,
-    /// Where the API server listens.
-    pub(crate) address: SocketAddr,
-    pub(crate) pki: &'a Pki,
+    #[cfg(any(feature = "monitoring", feature = "console"))]
+    pub(crate) tasks: &'a mut crate::tasks::Tasks,
     /// Whether the server has no data directory.
+    #[cfg(any(feature = "monitoring", feature = "console"))]
     pub(crate) in_memory: bool,
     /// Whether the embedding program brings the connections, as a simulation does. Such a server opens no socket.
+    #[cfg(any(feature = "monitoring", feature = "console"))]
     pub(crate) is_hosted: bool,
     /// The measurements of nodes and volumes. They stay empty while monitoring is switched off.
     #[cfg(feature = "monitoring")]
     pub(crate) charts: monitoring::charts::Charts,
 }
 
-pub(crate) fn start(mut wiring: Wiring<'_>) -> Result<(), Error> {
+pub(crate) fn start(wiring: &mut Wiring<'_>) -> Result<(), Error> {
     #[cfg(feature = "history")]
     if !wiring.options.disable.contains(&crate::Component::History) {
-        start_history(&wiring);
+        history::serve(&wiring.access);
     }
     #[cfg(feature = "monitoring")]
     if !wiring.options.disable.contains(&crate::Component::Monitoring) {
-        start_monitoring(&mut wiring)?;
+        start_monitoring(wiring)?;
     }
     #[cfg(feature = "console")]
     if !wiring.options.disable.contains(&crate::Component::Console) {
-        crate::overview::serve(&wiring);
-        start_console(&mut wiring);
+        crate::overview::serve(wiring);
+        start_console(wiring);
     }
     Ok(())
-}
-
-#[cfg(feature = "history")]
-fn start_history(wiring: &Wiring<'_>) {
-    history::serve(&wiring.access);
 }
 
 #[cfg(feature = "monitoring")]

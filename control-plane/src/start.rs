@@ -27,7 +27,7 @@ use crate::{
     pki::Pki,
     plugins::{self, Hosting},
     presence::Presence,
-    ranges, services, storage,
+    ranges, storage,
     tasks::Tasks,
     upgrade,
 };
@@ -141,16 +141,21 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         let changed = changed.map(|moved| moved.map_or(Ok(()), |why| Err(Error::Address(why))));
         tasks.spawn("the check of the address", changed.boxed());
     }
-    services::start(services::Wiring {
+    #[cfg(any(feature = "history", feature = "monitoring", feature = "console"))]
+    crate::services::start(&mut crate::services::Wiring {
         options: &options,
+        #[cfg(feature = "console")]
         api: &api,
         access: api.access(),
+        #[cfg(feature = "console")]
         member: store.clone(),
+        #[cfg(feature = "console")]
         kv,
+        #[cfg(any(feature = "monitoring", feature = "console"))]
         tasks: &mut tasks,
-        address,
-        pki: &pki,
+        #[cfg(any(feature = "monitoring", feature = "console"))]
         in_memory,
+        #[cfg(any(feature = "monitoring", feature = "console"))]
         is_hosted: host.is_some(),
         #[cfg(feature = "monitoring")]
         charts: monitoring::charts::Charts::default(),
