@@ -292,7 +292,10 @@ fn restore(
     }))??;
     print(&if json { as_json(&report)? } else { describe(&report) });
     if command == "rollback" && report.dry_run && !report.steps.is_empty() && !json {
-        println!("To do this only if nobody changes these objects meanwhile: --unchanged-since {}", report.planned_at);
+        println!(
+            "To do this only if nobody changes these objects meanwhile: --unchanged-since {}",
+            report.planned_at
+        );
     }
     let failed = report.steps.iter().filter(|step| step.error.is_some()).count();
     ensure!(

@@ -110,7 +110,8 @@ fn at_moment(kubeconfig: &Value, at: Moment) -> anyhow::Result<Value> {
     let current = &kubeconfig["current-context"];
     let name = format!("{}-at-{at}", current.as_str().context("no context is current: give --context")?);
     let mut context = find("contexts", current).with_context(|| format!("there is no context {current}"))?;
-    let mut cluster = find("clusters", &context["context"]["cluster"]).context("the context has no cluster")?;
+    let mut cluster =
+        find("clusters", &context["context"]["cluster"]).context("the context has no cluster")?;
     let mut user = find("users", &context["context"]["user"]);
     let address = address_at(cluster["cluster"]["server"].as_str().context("the cluster has no server")?, at);
     cluster["cluster"]["server"] = address.into();
@@ -119,7 +120,12 @@ fn at_moment(kubeconfig: &Value, at: Moment) -> anyhow::Result<Value> {
     context["context"]["cluster"] = name.as_str().into();
     // The new file may be put into another directory.
     for entry in user.iter_mut().chain([&mut cluster]) {
-        for file in ["/cluster/certificate-authority", "/user/client-certificate", "/user/client-key", "/user/tokenFile"] {
+        for file in [
+            "/cluster/certificate-authority",
+            "/user/client-certificate",
+            "/user/client-key",
+            "/user/tokenFile",
+        ] {
             if let Some(Value::String(path)) = entry.pointer_mut(file).filter(|path| **path != "") {
                 *path = std::path::absolute(&*path)?.to_string_lossy().into_owned();
             }

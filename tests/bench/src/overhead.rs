@@ -1,6 +1,11 @@
 //! What history, monitoring, the console and kept logs cost a cluster of one node that does not use them.
+//!
+//! The speed of a shared machine drifts by more than the 5 % that are to be told. So both clusters run at once and take short bursts of
+//! writes in turn. A round sums many such pairs up, with the pauses between them: work that is done every few seconds is in every round,
+//! and the median of the rounds does not drop it.
 
 use std::{
+    cell::Cell,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -13,9 +18,9 @@ use serde_json::json;
 use crate::{
     cluster::{self, Cluster},
     figures::{Figures, Goal, Row},
-    load::{self, Until},
+    load::{self, Load, Until},
     machine, process,
-    samples::number,
+    samples::{Samples, number},
     wire::Connection,
 };
 
@@ -25,7 +30,7 @@ pub struct Options {
     /// Compare with this program, such as an earlier release, and not with the same one and those parts switched off
     #[arg(long, value_name = "BINARY")]
     baseline: Option<PathBuf>,
-    /// Rounds, each with a new cluster of both kinds [default: 3; 1 with --quick]
+    /// Rounds of ten seconds, in which both clusters take bursts of writes in turn [default: 9; 1 with --quick]
     #[arg(long)]
     rounds: Option<usize>,
     /// Take seconds, not minutes; the figures mean little
@@ -38,9 +43,12 @@ const PARTS: &str = "history,monitoring,console,kept-logs";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Clients that write at once.
 const CLIENTS: usize = 32;
-
-/// Megabytes, percent of a core, and microseconds of CPU and of waiting.
-type Costs = [f64; 4];
+/// Writes in one burst of those clients: some hundredths of a second.
+const BURST: u64 = 280;
+/// Writes in one burst of a single client.
+const BURST_ALONE: u64 = 8;
+/// Time from one pair of bursts to the next.
+const PAIR_INTERVAL: Duration = Duration::from_millis(250);
 
 const ROWS: [Row<usize>; 4] = [
     Row {
@@ -81,58 +89,108 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         Some(baseline) => (baseline, &[][..]),
         None => (&kontiki, &["--disable", PARTS][..]),
     };
+    // The idle time has two rounds of the charts in it.
+    let (settle_s, idle_s, rounds, pairs) = if options.quick { (1, 2, 1, 2) } else { (20, 120, 9, 40) };
+    let (settle, rounds) = (Duration::from_secs(settle_s), options.rounds.unwrap_or(rounds).max(1));
+    let both = [Subject::start(&kontiki, &[]).await?, Subject::start(baseline, off).await?];
     let mut figures = Figures::default();
-    for _ in 0..options.rounds.unwrap_or(if options.quick { 1 } else { 3 }) {
-        let with = measure(&kontiki, &[], options.quick).await?;
-        let without = measure(baseline, off, options.quick).await?;
-        for (name, costs) in [("with", with), ("without", without)] {
-            let [memory, idle, write, wait] = costs.map(number);
-            println!(
-                "{name:>9}: idle {memory} MB and {idle} % of a core, a write: {write} us of CPU, {wait} us alone"
-            );
+    tokio::time::sleep(settle).await;
+
+    let (before, begin) = (cpu_s(&both)?, Instant::now());
+    tokio::time::sleep(Duration::from_secs(idle_s)).await;
+    let idle = cpu_s_since(&both, before)?.map(|used| used * 100.0 / begin.elapsed().as_secs_f64());
+    let memory = [both[0].resident_mb()?, both[1].resident_mb()?];
+    for (at, name) in ["with", "without"].into_iter().enumerate() {
+        println!("{name:>9}: idle {} MB and {} % of a core", number(memory[at]), number(idle[at]));
+    }
+    figures.note(0, 0, memory[0] - memory[1]);
+    figures.note(1, 0, idle[0] - idle[1]);
+
+    let mut used = Vec::new();
+    for _ in 0..rounds {
+        let before = cpu_s(&both)?;
+        for pair in 0..pairs {
+            let end = tokio::time::Instant::now() + PAIR_INTERVAL;
+            for at in order(pair) {
+                both[at].write(CLIENTS, BURST).await?;
+            }
+            tokio::time::sleep_until(end).await;
         }
-        figures.note(0, 0, with[0] - without[0]);
-        figures.note(1, 0, with[1] - without[1]);
-        for figure in [2, 3] {
-            figures.note(figure, 0, with[figure]);
-            figures.note(figure, 1, without[figure]);
+        used.push(cpu_s_since(&both, before)?);
+    }
+    // What is done about a write after it was answered counts, too.
+    let before = cpu_s(&both)?;
+    tokio::time::sleep(settle).await;
+    let later = cpu_s_since(&both, before)?.map(|used| used / rounds as f64);
+    for round in &used {
+        for at in [0, 1] {
+            figures.note(2, at, (round[at] + later[at]) * 1e6 / (pairs * BURST) as f64);
+        }
+    }
+    let [with, without] = [0, 1].map(|at| used.iter().map(|round| round[at] + later[at]).sum::<f64>());
+    println!("CPU of all writes together, with by without: {:.3}", with / without);
+
+    for _ in 0..rounds {
+        let mut waits = [Samples::default(), Samples::default()];
+        for at in (0..pairs).flat_map(order) {
+            waits[at].extend(both[at].write(1, BURST_ALONE).await?.latencies);
+        }
+        for (at, waits) in waits.iter().enumerate() {
+            figures.note(3, at, waits.quantile(0.5).as_secs_f64() * 1e6);
         }
     }
     println!("\n{}", figures.table_of(Some("without"), &ROWS));
     Ok(())
 }
 
-async fn measure(kontiki: &Path, more: &[&str], quick: bool) -> anyhow::Result<Costs> {
-    // The idle time has two rounds of the charts in it.
-    let (settle_s, idle_s, writes) = if quick { (1, 2, 500) } else { (20, 120, 30_000) };
-    let cluster = Cluster::new(kontiki, false)?;
-    let agents = if process::is_root() { "1" } else { "0" };
-    cluster.up(&[&["--servers", "1", "--agents", agents, "--isolated"][..], more].concat()).await?;
-    let connection = Connection::open(&cluster.first_server().await?).await?;
-    cluster::wait_for_default_account(&connection).await?;
-    let status = cluster.status().await?;
-    let servers = status.servers.iter().filter_map(|server| server.pid);
-    let pids: Vec<u32> = servers.chain(status.agents.iter().map(|(_, pid)| *pid)).collect();
+/// Who goes first alternates, because the second meets what the first has left to do.
+fn order(pair: u64) -> [usize; 2] {
+    if pair.is_multiple_of(2) { [0, 1] } else { [1, 0] }
+}
 
-    tokio::time::sleep(Duration::from_secs(settle_s)).await;
-    let (before, begin) = (process::cpu_of(&pids)?, Instant::now());
-    tokio::time::sleep(Duration::from_secs(idle_s)).await;
-    let idle = process::cpu_of(&pids)?.saturating_sub(before).as_secs_f64() / begin.elapsed().as_secs_f64();
-    let resident = pids.iter().map(|pid| Ok(process::memory(*pid)?.resident)).sum::<anyhow::Result<u64>>()?;
+/// The seconds of CPU that each cluster has used.
+fn cpu_s(both: &[Subject; 2]) -> anyhow::Result<[f64; 2]> {
+    Ok([process::cpu_of(&both[0].pids)?.as_secs_f64(), process::cpu_of(&both[1].pids)?.as_secs_f64()])
+}
 
-    // Each write makes another object: of many updates of one, the archive would keep only some.
-    let connection = &connection;
-    let create = |prefix: &'static str, number: u64| async move {
-        let metadata = json!({"name": format!("{prefix}-{number}")});
-        let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"text": "x".repeat(1000)}});
-        connection.json(Method::POST, MAPS, Bytes::from(map.to_string())).await.map(drop)
-    };
-    let before = process::cpu_of(&pids)?;
-    load::run(&pids, CLIENTS, Until::Count(writes), |_, number| create("many", number)).await?;
-    // What is done about a write after it was answered counts, too.
-    tokio::time::sleep(Duration::from_secs(settle_s)).await;
-    let write_s = process::cpu_of(&pids)?.saturating_sub(before).as_secs_f64() / writes as f64;
-    let alone = load::run(&pids, 1, Until::Count(writes / 10), |_, number| create("one", number)).await?;
-    let wait_s = alone.latencies.quantile(0.5).as_secs_f64();
-    Ok([resident as f64 / 1e6, idle * 100.0, write_s * 1e6, wait_s * 1e6])
+fn cpu_s_since(both: &[Subject; 2], before: [f64; 2]) -> anyhow::Result<[f64; 2]> {
+    let now = cpu_s(both)?;
+    Ok([now[0] - before[0], now[1] - before[1]])
+}
+
+/// One of the two clusters.
+struct Subject {
+    connection: Connection,
+    pids: Vec<u32>,
+    written: Cell<u64>,
+    _cluster: Cluster,
+}
+
+impl Subject {
+    async fn start(kontiki: &Path, more: &[&str]) -> anyhow::Result<Self> {
+        let cluster = Cluster::new(kontiki, false)?;
+        let agents = if process::is_root() { "1" } else { "0" };
+        cluster.up(&[&["--servers", "1", "--agents", agents, "--isolated"][..], more].concat()).await?;
+        let connection = Connection::open(&cluster.first_server().await?).await?;
+        cluster::wait_for_default_account(&connection).await?;
+        let status = cluster.status().await?;
+        let servers = status.servers.iter().filter_map(|server| server.pid);
+        let pids = servers.chain(status.agents.iter().map(|(_, pid)| *pid)).collect();
+        Ok(Self { connection, pids, written: Cell::new(0), _cluster: cluster })
+    }
+
+    fn resident_mb(&self) -> anyhow::Result<f64> {
+        self.pids.iter().map(|pid| Ok(process::memory(*pid)?.resident as f64 / 1e6)).sum()
+    }
+
+    /// Creates ConfigMaps of a kilobyte.
+    async fn write(&self, clients: usize, count: u64) -> anyhow::Result<Load> {
+        let first = self.written.replace(self.written.get() + count);
+        let create = |_, number: u64| async move {
+            let metadata = json!({"name": format!("map-{}", first + number)});
+            let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"text": "x".repeat(1000)}});
+            self.connection.json(Method::POST, MAPS, Bytes::from(map.to_string())).await.map(drop)
+        };
+        load::run(&self.pids, clients, Until::Count(count), create).await
+    }
 }

@@ -97,7 +97,9 @@ impl<'a> Writer<'a> {
                         }
                     })
                 }
-                (Verb::Update, Some(then), now) => Box::pin(self.update(key, &item.row, then, now.as_ref())).await,
+                (Verb::Update, Some(then), now) => {
+                    Box::pin(self.update(key, &item.row, then, now.as_ref())).await
+                }
                 (Verb::Delete, _, Some(now)) => Box::pin(self.delete(key, &item.row, now)).await,
                 _ => Ok(()),
             };
@@ -257,15 +259,29 @@ impl<'a> Writer<'a> {
     }
 
     /// The object as it is. Fails if that is not what the step was planned for.
-    async fn current(&self, key: &Key, row: &Resource, planned: Option<&Value>) -> Result<Option<Value>, Status> {
+    async fn current(
+        &self,
+        key: &Key,
+        row: &Resource,
+        planned: Option<&Value>,
+    ) -> Result<Option<Value>, Status> {
         let now = find(self.access.registry(), row, key).await?;
         if planned.is_some() && now.is_some() && !is_same(planned, now.as_ref()) {
-            return Err(Status::failure(Reason::Conflict, format!("{key} was changed meanwhile, and is left as it is")));
+            return Err(Status::failure(
+                Reason::Conflict,
+                format!("{key} was changed meanwhile, and is left as it is"),
+            ));
         }
         Ok(now)
     }
 
-    async fn update(&mut self, key: &Key, row: &Resource, then: &Value, planned: Option<&Value>) -> Result<(), Status> {
+    async fn update(
+        &mut self,
+        key: &Key,
+        row: &Resource,
+        then: &Value,
+        planned: Option<&Value>,
+    ) -> Result<(), Status> {
         let mut attempts = 1;
         loop {
             let now = self.current(key, row, planned).await?;
@@ -283,13 +299,16 @@ impl<'a> Writer<'a> {
     async fn delete(&self, key: &Key, row: &Resource, planned: &Value) -> Result<(), Status> {
         let (uri, mut attempts) = (path(row, &key.namespace, &key.name), 1);
         while let Some(now) = self.current(key, row, Some(planned)).await? {
-            let preconditions = json!({"uid": meta::uid(&now), "resourceVersion": meta::resource_version(&now)});
+            let preconditions =
+                json!({"uid": meta::uid(&now), "resourceVersion": meta::resource_version(&now)});
             let mut options = json!({"propagationPolicy": "Background", "preconditions": preconditions});
             if self.dry_run {
                 options["dryRun"] = json!(["All"]);
             }
             match self.access.json(self.caller, Method::DELETE, &uri, Some(&options)).await {
-                Err(status) if status.is(Reason::Conflict) && attempts < limits::WRITE_ATTEMPTS_MAX => attempts += 1,
+                Err(status) if status.is(Reason::Conflict) && attempts < limits::WRITE_ATTEMPTS_MAX => {
+                    attempts += 1
+                }
                 Err(status) if !status.is(Reason::NotFound) => return Err(status),
                 _ => break,
             }

@@ -82,7 +82,12 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
 }
 
 /// The moment before the last deletion of an object or, for a rollback, before its last change.
-async fn before_last(registry: &Registry, rights: &mut Rights<'_>, root: &Key, mode: Mode) -> Result<Moment, Status> {
+async fn before_last(
+    registry: &Registry,
+    rights: &mut Rights<'_>,
+    root: &Key,
+    mode: Mode,
+) -> Result<Moment, Status> {
     let Key { resource, namespace, name } = root.clone();
     let mut asked = Changes { resource: Some(resource), namespace, name, ..Changes::default() };
     let deadline = Instant::now() + limits::DIFF_SCAN_MAX;
