@@ -6,6 +6,7 @@
 //! ```
 
 mod affinity;
+mod clusterset;
 mod isolation;
 mod service_cidrs;
 

@@ -62,6 +62,25 @@ fn only_ready_endpoints_get_traffic_and_terminating_ones_when_none_is_ready() {
 }
 
 #[test]
+fn an_unreachable_endpoint_of_another_cluster_gets_traffic_only_when_no_other_is_left() {
+    let mut planner = Planner::new(options());
+    web(&mut planner, json!({}));
+    let (clusters, answering) =
+        (["10.2.0.0/16".parse().unwrap()].into(), ["10.2.1.0/24".parse().unwrap()].into());
+    planner.put_reachability(Reachability { clusters, answering });
+    for (other, is_ready, expect) in [
+        ("10.244.1.2", true, "10.244.1.2"),
+        ("10.2.1.2", true, "10.2.1.2"),
+        ("10.244.1.2", false, "10.2.0.2"),
+    ] {
+        let other = json!({"addresses": [other], "conditions": {"ready": is_ready}});
+        put_slice(&mut planner, "web", 8080, json!([{"addresses": ["10.2.0.2"]}, other]));
+        let backs: Vec<String> = planner.desired().endpoints.values().map(|(ip, _)| ip.to_string()).collect();
+        assert_eq!(backs, [expect]);
+    }
+}
+
+#[test]
 fn a_slice_that_gets_the_headless_label_gets_no_more_traffic() {
     let mut planner = Planner::new(options());
     web(&mut planner, json!({}));
