@@ -151,7 +151,10 @@ fn service(service: &Service) -> Option<Value> {
     let ports =
         spec.ports.iter().flatten().filter_map(|p| port(p.name.as_ref(), p.protocol.as_ref(), Some(p.port)));
     let ports: Vec<WirePort> = ports.collect();
-    (external.is_some() || is_headless || !ips.is_empty()).then(|| json!([external, is_headless, ips, ports]))
+    let owner = client::refs::controller_of(&service.metadata)
+        .filter(|owner| owner.kind == "ServiceImport" && owner.api_version.starts_with("multicluster.x-k8s.io/"));
+    let import = owner.map(|owner| &owner.name);
+    (external.is_some() || is_headless || !ips.is_empty()).then(|| json!([external, is_headless, ips, ports, import]))
 }
 
 fn slice(slice: &EndpointSlice) -> Option<Value> {
@@ -165,7 +168,8 @@ fn slice(slice: &EndpointSlice) -> Option<Value> {
             endpoints.push((ip, endpoint.hostname.clone().filter(|name| !name.is_empty()), is_ready));
         }
     }
-    Some(json!([service, ports, endpoints]))
+    let cluster = slice.metadata.labels.as_ref()?.get("multicluster.kubernetes.io/source-cluster");
+    Some(json!([service, ports, endpoints, cluster]))
 }
 
 fn port(name: Option<&String>, protocol: Option<&String>, port: Option<i32>) -> Option<WirePort> {

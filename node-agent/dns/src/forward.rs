@@ -70,6 +70,11 @@ impl Forwarder {
         Self { domains, under_way: Semaphore::new(FORWARDS_MAX) }
     }
 
+    /// Whether a stub domain within `zone` has the name.
+    pub fn has_stub_domain(&self, zone: &Name, name: &Name) -> bool {
+        self.domains.iter().any(|(domain, _)| zone.zone_of(domain) && domain.zone_of(name))
+    }
+
     /// What the servers of a name say of it.
     pub async fn lookup(&self, name: &Name, kind: RecordType) -> Reply {
         let Some((_, Some(resolver))) = self.domains.iter().find(|(domain, _)| domain.zone_of(name)) else {

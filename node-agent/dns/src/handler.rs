@@ -19,6 +19,7 @@ use tracing::debug;
 
 use crate::{
     autopath::Autopath,
+    cluster_set,
     config::Config,
     forward::{Forwarder, Host},
     limits::TTL_S,
@@ -107,27 +108,38 @@ impl Handler {
     }
 
     async fn resolve(&self, forwarder: &Forwarder, name: &Name, kind: RecordType) -> Reply {
+        let is_imported = self.is_imported(forwarder, name);
         // NXDOMAIN would be believed and cached; after SERVFAIL the client asks again.
         if !self.table.borrow().is_complete
-            && (self.zone.domain.zone_of(name) || name.parse_arpa_name().is_ok())
+            && (is_imported || self.zone.domain.zone_of(name) || name.parse_arpa_name().is_ok())
         {
             return Reply::empty(ResponseCode::ServFail);
         }
-        match self.look_up(name, kind) {
-            Some(answer) => self.inside(forwarder, answer, kind).await,
+        let zone = if is_imported { &*cluster_set::ZONE } else { &self.zone };
+        match self.look_up(forwarder, name, kind) {
+            Some(answer) => self.inside(forwarder, zone, answer, kind).await,
             None => forwarder.lookup(name, kind).await,
         }
     }
 
-    fn look_up(&self, name: &Name, kind: RecordType) -> Option<Answer> {
+    /// Whether the name is ours in `clusterset.local`. Another implementation of that zone is set up as a stub domain.
+    fn is_imported(&self, forwarder: &Forwarder, name: &Name) -> bool {
+        let set = &cluster_set::ZONE.domain;
+        set.zone_of(name) && !self.zone.domain.zone_of(name) && !forwarder.has_stub_domain(set, name)
+    }
+
+    fn look_up(&self, forwarder: &Forwarder, name: &Name, kind: RecordType) -> Option<Answer> {
+        if self.is_imported(forwarder, name) {
+            return Some(cluster_set::answer(&self.table.borrow(), name, kind));
+        }
         self.zone.answer(&*self.table.borrow(), name, kind)
     }
 
-    async fn inside(&self, forwarder: &Forwarder, answer: Answer, kind: RecordType) -> Reply {
+    async fn inside(&self, forwarder: &Forwarder, zone: &Zone, answer: Answer, kind: RecordType) -> Reply {
         let mut answers = answer.answers;
         if let Some(target) = answer.resolve {
             // Without more, the alias itself is a valid answer; the client may know how to go on.
-            answers.extend(match self.look_up(&target, kind) {
+            answers.extend(match self.look_up(forwarder, &target, kind) {
                 Some(inside) => inside.answers,
                 None => forwarder.lookup(&target, kind).await.answers,
             });
@@ -137,7 +149,7 @@ impl Handler {
             answers.rotate_left(first);
         }
         let code = if answer.exists { ResponseCode::NoError } else { ResponseCode::NXDomain };
-        let authorities = if answers.is_empty() { vec![self.zone.soa()] } else { Vec::new() };
+        let authorities = if answers.is_empty() { vec![zone.soa()] } else { Vec::new() };
         Reply { code, authoritative: true, answers, authorities, additionals: answer.additionals }
     }
 }

@@ -17,6 +17,8 @@
 //! It follows the Kubernetes DNS specification 1.1.0. A name that exists without records of the type asked for is
 //! answered empty (NOERROR), one that does not exist with NXDOMAIN, both with the zone's SOA.
 //!
+//! Imported Services have the same names below `clusterset.local`, where an endpoint is `<host>.<cluster>`.
+//!
 //! The [`Feed`] runs in the agent and the [`Server`] may run in another process, which goes on answering while the agent is away.
 //!
 //! The ConfigMap `kube-system/kube-dns` names stub domains and upstream servers, and switches autopath on.
@@ -25,6 +27,7 @@
 //! connection is closed after [`limits::TCP_IDLE`].
 
 mod autopath;
+mod cluster_set;
 mod config;
 mod feed;
 mod forward;

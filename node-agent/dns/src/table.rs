@@ -5,8 +5,8 @@
 //!
 //! | kind | value |
 //! |---|---|
-//! | `service` | `[external name or null, is headless, [address], [port]]` |
-//! | `slice` | `[service, [port], [[address, host name or null, is ready]]]` |
+//! | `service` | `[external name or null, is headless, [address], [port], the import that it is derived from or null]` |
+//! | `slice` | `[service, [port], [[address, host name or null, is ready]], source cluster or null]` |
 //! | `namespace` | `true` |
 //! | `pod` | `[address]` of a pod of this node that has the usual search path |
 //! | `config` | the data of the ConfigMap |
@@ -22,7 +22,7 @@ use std::{
 use serde_json::{Value, from_value};
 
 use crate::{
-    config,
+    cluster_set, config,
     zone::{Endpoint, Port, Service, Source, dashed},
 };
 
@@ -31,6 +31,9 @@ pub const SLICE: &str = "slice";
 pub const NAMESPACE: &str = "namespace";
 pub const POD: &str = "pod";
 pub const CONFIG: &str = "config";
+
+/// Of keys in the index only.
+const IMPORT: &str = "import";
 
 pub type WirePort = (String, String, u16);
 pub type WireEndpoint = (IpAddr, Option<String>, bool);
@@ -44,15 +47,15 @@ pub fn key(kind: &str, namespace: &str, name: &str) -> String {
 pub struct Table {
     entries: HashMap<Arc<str>, Entry>,
     by_ip: BTreeSet<(IpAddr, Arc<str>)>,
-    /// The key of a service, and that of one of its slices.
+    /// The key of a service, and that of one of its slices; the key of an import, and that of its derived service.
     by_service: BTreeSet<(String, Arc<str>)>,
     /// Whether it has been told everything once. Until then it cannot say that a name does not exist.
     pub is_complete: bool,
 }
 
 enum Entry {
-    Service(Service),
-    Slice { service: String, ports: Vec<Port>, endpoints: Vec<WireEndpoint> },
+    Service { service: Service, import: Option<String> },
+    Slice { service: String, ports: Vec<Port>, endpoints: Vec<WireEndpoint>, cluster: Option<String> },
     Namespace,
     Pod(Vec<IpAddr>),
     Config(BTreeMap<String, String>),
@@ -66,13 +69,13 @@ impl Table {
             for ip in old.addresses() {
                 self.by_ip.remove(&(ip, key.clone()));
             }
-            if let Entry::Slice { service, .. } = old {
+            if let Entry::Slice { service, .. } | Entry::Service { import: Some(service), .. } = old {
                 self.by_service.remove(&(service, key.clone()));
             }
         }
         if let Some(entry) = entry {
             self.by_ip.extend(entry.addresses().into_iter().map(|ip| (ip, key.clone())));
-            if let Entry::Slice { service, .. } = &entry {
+            if let Entry::Slice { service, .. } | Entry::Service { import: Some(service), .. } = &entry {
                 self.by_service.insert((service.clone(), key.clone()));
             }
             self.entries.insert(key, entry);
@@ -95,6 +98,30 @@ impl Table {
         key.split('/').nth(1).filter(|_| pods.next().is_none())
     }
 
+    /// The name of the service that is derived from an import.
+    pub fn derived_service(&self, namespace: &str, import: &str) -> Option<&str> {
+        self.below(key(IMPORT, namespace, import)).next()?.rsplit('/').next()
+    }
+
+    /// The ready endpoints of a service by address, each with its cluster if it is imported.
+    pub fn ready_endpoints(&self, namespace: &str, service: &str) -> Vec<(Endpoint, Option<&str>)> {
+        let mut found = Vec::new();
+        for slice in self.below(key(SERVICE, namespace, service)) {
+            let Some(Entry::Slice { ports, endpoints, cluster, .. }) = self.entries.get(slice) else { continue };
+            for (ip, hostname, _) in endpoints.iter().filter(|(.., is_ready)| *is_ready) {
+                let endpoint = Endpoint { ip: *ip, hostname: hostname.clone(), ports: ports.clone() };
+                found.push((endpoint, cluster.as_deref()));
+            }
+        }
+        found.sort_by_key(|(endpoint, _)| endpoint.ip);
+        found
+    }
+
+    fn below(&self, parent: String) -> impl Iterator<Item = &str> {
+        let from = self.by_service.range((parent.clone(), Arc::<str>::from(""))..);
+        from.take_while(move |(of, _)| *of == parent).map(|(_, key)| &**key)
+    }
+
     fn get(&self, kind: &str, namespace: &str, name: &str) -> Option<&Entry> {
         self.entries.get(key(kind, namespace, name).as_str())
     }
@@ -114,17 +141,21 @@ impl Entry {
         let (kind, namespace) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
         Ok(Some(match kind {
             _ if value.is_null() => return Ok(None),
-            SERVICE => Self::Service(
-                match from_value::<(Option<String>, bool, Vec<IpAddr>, Vec<WirePort>)>(value)? {
-                    (Some(name), ..) => Service::External(name),
-                    (None, true, ..) => Service::Headless,
-                    (None, false, ips, wire) => Service::Cluster { ips, ports: ports(wire) },
-                },
-            ),
+            SERVICE => {
+                let (external, is_headless, ips, wire, import): (Option<String>, bool, _, _, Option<String>) = from_value(value)?;
+                let service = match external {
+                    Some(name) => Service::External(name),
+                    None if is_headless => Service::Headless,
+                    None => Service::Cluster { ips, ports: ports(wire) },
+                };
+                // Nothing checks the name in an owner reference, and a dot in it would reach into another namespace.
+                let import = import.filter(|name| !name.contains(['.', '/']));
+                Self::Service { service, import: import.map(|name| key(IMPORT, namespace, &name)) }
+            }
             SLICE => {
-                let (service, wire, endpoints): (String, Vec<WirePort>, Vec<WireEndpoint>) =
+                let (service, wire, endpoints, cluster): (String, _, _, _) =
                     from_value(value)?;
-                Self::Slice { service: key(SERVICE, namespace, &service), ports: ports(wire), endpoints }
+                Self::Slice { service: key(SERVICE, namespace, &service), ports: ports(wire), endpoints, cluster }
             }
             NAMESPACE => Self::Namespace,
             POD => Self::Pod(from_value(value)?),
@@ -135,9 +166,9 @@ impl Entry {
 
     fn addresses(&self) -> Vec<IpAddr> {
         match self {
-            Self::Service(Service::Cluster { ips, .. }) | Self::Pod(ips) => ips.clone(),
+            Self::Service { service: Service::Cluster { ips, .. }, .. } | Self::Pod(ips) => ips.clone(),
             Self::Slice { endpoints, .. } => endpoints.iter().map(|(ip, ..)| *ip).collect(),
-            Self::Service(Service::Headless | Service::External(_)) | Self::Namespace | Self::Config(_) => {
+            Self::Service { service: Service::Headless | Service::External(_), .. } | Self::Namespace | Self::Config(_) => {
                 Vec::new()
             }
         }
@@ -149,23 +180,19 @@ fn relative_name(service: &str) -> String {
     service.rsplit('/').take(2).chain(["svc"]).collect::<Vec<_>>().join(".")
 }
 
+/// `web.default.svc.clusterset.local.` for the key of that import.
+fn imported_name(import: &str) -> String {
+    format!("{}.{}", relative_name(import), cluster_set::DOMAIN)
+}
+
 impl Source for Table {
     fn service(&self, namespace: &str, name: &str) -> Option<Service> {
-        let Entry::Service(service) = self.get(SERVICE, namespace, name)? else { return None };
+        let Entry::Service { service, .. } = self.get(SERVICE, namespace, name)? else { return None };
         Some(service.clone())
     }
 
     fn endpoints(&self, namespace: &str, service: &str) -> Vec<Endpoint> {
-        let (service, mut found) = (key(SERVICE, namespace, service), Vec::new());
-        let from = self.by_service.range((service.clone(), Arc::<str>::from(""))..);
-        for (_, slice) in from.take_while(|(of, _)| *of == service) {
-            let Some(Entry::Slice { ports, endpoints, .. }) = self.entries.get(slice) else { continue };
-            for (ip, hostname, _) in endpoints.iter().filter(|(.., is_ready)| *is_ready) {
-                found.push(Endpoint { ip: *ip, hostname: hostname.clone(), ports: ports.clone() });
-            }
-        }
-        found.sort_by_key(|endpoint| endpoint.ip);
-        found
+        self.ready_endpoints(namespace, service).into_iter().map(|(endpoint, _)| endpoint).collect()
     }
 
     fn has_namespace(&self, namespace: &str) -> bool {
@@ -173,20 +200,28 @@ impl Source for Table {
     }
 
     fn names_of(&self, ip: IpAddr) -> Vec<String> {
-        let mut names = BTreeSet::new();
+        let (mut names, mut imported) = (BTreeSet::new(), BTreeSet::new());
         for (key, entry) in self.with_address(ip) {
             match entry {
-                Entry::Service(_) => return vec![relative_name(key)],
-                Entry::Slice { service, endpoints, .. } => {
+                Entry::Service { import: Some(import), .. } => return vec![imported_name(import)],
+                Entry::Service { import: None, .. } => return vec![relative_name(key)],
+                Entry::Slice { service, endpoints, cluster, .. } => {
                     for (_, hostname, _) in endpoints.iter().filter(|(of, ..)| *of == ip) {
                         let label = hostname.clone().unwrap_or_else(|| dashed(ip));
-                        names.insert(format!("{label}.{}", relative_name(service)));
+                        match (self.entries.get(service.as_str()), cluster) {
+                            (Some(Entry::Service { service: derived, import: Some(import) }), Some(cluster)) => {
+                                let name = format!("{label}.{cluster}.{}", imported_name(import));
+                                imported.extend((*derived == Service::Headless).then_some(name));
+                            }
+                            _ => _ = names.insert(format!("{label}.{}", relative_name(service))),
+                        }
                     }
                 }
                 Entry::Namespace | Entry::Pod(_) | Entry::Config(_) => {}
             }
         }
-        names.into_iter().collect()
+        // Programs that look up their own address expect the same name after an export.
+        Vec::from_iter(if names.is_empty() { imported } else { names })
     }
 }
 
@@ -197,11 +232,11 @@ mod tests {
     #[test]
     fn a_slice_that_changes_or_goes_leaves_nothing_behind() {
         let (mut table, ip) = (Table::default(), IpAddr::from([10, 0, 0, 1]));
-        let first = br#"["slice/ns/a", ["db", [], [["10.0.0.1", "db-0", true], ["10.0.0.2", null, false]]]]"#;
+        let first = br#"["slice/ns/a", ["db", [], [["10.0.0.1", "db-0", true], ["10.0.0.2", null, false]], null]]"#;
         table.apply(first).unwrap();
         assert_eq!(table.endpoints("ns", "db").len(), 1);
         assert_eq!(table.names_of(ip), ["db-0.db.ns.svc"]);
-        table.apply(br#"["slice/ns/a", ["web", [], [["10.0.0.1", null, true]]]]"#).unwrap();
+        table.apply(br#"["slice/ns/a", ["web", [], [["10.0.0.1", null, true]], null]]"#).unwrap();
         assert!(table.endpoints("ns", "db").is_empty());
         assert_eq!(table.names_of(ip), ["10-0-0-1.web.ns.svc"]);
         table.apply(br#"["slice/ns/a", null]"#).unwrap();

@@ -158,6 +158,23 @@ async fn a_service_created_while_running_is_found_in_both_families() {
 }
 
 #[tokio::test]
+async fn an_import_is_found_unless_its_zone_is_a_stub_domain() {
+    let dns = Running::start().await;
+    let owner = json!({"apiVersion": "multicluster.x-k8s.io/v1beta1", "kind": "ServiceImport", "name": "www",
+        "uid": "1", "controller": true});
+    let service = json!({"metadata": {"namespace": "ns", "name": "derived", "ownerReferences": [owner]},
+        "spec": {"clusterIP": "10.96.0.9"}});
+    dns.client.create::<Service>(&serde_json::from_value(service).unwrap()).await.unwrap();
+    let name = "www.ns.svc.clusterset.local.";
+    dns.wait_for(name, RecordType::A, &["10.96.0.9"]).await;
+    let reverse = dns.ask("9.0.96.10.in-addr.arpa.", RecordType::PTR).await;
+    assert_eq!(reverse.1, [name]);
+    let (other, _) = other_server([192, 0, 2, 1]).await;
+    dns.configure(json!({"stubDomains": json!({"clusterset.local": [other]}).to_string()})).await;
+    dns.wait_for(name, RecordType::A, &["192.0.2.1"]).await;
+}
+
+#[tokio::test]
 async fn a_server_that_was_told_nothing_does_not_deny_a_name() {
     let stop = CancellationToken::new();
     let (_server, address) = serving(PathBuf::new(), &stop);

@@ -54,7 +54,7 @@ pub struct Endpoint {
 
 impl Endpoint {
     /// Its label below the service: the host name, else the address with dashes.
-    fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         self.hostname.clone().unwrap_or_else(|| dashed(self.ip))
     }
 }
@@ -66,14 +66,14 @@ pub(crate) fn dashed(ip: IpAddr) -> String {
 }
 
 /// Where services and endpoints are known.
-pub trait Source: Send + Sync + 'static {
+pub trait Source {
     /// A service.
     fn service(&self, namespace: &str, name: &str) -> Option<Service>;
     /// The endpoints of a service that may be given to clients.
     fn endpoints(&self, namespace: &str, service: &str) -> Vec<Endpoint>;
     /// Whether a namespace exists.
     fn has_namespace(&self, namespace: &str) -> bool;
-    /// Names, relative to the cluster's domain, of an address: `web.default.svc`.
+    /// Names, relative to the cluster's domain, of an address: `web.default.svc`. One of another domain ends with a dot.
     fn names_of(&self, ip: IpAddr) -> Vec<String>;
 }
 
@@ -259,15 +259,14 @@ impl Zone {
         }
         let pointers = names
             .iter()
-            .filter_map(|relative| {
-                Name::from_ascii(relative).and_then(|n| n.append_domain(&self.domain)).ok()
-            })
+            .filter_map(|text| Name::from_ascii(text).ok())
+            .filter_map(|name| if name.is_fqdn() { Some(name) } else { name.append_domain(&self.domain).ok() })
             .map(|target| RData::PTR(PTR(target)));
         Some(only(kind == RecordType::PTR, name, pointers.collect()))
     }
 }
 
-fn labels(name: &Name, domain_labels: usize) -> Option<Vec<String>> {
+pub(crate) fn labels(name: &Name, domain_labels: usize) -> Option<Vec<String>> {
     let all: Vec<String> = name
         .iter()
         .map(|label| std::str::from_utf8(label).map(str::to_ascii_lowercase))
@@ -285,7 +284,7 @@ fn record(name: &Name, data: RData) -> Record {
 }
 
 /// A name that exists, with these records if they are of the type asked for.
-fn only(asked: bool, name: &Name, data: Vec<RData>) -> Answer {
+pub(crate) fn only(asked: bool, name: &Name, data: Vec<RData>) -> Answer {
     let answers = if asked { data.into_iter().map(|data| record(name, data)).collect() } else { Vec::new() };
     Answer { exists: true, answers, ..Answer::default() }
 }
@@ -309,7 +308,7 @@ fn pod(source: &dyn Source, name: &Name, kind: RecordType, dashed: &str, namespa
     }
 }
 
-fn endpoint(
+pub(crate) fn endpoint(
     source: &dyn Source,
     name: &Name,
     kind: RecordType,
