@@ -20,6 +20,12 @@ use crate::{Key, behaviour::Behaviour, key, tls::BackendTls};
 /// Names the Service of a slice.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
+/// Marks a slice of another cluster, for a Service that prefers near endpoints.
+const FALLBACK: &str = "multicluster.kontiki.io/fallback";
+
+/// The API group of ServiceImports.
+pub(crate) const MULTICLUSTER: &str = "multicluster.x-k8s.io";
+
 /// Who chose the addresses of a backend. It decides where the proxy may connect, and as whom.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Origin {
@@ -175,6 +181,8 @@ pub struct Backends<'a> {
     /// The backends of `known`, as rules of other namespaces get them.
     foreign: HashMap<(Key, u16), Arc<Backend>>,
     by_cluster_ip: OnceLock<HashMap<IpAddr, &'a Service>>,
+    /// The derived Service of each ServiceImport.
+    by_import: OnceLock<HashMap<Key, Key>>,
     /// The Services that were looked for.
     read: HashSet<Key>,
 }
@@ -190,8 +198,8 @@ impl<'a> Backends<'a> {
             }
         }
         let services = services.iter().map(|service| (key(&service.metadata), &**service)).collect();
-        let (known, foreign, by_cluster_ip, read) = Default::default();
-        Self { services, slices: by_service, known, foreign, by_cluster_ip, read }
+        let (known, foreign, by_cluster_ip, by_import, read) = Default::default();
+        Self { services, slices: by_service, known, foreign, by_cluster_ip, by_import, read }
     }
 
     /// Whether a plan depends on this Service for its backends.
@@ -236,6 +244,12 @@ impl<'a> Backends<'a> {
         port: u16,
     ) -> Option<Result<Arc<Backend>, String>> {
         let service: Key = match host.split('.').collect::<Vec<_>>()[..] {
+            [name, namespace, "svc", "clusterset", "local", ..] => {
+                match self.derived_service(&(namespace.into(), name.into())) {
+                    Ok(service) => service,
+                    Err(why) => return Some(Err(why)),
+                }
+            }
             [name, namespace, "svc", ..] => (namespace.into(), name.into()),
             _ => {
                 let address: IpAddr = host.trim_matches(['[', ']']).parse().ok()?;
@@ -251,6 +265,25 @@ impl<'a> Backends<'a> {
                 Arc::new(Backend { speaks_http2: found.speaks_http2, ..backend })
             }))
         }))
+    }
+
+    /// The Service that stands for a ServiceImport: the one of its namespace that the import controls.
+    pub(crate) fn derived_service(&self, import: &Key) -> Result<Key, String> {
+        let index = self.by_import.get_or_init(|| {
+            let mut pairs: Vec<(Key, Key)> = Vec::new();
+            for (key, service) in &self.services {
+                let owners = service.metadata.owner_references.iter().flatten().filter(|owner| {
+                    owner.controller == Some(true)
+                        && owner.kind == "ServiceImport"
+                        && owner.api_version.split('/').next() == Some(MULTICLUSTER)
+                });
+                pairs.extend(owners.map(|owner| ((key.0.clone(), owner.name.clone()), key.clone())));
+            }
+            // Of several, the first by name counts, as in cluster DNS.
+            pairs.sort();
+            pairs.into_iter().rev().collect()
+        });
+        index.get(import).cloned().ok_or_else(|| format!("ServiceImport \"{}/{}\" does not exist or is not ready", import.0, import.1))
     }
 
     fn with_cluster_ip(&self, address: IpAddr) -> Option<&'a Service> {
@@ -290,7 +323,9 @@ impl<'a> Backends<'a> {
             slices.clone().flat_map(|slice| slice.endpoints.iter().flatten()).map(|one| &one.target_ref);
         let are_pods = references.all(|to| to.as_ref().is_some_and(|to| to.kind.as_deref() == Some("Pod")));
         let origin = if are_pods { Origin::Pods } else { Origin::Addresses };
-        let pods: BTreeSet<SocketAddr> = slices.flat_map(|slice| pods(slice, name)).collect();
+        let near = slices.clone().filter(|slice| slice.metadata.labels.iter().all(|all| !all.contains_key(FALLBACK)));
+        let near: BTreeSet<SocketAddr> = near.flat_map(|slice| pods(slice, name)).collect();
+        let pods = if near.is_empty() { slices.flat_map(|slice| pods(slice, name)).collect() } else { near };
         let speaks_http2 =
             port.app_protocol.as_deref().is_some_and(|by| by == "kubernetes.io/h2c" || by == "grpc");
         let backend = Backend::new(pods.into_iter().collect());
@@ -379,6 +414,23 @@ mod tests {
         assert!(
             backends.has_read_slice(&slices[0]) && services.iter().all(|one| backends.has_read_service(one))
         );
+    }
+
+    #[test]
+    fn other_clusters_serve_a_near_service_only_while_this_one_cannot() {
+        let services = [object("web", json!({"ports": [{"port": 80}]}))];
+        for (is_ready, expect) in [(true, "[10.0.0.1:80]"), (false, "[10.9.0.1:80]")] {
+            let slice = |labels: serde_json::Value, address: &str, is_ready: bool| {
+                read(json!({"metadata": {"namespace": "ns", "labels": labels}, "addressType": "IPv4", "ports": [{"port": 80}],
+                    "endpoints": [{"addresses": [address], "conditions": {"ready": is_ready}}]}))
+            };
+            let slices = [
+                slice(json!({SERVICE_NAME: "web"}), "10.0.0.1", is_ready),
+                slice(json!({SERVICE_NAME: "web", FALLBACK: "true"}), "10.9.0.1", true),
+            ];
+            let found = Backends::new(&services, &slices).find(("ns".into(), "web".into()), PortRef::Number(80), "TCP");
+            assert_eq!(format!("{:?}", found.unwrap().pods), expect);
+        }
     }
 
     #[test]

@@ -34,7 +34,7 @@ pub fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
 }
 
 /// The Services `ns/a`, `ns/b` and `other/c` have one ready pod each: 10.0.0.1, 2 and 3. Their ports are `http` (80), `alt` (81)
-/// and `dns` (53, UDP).
+/// and `dns` (53, UDP). Each is also the derived Service of the ServiceImport `all-NAME`.
 pub fn with_backends<T>(plan: impl FnOnce(&mut Backends<'_>) -> T) -> T {
     let ports = json!([{"name": "http", "port": 80}, {"name": "alt", "port": 81}, {"name": "dns", "port": 53, "protocol": "UDP"}]);
     let (mut services, mut slices) = (Vec::new(), Vec::new());
@@ -45,7 +45,10 @@ pub fn with_backends<T>(plan: impl FnOnce(&mut Backends<'_>) -> T) -> T {
             json!({"namespace": namespace, "name": name, "labels": {"kubernetes.io/service-name": name}});
         let endpoints =
             json!([{"addresses": [ip]}, {"addresses": ["9.9.9.9"], "conditions": {"ready": false}}]);
-        services.push(read(json!({"metadata": metadata, "spec": {"ports": ports}})));
+        let mut derived = metadata.clone();
+        derived["ownerReferences"] = json!([{"apiVersion": "multicluster.x-k8s.io/v1beta1", "kind": "ServiceImport",
+            "name": format!("all-{name}"), "uid": "1", "controller": true}]);
+        services.push(read(json!({"metadata": derived, "spec": {"ports": ports}})));
         slices.push(read(
             json!({"metadata": metadata, "addressType": "IPv4", "ports": ports, "endpoints": endpoints}),
         ));

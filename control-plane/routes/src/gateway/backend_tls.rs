@@ -46,12 +46,20 @@ impl<'a> Policy<'a> {
     /// Its Services, each with the name of the port if it is for one only.
     fn targets(&self) -> impl Iterator<Item = (Key, Option<&'a str>)> + use<'a> {
         let (namespace, _) = key(&self.object.metadata);
-        let services = self.object.spec.target_refs.iter().filter(|target| {
-            target.group.as_deref().unwrap_or_default().is_empty()
-                && target.kind.as_deref() == Some("Service")
-        });
-        services.map(move |target| ((namespace.clone(), target.name.clone()), target.section_name.as_deref()))
+        self.object.spec.target_refs.iter().filter_map(move |target| {
+            let key = match (target.group.as_deref().unwrap_or_default(), target.kind.as_deref()?) {
+                ("", "Service") => (namespace.clone(), target.name.clone()),
+                (crate::backends::MULTICLUSTER, "ServiceImport") => import_target(&namespace, &target.name),
+                _ => return None,
+            };
+            Some((key, target.section_name.as_deref()))
+        })
     }
+}
+
+/// Stands for a ServiceImport among the keys of Services. A policy for the Service of the same name is not for the import.
+pub(super) fn import_target(namespace: &str, name: &str) -> Key {
+    (namespace.to_owned(), format!("ServiceImport/{name}"))
 }
 
 impl<'a> Policies<'a> {

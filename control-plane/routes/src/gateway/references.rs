@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     Key, Owner,
+    backends::MULTICLUSTER,
     material::{self, Lookup, Source},
     tls::Identity,
 };
@@ -21,10 +22,15 @@ impl ObjectRef {
     pub(super) fn is(&self, kind: &str) -> bool {
         self.group.as_deref().unwrap_or_default().is_empty() && self.kind.as_deref().unwrap_or(kind) == kind
     }
+
+    /// Whether it means a ServiceImport.
+    pub(super) fn is_import(&self) -> bool {
+        self.group.as_deref() == Some(MULTICLUSTER) && self.kind.as_deref() == Some("ServiceImport")
+    }
 }
 
 impl Objects {
-    /// The object of the core group that `from` names, if it is in its own namespace or a ReferenceGrant allows it.
+    /// The object that `from` names, if it is in its own namespace or a ReferenceGrant allows it.
     pub(super) fn permitted(&self, from: &Owner, kind: &str, to: &ObjectRef) -> Result<Key, Condition> {
         let namespace = to.namespace.as_ref().unwrap_or(&from.key.0);
         let mut grants =
@@ -34,7 +40,7 @@ impl Objects {
                 let (mut froms, mut tos) = (grant.spec.from.iter(), grant.spec.to.iter());
                 froms.any(|one| one.group == GROUP && one.kind == from.kind && one.namespace == from.key.0)
                     && tos.any(|one| {
-                        one.group.is_empty()
+                        one.group == to.group.as_deref().unwrap_or_default()
                             && one.kind == kind
                             && one.name.as_ref().is_none_or(|name| *name == to.name)
                     })

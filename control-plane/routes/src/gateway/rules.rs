@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
     Condition, Objects, Route,
-    backend_tls::Policies,
+    backend_tls::{Policies, import_target},
     filters,
     kinds::{Match, ObjectRef, RouteRule},
     matches,
@@ -147,14 +147,22 @@ impl Reader<'_, '_, '_> {
         Some(target)
     }
 
+    /// The backend, and the key by which policies know it.
     fn find(&mut self, one: &ObjectRef) -> Result<(Key, Target), Condition> {
-        if !one.is("Service") {
-            return Err(Condition::unresolved("InvalidKind", "only Services are served as backends"));
-        }
-        let service = self.objects.permitted(&self.owner, "Service", one)?;
+        let not_found = |why: String| Condition::unresolved("BackendNotFound", why);
+        let (named, service) = if one.is("Service") {
+            let service = self.objects.permitted(&self.owner, "Service", one)?;
+            (service.clone(), service)
+        } else if one.is_import() {
+            let import = self.objects.permitted(&self.owner, "ServiceImport", one)?;
+            (import_target(&import.0, &import.1), self.backends.derived_service(&import).map_err(not_found)?)
+        } else {
+            let why = "only Services and ServiceImports are served as backends";
+            return Err(Condition::unresolved("InvalidKind", why));
+        };
         let protocol = if self.owner.kind == "UDPRoute" { "UDP" } else { "TCP" };
         let found =
-            self.backends.find(service.clone(), PortRef::Number(one.port.unwrap_or_default()), protocol);
-        Ok((service, found.map_err(|why| Condition::unresolved("BackendNotFound", why))?.into()))
+            self.backends.find(service, PortRef::Number(one.port.unwrap_or_default()), protocol);
+        Ok((named, found.map_err(not_found)?.into()))
     }
 }
