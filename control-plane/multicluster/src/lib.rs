@@ -21,7 +21,7 @@ pub use self::{
 /// The parts that Kontiki has.
 pub fn parts() -> Vec<Arc<dyn Part>> {
     vec![
-        // Services.
+        Arc::new(services::Services),
         Arc::new(network::Network),
         // Placement.
     ]

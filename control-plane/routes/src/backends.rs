@@ -283,7 +283,9 @@ impl<'a> Backends<'a> {
             pairs.sort();
             pairs.into_iter().rev().collect()
         });
-        index.get(import).cloned().ok_or_else(|| format!("ServiceImport \"{}/{}\" does not exist or is not ready", import.0, import.1))
+        index.get(import).cloned().ok_or_else(|| {
+            format!("ServiceImport \"{}/{}\" does not exist or is not ready", import.0, import.1)
+        })
     }
 
     fn with_cluster_ip(&self, address: IpAddr) -> Option<&'a Service> {
@@ -323,7 +325,9 @@ impl<'a> Backends<'a> {
             slices.clone().flat_map(|slice| slice.endpoints.iter().flatten()).map(|one| &one.target_ref);
         let are_pods = references.all(|to| to.as_ref().is_some_and(|to| to.kind.as_deref() == Some("Pod")));
         let origin = if are_pods { Origin::Pods } else { Origin::Addresses };
-        let near = slices.clone().filter(|slice| slice.metadata.labels.iter().all(|all| !all.contains_key(FALLBACK)));
+        let near = slices
+            .clone()
+            .filter(|slice| slice.metadata.labels.iter().all(|all| !all.contains_key(FALLBACK)));
         let near: BTreeSet<SocketAddr> = near.flat_map(|slice| pods(slice, name)).collect();
         let pods = if near.is_empty() { slices.flat_map(|slice| pods(slice, name)).collect() } else { near };
         let speaks_http2 =
@@ -421,14 +425,20 @@ mod tests {
         let services = [object("web", json!({"ports": [{"port": 80}]}))];
         for (is_ready, expect) in [(true, "[10.0.0.1:80]"), (false, "[10.9.0.1:80]")] {
             let slice = |labels: serde_json::Value, address: &str, is_ready: bool| {
-                read(json!({"metadata": {"namespace": "ns", "labels": labels}, "addressType": "IPv4", "ports": [{"port": 80}],
-                    "endpoints": [{"addresses": [address], "conditions": {"ready": is_ready}}]}))
+                read(
+                    json!({"metadata": {"namespace": "ns", "labels": labels}, "addressType": "IPv4", "ports": [{"port": 80}],
+                    "endpoints": [{"addresses": [address], "conditions": {"ready": is_ready}}]}),
+                )
             };
             let slices = [
                 slice(json!({SERVICE_NAME: "web"}), "10.0.0.1", is_ready),
                 slice(json!({SERVICE_NAME: "web", FALLBACK: "true"}), "10.9.0.1", true),
             ];
-            let found = Backends::new(&services, &slices).find(("ns".into(), "web".into()), PortRef::Number(80), "TCP");
+            let found = Backends::new(&services, &slices).find(
+                ("ns".into(), "web".into()),
+                PortRef::Number(80),
+                "TCP",
+            );
             assert_eq!(format!("{:?}", found.unwrap().pods), expect);
         }
     }

@@ -52,10 +52,13 @@ impl Source for Imports<'_> {
     /// Only those of headless imports have names: `HOST.CLUSTER`.
     fn endpoints(&self, namespace: &str, service: &str) -> Vec<Endpoint> {
         let derived = self.0.derived_service(namespace, service);
-        let headless = derived.filter(|derived| self.0.service(namespace, derived) == Some(Service::Headless));
+        let headless =
+            derived.filter(|derived| self.0.service(namespace, derived) == Some(Service::Headless));
         let all = headless.into_iter().flat_map(|derived| self.0.ready_endpoints(namespace, derived));
-        all.filter_map(|(one, cluster)| Some(Endpoint { hostname: Some(format!("{}.{}", one.label(), cluster?)), ..one }))
-            .collect()
+        all.filter_map(|(one, cluster)| {
+            Some(Endpoint { hostname: Some(format!("{}.{}", one.label(), cluster?)), ..one })
+        })
+        .collect()
     }
 
     fn has_namespace(&self, namespace: &str) -> bool {

@@ -151,10 +151,12 @@ fn service(service: &Service) -> Option<Value> {
     let ports =
         spec.ports.iter().flatten().filter_map(|p| port(p.name.as_ref(), p.protocol.as_ref(), Some(p.port)));
     let ports: Vec<WirePort> = ports.collect();
-    let owner = client::refs::controller_of(&service.metadata)
-        .filter(|owner| owner.kind == "ServiceImport" && owner.api_version.starts_with("multicluster.x-k8s.io/"));
+    let owner = client::refs::controller_of(&service.metadata).filter(|owner| {
+        owner.kind == "ServiceImport" && owner.api_version.starts_with("multicluster.x-k8s.io/")
+    });
     let import = owner.map(|owner| &owner.name);
-    (external.is_some() || is_headless || !ips.is_empty()).then(|| json!([external, is_headless, ips, ports, import]))
+    (external.is_some() || is_headless || !ips.is_empty())
+        .then(|| json!([external, is_headless, ips, ports, import]))
 }
 
 fn slice(slice: &EndpointSlice) -> Option<Value> {

@@ -107,7 +107,9 @@ impl Table {
     pub fn ready_endpoints(&self, namespace: &str, service: &str) -> Vec<(Endpoint, Option<&str>)> {
         let mut found = Vec::new();
         for slice in self.below(key(SERVICE, namespace, service)) {
-            let Some(Entry::Slice { ports, endpoints, cluster, .. }) = self.entries.get(slice) else { continue };
+            let Some(Entry::Slice { ports, endpoints, cluster, .. }) = self.entries.get(slice) else {
+                continue;
+            };
             for (ip, hostname, _) in endpoints.iter().filter(|(.., is_ready)| *is_ready) {
                 let endpoint = Endpoint { ip: *ip, hostname: hostname.clone(), ports: ports.clone() };
                 found.push((endpoint, cluster.as_deref()));
@@ -142,7 +144,8 @@ impl Entry {
         Ok(Some(match kind {
             _ if value.is_null() => return Ok(None),
             SERVICE => {
-                let (external, is_headless, ips, wire, import): (Option<String>, bool, _, _, Option<String>) = from_value(value)?;
+                let (external, is_headless, ips, wire, import): (Option<String>, bool, _, _, Option<String>) =
+                    from_value(value)?;
                 let service = match external {
                     Some(name) => Service::External(name),
                     None if is_headless => Service::Headless,
@@ -153,9 +156,13 @@ impl Entry {
                 Self::Service { service, import: import.map(|name| key(IMPORT, namespace, &name)) }
             }
             SLICE => {
-                let (service, wire, endpoints, cluster): (String, _, _, _) =
-                    from_value(value)?;
-                Self::Slice { service: key(SERVICE, namespace, &service), ports: ports(wire), endpoints, cluster }
+                let (service, wire, endpoints, cluster): (String, _, _, _) = from_value(value)?;
+                Self::Slice {
+                    service: key(SERVICE, namespace, &service),
+                    ports: ports(wire),
+                    endpoints,
+                    cluster,
+                }
             }
             NAMESPACE => Self::Namespace,
             POD => Self::Pod(from_value(value)?),
@@ -168,9 +175,9 @@ impl Entry {
         match self {
             Self::Service { service: Service::Cluster { ips, .. }, .. } | Self::Pod(ips) => ips.clone(),
             Self::Slice { endpoints, .. } => endpoints.iter().map(|(ip, ..)| *ip).collect(),
-            Self::Service { service: Service::Headless | Service::External(_), .. } | Self::Namespace | Self::Config(_) => {
-                Vec::new()
-            }
+            Self::Service { service: Service::Headless | Service::External(_), .. }
+            | Self::Namespace
+            | Self::Config(_) => Vec::new(),
         }
     }
 }
@@ -209,7 +216,10 @@ impl Source for Table {
                     for (_, hostname, _) in endpoints.iter().filter(|(of, ..)| *of == ip) {
                         let label = hostname.clone().unwrap_or_else(|| dashed(ip));
                         match (self.entries.get(service.as_str()), cluster) {
-                            (Some(Entry::Service { service: derived, import: Some(import) }), Some(cluster)) => {
+                            (
+                                Some(Entry::Service { service: derived, import: Some(import) }),
+                                Some(cluster),
+                            ) => {
                                 let name = format!("{label}.{cluster}.{}", imported_name(import));
                                 imported.extend((*derived == Service::Headless).then_some(name));
                             }
@@ -232,7 +242,8 @@ mod tests {
     #[test]
     fn a_slice_that_changes_or_goes_leaves_nothing_behind() {
         let (mut table, ip) = (Table::default(), IpAddr::from([10, 0, 0, 1]));
-        let first = br#"["slice/ns/a", ["db", [], [["10.0.0.1", "db-0", true], ["10.0.0.2", null, false]], null]]"#;
+        let first =
+            br#"["slice/ns/a", ["db", [], [["10.0.0.1", "db-0", true], ["10.0.0.2", null, false]], null]]"#;
         table.apply(first).unwrap();
         assert_eq!(table.endpoints("ns", "db").len(), 1);
         assert_eq!(table.names_of(ip), ["db-0.db.ns.svc"]);

@@ -260,7 +260,9 @@ impl Zone {
         let pointers = names
             .iter()
             .filter_map(|text| Name::from_ascii(text).ok())
-            .filter_map(|name| if name.is_fqdn() { Some(name) } else { name.append_domain(&self.domain).ok() })
+            .filter_map(
+                |name| if name.is_fqdn() { Some(name) } else { name.append_domain(&self.domain).ok() },
+            )
             .map(|target| RData::PTR(PTR(target)));
         Some(only(kind == RecordType::PTR, name, pointers.collect()))
     }

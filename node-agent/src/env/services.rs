@@ -13,6 +13,10 @@ const MASTER_NAME: &str = "kubernetes";
 /// The Services that may give variables to a pod of a namespace. A cluster can have thousands of others.
 pub fn visible(all: &Informer<Service>, namespace: &str, links: bool) -> Vec<Arc<Service>> {
     let mut visible = if links { all.in_namespace(namespace) } else { Vec::new() };
+    // Other clusters decide how many derived Services there are, and too many variables keep a container from starting.
+    visible.retain(|service| {
+        client::refs::controller_of(&service.metadata).is_none_or(|owner| owner.kind != "ServiceImport")
+    });
     visible.extend(all.find(MASTER_NAMESPACE, MASTER_NAME));
     visible
 }

@@ -1,1 +1,118 @@
 //! The Multi-Cluster Services API (KEP-1645).
+//!
+//! ```text
+//!   member a                         hub                             every member that has the namespace
+//!   ServiceExport --+                                                +--> ServiceImport
+//!   Service --------+-- exporter --> ExportedService -- importer --> +--> derived Service: the cluster set IP
+//!   EndpointSlices -+                in clusterset-a                 +--> EndpointSlices, for each exporting cluster
+//! ```
+//!
+//! | module | decides |
+//! |---|---|
+//! | `export` | what a member publishes of a Service |
+//! | `merge` | which exports are believed, and what they make together: the oldest wins a conflict |
+//! | `derived` | the local objects of an import |
+//!
+//! Every member merges for itself, with the same result. The endpoints of its own cluster do not pass through the hub, so they stay
+//! current without it. Cluster DNS and the proxies read the derived Service and the slices.
+//!
+//! Of another member's export nothing is believed but ports, policies, and addresses within that member's pod CIDRs. Its age is the hub's
+//! word. Objects without our label are never changed.
+
+mod cache;
+mod derived;
+mod export;
+mod exporter;
+mod importer;
+mod kinds;
+pub mod limits;
+mod merge;
+#[cfg(test)]
+mod tests;
+
+use async_trait::async_trait;
+use client::{
+    Client, Context, Object, PluginError, Rights, refs,
+    typed::{Deletion, resource_of},
+};
+use k8s_openapi::api::{
+    core::v1::{Namespace, Service},
+    discovery::v1::EndpointSlice,
+};
+
+use self::{
+    cache::Cache,
+    kinds::{ExportedService, IMPORTED, ServiceExport, ServiceImport},
+};
+use crate::{HubResource, Member, Part};
+
+/// Exports Services to the cluster set, and imports those of all members.
+pub struct Services;
+
+#[async_trait]
+impl Part for Services {
+    fn name(&self) -> &'static str {
+        "services"
+    }
+
+    fn manifests(&self) -> Vec<&'static str> {
+        vec![include_str!("member.yaml")]
+    }
+
+    fn hub_manifests(&self) -> Vec<&'static str> {
+        vec![include_str!("hub.yaml")]
+    }
+
+    fn rights(&self) -> Rights {
+        let exports = Rights::new().read::<ServiceExport>().status::<ServiceExport>();
+        let imports =
+            Rights::new().read::<ServiceImport>().write::<ServiceImport>().status::<ServiceImport>();
+        let derived = Rights::new()
+            .read::<Service>()
+            .write::<Service>()
+            .read::<EndpointSlice>()
+            .write::<EndpointSlice>();
+        exports.and(imports).and(derived).read::<Namespace>()
+    }
+
+    fn hub_resources(&self) -> Vec<HubResource> {
+        vec![HubResource::published(resource_of::<ExportedService>(), limits::EXPORTS_MAX)]
+    }
+
+    async fn run_member(&self, context: Context, member: Member) -> Result<(), PluginError> {
+        let cache = Cache::new(&context.informers, member);
+        exporter::start(&context, cache.clone());
+        importer::start(&context, cache);
+        Ok(())
+    }
+
+    async fn leave(&self, client: &Client) -> Result<(), PluginError> {
+        delete_imported::<EndpointSlice>(client).await?;
+        delete_imported::<Service>(client).await?;
+        delete_imported::<ServiceImport>(client).await?;
+        exporter::withdraw_conditions(client).await?;
+        Ok(())
+    }
+}
+
+async fn delete_imported<K: Object>(client: &Client) -> Result<(), client::Error> {
+    for object in list::<K>(client, IMPORTED).await? {
+        delete(client, &object).await?;
+    }
+    Ok(())
+}
+
+/// A cluster can leave before its CRDs were installed.
+async fn list<K: Object>(client: &Client, labels: &str) -> Result<Vec<K>, client::Error> {
+    client
+        .list("", labels)
+        .await
+        .or_else(|error| if error.is_not_found() { Ok(Vec::new()) } else { Err(error) })
+}
+
+/// Deletes the object that was seen, unless it is gone.
+async fn delete<K: Object>(client: &Client, object: &K) -> Result<(), client::Error> {
+    let deletion = Deletion::of_uid(refs::uid(object));
+    let deleted = client.delete::<K>(refs::namespace(object), refs::name(object), &deletion).await;
+    deleted.or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
+}

@@ -161,8 +161,7 @@ impl Reader<'_, '_, '_> {
             return Err(Condition::unresolved("InvalidKind", why));
         };
         let protocol = if self.owner.kind == "UDPRoute" { "UDP" } else { "TCP" };
-        let found =
-            self.backends.find(service, PortRef::Number(one.port.unwrap_or_default()), protocol);
+        let found = self.backends.find(service, PortRef::Number(one.port.unwrap_or_default()), protocol);
         Ok((named, found.map_err(not_found)?.into()))
     }
 }

@@ -306,6 +306,26 @@ fn hints_keep_traffic_close_when_every_endpoint_has_them() {
 }
 
 #[test]
+fn a_fallback_slice_gets_traffic_only_while_no_other_endpoint_is_ready() {
+    let mut planner = Planner::new(options());
+    web(&mut planner, json!({}));
+    let labels = json!({"kubernetes.io/service-name": "web", "multicluster.kontiki.io/fallback": "true"});
+    let far = json!({"metadata": {"namespace": "default", "labels": labels},
+        "addressType": "IPv4", "ports": [{"port": 80}], "endpoints": [{"addresses": ["10.9.0.1"]}]});
+    planner.put_slice(&key("far"), Some(&serde_json::from_value(far).unwrap()));
+    for (is_ready, expect) in [(true, "10.244.1.2"), (false, "10.9.0.1")] {
+        put_slice(
+            &mut planner,
+            "web",
+            80,
+            json!([{"addresses": ["10.244.1.2"], "conditions": {"ready": is_ready}}]),
+        );
+        let backs: Vec<_> = planner.desired().endpoints.into_values().map(|(ip, _)| ip.to_string()).collect();
+        assert_eq!(backs, [expect]);
+    }
+}
+
+#[test]
 fn the_internal_policy_local_falls_back_to_no_other_node() {
     let mut planner = Planner::new(options());
     web(&mut planner, json!({"internalTrafficPolicy": "Local"}));

@@ -102,21 +102,30 @@ fn a_service_import_is_a_backend_with_grants_and_policies_of_its_own() {
         let backend = json!({"group": GROUP, "kind": "ServiceImport", "namespace": namespace, "name": name, "port": 80});
         object(path, rules(json!([at(&format!("/{path}"), json!({"backendRefs": [backend]}))])))
     };
-    let mut objects = web(vec![to("own", "ns", "all-b"), to("missing", "ns", "b"), to("theirs", "other", "all-c")]);
+    let mut objects =
+        web(vec![to("own", "ns", "all-b"), to("missing", "ns", "b"), to("theirs", "other", "all-c")]);
     let (planned, statuses) = plan(&objects);
     assert_eq!(["/own", "/missing", "/theirs"].map(|path| get(&planned, 80, path)), ["b", "500", "500"]);
     assert_eq!(statuses.of_route("missing"), ["!ResolvedRefs:BackendNotFound"]);
     let from = json!({"group": kinds::GROUP, "kind": "HTTPRoute", "namespace": "ns"});
-    for (group, kind, expect) in [(GROUP, "ServiceImport", "c"), ("", "ServiceImport", "500"), ("", "Service", "500")] {
-        objects.grants = vec![object("other/grant", json!({"from": [from], "to": [{"group": group, "kind": kind}]}))];
+    for (group, kind, expect) in
+        [(GROUP, "ServiceImport", "c"), ("", "ServiceImport", "500"), ("", "Service", "500")]
+    {
+        objects.grants =
+            vec![object("other/grant", json!({"from": [from], "to": [{"group": group, "kind": kind}]}))];
         assert_eq!(get(&plan(&objects).0, 80, "/theirs"), expect, "{group} {kind}");
     }
     for (group, kind, has_tls) in [(GROUP, "ServiceImport", true), ("", "Service", false)] {
         let validation = json!({"hostname": "a.io", "caCertificateRefs": [{"group": "", "kind": "ConfigMap", "name": "ca"}]});
         let targets = json!([{"group": group, "kind": kind, "name": "all-b"}]);
-        objects.backend_tls_policies = vec![object("policy", json!({"targetRefs": targets, "validation": validation}))];
+        objects.backend_tls_policies =
+            vec![object("policy", json!({"targetRefs": targets, "validation": validation}))];
         let planned = plan(&objects).0;
-        assert_eq!(fixtures::rule(&planned, 80, "/own").unwrap().backends.0[0].1.tls.is_some(), has_tls, "{kind}");
+        assert_eq!(
+            fixtures::rule(&planned, 80, "/own").unwrap().backends.0[0].1.tls.is_some(),
+            has_tls,
+            "{kind}"
+        );
     }
 }
 

@@ -134,6 +134,8 @@ struct Endpoint {
     ready: bool,
     serving_while_terminating: bool,
     local: bool,
+    /// It is in another cluster, and its Service prefers near endpoints.
+    is_fallback: bool,
     /// What its hints say about this node; none without hints for nodes.
     for_this_node: Option<bool>,
     /// The zones that its hints name.
@@ -293,6 +295,7 @@ impl Planner {
             let protocol = Protocol::read(port.protocol.as_deref())?;
             Some(((port.name.clone().unwrap_or_default(), protocol), u16::try_from(port.port?).ok()?))
         });
+        let is_fallback = labels.contains_key("multicluster.kontiki.io/fallback");
         let endpoints = slice.endpoints.iter().flatten().flat_map(|endpoint| {
             let conditions = endpoint.conditions.clone().unwrap_or_default();
             let terminating = conditions.terminating.unwrap_or(false);
@@ -311,6 +314,7 @@ impl Planner {
                     ready: conditions.ready.unwrap_or(true),
                     serving_while_terminating: terminating && conditions.serving.unwrap_or(false),
                     local,
+                    is_fallback,
                 })
             })
         });
@@ -346,6 +350,9 @@ impl Planner {
         }
         if usable.iter().any(|(endpoint, _)| endpoint.ready) {
             usable.retain(|(endpoint, _)| endpoint.ready);
+            if usable.iter().any(|(endpoint, _)| !endpoint.is_fallback) {
+                usable.retain(|(endpoint, _)| !endpoint.is_fallback);
+            }
             if !local_only {
                 self.follow_hints(&mut usable);
             }

@@ -1,0 +1,154 @@
+//! Publishes the exports of this cluster at the hub, and writes their conditions.
+
+use async_trait::async_trait;
+use client::{
+    Client, Context, Error, ObjectKey, Queue, clock,
+    driver::{After, Reconcile},
+    error::chain,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use super::{
+    cache::Cache,
+    delete,
+    derived::LocalExport,
+    export,
+    kinds::{ExportedService, ExportedSpec, ServiceExport, Verdict},
+    limits, list, merge,
+};
+use crate::Cluster;
+
+struct Exporter {
+    client: Client,
+    cache: Cache,
+}
+
+pub fn start(context: &Context, cache: Cache) {
+    let queue = Queue::default();
+    cache.follow(context, &queue, &cache.exports);
+    // An export waits for the profile of this cluster, which says what its pod CIDRs are.
+    let (exports, queued, own) = (cache.exports.clone(), queue.clone(), cache.member.name.clone());
+    cache.member.clusters.on_change(move |name| {
+        if name == own {
+            exports.list().iter().for_each(|export| queued.add(ObjectKey::of(&export.metadata)));
+        }
+    });
+    context.drive("service-export", Exporter { client: context.client.clone(), cache }, queue);
+}
+
+/// After the cluster has left the set, no export is ready or in conflict.
+pub async fn withdraw_conditions(client: &Client) -> Result<(), Error> {
+    for export in list::<ServiceExport>(client, "").await? {
+        let left = Verdict::new(false, "Pending", "the cluster is in no cluster set");
+        write_conditions(client, &export, [Change::Keep, Change::Set(left), Change::Remove]).await?;
+    }
+    Ok(())
+}
+
+#[async_trait]
+impl Reconcile for Exporter {
+    type Key = ObjectKey;
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        let Some((export, local)) = self.cache.exports.get(key).zip(self.cache.local(key)) else {
+            return self.publish(key, None).await.map(|()| After::Change);
+        };
+        let local = match local {
+            Ok(local) => local,
+            Err(invalid) => {
+                let ready = Verdict::new(false, "Failed", "the export is not valid");
+                let changes = [Change::Set(invalid), Change::Set(ready), Change::Remove];
+                write_conditions(&self.client, &export, changes).await?;
+                return self.publish(key, None).await.map(|()| After::Change);
+            }
+        };
+        let valid = Change::Set(Verdict::new(true, "Valid", "the Service can be exported"));
+        let own = self.cache.member.clusters.get(&self.cache.member.name);
+        let Some((own, ranked)) = own.zip(self.cache.ranked(key)) else {
+            // After a restart without the hub, what was exported still is.
+            let is_new =
+                export.status.conditions.iter().all(|one| one.type_ != "Ready" || one.status != "True");
+            let pending = Verdict::new(false, "Pending", "waiting for the hub");
+            let ready = if is_new { Change::Set(pending) } else { Change::Keep };
+            return write_conditions(&self.client, &export, [valid, ready, Change::Keep])
+                .await
+                .map(|()| After::Change);
+        };
+        let (spec, exported) = plan(&export, local, &own);
+        let published = self.publish(key, Some(spec)).await;
+        let ready = match &published {
+            Ok(()) => exported,
+            Err(error) if error.is_conflict() || error.is_already_exists() => {
+                return Ok(After::Delay(limits::STALE_CACHE_RETRY));
+            }
+            Err(error) => Verdict::new(false, "Failed", chain(error)),
+        };
+        let is_ranked = ranked.iter().any(|one| one.cluster.name == own.name);
+        let conflict = if is_ranked { Change::Set(merge::conflict(&ranked)) } else { Change::Remove };
+        write_conditions(&self.client, &export, [valid, Change::Set(ready), conflict]).await?;
+        published.map(|()| After::Change)
+    }
+}
+
+impl Exporter {
+    /// Makes the hub have this for the Service.
+    async fn publish(&self, key: &ObjectKey, spec: Option<ExportedSpec>) -> Result<(), Error> {
+        let (member, name) = (&self.cache.member, ExportedService::name_for(key));
+        let existing = self.cache.published.find(&member.namespace, &name);
+        let write = Box::pin(async {
+            match (existing, spec) {
+                (None, None) => Ok(()),
+                (Some(existing), None) => delete(&member.hub, &*existing).await,
+                (Some(existing), Some(spec)) if existing.spec == spec => Ok(()),
+                (Some(existing), Some(spec)) => {
+                    let metadata = existing.metadata.clone();
+                    member.hub.update(&ExportedService { metadata, spec }).await.map(drop)
+                }
+                (None, Some(spec)) => {
+                    let (namespace, name) = (Some(member.namespace.clone()), Some(name.clone()));
+                    let metadata = ObjectMeta { namespace, name, ..ObjectMeta::default() };
+                    member.hub.create(&ExportedService { metadata, spec }).await.map(drop)
+                }
+            }
+        });
+        let written = tokio::time::timeout(limits::HUB_WRITE_TIMEOUT, write).await;
+        written.unwrap_or_else(|_| Err(Error::internal("export", key.to_string(), "the hub does not answer")))
+    }
+}
+
+/// What to publish, and the condition `Ready` once that is done.
+fn plan(export: &ServiceExport, local: LocalExport, own: &Cluster) -> (ExportedSpec, Verdict) {
+    let ((slices, left_out), exported) = (export::slices(own, &local.slices), merge::allowed(&export.spec));
+    let mut message = "the Service is exported".to_owned();
+    if left_out > 0 {
+        message += &format!(", without {left_out} endpoints that are outside the pod CIDRs or too many");
+    }
+    if exported != export.spec {
+        message += ", without labels or annotations that are reserved, malformed or too many";
+    }
+    (ExportedSpec { service: local.spec, exported, slices }, Verdict::new(true, "Exported", message))
+}
+
+/// What becomes of a condition.
+enum Change {
+    Keep,
+    Set(Verdict),
+    Remove,
+}
+
+/// Writes `Valid`, `Ready` and `Conflict`.
+async fn write_conditions(client: &Client, seen: &ServiceExport, changes: [Change; 3]) -> Result<(), Error> {
+    let mut export = seen.clone();
+    let conditions = &mut export.status.conditions;
+    for (type_, change) in ["Valid", "Ready", "Conflict"].into_iter().zip(changes) {
+        match change {
+            Change::Keep => {}
+            Change::Set(verdict) => verdict.record(conditions, type_, &seen.metadata, clock::time()),
+            Change::Remove => conditions.retain(|one| one.type_ != type_),
+        }
+    }
+    if export.status.conditions != seen.status.conditions {
+        client.update_status(&export).await?;
+    }
+    Ok(())
+}
