@@ -110,9 +110,10 @@ pub async fn public_key(file: &Path) -> Result<String> {
 }
 
 /// What the device `base` is called in the network namespace of this thread. `wireguard-go` has a control socket for each name, in a
-/// directory that all namespaces of a machine share. So outside the namespace of process 1 the name ends in the namespace's number.
+/// directory that all namespaces of a machine share. So outside the namespace of process 1 the name ends in a number of the namespace.
 pub fn device_name(base: &str) -> String {
-    let inode = |process: &str| std::fs::metadata(format!("/proc/{process}/ns/net")).map(|file| file.ino());
+    // Each namespace has an inode of its own for this file. Unlike `ns/net`, it can be read without the right to trace the process.
+    let inode = |process: &str| std::fs::metadata(format!("/proc/{process}/net/dev")).map(|file| file.ino());
     match (inode("thread-self"), inode("1")) {
         (Ok(own), Ok(first)) if own != first => format!("{base}{:05x}", own & 0xf_ffff),
         _ => base.to_owned(),
