@@ -20,6 +20,7 @@ mod model;
 mod plain;
 mod progress;
 mod queues;
+mod retention;
 mod rotation;
 mod scripts;
 mod single;

@@ -1,0 +1,389 @@
+//! Retention by prefix, authors and purges: compared with a store that forgets nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raft::StateMachine;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use store::auth::Caller;
+use store::backup::restore::{self, Moment};
+use store::engine::{Engine, memory::MemoryEngine, rocks::RocksEngine};
+use store::level::Level;
+use store::machine::{GcStep, command::Command};
+use store::mvcc::retention::Plan;
+use store::mvcc::{Failure, layout};
+use store::{Handle, Options, Seams, Server};
+use store_client::memory::MemoryKv;
+use store_client::past::{Author, Changes, Past, Record, Retention, Rule};
+use store_client::testing::{DEADLINE, list, put};
+use store_client::{Error, KeyRange, Kv, Op, Range, Revision, Txn};
+
+use crate::cluster::wait_for;
+use crate::local::Local;
+use crate::single::{quick, restart_with};
+
+const KEYS: [&str; 8] = ["a", "a/1", "a/x/1", "a/x/2", "a/y/1", "b/1", "b/x/1", "c"];
+const PREFIXES: [&str; 6] = ["", "a", "a/", "a/x/", "b/", "c"];
+
+fn retention(rules: &[(&str, u64)]) -> Retention {
+    let rules = rules.iter().map(|&(prefix, seconds)| Rule { prefix: prefix.to_owned(), seconds });
+    Retention { rules: rules.collect(), ..Retention::default() }
+}
+
+/// A plan for a store that makes one revision each second, and whose window is over.
+fn plan(local: &Local, retention: &Retention) -> Plan {
+    let newest = local.machine.revisions().current;
+    let ago = retention.rules.iter().map(|rule| (rule.seconds, (newest - rule.seconds as i64).max(0)));
+    Plan { retention: retention.clone(), revisions_ago: ago.collect(), ..Plan::uniform(i64::MAX) }
+}
+
+fn retaining(engine: Arc<dyn Engine>) -> Local {
+    let local = Local::new(engine);
+    local.run(Command::RaiseLevel(Level::RETENTION)).unwrap();
+    local
+}
+
+fn of(success: Vec<Op>) -> Txn {
+    Txn { success, ..Txn::default() }
+}
+
+fn write(local: &Local, key: &str, value: impl Into<Bytes>) -> i64 {
+    local.run(Command::Txn(of(vec![Op::put(key.to_owned(), value)]))).unwrap();
+    local.machine.revisions().current
+}
+
+/// Compacts everything, and removes what is not to be kept.
+fn collect(local: &Local, retention: &Retention) {
+    let revisions = local.machine.revisions();
+    if revisions.compacted < revisions.current {
+        local.run(Command::Compact(Revision(revisions.current))).unwrap();
+    }
+    while local.machine.gc().step_by(&plan(local, retention)).unwrap() == GcStep::More {}
+}
+
+fn floor(local: &Local, prefix: &'static str) -> i64 {
+    local.machine.oldest_of(&KeyRange::prefix(prefix)).all.0
+}
+
+fn at(keys: KeyRange, revision: i64) -> Range {
+    Range { revision: Revision(revision), limit: usize::MAX, ..Range::new(keys) }
+}
+
+fn all_changes(local: &Local, keys: &KeyRange, limit: usize) -> Vec<Record> {
+    let mut asked = Changes { keys: keys.clone(), after: Revision(0), until: Revision(0), limit };
+    let mut records = Vec::new();
+    loop {
+        let page = local.machine.past_changes(&Caller::Trusted, &asked).unwrap();
+        records.extend(page.records);
+        let Some(next) = page.next else { return records };
+        assert!(asked.until.0 == 0 || next < asked.until, "each page gets further");
+        asked.until = next;
+    }
+}
+
+fn entries(engine: &dyn Engine, table: u8) -> usize {
+    let (reader, (lower, upper)) = (engine.reader(), layout::table(table));
+    let mut cursor = reader.cursor(&lower, &upper);
+    cursor.seek(&lower).unwrap();
+    let mut count = 0;
+    while cursor.entry().is_some() {
+        count += 1;
+        cursor.next().unwrap();
+    }
+    count
+}
+
+fn random_retention(chance: &mut StdRng) -> Retention {
+    let count = chance.random_range(0..4);
+    let rules: Vec<_> = (0..count)
+        .map(|_| (*PREFIXES.choose(chance).unwrap(), *[0, 5, 20, 1000].choose(chance).unwrap()))
+        .collect();
+    let bytes_max = *[300, 1500, u64::MAX, u64::MAX].choose(chance).unwrap();
+    Retention { bytes_max, group_depth: chance.random_range(0..3), ..retention(&rules) }
+}
+
+fn random_txn(chance: &mut StdRng) -> Txn {
+    let keys: Vec<&'static str> = KEYS.choose_multiple(chance, 2).copied().collect();
+    let value = chance.random_range(0..1000).to_string();
+    of(match chance.random_range(0..10) {
+        0 | 1 => vec![Op::delete(keys[0])],
+        2 => vec![Op::Delete { keys: KeyRange::prefix(*PREFIXES.choose(chance).unwrap()), prev_kv: false }],
+        3 => vec![Op::put(keys[0], value), Op::delete(keys[1])],
+        4 => vec![Op::put(keys[0], value.clone()), Op::put(keys[1], value)],
+        _ => vec![Op::put(keys[0], value)],
+    })
+}
+
+/// Every revision of every range is either refused or what the model has, and so are the changes.
+async fn compare(local: &Local, model: &MemoryKv, context: &str) {
+    let ranges = PREFIXES.map(KeyRange::prefix).into_iter().chain(KEYS.map(|key| KeyRange::Key(key.into())));
+    for keys in ranges {
+        let oldest = local.machine.oldest_of(&keys).all;
+        for revision in 1..=model.revision().0 {
+            let range = at(keys.clone(), revision);
+            match local.machine.past_page(&Caller::Trusted, &range) {
+                Ok(found) => {
+                    assert_eq!(found.kvs, model.range(range).await.unwrap().kvs, "{context}: {keys:?} at {revision}");
+                }
+                Err(Failure::Refused(Error::Compacted { oldest: named })) => {
+                    assert!(revision < oldest.0 && named == oldest, "{context}: {keys:?} at {revision}");
+                }
+                Err(other) => panic!("{context}: {other:?}"),
+            }
+        }
+        let asked = Changes { keys: keys.clone(), after: Revision(0), until: Revision(0), limit: 0 };
+        let mut expected = model.changes(asked).await.unwrap().records;
+        expected.retain(|record| record.revision > local.machine.oldest_of(&KeyRange::Key(record.key.clone())).all);
+        assert_eq!(all_changes(local, &keys, 3), expected, "{context}: changes of {keys:?}");
+    }
+}
+
+async fn run_against_the_model(seed: u64) {
+    let context = format!("replay with seed {seed}");
+    let mut chance = StdRng::seed_from_u64(seed);
+    let scratch = tempfile::tempdir().unwrap();
+    let (engine, model) = (Arc::new(MemoryEngine::new()), MemoryKv::new());
+    let (mut local, twin) = (retaining(engine.clone()), retaining(Arc::new(MemoryEngine::new())));
+    let mut retention = random_retention(&mut chance);
+    for round in 0..12_u64 {
+        for number in 0..chance.random_range(1..12) {
+            let (txn, author) = (random_txn(&mut chance), Author { unix_us: round * 100 + number, name: "ann".into() });
+            let command = if chance.random_bool(0.7) {
+                model.txn_by(txn.clone(), author.clone()).await.unwrap();
+                Command::TxnBy(txn, author)
+            } else {
+                model.txn(txn.clone()).await.unwrap();
+                Command::Txn(txn)
+            };
+            local.run(command.clone()).unwrap();
+            twin.run(command).unwrap();
+        }
+        let revisions = local.machine.revisions();
+        if revisions.compacted < revisions.current {
+            let compact = Command::Compact(Revision(chance.random_range(revisions.compacted + 1..=revisions.current)));
+            local.run(compact.clone()).unwrap();
+            twin.run(compact).unwrap();
+        }
+        assert!(engine.flush().unwrap());
+        let floors = |local: &Local| KEYS.map(|key| local.machine.oldest_of(&KeyRange::Key(key.into())).all.0);
+        let before = floors(&local);
+        let steps = chance.random_range(0..8);
+        let is_done = (0..steps).any(|_| local.machine.gc().step_by(&plan(&local, &retention)).unwrap() == GcStep::Done);
+        for ((key, before), after) in KEYS.iter().zip(before).zip(floors(&local)) {
+            let seconds = retention.rule_of(key.as_bytes()).map_or(0, |rule| rule.seconds as i64);
+            let due = (revisions.current - seconds).min(local.machine.revisions().compacted).max(before);
+            assert!(after >= before && (!is_done || after >= due), "{context}: {key} is kept too long");
+            assert!(retention.bytes_max < u64::MAX || after <= due, "{context}: {key} is removed too early");
+        }
+        match chance.random_range(0..6) {
+            0 => {
+                engine.crash_after(|batches| chance.random_range(0..=batches));
+                (local, retention) = (local.reopen(), random_retention(&mut chance));
+            }
+            1 => {
+                let (image, kept) = (scratch.path().join(round.to_string()), floors(&local));
+                local.machine.checkpoint(&image).unwrap();
+                while local.machine.gc().step(i64::MAX).unwrap() == GcStep::More {}
+                local.machine.restore(&image).unwrap();
+                assert_eq!(floors(&local), kept, "{context}: an image has the floors");
+            }
+            _ => {}
+        }
+        compare(&local, &model, &context).await;
+        let hash = |local: &Local| local.machine.hash(Revision(0)).unwrap();
+        assert_eq!(hash(&local), hash(&twin), "{context}: S5");
+    }
+    write(&local, "last", "");
+    collect(&local, &Retention::default());
+    let left = (entries(engine.as_ref(), layout::VERSIONS), entries(engine.as_ref(), layout::LOG));
+    assert_eq!(left, (list(&model, "", 0).await.len() + 1, 1), "{context}: without rules nothing stays behind");
+}
+
+#[tokio::test]
+async fn what_is_kept_agrees_with_the_model_through_crashes_images_and_changed_rules() {
+    for seed in store_client::testing::seeds(60) {
+        run_against_the_model(seed).await;
+    }
+}
+
+#[test]
+fn a_flood_shortens_the_past_of_its_own_group() {
+    let engine = Arc::new(MemoryEngine::new());
+    let mut local = retaining(engine.clone());
+    let retention = Retention { bytes_max: 200_000, group_depth: 2, ..retention(&[("r/", 1_000_000)]) };
+    for round in 0..4 {
+        for _ in 0..10 {
+            write(&local, "r/quiet/k", vec![7; 1000]);
+        }
+        for _ in 0..1500 {
+            write(&local, "r/loud/k", vec![7; 1000]);
+        }
+        collect(&local, &retention);
+        let kept = local.machine.revisions().current - floor(&local, "r/loud/");
+        assert_eq!(floor(&local, "r/quiet/"), 1);
+        assert!((140..190).contains(&kept), "what the budget leaves: {kept}");
+        assert!(entries(engine.as_ref(), layout::VERSIONS) < 195);
+        if round == 1 {
+            local = local.reopen();
+        }
+    }
+    assert_eq!(all_changes(&local, &KeyRange::prefix("r/quiet/"), 7).len(), 40);
+    collect(&local, &Retention { bytes_max: 20_000, ..retention });
+    let changes = ["r/quiet/", "r/loud/"].map(|prefix| all_changes(&local, &KeyRange::prefix(prefix), 0).len());
+    assert!(changes.iter().all(|count| (7..=11).contains(count)), "a small budget is shared: {changes:?}");
+}
+
+#[test]
+fn a_page_of_changes_ends_where_the_log_has_much_of_other_keys() {
+    let local = retaining(Arc::new(MemoryEngine::new()));
+    let rare = write(&local, "rare", "");
+    let long = "k".repeat(60_000);
+    for _ in 0..500 {
+        write(&local, &long, "");
+    }
+    let first = |keys| {
+        let asked = Changes { keys, after: Revision(0), until: Revision(0), limit: 10 };
+        let page = local.machine.past_changes(&Caller::Trusted, &asked).unwrap();
+        (page.records.len(), page.next.is_some())
+    };
+    assert_eq!(first(KeyRange::prefix("r")), (0, true), "S8");
+    assert_eq!(first(KeyRange::Key("rare".into())), (1, false), "one key is found by its versions");
+    assert_eq!(all_changes(&local, &KeyRange::prefix("r"), 10)[0].revision.0, rare);
+}
+
+#[test]
+fn a_time_finds_its_revision_between_the_notes_of_the_leader() {
+    let local = retaining(Arc::new(MemoryEngine::new()));
+    let mut times = BTreeMap::new();
+    for second in 100..110 {
+        for micros in [100, 200, 500_000] {
+            let author = Author { unix_us: second * 1_000_000 + micros, name: Bytes::new() };
+            local.run(Command::TxnBy(of(vec![Op::put("k", "")]), author.clone())).unwrap();
+            times.insert(author.unix_us, Revision(local.machine.revisions().current));
+        }
+        // The leader read its clock before the last of them was applied.
+        local.run(Command::RecordTime { unix_ms: second * 1000 + 499 }).unwrap();
+    }
+    let mut before = None;
+    for (time, revision) in times {
+        assert_eq!(local.machine.exact_revision_at(time - 1).unwrap(), before);
+        assert_eq!(local.machine.exact_revision_at(time).unwrap(), Some(revision));
+        assert_eq!(local.machine.time_of(revision).unwrap(), Some(time));
+        before = Some(revision);
+    }
+    let nameless = Revision(write(&local, "k", ""));
+    assert_eq!(local.machine.time_of(nameless).unwrap(), None);
+    local.run(Command::RecordTime { unix_ms: 200_000 }).unwrap();
+    assert_eq!(local.machine.time_of(nameless).unwrap(), Some(200_000_000));
+    assert_eq!(local.machine.exact_revision_at(199_000_000).unwrap(), before);
+    assert_eq!(local.machine.exact_revision_at(200_000_000).unwrap(), Some(nameless));
+}
+
+#[test]
+fn a_purge_erases_the_old_values_of_one_key_once_it_is_compacted() {
+    let scratch = tempfile::tempdir().unwrap();
+    let engine = Arc::new(RocksEngine::open(scratch.path()).unwrap());
+    let local = retaining(engine.clone());
+    let retention = Retention { purge_prefix: Some("purged:".to_owned()), ..retention(&[("", 1000)]) };
+    let written = [("s", 5000), ("s2", 3), ("s", 4), ("s2", 5), ("s", 6), ("purged:s", 0), ("s", 7)];
+    let revisions = written.map(|(key, bytes)| write(&local, key, vec![7; bytes]));
+    let values = |local: &Local| {
+        let found = written.iter().zip(revisions).map(|((key, _), revision)| {
+            let page = local.machine.past_page(&Caller::Trusted, &at(KeyRange::Key((*key).into()), revision));
+            page.map(|page| (page.kvs[0].version, page.kvs[0].value.len())).unwrap()
+        });
+        found.collect::<Vec<_>>()
+    };
+    let before = values(&local);
+    local.run(Command::Compact(Revision(revisions[4]))).unwrap();
+    while local.machine.gc().step_by(&plan(&local, &retention)).unwrap() == GcStep::More {}
+    assert_eq!(values(&local), before, "not while a watch may need them");
+    local.run(Command::Compact(Revision(revisions[5]))).unwrap();
+    let hash = local.machine.hash(Revision(0)).unwrap();
+    while local.machine.gc().step_by(&plan(&local, &retention)).unwrap() == GcStep::More {}
+    assert_eq!(local.machine.hash(Revision(0)).unwrap(), hash, "S5");
+    let local = local.reopen();
+    collect(&local, &retention);
+    assert_eq!(values(&local), [(0, 0), (1, 3), (0, 0), (2, 5), (3, 6), (1, 0), (4, 7)]);
+    assert_eq!(all_changes(&local, &KeyRange::Key("s".into()), 0).len(), 4);
+    assert_eq!(engine.reader().verify(b"", 0).unwrap(), None, "no long value is left");
+    collect(&local, &Retention::default());
+    assert_eq!(entries(engine.as_ref(), layout::VERSIONS), 3);
+}
+
+#[test]
+fn below_their_level_rules_keep_nothing() {
+    let local = Local::new(Arc::new(MemoryEngine::new()));
+    local.run(Command::RaiseLevel(Level(Level::RETENTION.0 - 1))).unwrap();
+    let retention = retention(&[("a", 1000)]);
+    write(&local, "a", "1");
+    let newest = write(&local, "a", "2");
+    collect(&local, &retention);
+    assert_eq!(floor(&local, "a"), newest);
+    local.run(Command::RaiseLevel(Level::RETENTION)).unwrap();
+    let later = write(&local, "a", "3");
+    collect(&local, &retention);
+    assert_eq!((floor(&local, "a"), floor(&local, "b")), (newest, later));
+}
+
+async fn put_by_ann(kv: &Handle, key: &'static str, value: &'static str) -> Revision {
+    let author = Author { unix_us: 1, name: "ann".into() };
+    kv.txn_by(of(vec![Op::put(key, value)]), author).await.unwrap().revision
+}
+
+async fn authors(kv: &Handle, key: &'static str) -> Vec<Option<Bytes>> {
+    let asked = Changes { keys: KeyRange::Key(key.into()), after: Revision(0), until: Revision(0), limit: 0 };
+    let records = kv.past().unwrap().changes(asked).await.unwrap().records;
+    records.into_iter().map(|record| record.author.map(|author| author.name)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn below_their_level_authors_are_not_recorded() {
+    let seams = Seams { level: Some(Level(Level::RETENTION.0 - 1)), ..Seams::default() };
+    let server = restart_with(quick(Options::in_memory()), seams).await;
+    put_by_ann(&server.handle(), "k", "1").await;
+    assert_eq!(authors(&server.handle(), "k").await, [None]);
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_keeps_a_prefix_beyond_its_window_and_a_restore_goes_to_the_highest_floor() {
+    let scratch = tempfile::tempdir().unwrap();
+    let history_retention = retention(&[("kept/", 3600)]);
+    let options = quick(Options::single(scratch.path().join("old")));
+    let server = Server::start(Options { history_window_s: 1, history_retention, ..options }).await.unwrap();
+    let kv = server.handle();
+    wait_for("the level", || (kv.level() >= Level::RETENTION).then_some(())).await;
+    put(&kv, "brief", "1").await;
+    let old = put_by_ann(&kv, "kept/k", "1").await;
+    put_by_ann(&kv, "kept/k", "2").await;
+    let newest = put(&kv, "brief", "2").await;
+    let until = tokio::time::Instant::now() + DEADLINE;
+    while kv.oldest(KeyRange::prefix("")).await.unwrap().all < newest {
+        assert!(tokio::time::Instant::now() < until, "the window does not end");
+        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    }
+    assert_eq!(kv.page_at(at(KeyRange::prefix("kept/"), old.0)).await.unwrap().kvs[0].value, "1");
+    assert_eq!(authors(&kv, "kept/k").await, [Some("ann".into()), Some("ann".into())]);
+    for refused in [kv.page_at(at(KeyRange::prefix(""), old.0)).await, kv.range(at(KeyRange::prefix("kept/"), old.0)).await] {
+        assert!(matches!(refused, Err(Error::Compacted { oldest }) if oldest == newest), "{refused:?}");
+    }
+
+    let image = scratch.path().join("image");
+    crate::backup::save(&kv, &image).await;
+    server.stop().await.unwrap();
+    let target = scratch.path().join("new");
+    let plan = crate::backup::plan(&image, target.clone());
+    let partial = restore::run(&restore::Plan { moment: Moment::Revision(old.0), ..plan.clone() });
+    assert!(partial.is_err(), "the image has only some of the keys of then");
+    restore::run(&restore::Plan { bump: 0, ..plan }).unwrap();
+    let options = Options { history_retention: retention(&[("kept/", 3600)]), ..quick(Options::single(&target)) };
+    let server = Server::start(options).await.unwrap();
+    let kv = server.handle();
+    assert_eq!(kv.page_at(at(KeyRange::prefix("kept/"), old.0)).await.unwrap().kvs[0].value, "1");
+    assert_eq!(kv.oldest(KeyRange::prefix("brief")).await.unwrap().all, newest);
+    server.stop().await.unwrap();
+}
