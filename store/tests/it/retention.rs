@@ -126,7 +126,11 @@ async fn compare(local: &Local, model: &MemoryKv, context: &str) {
             let range = at(keys.clone(), revision);
             match local.machine.past_page(&Caller::Trusted, &range) {
                 Ok(found) => {
-                    assert_eq!(found.kvs, model.range(range).await.unwrap().kvs, "{context}: {keys:?} at {revision}");
+                    assert_eq!(
+                        found.kvs,
+                        model.range(range).await.unwrap().kvs,
+                        "{context}: {keys:?} at {revision}"
+                    );
                 }
                 Err(Failure::Refused(Error::Compacted { oldest: named })) => {
                     assert!(revision < oldest.0 && named == oldest, "{context}: {keys:?} at {revision}");
@@ -136,7 +140,9 @@ async fn compare(local: &Local, model: &MemoryKv, context: &str) {
         }
         let asked = Changes { keys: keys.clone(), after: Revision(0), until: Revision(0), limit: 0 };
         let mut expected = model.changes(asked).await.unwrap().records;
-        expected.retain(|record| record.revision > local.machine.oldest_of(&KeyRange::Key(record.key.clone())).all);
+        expected.retain(|record| {
+            record.revision > local.machine.oldest_of(&KeyRange::Key(record.key.clone())).all
+        });
         assert_eq!(all_changes(local, &keys, 3), expected, "{context}: changes of {keys:?}");
     }
 }
@@ -150,7 +156,8 @@ async fn run_against_the_model(seed: u64) {
     let mut retention = random_retention(&mut chance);
     for round in 0..12_u64 {
         for number in 0..chance.random_range(1..12) {
-            let (txn, author) = (random_txn(&mut chance), Author { unix_us: round * 100 + number, name: "ann".into() });
+            let (txn, author) =
+                (random_txn(&mut chance), Author { unix_us: round * 100 + number, name: "ann".into() });
             let command = if chance.random_bool(0.7) {
                 model.txn_by(txn.clone(), author.clone()).await.unwrap();
                 Command::TxnBy(txn, author)
@@ -163,15 +170,18 @@ async fn run_against_the_model(seed: u64) {
         }
         let revisions = local.machine.revisions();
         if revisions.compacted < revisions.current {
-            let compact = Command::Compact(Revision(chance.random_range(revisions.compacted + 1..=revisions.current)));
+            let compact =
+                Command::Compact(Revision(chance.random_range(revisions.compacted + 1..=revisions.current)));
             local.run(compact.clone()).unwrap();
             twin.run(compact).unwrap();
         }
         assert!(engine.flush().unwrap());
-        let floors = |local: &Local| KEYS.map(|key| local.machine.oldest_of(&KeyRange::Key(key.into())).all.0);
+        let floors =
+            |local: &Local| KEYS.map(|key| local.machine.oldest_of(&KeyRange::Key(key.into())).all.0);
         let before = floors(&local);
         let steps = chance.random_range(0..8);
-        let is_done = (0..steps).any(|_| local.machine.gc().step_by(&plan(&local, &retention)).unwrap() == GcStep::Done);
+        let is_done = (0..steps)
+            .any(|_| local.machine.gc().step_by(&plan(&local, &retention)).unwrap() == GcStep::Done);
         for ((key, before), after) in KEYS.iter().zip(before).zip(floors(&local)) {
             let seconds = retention.rule_of(key.as_bytes()).map_or(0, |rule| rule.seconds as i64);
             let due = (revisions.current - seconds).min(local.machine.revisions().compacted).max(before);
@@ -199,7 +209,11 @@ async fn run_against_the_model(seed: u64) {
     write(&local, "last", "");
     collect(&local, &Retention::default());
     let left = (entries(engine.as_ref(), layout::VERSIONS), entries(engine.as_ref(), layout::LOG));
-    assert_eq!(left, (list(&model, "", 0).await.len() + 1, 1), "{context}: without rules nothing stays behind");
+    assert_eq!(
+        left,
+        (list(&model, "", 0).await.len() + 1, 1),
+        "{context}: without rules nothing stays behind"
+    );
 }
 
 #[tokio::test]
@@ -232,7 +246,8 @@ fn a_flood_shortens_the_past_of_its_own_group() {
     }
     assert_eq!(all_changes(&local, &KeyRange::prefix("r/quiet/"), 7).len(), 40);
     collect(&local, &Retention { bytes_max: 20_000, ..retention });
-    let changes = ["r/quiet/", "r/loud/"].map(|prefix| all_changes(&local, &KeyRange::prefix(prefix), 0).len());
+    let changes =
+        ["r/quiet/", "r/loud/"].map(|prefix| all_changes(&local, &KeyRange::prefix(prefix), 0).len());
     assert!(changes.iter().all(|count| (7..=11).contains(count)), "a small budget is shared: {changes:?}");
 }
 
@@ -368,7 +383,10 @@ async fn a_member_keeps_a_prefix_beyond_its_window_and_a_restore_goes_to_the_hig
     }
     assert_eq!(kv.page_at(at(KeyRange::prefix("kept/"), old.0)).await.unwrap().kvs[0].value, "1");
     assert_eq!(authors(&kv, "kept/k").await, [Some("ann".into()), Some("ann".into())]);
-    for refused in [kv.page_at(at(KeyRange::prefix(""), old.0)).await, kv.range(at(KeyRange::prefix("kept/"), old.0)).await] {
+    for refused in [
+        kv.page_at(at(KeyRange::prefix(""), old.0)).await,
+        kv.range(at(KeyRange::prefix("kept/"), old.0)).await,
+    ] {
         assert!(matches!(refused, Err(Error::Compacted { oldest }) if oldest == newest), "{refused:?}");
     }
 
@@ -380,7 +398,8 @@ async fn a_member_keeps_a_prefix_beyond_its_window_and_a_restore_goes_to_the_hig
     let partial = restore::run(&restore::Plan { moment: Moment::Revision(old.0), ..plan.clone() });
     assert!(partial.is_err(), "the image has only some of the keys of then");
     restore::run(&restore::Plan { bump: 0, ..plan }).unwrap();
-    let options = Options { history_retention: retention(&[("kept/", 3600)]), ..quick(Options::single(&target)) };
+    let options =
+        Options { history_retention: retention(&[("kept/", 3600)]), ..quick(Options::single(&target)) };
     let server = Server::start(options).await.unwrap();
     let kv = server.handle();
     assert_eq!(kv.page_at(at(KeyRange::prefix("kept/"), old.0)).await.unwrap().kvs[0].value, "1");
