@@ -34,6 +34,7 @@ async fn members_are_upgraded_one_at_a_time_and_can_go_back_before_the_last() {
     let adjust = |options| Options { upgrade_delay_s: 0, ..options };
     let mut cluster = Cluster::start_on(scratch.path(), adjust, knowing(BEFORE)).await;
     put_surely(&cluster.handle("a"), "first", "1").await;
+    wait_for("the level before", || (cluster.levels() == [BEFORE; 3]).then_some(())).await;
     for (name, program) in
         [("a", Level::KNOWN), ("b", Level::KNOWN), ("a", BEFORE), ("a", Level::KNOWN), ("b", BEFORE)]
     {
