@@ -89,11 +89,15 @@ impl Ring {
         Ok(ring)
     }
 
-    /// The rule for a key of the store: the first that names its resource.
+    /// The rule for a key of the store: the first that names its resource. The Works of a cluster set hold copies of Secrets, so
+    /// they follow the rule for Secrets unless they have one.
     fn rule(&self, place: &[u8]) -> Option<&Rule> {
         let (resource, group) = resource(place)?;
-        let named = |rule: &&Rule| rule.patterns.iter().any(|pattern| pattern.matches(resource, group));
-        self.rules.iter().find(named)
+        let of = |resource: &str, group: &str| {
+            self.rules.iter().find(|rule| rule.patterns.iter().any(|pattern| pattern.matches(resource, group)))
+        };
+        let holds_secrets = (resource, group) == ("works", "multicluster.kontiki.io");
+        of(resource, group).or_else(|| holds_secrets.then(|| of("secrets", ""))?)
     }
 
     /// What writes the value of a key of the store.
