@@ -22,6 +22,7 @@
 //! | [`labels`], [`nodes`], [`volumes`] | what selectors and claims ask for | who decides by them |
 //! | [`peers`] | what nodes need of each other | routes and rules |
 //! | [`remote_nodes`] | what nodes need of those in other clusters | tunnels, the hub |
+//! | [`placement`] | how a Deployment's share of this cluster is written | cluster sets |
 //! | [`attachments`] | what volumes on nodes are called | who attaches them |
 //! | [`local_volumes`] | what provisioner and node agents say to each other | how data is kept |
 //! | [`events`] | aggregation and rate of Events | who reports |
@@ -52,6 +53,7 @@ pub mod metrics;
 pub mod neighbors;
 pub mod nodes;
 pub mod peers;
+pub mod placement;
 mod plugin;
 pub mod queue;
 pub mod refs;

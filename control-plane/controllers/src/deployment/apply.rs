@@ -108,6 +108,16 @@ impl Controller {
         if deployment.status.as_ref() == Some(&status) {
             return Ok(());
         }
+        let (namespace, name) = (refs::namespace(deployment), refs::name(deployment));
+        let kind = api::objects::PatchType::Merge;
+        // The hub of the cluster set writes the sum of all clusters.
+        if client::placement::local_replicas(deployment).is_some() {
+            if deployment.status.as_ref().and_then(|old| old.collision_count) != status.collision_count {
+                let patch = json!({"metadata": {"uid": refs::uid(deployment)}, "status": {"collisionCount": status.collision_count}});
+                self.client.patch::<Deployment>(namespace, name, "status", kind, &patch).await?;
+            }
+            return Ok(());
+        }
         // Absent fields are removed by name, since a merge keeps what it does not mention.
         let patch = json!({"metadata": {"uid": refs::uid(deployment)}, "status": {
             "observedGeneration": status.observed_generation,
@@ -120,8 +130,6 @@ impl Controller {
             "collisionCount": status.collision_count,
             "conditions": status.conditions,
         }});
-        let (namespace, name) = (refs::namespace(deployment), refs::name(deployment));
-        let kind = api::objects::PatchType::Merge;
         self.client.patch::<Deployment>(namespace, name, "status", kind, &patch).await.map(|_| ())
     }
 }

@@ -47,8 +47,23 @@ pub(super) struct Plan {
     pub(super) recheck: Option<Duration>,
 }
 
-/// Decides the next step.
+/// Decides the next step. A Deployment that is placed in a cluster set is planned as if it asked for this cluster's share only.
 pub(super) fn plan(observed: Observed<'_>) -> Plan {
+    let Some(share) = client::placement::local_replicas(observed.deployment) else {
+        return plan_whole(observed);
+    };
+    let mut local = observed.deployment.clone();
+    local.spec.replicas = Some(share);
+    // Its status counts the pods of all clusters.
+    let collision_count = local.status.as_ref().and_then(|status| status.collision_count);
+    let blank = DeploymentStatus { collision_count, ..DeploymentStatus::default() };
+    let new = observed.sets.iter().position(|set| revision::has_template(set, &local.spec.template));
+    local.status = Some(status::count(&local, &blank, &observed.sets, new, observed.now));
+    let Observed { sets, running, now, .. } = observed;
+    plan_whole(Observed { deployment: &local, sets, running, now })
+}
+
+fn plan_whole(observed: Observed<'_>) -> Plan {
     let mut draft = Draft::new(observed);
     let deployment = draft.deployment;
     if refs::is_terminating(deployment) {

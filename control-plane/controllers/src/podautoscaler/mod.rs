@@ -32,7 +32,7 @@ use client::{
     driver::{After, Reconcile, enqueue},
     events::Recorder,
 };
-use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use k8s_openapi::api::{apps::v1::Deployment, autoscaling::v2::HorizontalPodAutoscaler};
 use parking_lot::Mutex;
 
 use self::{
@@ -44,7 +44,13 @@ use self::{
     sources::Sources,
     target::Size,
 };
-use crate::{Options, catalog::READ, discovery, pods::Pod};
+use crate::{
+    Options,
+    catalog::READ,
+    discovery,
+    packed::{self, Packed},
+    pods::Pod,
+};
 
 struct Controller {
     client: Client,
@@ -52,6 +58,7 @@ struct Controller {
     kinds: discovery::Recent,
     autoscalers: Informer<HorizontalPodAutoscaler>,
     pods: Informer<Pod>,
+    deployments: Informer<Packed<Deployment>>,
     settings: Settings,
     period: Duration,
     histories: Mutex<HashMap<ObjectKey, History>>,
@@ -63,6 +70,7 @@ pub(crate) fn rights() -> Rights {
     Rights::new()
         .allow(READ, "autoscaling", &["horizontalpodautoscalers"])
         .allow(READ, "", &["pods"])
+        .allow(READ, "apps", &["deployments"])
         .allow(&["update"], "autoscaling", &["horizontalpodautoscalers/status"])
         .allow(&["get", "patch"], "*", &["*/scale"])
         .allow(&["list"], "metrics.k8s.io", &["pods"])
@@ -77,6 +85,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
         kinds: discovery::Recent::default(),
         autoscalers: context.informers.get(),
         pods: context.informers.get(),
+        deployments: packed::follow(&context.informers),
         settings: Settings::of(options),
         period: Duration::from_secs(options.autoscaler_period_seconds),
         histories: Mutex::default(),
@@ -203,6 +212,15 @@ impl Controller {
         Some(pods)
     }
 
+    /// Of a Deployment that is placed in a cluster set, only this cluster's pods are measured. They stand for all.
+    fn weight(&self, key: &ObjectKey, autoscaler: &HorizontalPodAutoscaler, size: &Size) -> f64 {
+        let target = &autoscaler.spec.scale_target_ref;
+        let deployment =
+            self.deployments.find(&key.namespace, &target.name).filter(|_| target.kind == "Deployment");
+        let share = deployment.and_then(|one| client::placement::local_replicas(&one.unpack().ok()?));
+        share.filter(|share| *share > 0).map_or(1.0, |share| f64::from(size.wanted) / f64::from(share))
+    }
+
     /// What each metric asks for.
     async fn judge(
         &self,
@@ -224,6 +242,7 @@ impl Controller {
                 pods,
                 wanted: size.wanted,
                 running: size.running,
+                weight: self.weight(key, autoscaler, size),
                 tolerances: self.settings.tolerances(&autoscaler.spec),
                 cpu_initialization: self.settings.cpu_initialization,
                 readiness_delay: self.settings.readiness_delay,

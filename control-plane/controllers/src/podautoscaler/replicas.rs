@@ -65,6 +65,8 @@ pub(super) struct Calculator<'a> {
     pub(super) wanted: i32,
     /// Replicas that it has.
     pub(super) running: i32,
+    /// How many replicas each pod stands for: more than one if the others run in other clusters of a set.
+    pub(super) weight: f64,
     pub(super) tolerances: Tolerances,
     /// How long after its start the CPU time of a pod may be that of its start.
     pub(super) cpu_initialization: SignedDuration,
@@ -116,7 +118,11 @@ impl Calculator<'_> {
         let grows_unready = ratio > 1.0 && !groups.unready.is_empty();
         if !grows_unready && groups.missing.is_empty() {
             let is_right = self.tolerances.allow(ratio);
-            return proposal(if is_right { self.wanted } else { ceil(ratio * groups.ready as f64) });
+            return proposal(if is_right {
+                self.wanted
+            } else {
+                ceil(ratio * groups.ready as f64 * self.weight)
+            });
         }
         for name in &groups.missing {
             if ratio < 1.0 {
@@ -135,7 +141,7 @@ impl Calculator<'_> {
             used.extend(groups.unready.iter().map(|name| (*name, 0)));
         }
         let careful = relate(&used, &requests, goal)?.ratio;
-        let replicas = ceil(careful * used.len() as f64);
+        let replicas = ceil(careful * used.len() as f64 * self.weight);
         let turns = (ratio < 1.0 && careful > 1.0)
             || (ratio > 1.0 && careful < 1.0)
             || (careful < 1.0 && replicas > self.wanted)
@@ -154,7 +160,7 @@ impl Calculator<'_> {
             return Err(format!("unable to calculate ready pods: {why}"));
         }
         let is_ready = |pod: &&Arc<Pod>| pods::phase(pod) == "Running" && pods::is_ready(pod);
-        Ok(ceil(ratio * self.pods.iter().filter(is_ready).count() as f64))
+        Ok(ceil(ratio * self.pods.iter().filter(is_ready).count() as f64 * self.weight))
     }
 
     /// For an amount that is divided among the pods: the replicas, and what each has now.
@@ -298,6 +304,7 @@ mod tests {
             pods,
             wanted,
             running: wanted,
+            weight: 1.0,
             tolerances: Tolerances { up: 0.1, down: 0.1 },
             cpu_initialization: SignedDuration::from_mins(5),
             readiness_delay: SignedDuration::from_secs(30),

@@ -108,6 +108,17 @@ async fn a_busy_deployment_grows_up_to_its_bound() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_pods_of_a_placed_deployment_stand_for_those_in_other_clusters() {
+    let cluster = Cluster::start(json!({"maxReplicas": 20, "metrics": [cpu(50)]})).await;
+    let placed = json!({"metadata": {"annotations": {client::placement::LOCAL_REPLICAS: "2"}}, "spec": {"replicas": 6}});
+    cluster.client.merge::<Deployment>("ns", "web", &placed).await.unwrap();
+    cluster.status("ScalingActive", "FailedGetResourceMetric").await;
+    cluster.uses("750m");
+    let status = cluster.status("AbleToScale", "SucceededRescale").await;
+    assert_eq!(status["desiredReplicas"], 9);
+}
+
+#[tokio::test(start_paused = true)]
 async fn metrics_of_adapters_count_too() {
     let queue = json!({"type": "External", "external": {"metric": {"name": "queue"},
         "target": {"type": "AverageValue", "averageValue": "10"}}});

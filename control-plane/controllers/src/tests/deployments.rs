@@ -43,6 +43,22 @@ async fn a_deployment_becomes_ready_pods_and_says_so() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_placed_deployment_runs_its_share_and_leaves_the_status_to_the_hub() {
+    let cluster = Cluster::start().await.with_kubelet();
+    cluster.create::<Deployment>(web(6)).await;
+    cluster.rolled_out(6, "one").await;
+    cluster.patch(json!({"metadata": {"annotations": {client::placement::LOCAL_REPLICAS: "2"}}})).await;
+    cluster.patch(image("two")).await;
+    let is_new = |pod: &Pod| pod.spec.as_ref().unwrap().containers[0].image.as_deref() == Some("two");
+    let share =
+        async |c: &Cluster| Some(c.pods().await).filter(|pods| pods.len() == 2 && pods.iter().all(is_new));
+    cluster.wait("the share", share).await;
+    assert_eq!(cluster.deployment().await.status.unwrap().replicas, Some(6));
+    cluster.patch(json!({"metadata": {"annotations": {client::placement::LOCAL_REPLICAS: null}}})).await;
+    cluster.rolled_out(6, "two").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_update_rolls_within_its_bounds_and_can_be_undone() {
     let cluster = Cluster::start().await.with_kubelet();
     cluster.create::<Deployment>(web(4)).await;

@@ -94,7 +94,9 @@ impl Ring {
     fn rule(&self, place: &[u8]) -> Option<&Rule> {
         let (resource, group) = resource(place)?;
         let of = |resource: &str, group: &str| {
-            self.rules.iter().find(|rule| rule.patterns.iter().any(|pattern| pattern.matches(resource, group)))
+            self.rules
+                .iter()
+                .find(|rule| rule.patterns.iter().any(|pattern| pattern.matches(resource, group)))
         };
         let holds_secrets = (resource, group) == ("works", "multicluster.kontiki.io");
         of(resource, group).or_else(|| holds_secrets.then(|| of("secrets", ""))?)
