@@ -19,8 +19,9 @@ pub(crate) const CLUSTER_SERVERS_MAX: usize = 9;
 /// chains of six at most.
 pub(crate) const CROSS_CERTIFICATES_MAX: usize = 4;
 
-/// Seconds for which the store keeps every revision while an archive keeps the past for longer. Lists are continued for five minutes.
+/// Seconds for which the store keeps every revision whatever its size. Retention by resource goes on from there.
+/// Lists are continued for five minutes.
 pub(crate) const HISTORY_WINDOW_S: u64 = 600;
 
-/// The shortest such window. The archiver must get its turn well within it.
+/// The shortest such window. Watches that were cut off resume within it.
 pub(crate) const HISTORY_WINDOW_S_MIN: u64 = 60;

@@ -139,15 +139,15 @@ pub struct Options {
     /// Directory of manifests that are applied server-side and pruned. None by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub manifests_dir: Option<PathBuf>,
-    /// For how long the store keeps every revision of every resource, such as `1h`; at least `1m`. 10 minutes when not set, and 4 hours
+    /// For how long the store keeps every revision whatever its size, such as `1h`; at least `1m`. 10 minutes when not set, and 4 hours
     /// if history is disabled. Give all servers the same.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history_window: Option<String>,
-    /// For how long resources are archived beyond that: `7d` for all that are not named, `pods=1h` for one, `secrets=0` for not at all.
-    /// By default 3 days, 4 hours for pods, and not at all for Leases, Events and endpoints. Give all servers the same.
+    /// For how long old values are kept: `7d` for all resources that are not named, `pods=1h` for one, `secrets=0` for only that window.
+    /// By default 3 days, and 4 hours for pods, Leases, Events and endpoints. Give all servers the same.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub history_retention: Vec<String>,
-    /// Megabytes of archived changes, beyond which the oldest are removed; 512 when not set. Give all servers the same.
+    /// Megabytes of old values outside that window, beyond which the oldest are removed; 512 when not set. Give all servers the same.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history_size_mb: Option<u64>,
     /// Built-in components to switch off: `ingress`, `servicelb`, `local-storage`, `dns`, `network-policy`, `history`, `monitoring`, `console`, `kept-logs`.
@@ -259,7 +259,7 @@ impl Options {
         Ok(())
     }
 
-    /// Whether and for how long the past is archived.
+    /// Whether and for how long the past is kept.
     pub(crate) fn history(&self) -> Result<past::Options, Error> {
         let enabled = cfg!(feature = "history") && !self.disable.contains(&Component::History);
         let mut history = past::Options { enabled, ..past::Options::default() };

@@ -48,13 +48,6 @@ pub(crate) struct Plan {
     pub(crate) backups: Option<backup::Options>,
 }
 
-impl Plan {
-    /// Whether the server archives the past in the background. One in a simulation does so only when it is asked about the past.
-    pub(crate) fn archives(&self) -> Result<bool, Error> {
-        Ok(self.options.history()?.enabled && self.host.is_none())
-    }
-}
-
 #[boxed]
 pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     let mut tasks = Tasks::new();
@@ -93,17 +86,9 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         stop.clone(),
     );
     let registry = registry.await.map_err(Error::Registry)?;
-    if plan.archives()? {
-        let registry = registry.clone();
-        let directory = on_disk.is_some().then(|| plan.options.data_dir.join("store"));
-        let free_bytes = move || {
-            let disk = rustix::fs::statvfs(directory.as_deref()?).ok()?;
-            Some(disk.f_bavail.saturating_mul(disk.f_frsize))
-        };
-        let keeping = async move { registry.keep_history(Arc::new(free_bytes)).await };
-        let keeping = stop.clone().run_until_cancelled_owned(keeping);
-        tasks.spawn("the archive", keeping.map(|_| Ok(())).boxed());
-    }
+    let tidied = registry.clone();
+    let tidying = stop.clone().run_until_cancelled_owned(async move { tidied.tidy_past().await });
+    tasks.spawn("the upkeep of history", tidying.map(|_| Ok(())).boxed());
     let api_options = api_options(&plan)?;
     let Plan { options, in_memory, pki, ca, host, crds, mut plugins, .. } = plan;
     let server = match host {

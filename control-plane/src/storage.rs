@@ -56,7 +56,9 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
         store::Tls::from_files(store::TlsFiles { cert, key, ca, crl: None })?
     };
     store.in_memory = *in_memory;
-    let usual = if plan.archives()? { crate::limits::HISTORY_WINDOW_S } else { store.history_window_s };
+    let history = options.history()?;
+    store.history_retention = history.store_retention();
+    let usual = if history.enabled { crate::limits::HISTORY_WINDOW_S } else { store.history_window_s };
     store.history_window_s = options.history_window_s()?.unwrap_or(usual);
     store.upgrade_hold_file = options.upgrades.then(crate::upgrade::pending_file);
     store.cluster_token = options.cluster_token.clone();

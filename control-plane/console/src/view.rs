@@ -37,6 +37,8 @@ impl View {
             view.past = Some(point.revision);
             view.now = match moment {
                 Moment::Time(time) => time,
+                // An external store tells no times.
+                Moment::Revision(_) if point.time == Timestamp::UNIX_EPOCH => now,
                 Moment::Revision(_) => point.time,
             };
         }

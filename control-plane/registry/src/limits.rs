@@ -240,8 +240,6 @@ pub const NESTED_ITEMS_MAX: [(&str, &str, usize); 6] = [
     ("PersistentVolumeClaimSpec", "accessModes", 100),
 ];
 
-/// Characters of a user's name that are recorded with a revision. Names from tokens can be long, and every write carries one.
-pub const AUTHOR_CHARS_MAX: usize = 256;
 /// Keys that one read of the past takes from the store, and changes in one page. It is kubectl's size of a page.
 pub const PAST_CHUNK: usize = 500;
 /// Bytes after which a page of the past ends, however many objects or changes were asked for.
@@ -256,37 +254,13 @@ pub const PAST_HELD_BYTES_MAX: usize = 128 << 20;
 pub const PAST_SCANS_MAX: usize = 4;
 /// How long a further one waits before it is told to come back.
 pub const PAST_SCAN_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Entries of the archive's log that are looked at for one page of changes: some tenths of a second.
-pub const PAST_LOG_ENTRIES_MAX: usize = 200_000;
+/// Records of the store's log of changes in one read, where most may be of other objects.
+pub const PAST_LOG_CHUNK: usize = 2_000;
+/// Such reads for one page of changes: some tenths of a second.
+pub const PAST_LOG_READS_MAX: usize = 50;
 /// Catalogs of past moments that are remembered.
 pub const PAST_VIEWS_MAX: usize = 4;
 /// How long one is remembered that nobody uses.
 pub const PAST_VIEW_IDLE_MAX: Duration = Duration::from_secs(60);
-/// Time between two rounds of the archiver: long enough to make batches, and far below the store's window.
-pub const ARCHIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// Rounds that fail in a row before the log says so. An election may cost a few.
-pub const ARCHIVE_FAILURES_BEFORE_WARNING: u32 = 6;
-/// Attempts to archive while other servers do the same.
-pub const ARCHIVE_ATTEMPTS_MAX: usize = 16;
-/// Changes after which a batch of the archiver ends; they share one key of the log.
-pub const ARCHIVE_BATCH_CHANGES: usize = 1_000;
-/// Bytes after which a batch ends.
-pub const ARCHIVE_BATCH_BYTES: usize = 4 << 20;
-/// Versions of one object within [`ARCHIVE_INTERVAL`] that are all archived. A pod that starts has about eight.
-pub const ARCHIVE_BURST_VERSIONS: usize = 20;
-/// The changes in the archive take at most this part of the space that is free on the disk of a server.
-pub const ARCHIVE_FREE_SPACE_DIVISOR: u64 = 4;
-/// What they may take on any disk.
-pub const ARCHIVE_BYTES_MIN: u64 = 16 << 20;
-/// Steps in one transaction on the archive; etcd takes 128.
-pub const ARCHIVE_TXN_OPS: usize = 100;
-/// Bytes of values in one such transaction, unless it has only one. Writes of clients wait behind it.
-pub const ARCHIVE_TXN_BYTES: usize = 256 << 10;
-/// Keys of the log in one read.
-pub const ARCHIVE_LOG_CHUNK: usize = 32;
-/// Bytes that a version or an entry of the log is counted with, beside its name and value.
-pub const ARCHIVE_RECORD_BYTES: u64 = 100;
-/// Time between two sweeps of the archive. Each reads its log and all its keys.
-pub const ARCHIVE_SWEEP_INTERVAL: Duration = Duration::from_secs(600);
-/// A sweep comes sooner when this part of the budget was added since the last.
-pub const ARCHIVE_SWEEP_DIVISOR: u64 = 8;
+/// Time between two looks for catalogs of the past that nobody uses, and for keys that an older version has left.
+pub const PAST_UPKEEP_INTERVAL: Duration = Duration::from_secs(30);

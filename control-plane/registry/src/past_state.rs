@@ -2,22 +2,12 @@
 
 use std::sync::Arc;
 
-use jiff::Timestamp;
 use tokio::{
     sync::{Mutex, Semaphore},
     time::Instant,
 };
 
 use crate::{Catalog, limits};
-
-/// How far this server has looked beyond the stored position, and found nothing to archive. That is not worth a write.
-#[derive(Default)]
-pub(crate) struct Passed {
-    /// The revision of the state for which it holds.
-    pub(crate) state_modified: i64,
-    pub(crate) revision: i64,
-    pub(crate) time: Timestamp,
-}
 
 /// The moment that a registry of the past shows.
 pub(crate) struct View {
@@ -27,8 +17,6 @@ pub(crate) struct View {
 
 /// What all readers of the past in one server share.
 pub(crate) struct Shared {
-    /// Held while the archive is written.
-    pub(crate) archiving: Mutex<Passed>,
     /// Scans that run at once.
     pub(crate) scans: Semaphore,
     /// KiB of objects that were listed and are not sent yet.
@@ -40,7 +28,6 @@ pub(crate) struct Shared {
 impl Default for Shared {
     fn default() -> Self {
         Self {
-            archiving: Mutex::default(),
             scans: Semaphore::new(limits::PAST_SCANS_MAX),
             held_kib: Arc::new(Semaphore::new(limits::PAST_HELD_BYTES_MAX / 1024)),
             views: Mutex::default(),

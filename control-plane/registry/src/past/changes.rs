@@ -1,16 +1,23 @@
-//! Who changed what: pages of the archive, the newest change first.
+//! Who changed what: pages of the store's log of changes, the newest first.
 
-use api::{GroupResource, Status};
+use api::{GroupResource, Reason, Status};
 use bytes::Bytes;
 use jiff::Timestamp;
+use store_client::{
+    ChangeKind, KeyRange, Revision,
+    past::{self as log, Record},
+};
 
 use super::{
-    archiver,
-    layout::{self, Entry, OBJECTS, State, Version},
+    layout,
     read::{self, Found},
     timeline,
 };
-use crate::{catalog, limits, storage::codec, verbs::Core};
+use crate::{
+    catalog, limits,
+    storage::{author, codec},
+    verbs::Core,
+};
 
 /// Which changes are asked for. The default is the newest of the whole cluster.
 #[derive(Clone, Debug, Default)]
@@ -79,27 +86,25 @@ pub struct Change {
 }
 
 impl Changes {
-    fn wants(&self, state: &State, entry: &Entry) -> bool {
-        let Some((resource, namespace, name)) = layout::split(&entry.name) else { return false };
-        let within = if is_namespaces(&resource) { name } else { namespace };
-        let text = resource.to_string();
+    fn wants(&self, resource: &GroupResource, namespace: &str, name: &str) -> bool {
+        let within = if is_namespaces(resource) { name } else { namespace };
         (self.namespace.is_empty() || self.namespace == within)
             && (self.name.is_empty() || self.name == name)
-            && self.resource.as_ref().is_none_or(|only| *only == resource)
-            && !self.skip.contains(&resource)
-            && !state.not_archived.contains(&text)
-            && entry.revision > state.floor_of(&text).revision
+            && self.resource.as_ref().is_none_or(|only| only == resource)
+            && !self.skip.contains(resource)
     }
 
-    /// The name in the archive, if one object is asked for.
-    fn object(&self) -> Option<String> {
-        let resource = self.resource.as_ref().filter(|_| !self.name.is_empty())?;
-        let prefix = catalog::prefix(&resource.group, &resource.resource);
-        let prefix = prefix.strip_prefix(OBJECTS)?;
-        Some(match self.namespace.is_empty() || is_namespaces(resource) {
-            true => format!("{prefix}{}", self.name),
-            false => format!("{prefix}{}/{}", self.namespace, self.name),
-        })
+    /// The smallest range that has all keys that are asked for.
+    fn keys(&self) -> KeyRange {
+        let Some(resource) = &self.resource else { return layout::keys_of(None) };
+        let mut prefix = catalog::prefix(&resource.group, &resource.resource);
+        if !self.namespace.is_empty() && !is_namespaces(resource) {
+            prefix = format!("{prefix}{}/", self.namespace);
+        }
+        match self.name.as_str() {
+            "" => KeyRange::prefix(prefix),
+            name => KeyRange::Key(format!("{prefix}{name}").into()),
+        }
     }
 }
 
@@ -113,78 +118,88 @@ pub(super) async fn page(core: &Core, asked: &Changes) -> Result<Page, Status> {
     if asked.name.contains(['/', '\0']) || asked.namespace.contains(['/', '\0']) {
         return Err(Status::bad_request("a name or a namespace cannot contain a slash"));
     }
-    let mut state = timeline::state(core).await?;
-    if asked.until <= 0 || asked.until > state.position.revision {
-        state = Box::pin(archiver::catch_up(core)).await?;
+    let (source, options) = (timeline::log(core)?, &core.options.history);
+    if asked.resource.as_ref().is_some_and(|resource| !options.lists_changes(resource)) {
+        return Ok(Page::default());
     }
     let _turn = read::turn(core).await?;
-    let until =
-        if asked.until <= 0 { state.position.revision } else { asked.until.min(state.position.revision) };
-    let after = asked.after.max(state.floor.revision);
+    let Revision(newest) = core.storage.request(core.storage.kv.read_revision()).await?;
     let limit = if asked.limit == 0 { limits::PAST_CHUNK } else { asked.limit.min(limits::PAST_CHUNK) };
-    let object = asked.object();
-    let mut rest =
-        Some(object.as_ref().map_or_else(|| layout::log(until), |name| layout::versions(name, until)));
-    let (mut page, mut bytes, mut seen, mut last) = (Page::default(), 0, 0, 0);
-    while let Some(keys) = rest {
-        let chunk = if object.is_some() { limit + 1 } else { limits::ARCHIVE_LOG_CHUNK };
-        let (kvs, next) = read::page(core, keys, state.read_at, chunk, object.is_some()).await?;
-        for kv in kvs {
-            let entries: Vec<Entry> = match Version::decode(&kv) {
-                Some(Version { name, revision, .. }) => vec![Entry { revision, time: 0, name, bytes: 0 }],
-                None => layout::decode(&kv.value)?,
-            };
-            for entry in entries.into_iter().rev() {
-                if entry.revision <= after {
-                    return Ok(page);
-                }
-                if entry.revision > until {
-                    continue;
-                }
-                let is_full = page.changes.len() >= limit
-                    || bytes >= limits::PAST_PAGE_BYTES
-                    || seen >= limits::PAST_LOG_ENTRIES_MAX;
-                if is_full && entry.revision != last {
-                    return Ok(Page { next: Some(entry.revision), ..page });
-                }
-                (seen, last) = (seen + 1, entry.revision);
-                if asked.wants(&state, &entry)
-                    && let Some(change) = Box::pin(load(core, &state, &entry)).await?
-                {
-                    bytes += change.before.iter().chain(&change.after).map(Bytes::len).sum::<usize>();
-                    page.changes.push(change);
-                }
+    let chunk = if asked.resource.is_some() { limit + 1 } else { limits::PAST_LOG_CHUNK };
+    let (after, until) =
+        (asked.after.max(0), if asked.until <= 0 { newest } else { asked.until.min(newest) });
+    let (mut changes, mut next) = (Vec::<Change>::new(), Some(until).filter(|until| *until > after));
+    let mut bytes = 0;
+    for _ in 0..limits::PAST_LOG_READS_MAX {
+        let Some(until) = next else { break };
+        let span =
+            log::Changes { keys: asked.keys(), after: Revision(after), until: Revision(until), limit: chunk };
+        let found = core.storage.request(source.changes(span)).await?;
+        for record in found.records {
+            let is_full = changes.len() >= limit || bytes >= limits::PAST_PAGE_BYTES;
+            if is_full && changes.last().is_some_and(|last| last.revision != record.revision.0) {
+                return Ok(Page { changes, next: Some(record.revision.0) });
             }
-            tokio::task::yield_now().await;
+            let is_wanted = layout::name_of(&record.key).and_then(layout::split).is_some_and(
+                |(resource, namespace, name)| {
+                    asked.wants(&resource, namespace, name) && options.lists_changes(&resource)
+                },
+            );
+            if !is_wanted {
+                continue;
+            }
+            match Box::pin(load(core, &record)).await {
+                Ok(Some(change)) => {
+                    bytes += change.before.iter().chain(&change.after).map(Bytes::len).sum::<usize>();
+                    changes.push(change);
+                }
+                // Its retention has ended meanwhile.
+                Err(status) if status.is(Reason::Expired) => {}
+                Ok(None) => {}
+                Err(status) => return Err(status),
+            }
         }
-        rest = next;
+        next = found.next.map(|until| until.0).filter(|until| *until > after);
+        tokio::task::yield_now().await;
     }
-    Ok(page)
+    Ok(Page { changes, next })
 }
 
-async fn load(core: &Core, state: &State, entry: &Entry) -> Result<Option<Change>, Status> {
-    let Some((resource, namespace, name)) = layout::split(&entry.name) else { return Ok(None) };
-    let after = version(core, state, &entry.name, entry.revision).await?;
-    let Some(after) = after.filter(|version| version.revision == entry.revision) else { return Ok(None) };
-    let before = match after.action {
-        Action::Created => None,
-        Action::Updated | Action::Deleted => version(core, state, &entry.name, entry.revision - 1).await?,
+async fn load(core: &Core, record: &Record) -> Result<Option<Change>, Status> {
+    let Some((resource, namespace, name)) = layout::name_of(&record.key).and_then(layout::split) else {
+        return Ok(None);
     };
+    let Revision(revision) = record.revision;
+    let action = match (record.kind, record.existed) {
+        (ChangeKind::Delete, _) => Action::Deleted,
+        (ChangeKind::Put, true) => Action::Updated,
+        (ChangeKind::Put, false) => Action::Created,
+    };
+    let (time, (user, impersonator)) = match &record.author {
+        Some(by) => (timeline::time(by.unix_us), author::names(by)),
+        None => (timeline::point(core, revision).await?.time, Default::default()),
+    };
+    let mut sides: Vec<Found> = Vec::new();
+    for (at, exists) in [(revision - 1, action != Action::Created), (revision, action != Action::Deleted)] {
+        if exists {
+            let (kvs, _) = read::page(core, KeyRange::Key(record.key.clone()), at, 1).await?;
+            sides.extend(kvs.into_iter().filter_map(Found::of));
+        }
+    }
+    read::open(core, &mut sides).await?;
     let mut change = Change {
-        revision: after.revision,
-        time: layout::time(after.author.time),
-        user: after.author.user.clone(),
-        impersonator: after.author.impersonator.clone(),
+        revision,
+        time,
+        user,
+        impersonator,
         resource,
         namespace: namespace.to_owned(),
         name: name.to_owned(),
-        action: after.action,
+        action,
         before: None,
         after: None,
         unreadable: None,
     };
-    let mut sides: Vec<Found> = [before, Some(after)].into_iter().flatten().filter_map(Found::of).collect();
-    read::open(core, &mut sides).await?;
     for Found { revision, value, .. } in sides {
         match value.and_then(|stored| codec::wire(&stored, revision).map_err(|why| why.to_string())) {
             Ok(json) if revision == change.revision => change.after = Some(json),
@@ -193,10 +208,4 @@ async fn load(core: &Core, state: &State, entry: &Entry) -> Result<Option<Change
         }
     }
     Ok(Some(change))
-}
-
-/// The version of an object that is in force at a revision.
-async fn version(core: &Core, state: &State, name: &str, revision: i64) -> Result<Option<Version>, Status> {
-    let (kvs, _) = read::page(core, layout::versions(name, revision), state.read_at, 1, false).await?;
-    Ok(kvs.first().and_then(Version::decode))
 }

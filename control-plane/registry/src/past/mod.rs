@@ -1,30 +1,16 @@
 //! The past: reading the cluster as it was, and who changed what.
 //!
-//! ```text
-//!   write --one txn--> /registry/...    the object      \  the store keeps every revision
-//!                      /history/author  user and time   /  of both for its window: minutes
-//!                             |
-//!                         archiver      a few seconds later, in batches, for the resources that are kept longer
-//!                             v
-//!                      /archive/...     versions by object, and a log of them by revision <-- expiry, by age and size
-//! ```
+//! The store does the keeping. A write hands it an author and a time with its transaction, and [`Options::store_retention`] tells it for how
+//! long the old values of each resource stay. So nothing is written twice, and nothing runs while nobody asks. This module turns moments
+//! into revisions, and what the store has into objects and changes. Old values are as they were stored: what is encrypted stays encrypted.
 //!
-//! Every write puts its author under one key, in the same transaction. The revisions of that key are the journal: they tell who made a
-//! revision and when, and a binary search over them turns a time into a revision. All of it is ordinary keys, so it is replicated, backed up
-//! and restored with the objects, and works with any store.
-//!
-//! A read asks the store for the revision, and the archive if the store has compacted it. Values are archived as they are stored, so what
-//! is encrypted stays encrypted.
-//!
-//! If the store compacts what was not archived yet, as after a restore or when all servers were stopped for longer than its window, the
-//! archiver copies the state that is left. The older past stays readable; only the steps within the gap and their authors are lost.
+//! An external store has only etcd's API. It is read at the revisions that it has not compacted, and has no times and no changes.
 //!
 //! Nothing here authorizes. A transport requires [`VERB`] beside `get`, `list` or `watch`.
 
-mod archiver;
 mod changes;
-mod expiry;
 mod layout;
+mod leftovers;
 mod moment;
 pub(crate) mod objects;
 mod options;
@@ -34,7 +20,7 @@ mod timeline;
 
 use std::sync::Arc;
 
-use api::{GroupResource, Reason, Status, objects::Scope};
+use api::{GroupResource, KubernetesVersion, Reason, Status, objects::Scope};
 use async_recursion::async_recursion as boxed;
 use tokio::time::Instant;
 
@@ -72,16 +58,14 @@ impl Registry {
     /// The oldest moment at which a resource can be read; without one, at which any can.
     #[boxed]
     pub async fn oldest(&self, resource: Option<&GroupResource>) -> Result<Point, Status> {
-        let state = timeline::state(&self.core).await?;
-        let Some(resource) = resource else { return Ok(state.floor) };
-        timeline::oldest(&self.core, &state, &resource.to_string()).await
+        timeline::oldest(&self.core, resource).await
     }
 
     /// The revision at which the present namespace of this name was created, if there is one.
     #[boxed]
     pub async fn namespace_created(&self, name: &str) -> Result<Option<i64>, Status> {
         let key = format!("{}{name}", crate::catalog::prefix("", "namespaces"));
-        Ok(read::one(&self.core, &key, 0).await?.0.map(|kv| kv.create_revision.0))
+        Ok(read::one(&self.core, &key).await?.0.map(|kv| kv.create_revision.0))
     }
 
     /// Fails with `Expired` if a revision is from before the present namespace of this name. What was there may have been another
@@ -135,52 +119,32 @@ impl Registry {
         }
     }
 
-    /// One page of changes, the newest first. Resources that are not archived have none.
+    /// One page of changes, the newest first. Some resources have none, see [`Options::resources`].
     #[boxed]
     pub async fn changes(&self, asked: &Changes) -> Result<Page, Status> {
         changes::page(&self.core, asked).await
     }
 
-    /// Makes all values of a Secret unreadable but the present one, and answers how many the archive had. Who changed it and when stays.
+    /// Makes all values of a Secret unreadable but the present one, and answers how many there were. Who changed it and when stays.
     #[boxed]
     pub async fn purge_secret(&self, namespace: &str, name: &str) -> Result<usize, Status> {
         purge::secret(&self.core, namespace, name).await
     }
 
-    /// Archives all that was written before the call, and then removes from the archive what is too old or too much.
+    /// Forgets catalogs of the past that nobody uses, and removes the archive of an older version once the upgrade is finalized. It never
+    /// returns. Any number of servers may run it.
     #[boxed]
-    pub async fn archive(&self) -> Result<(), Status> {
-        self.archive_within(None).await
-    }
-
-    #[boxed]
-    async fn archive_within(&self, free_bytes: Option<u64>) -> Result<(), Status> {
-        let options = self.core.options.history.on_disk(free_bytes);
-        let state = archiver::catch_up(&self.core).await?;
-        expiry::sweep_if_due(&self.core, &options, state).await
-    }
-
-    /// Does [`Registry::archive`] every few seconds, and never returns. Any number of servers may run it. `free_bytes` tells the space
-    /// on the disk of the store if that is known, and may block.
-    #[boxed]
-    pub async fn keep_history(&self, free_bytes: Arc<dyn Fn() -> Option<u64> + Send + Sync>) {
-        let mut failures = 0_u32;
+    pub async fn tidy_past(&self) {
+        let mut is_removed = false;
         loop {
-            tokio::time::sleep(limits::ARCHIVE_INTERVAL).await;
+            tokio::time::sleep(limits::PAST_UPKEEP_INTERVAL).await;
             if let Ok(mut views) = self.core.past.views.try_lock() {
                 views.retain(|(_, used)| used.elapsed() < limits::PAST_VIEW_IDLE_MAX);
             }
-            let look = Arc::clone(&free_bytes);
-            let free = tokio::task::spawn_blocking(move || look()).await.ok().flatten();
-            match self.archive_within(free).await {
-                Ok(()) => failures = 0,
-                // Another server does it.
-                Err(why) if why.is(Reason::Conflict) => {}
-                Err(why) => {
-                    failures = failures.saturating_add(1);
-                    if failures == limits::ARCHIVE_FAILURES_BEFORE_WARNING {
-                        tracing::warn!(%why, "history cannot be archived; it will have a gap if this lasts");
-                    }
+            if !is_removed && self.catalog().version() >= KubernetesVersion::V1_37 {
+                match leftovers::remove(&self.core).await {
+                    Ok(()) => is_removed = true,
+                    Err(why) => tracing::debug!(%why, "the archive of an older version is not removed yet"),
                 }
             }
         }

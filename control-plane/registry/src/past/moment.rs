@@ -22,7 +22,7 @@ pub enum Moment {
 pub struct Point {
     /// The store's revision.
     pub revision: i64,
-    /// By the clock of the server that took the write.
+    /// By the clock of the server that took the write; 1970 if the store does not tell.
     pub time: Timestamp,
 }
 
@@ -69,7 +69,10 @@ impl fmt::Display for Moment {
 
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} (revision {})", self.time, self.revision)
+        match self.time == Timestamp::UNIX_EPOCH {
+            true => write!(f, "revision {}", self.revision),
+            false => write!(f, "{} (revision {})", self.time, self.revision),
+        }
     }
 }
 

@@ -1,16 +1,20 @@
 //! For how long which resource is kept.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
-use crate::limits;
+use api::GroupResource;
+use store_client::past::{Retention, Rule};
+
+use super::layout::{OBJECTS, PURGED};
+use crate::catalog;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
+/// For how long everything is kept that no option names. A restore of the whole store to a time reaches as far as its shortest retention.
+const SHORT: Duration = Duration::from_secs(4 * 3600);
+
 /// Resources that machines rewrite all the time, and that nobody brings back.
-const NOT_ARCHIVED: [&str; 6] = [
+const NOISE: [&str; 6] = [
     "endpoints",
     "endpointslices.discovery.k8s.io",
     "events",
@@ -24,26 +28,20 @@ const NOT_ARCHIVED: [&str; 6] = [
 pub struct Options {
     /// Whether writes record their author, and the past can be read; default true.
     pub enabled: bool,
-    /// For how long resources are archived that `resources` does not name; default three days, which covers a weekend.
+    /// For how long resources are kept that `resources` does not name; default three days, which covers a weekend.
     pub retention: Duration,
-    /// The same by resource, such as `pods` or `deployments.apps`. With zero it is not archived, and can be read for as long as the store
-    /// keeps revisions. By default four hours for pods, and zero for Leases, Events, endpoints and IP addresses.
+    /// The same by resource, such as `pods` or `deployments.apps`; by default four hours for pods. With zero it has no list of changes,
+    /// and can be read only within the store's window. Leases, Events, endpoints and IP addresses that are not named here are kept for
+    /// four hours, and have no such list.
     pub resources: BTreeMap<String, Duration>,
-    /// Bytes of changes in the archive, of which one resource may take half; default 512 MiB. Beyond that the oldest go.
-    /// It is less on a disk that has little space left.
+    /// Bytes of old values beyond the store's window; default 512 MiB. Beyond that the resource that has most loses its oldest.
     pub bytes_max: u64,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        let resources =
-            NOT_ARCHIVED.into_iter().map(|name| (name, Duration::ZERO)).chain([("pods", 4 * HOUR)]);
-        Self {
-            enabled: true,
-            retention: 72 * HOUR,
-            resources: resources.map(|(name, retention)| (name.to_owned(), retention)).collect(),
-            bytes_max: 512 << 20,
-        }
+        let resources = BTreeMap::from([("pods".to_owned(), SHORT)]);
+        Self { enabled: true, retention: 72 * HOUR, resources, bytes_max: 512 << 20 }
     }
 }
 
@@ -64,22 +62,29 @@ impl Options {
         Ok(())
     }
 
-    /// The same with a budget that fits a disk with so many free bytes.
-    pub(super) fn on_disk(&self, free_bytes: Option<u64>) -> Self {
-        let room = free_bytes.map_or(u64::MAX, |free| free / limits::ARCHIVE_FREE_SPACE_DIVISOR);
-        Self { bytes_max: self.bytes_max.min(room.max(limits::ARCHIVE_BYTES_MIN)), ..self.clone() }
+    /// What the store has to keep for these options. Give it to the store below the registry.
+    pub fn store_retention(&self) -> Retention {
+        // Also with history off, so that what was purged before goes.
+        let purge_prefix = Some(PURGED.to_owned());
+        if !self.enabled {
+            return Retention { purge_prefix, ..Retention::default() };
+        }
+        let mut times = BTreeMap::from([(String::new(), SHORT), (OBJECTS.to_owned(), self.retention)]);
+        let named = self.resources.iter().map(|(name, time)| (name.as_str(), *time));
+        for (name, time) in NOISE.into_iter().map(|name| (name, SHORT)).chain(named) {
+            let (plural, group) = name.split_once('.').unwrap_or((name, ""));
+            times.insert(catalog::prefix(group, plural), time);
+        }
+        let rules =
+            times.into_iter().map(|(prefix, time)| Rule { prefix, seconds: time.as_secs() }).collect();
+        // A key up to its fourth slash is a resource.
+        Retention { rules, bytes_max: self.bytes_max, group_depth: 4, purge_prefix }
     }
 
-    pub(super) fn retention_of(&self, resource: &str) -> Duration {
-        self.resources.get(resource).copied().unwrap_or(self.retention)
-    }
-
-    pub(super) fn longest_retention(&self) -> Duration {
-        self.resources.values().copied().fold(self.retention, Duration::max)
-    }
-
-    pub(super) fn not_archived(&self) -> BTreeSet<String> {
-        self.resources.iter().filter(|(_, time)| time.is_zero()).map(|(name, _)| name.clone()).collect()
+    /// Whether the changes of a resource are listed.
+    pub(super) fn lists_changes(&self, resource: &GroupResource) -> bool {
+        let name = resource.to_string();
+        self.resources.get(&name).map_or_else(|| !NOISE.contains(&name.as_str()), |time| !time.is_zero())
     }
 }
 
@@ -96,22 +101,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_budget_yields_to_a_disk_that_fills() {
-        let budget_mib = |free_mib: Option<u64>| {
-            Options::default().on_disk(free_mib.map(|free| free << 20)).bytes_max >> 20
-        };
-        assert_eq!([None, Some(50_000), Some(1_000), Some(0)].map(budget_mib), [512, 512, 250, 16]);
-    }
-
-    #[test]
     fn a_rule_sets_the_default_or_one_resource() {
         let mut options = Options::default();
-        for rule in ["7d", "events=1h", "secrets=0"] {
+        for rule in ["7d", "events=1h", "secrets=0", "boats.example.com=2h"] {
             options.set_retention(rule).unwrap();
         }
-        let of = |resource: &str| options.retention_of(resource);
-        assert_eq!([of("configmaps"), of("events"), of("pods")], [168 * HOUR, HOUR, 4 * HOUR]);
-        assert!(options.not_archived().contains("secrets") && !options.not_archived().contains("events"));
+        let rules = options.store_retention().rules;
+        for (group, plural, hours, is_listed) in [
+            ("", "configmaps", 168, true),
+            ("", "events", 1, true),
+            ("", "pods", 4, true),
+            ("", "podtemplates", 168, true),
+            ("", "secrets", 0, false),
+            ("coordination.k8s.io", "leases", 4, false),
+            ("example.com", "boats", 2, true),
+        ] {
+            let key = format!("{}d/a", catalog::prefix(group, plural));
+            let rule = rules
+                .iter()
+                .filter(|rule| key.starts_with(&rule.prefix))
+                .max_by_key(|rule| rule.prefix.len());
+            let resource = GroupResource { group: group.into(), resource: plural.into() };
+            assert_eq!(
+                (rule.unwrap().seconds / 3600, options.lists_changes(&resource)),
+                (hours, is_listed),
+                "{key}"
+            );
+        }
         for wrong in ["0", "pods", "pods=-1h", "Pods=1h", "pods=1 day"] {
             assert!(options.set_retention(wrong).is_err(), "{wrong}");
         }

@@ -1,56 +1,73 @@
 //! Purges old values of a Secret.
 //!
-//! A mark hides them at once, also in the revisions that the store still has. Then the archive's copies are overwritten.
+//! A mark hides them at once. When the store's window has passed the mark, every member erases them.
 
 use std::collections::HashMap;
 
-use api::Status;
-use store_client::{Compare, Op, Revision};
+use api::{Reason, Status};
+use store_client::{Compare, KeyRange, KeyValue, Op, Revision, Txn, past::Changes};
 
 use super::{
-    Action, archiver,
-    layout::{self, OBJECTS, PURGED, Version},
+    layout::{self, OBJECTS, PURGED},
+    leftovers,
     read::{self, Found},
     timeline,
 };
 use crate::{limits, verbs::Core};
 
 const SECRETS: &str = "core/secrets/";
-const WHY: &str = "its value was purged";
+pub(super) const WHY: &str = "its value was purged";
 
 /// See [`crate::Registry::purge_secret`].
 pub(super) async fn secret(core: &Core, namespace: &str, name: &str) -> Result<usize, Status> {
     if !api::names::is_dns_subdomain(namespace) || !api::names::is_dns_subdomain(name) {
         return Err(Status::bad_request("a purge needs the namespace and the name of a Secret"));
     }
-    timeline::state(core).await?;
-    let name = format!("{SECRETS}{namespace}/{name}");
-    let mark = format!("{PURGED}{name}");
+    let is_counted = timeline::source(core)?.is_some();
+    if leftovers::has_archive(core).await? {
+        let why = "the archive of the older version still has the values: finalize the upgrade, and ask again a minute later";
+        return Err(Status::failure(Reason::Conflict, why));
+    }
+    let key = format!("{OBJECTS}{SECRETS}{namespace}/{name}");
+    let mark = format!("{PURGED}{key}");
     // Read first and compared below, so that a slow purge cannot lower the mark of a later one.
-    let marked = read::one(core, &mark, 0).await?.0.map_or(Revision(0), |kv| kv.mod_revision);
-    let (present, newest) = read::one(core, &format!("{OBJECTS}{name}"), 0).await?;
+    let (marked, _) = read::one(core, &mark).await?;
+    let (present, newest) = read::one(core, &key).await?;
     let kept = present.map_or(newest + 1, |kv| kv.mod_revision.0);
-    let unchanged = vec![Compare::mod_revision(mark.clone(), marked)];
-    archiver::write(core, unchanged, vec![Op::put(mark, kept.to_string())]).await?;
-    Box::pin(archiver::catch_up(core)).await?;
-    let (mut rest, mut purged) = (Some(layout::versions(&name, kept - 1)), 0);
-    while let Some(keys) = rest {
-        let (kvs, next) = read::page(core, keys, 0, limits::ARCHIVE_TXN_OPS, false).await?;
-        let (mut unchanged, mut puts) = (Vec::new(), Vec::new());
-        for kv in kvs {
-            let Some(version) = Version::decode(&kv) else { continue };
-            if version.action != Action::Deleted && version.author.lost.is_none() {
-                unchanged.push(Compare::mod_revision(kv.key, kv.mod_revision));
-                puts.push(version.emptied(WHY).put());
-            }
+    let mut purged = 0;
+    if is_counted {
+        purged =
+            Box::pin(replaced(core, key, marked.as_ref().map_or(0, kept_from), kept.min(newest))).await?;
+        if purged == 0 {
+            return Ok(0);
         }
-        purged += puts.len();
-        if !puts.is_empty() {
-            archiver::write(core, unchanged, puts).await?;
-        }
-        rest = next;
+    }
+    let unchanged = Compare::mod_revision(mark.clone(), marked.map_or(Revision(0), |kv| kv.mod_revision));
+    let txn =
+        Txn { compare: vec![unchanged], success: vec![Op::put(mark, kept.to_string())], failure: Vec::new() };
+    if !core.storage.request(core.storage.encrypted.raw().txn(txn)).await?.succeeded {
+        return Err(Status::failure(Reason::Conflict, "the Secret was purged at the same time; try again"));
     }
     Ok(purged)
+}
+
+/// How many values of a key were replaced or deleted after one revision and up to another.
+async fn replaced(core: &Core, key: String, after: i64, until: i64) -> Result<usize, Status> {
+    let (log, keys) = (timeline::log(core)?, KeyRange::Key(key.into()));
+    let (mut next, mut count) = (Some(Revision(until)), 0);
+    while let Some(until) = next.filter(|until| until.0 > after) {
+        let asked =
+            Changes { keys: keys.clone(), after: Revision(after), until, limit: limits::PAST_LOG_CHUNK };
+        let page = core.storage.request(log.changes(asked)).await?;
+        count += page.records.iter().filter(|record| record.existed).count();
+        next = page.next;
+    }
+    Ok(count)
+}
+
+/// The oldest revision that a mark lets through. One that cannot be read lets none through that is older than itself.
+fn kept_from(mark: &KeyValue) -> i64 {
+    serde_json::from_slice(&mark.value).unwrap_or(mark.mod_revision.0)
 }
 
 /// Takes the values away that are older than the mark of their Secret. `found` is of one resource, and sorted by name.
@@ -59,20 +76,21 @@ pub(super) async fn hide(core: &Core, found: &mut [Found]) -> Result<(), Status>
     if !first.name.starts_with(SECRETS) {
         return Ok(());
     }
-    let end = format!("{PURGED}{}", layout::after(&last.name));
-    let mut rest = Some(layout::interval(format!("{PURGED}{}", first.name), end));
-    while let Some(keys) = rest {
-        let (marks, next) = read::page(core, keys, 0, limits::RANGE_CHUNK, false).await?;
-        let mut kept: HashMap<&[u8], i64> = HashMap::new();
-        for mark in &marks {
-            kept.insert(&mark.key[PURGED.len()..], layout::decode(&mark.value)?);
-        }
-        for one in &mut *found {
-            if kept.get(one.name.as_bytes()).is_some_and(|kept| one.revision < *kept) {
-                one.value = Err(WHY.to_owned());
+    let (start, end) = (first.name.clone(), layout::after(&last.name));
+    // In this order, because the old marks are moved to the new place meanwhile.
+    for prefix in [leftovers::PURGED.to_owned(), format!("{PURGED}{OBJECTS}")] {
+        let mut rest = Some(layout::interval(format!("{prefix}{start}"), format!("{prefix}{end}")));
+        while let Some(keys) = rest {
+            let (marks, next) = read::page(core, keys, 0, limits::RANGE_CHUNK).await?;
+            let kept: HashMap<&[u8], i64> =
+                marks.iter().map(|mark| (&mark.key[prefix.len()..], kept_from(mark))).collect();
+            for one in &mut *found {
+                if kept.get(one.name.as_bytes()).is_some_and(|kept| one.revision < *kept) {
+                    one.value = Err(WHY.to_owned());
+                }
             }
+            rest = next;
         }
-        rest = next;
     }
     Ok(())
 }

@@ -6,11 +6,9 @@
 use api::Status;
 use async_trait::async_trait;
 use bytes::Bytes;
-use store_client::{
-    Compare, Error, KeyRange, KeyValue, LeaseId, Op, OpResult, Order, Range, Revision, Target, Txn,
-};
+use store_client::{Compare, KeyRange, KeyValue, LeaseId, Op, OpResult, Order, Range, Revision, Target, Txn};
 
-use super::{codec, journal, store::Storage};
+use super::{author, codec, store::Storage};
 use crate::{Caller, admission::Admitted};
 
 /// What else must hold and happen in the same transaction: addresses taken and given back, fences.
@@ -107,19 +105,12 @@ impl Live<'_> {
     ) -> Result<Outcome, Status> {
         let mut compare = vec![Compare::mod_revision(key.clone(), Revision(expected))];
         compare.extend(side.compare);
-        let is_deletion = matches!(op, Op::Delete { .. });
         let mut success = vec![op];
         success.extend(side.ops);
-        let mut txn = Txn { compare, success, failure: vec![Op::get(key)] };
-        // A store that is out of space takes deletions, but no put. Making room matters more than who did it.
-        let without_author = (is_deletion && self.1.is_some()).then(|| txn.clone());
-        txn.success.extend(self.1.map(journal::entry));
-        let write = async {
-            let answer = self.0.kv.txn(txn).await;
-            match without_author {
-                Some(txn) if matches!(answer, Err(Error::NoSpace(_))) => self.0.kv.txn(txn).await,
-                _ => answer,
-            }
+        let txn = Txn { compare, success, failure: vec![Op::get(key)] };
+        let write = match self.1 {
+            Some(caller) => self.0.kv.txn_by(txn, author::of(caller)),
+            None => self.0.kv.txn(txn),
         };
         let answer = self.0.request(write).await?;
         if answer.succeeded {

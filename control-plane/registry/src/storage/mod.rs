@@ -11,6 +11,7 @@
 //! Nothing here knows what a kind means, beyond the paths of its selectable fields.
 
 mod aspect;
+pub(crate) mod author;
 mod backfill;
 mod cache;
 pub(crate) mod codec;
@@ -22,7 +23,6 @@ mod feed;
 mod freshness;
 mod history;
 mod horizon;
-pub(crate) mod journal;
 mod objects;
 mod project;
 pub(crate) mod selection;

@@ -69,8 +69,11 @@ struct Cluster {
 
 impl Cluster {
     fn new(configuration: &str) -> Self {
-        let cluster =
-            Self { kv: MemoryKv::new(), dir: tempfile::tempdir().unwrap(), service: Arc::default() };
+        let cluster = Self {
+            kv: MemoryKv::with_retention(&registry::past::Options::default().store_retention()),
+            dir: tempfile::tempdir().unwrap(),
+            service: Arc::default(),
+        };
         std::fs::write(cluster.file(), configuration).unwrap();
         cluster
     }
@@ -293,7 +296,7 @@ async fn a_silent_key_service_hides_no_object_for_good() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn past_secrets_are_archived_encrypted_and_one_without_its_key_fails_alone() {
+async fn past_secrets_are_kept_encrypted_and_one_without_its_key_fails_alone() {
     let first = new_configuration();
     let cluster = Cluster::new(&first);
     let world = cluster.server().await;
@@ -310,9 +313,10 @@ async fn past_secrets_are_archived_encrypted_and_one_without_its_key_fails_alone
     let late = world.now();
     world.create("secrets", secret("newest")).await.unwrap();
     world.outlive_window().await;
-    let archived =
-        cluster.kv.range(Range::new(KeyRange::prefix("/archive/objects/core/secrets/"))).await.unwrap();
-    assert!(archived.kvs.len() == 4 && archived.kvs.iter().all(|kv| !has_plain_text(&kv.value)));
+    let registry::past::Moment::Revision(first) = early else { unreachable!() };
+    let old = Range { revision: Revision(first), ..Range::new(KeyRange::prefix(PREFIX)) };
+    let old = cluster.kv.past().unwrap().page_at(old).await.unwrap();
+    assert!(old.kvs.len() == 1 && !has_plain_text(&old.kvs[0].value));
     assert_eq!(world.value_at(late, "secrets", "old").await.unwrap_err().code, 410);
     let then = world.registry.at(late).await.unwrap();
     let (listed, left_out) = then.list_past(&scope("secrets"), &ListOptions::default()).await.unwrap();

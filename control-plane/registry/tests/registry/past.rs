@@ -1,17 +1,17 @@
-//! Reading the past, from the store and from the archive, and who changed what.
+//! Reading the past, within the store's window and beyond it, and who changed what.
 
 use api::{GroupResource, Reason, Status};
 use futures::{FutureExt as _, StreamExt as _};
 use registry::{
-    EventKind, ListOptions, Options, PatchBody, Registry, WatchOptions,
-    past::{self, Action, Change, Changes, Moment},
+    EventKind, ListOptions, PatchBody, Registry, WatchOptions,
+    past::{Action, Change, Changes, Moment},
 };
 use serde_json::{Value, json};
-use store_client::{KeyRange, Kv as _, Range};
+use store_client::{KeyRange, Kv as _, Op, Range, Txn};
 
 use crate::{
     custom::{boat, boats, definitions},
-    support::{World, at, config_map, names, next, scope, with_options, world},
+    support::{World, at, config_map, names, next, scope, world},
 };
 
 impl World {
@@ -30,9 +30,8 @@ impl World {
         Ok(serde_json::from_slice::<Value>(&json).unwrap()["data"]["k"].clone())
     }
 
-    /// Leaves the past to the archive alone.
+    /// Leaves the past to the retention by resource.
     pub async fn outlive_window(&self) {
-        self.registry.archive().await.unwrap();
         self.kv.compact(self.kv.revision()).await.unwrap();
     }
 
@@ -48,8 +47,11 @@ impl World {
         }
     }
 
-    async fn archived(&self) -> Vec<store_client::KeyValue> {
-        self.kv.range(Range::new(KeyRange::prefix("/archive/objects/"))).await.unwrap().kvs
+    /// The keys of the store that are no object's.
+    async fn other_keys(&self) -> Vec<String> {
+        let all = self.kv.range(Range::new(KeyRange::prefix("/"))).await.unwrap().kvs;
+        let keys = all.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned());
+        keys.filter(|key| !key.starts_with("/registry/")).collect()
     }
 }
 
@@ -74,7 +76,7 @@ async fn paged(then: &Registry, labels: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn the_archive_answers_as_the_store_did() {
+async fn the_past_outlives_the_window_for_as_long_as_its_resource_is_kept() {
     let mut world = world().await;
     for (name, tier) in [("a", "x"), ("a-b", "y"), ("b", "x"), ("c", "x"), ("gone", "x")] {
         world.create("configmaps", config_map(name, json!({"tier": tier}))).await.unwrap();
@@ -89,9 +91,10 @@ async fn the_archive_answers_as_the_store_did() {
     }
     world.delete("configmaps", "b", Value::Null).await.unwrap();
     world.create("configmaps", config_map("later", json!({"tier": "x"}))).await.unwrap();
-    for is_archived in [false, true] {
-        if is_archived {
+    for is_old in [false, true] {
+        if is_old {
             world.outlive_window().await;
+            world.kv.forget("/registry/coordination.k8s.io/leases/", world.kv.revision());
         }
         let then = world.registry.at(moment).await.unwrap();
         assert_eq!(paged(&then, "").await, ["a", "a-b", "b", "c"]);
@@ -105,7 +108,7 @@ async fn the_archive_answers_as_the_store_did() {
         let leases = then.list(&scope("leases"), &ListOptions::default()).await;
         let is_too_old =
             leases.is_err_and(|status| status.code == 410 && status.message.contains("the oldest"));
-        assert_eq!(is_too_old, is_archived);
+        assert_eq!(is_too_old, is_old);
     }
 }
 
@@ -135,8 +138,8 @@ async fn changes_name_their_author_and_their_time_leads_back_to_them() {
     let in_namespace = world.changes(Changes { namespace: "d".into(), ..Changes::default() }).await;
     let in_namespace: Vec<_> = in_namespace.iter().map(|change| change.name.as_str()).collect();
     assert_eq!(in_namespace, ["a", "a", "a", "default", "d"]);
-    for is_archived in [false, true] {
-        if is_archived {
+    for is_old in [false, true] {
+        if is_old {
             world.outlive_window().await;
         }
         for change in &changes {
@@ -184,71 +187,71 @@ async fn custom_resources_are_read_after_their_definition_is_gone() {
 }
 
 #[tokio::test]
-async fn a_gap_loses_its_steps_and_nothing_before_it() {
+async fn a_resource_whose_past_is_cut_short_loses_its_own_only() {
     let world = world().await;
-    for name in ["a", "b"] {
-        world.create("configmaps", config_map(name, json!({}))).await.unwrap();
-    }
-    let before = world.now();
-    world.registry.archive().await.unwrap();
-    world.set("configmaps", "a", "lost").await;
-    world.set("configmaps", "a", "last").await;
-    world.delete("configmaps", "b", Value::Null).await.unwrap();
-    world.kv.compact(world.kv.revision()).await.unwrap();
-    let after = world.now();
-    world.set("configmaps", "a", "newer").await;
-    world.outlive_window().await;
-    assert_eq!(world.value_at(before, "configmaps", "b").await.unwrap(), "v");
-    assert_eq!(world.value_at(after, "configmaps", "a").await.unwrap(), "last");
-    assert_eq!(world.value_at(after, "configmaps", "b").await.unwrap_err().code, 404);
-    let users: Vec<_> =
-        world.changes(of("configmaps", "a")).await.into_iter().map(|change| change.user).collect();
-    assert_eq!(users, ["alice", "", "alice"]);
-}
-
-#[tokio::test]
-async fn a_resource_that_floods_the_archive_loses_its_own_past_only() {
-    let history = past::Options { bytes_max: 200_000, ..past::Options::default() };
-    let world = with_options(Options { history, ..Options::default() }).await;
-    world.populate().await;
     world.create("secrets", json!({"metadata": {"name": "s"}, "data": {"k": "b2xk"}})).await.unwrap();
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     let moment = world.now();
     world.set("secrets", "s", "bmV3").await;
-    for round in 0..100 {
-        world.set("configmaps", "a", &format!("{round:10000}")).await;
-    }
+    world.set("configmaps", "a", "oldest").await;
+    let floor = world.kv.revision();
+    world.set("configmaps", "a", "newest").await;
     world.outlive_window().await;
-    assert!(world.archived().await.iter().map(|kv| kv.value.len()).sum::<usize>() < 200_000);
+    world.kv.forget("/registry/core/configmaps/", floor);
     assert_eq!(world.value_at(moment, "secrets", "s").await.unwrap(), "b2xk");
-    assert_eq!(world.value_at(moment, "configmaps", "a").await.unwrap_err().code, 410);
     let oldest = world.registry.oldest(of("configmaps", "").resource.as_ref()).await.unwrap();
-    world.value_at(Moment::Revision(oldest.revision), "configmaps", "a").await.unwrap();
+    let refused = world.value_at(moment, "configmaps", "a").await.unwrap_err();
+    assert!(refused.code == 410 && refused.message.contains(&oldest.to_string()), "{refused}");
+    assert_eq!(world.value_at(Moment::Revision(oldest.revision), "configmaps", "a").await.unwrap(), "oldest");
     let changes = world.changes(of("configmaps", "a")).await;
-    assert!(!changes.is_empty() && changes.iter().all(|change| change.before.is_some()));
+    assert!(changes.len() == 1 && changes[0].before.is_some());
 }
 
 #[tokio::test]
-async fn a_burst_keeps_its_beginning_and_its_end_and_leases_cost_no_write() {
+async fn every_step_of_a_burst_is_listed_and_written_once() {
     let world = world().await;
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
+    let before = world.kv.revision().0;
     for round in 0..200 {
         world.set("configmaps", "a", &round.to_string()).await;
     }
-    let end = world.now();
-    world.create("configmaps", config_map("b", json!({}))).await.unwrap();
     world.outlive_window().await;
-    assert_eq!(world.value_at(end, "configmaps", "a").await.unwrap(), "199");
     let changes = world.changes(Changes { namespace: "d".into(), ..Changes::default() }).await;
     assert!(changes.is_sorted_by(|newer, older| newer.revision > older.revision));
-    assert!((20..200).contains(&changes.iter().filter(|change| change.name == "a").count()));
+    assert_eq!(changes.iter().filter(|change| change.name == "a").count(), 201);
+    assert_eq!(world.kv.revision().0, before + 200);
+    assert!(world.other_keys().await.is_empty());
+}
 
-    // The first round steps over what the store has compacted.
-    for (name, may_write) in [("first", true), ("second", false)] {
-        world.create("leases", json!({"metadata": {"name": name}})).await.unwrap();
-        let revision = world.kv.revision();
-        world.registry.archive().await.unwrap();
-        assert!(may_write || world.kv.revision() == revision);
+#[tokio::test(start_paused = true)]
+async fn the_archive_of_an_older_version_is_removed_and_its_purges_stay() {
+    let world = world().await;
+    world.create("secrets", json!({"metadata": {"name": "s"}, "data": {"k": "b2xk"}})).await.unwrap();
+    let leaked = world.now();
+    world.set("secrets", "s", "bmV3").await;
+    let kept = world.kv.revision().0.to_string();
+    let old = ["state", "log/1", "objects/core/secrets/d/s\0", "purged/core/secrets/d/s", "somebody-else"];
+    let keys = old.iter().map(|key| format!("/archive/{key}")).chain(["/history/author".to_owned()]);
+    let success = keys.map(|key| Op::put(key, kept.clone())).collect();
+    world.kv.txn(Txn { success, ..Txn::default() }).await.unwrap();
+    assert!(world.registry.purge_secret("d", "s").await.unwrap_err().is(Reason::Conflict));
+    assert!(world.value_at(leaked, "secrets", "s").await.unwrap_err().is(Reason::Gone));
+    let a_minute = std::time::Duration::from_secs(60);
+    assert!(tokio::time::timeout(a_minute, world.registry.tidy_past()).await.is_err());
+    assert_eq!(
+        world.other_keys().await,
+        ["/archive/somebody-else", "/history/purged/registry/core/secrets/d/s"]
+    );
+    assert!(world.value_at(leaked, "secrets", "s").await.unwrap_err().is(Reason::Gone));
+}
+
+#[tokio::test]
+async fn a_namespace_begins_where_it_was_created() {
+    let world = world().await;
+    let created = world.registry.namespace_created("d").await.unwrap().unwrap();
+    world.registry.check_same_namespace("d", created).await.unwrap();
+    for (name, revision) in [("d", created - 1), ("absent", created)] {
+        assert_eq!(world.registry.check_same_namespace(name, revision).await.unwrap_err().code, 410);
     }
 }
 
@@ -262,9 +265,9 @@ async fn a_purge_takes_the_old_values_of_one_secret_and_leaves_their_authors() {
     world.set("secrets", "a", "bmV3").await;
     let replaced = world.now();
     assert_eq!(world.registry.purge_secret("d", "a").await.unwrap(), 1);
-    assert!(world.archived().await.iter().all(|kv| !String::from_utf8_lossy(&kv.value).contains("bGVha2Vk")));
-    for is_archived in [false, true] {
-        if is_archived {
+    assert_eq!(world.registry.purge_secret("d", "a").await.unwrap(), 0);
+    for is_old in [false, true] {
+        if is_old {
             world.outlive_window().await;
         }
         assert!(world.value_at(leaked, "secrets", "a").await.unwrap_err().is(Reason::Gone));

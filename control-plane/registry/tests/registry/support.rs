@@ -33,7 +33,7 @@ pub async fn bare() -> World {
 }
 
 pub async fn with_options(options: Options) -> World {
-    let kv = MemoryKv::new();
+    let kv = MemoryKv::with_retention(&options.history.store_retention());
     let shutdown = CancellationToken::new();
     let registry = Registry::start(Arc::new(kv.clone()), options, shutdown.clone()).await.unwrap();
     registry.ready().await.unwrap();

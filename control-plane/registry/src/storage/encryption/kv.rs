@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use store_client::{
     Error, KeyValue, Kv, Lease, LeaseId, Op, OpResult, Range, RangeResult, Revision, Txn, TxnResult, Watch,
-    WatchMessage, WatchStream,
+    WatchMessage, WatchStream, past::Author,
 };
 
 use super::{Encryption, envelope::Sealed, is_sealed, ring::resource};
@@ -143,6 +143,14 @@ impl Kv for Encrypted {
         self.seal(&mut txn.success).await?;
         self.seal(&mut txn.failure).await?;
         let mut answer = self.inner.txn(txn).await?;
+        self.open(&mut answer.results).await?;
+        Ok(answer)
+    }
+
+    async fn txn_by(&self, mut txn: Txn, author: Author) -> Result<TxnResult, Error> {
+        self.seal(&mut txn.success).await?;
+        self.seal(&mut txn.failure).await?;
+        let mut answer = self.inner.txn_by(txn, author).await?;
         self.open(&mut answer.results).await?;
         Ok(answer)
     }
