@@ -23,6 +23,6 @@ pub fn parts() -> Vec<Arc<dyn Part>> {
     vec![
         Arc::new(services::Services),
         Arc::new(network::Network),
-        // Placement.
+        Arc::new(placement::Placements),
     ]
 }

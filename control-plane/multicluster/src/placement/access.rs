@@ -1,0 +1,111 @@
+//! The verbs on objects of any resource. Reads go to the API server, so that nothing is deleted because a cache is behind.
+
+use std::collections::BTreeSet;
+
+use api::{
+    GroupVersionResource, Reason, Status,
+    discovery::Discovery,
+    objects::{ListOptions, PatchType, Scope, Target},
+};
+use client::{
+    Client, Error, Informers,
+    informer::{Change, PartialObject, Selection},
+    typed::{self, Deletion},
+};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::kinds::Resource;
+
+/// Roles and bindings are never placed: the hub cannot check that their author holds the same rights in a member.
+const RBAC: &str = "rbac.authorization.k8s.io";
+
+/// One cluster's API.
+pub(super) struct Access(pub(super) Client);
+
+impl Access {
+    pub(super) async fn discover(&self) -> Result<std::sync::Arc<Discovery>, Error> {
+        let failed = |source| Error::Api { doing: "discover", what: "resources".into(), source: Box::new(source) };
+        self.0.objects().discover().await.map_err(failed)
+    }
+
+    pub(super) async fn find<K: DeserializeOwned>(&self, target: &Target) -> Result<Option<K>, Error> {
+        match self.0.objects().get(target).await {
+            Ok(body) => typed::decode(&body).map(Some),
+            Err(status) if status.is(Reason::NotFound) => Ok(None),
+            Err(status) => Err(failed("get", target, status)),
+        }
+    }
+
+    pub(super) async fn list<K: DeserializeOwned>(
+        &self,
+        resource: &GroupVersionResource,
+        namespace: &str,
+        labels: &str,
+    ) -> Result<Vec<K>, Error> {
+        let scope = Scope { resource: resource.clone(), namespace: namespace.to_owned() };
+        let options = ListOptions { label_selector: labels.to_owned(), ..ListOptions::default() };
+        let listed = typed::list_all(&**self.0.objects(), &scope, &options).await;
+        let (items, _) = listed.map_err(|status| failed("list", &Target::new(resource.clone(), namespace, ""), status))?;
+        items.iter().map(|body| typed::decode(body)).collect()
+    }
+
+    pub(super) async fn create(&self, target: &Target, object: &Value) -> Result<Value, Error> {
+        let answer = self.0.objects().create(target, typed::encode(object)?, self.0.write_options()).await;
+        typed::decode(&answer.map_err(|status| failed("create", target, status))?)
+    }
+
+    pub(super) async fn patch(&self, target: &Target, kind: PatchType, patch: &Value) -> Result<Value, Error> {
+        let answer = self.0.objects().patch(target, kind, typed::encode(patch)?, self.0.write_options()).await;
+        typed::decode(&answer.map_err(|status| failed("patch", target, status))?)
+    }
+
+    pub(super) async fn delete(&self, target: &Target, uid: &str) -> Result<(), Error> {
+        let deletion = Deletion { propagation: Some(typed::Propagation::Background), ..Deletion::of_uid(uid) };
+        match self.0.objects().delete(target, deletion.body(), self.0.write_options()).await {
+            Err(status) if !status.is(Reason::NotFound) => Err(failed("delete", target, status)),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Watches of metadata that begin when a resource is first placed. They only say when to look.
+pub(super) struct Triggers {
+    informers: Informers,
+    labels: String,
+    started: Mutex<BTreeSet<GroupVersionResource>>,
+}
+
+impl Triggers {
+    pub(super) fn new(informers: &Informers, labels: &str) -> Self {
+        Self { informers: informers.separate(), labels: labels.to_owned(), started: Mutex::default() }
+    }
+
+    /// Only the first handler for a resource is kept.
+    pub(super) fn follow(
+        &self,
+        resource: &GroupVersionResource,
+        handler: impl Fn(&Change<PartialObject>) + Send + Sync + 'static,
+    ) {
+        if self.started.lock().insert(resource.clone()) {
+            let selection = Selection { labels: self.labels.clone(), ..Selection::default() };
+            self.informers.custom::<PartialObject>(resource, selection).on_change(handler);
+        }
+    }
+}
+
+/// The preferred version of a resource, or why it cannot be placed.
+pub(super) fn resolve(discovery: &Discovery, of: &Resource) -> Result<GroupVersionResource, String> {
+    let mut all = discovery.resources.iter();
+    match all.find(|one| one.resource.group == of.group && one.resource.resource == of.resource) {
+        None => Err(format!("the resource {of} is not served")),
+        Some(found) if !found.namespaced || of.group == RBAC => Err(format!("{of} cannot be placed")),
+        Some(found) => Ok(found.resource.clone()),
+    }
+}
+
+fn failed(doing: &'static str, target: &Target, source: Status) -> Error {
+    let what = format!("{} {}/{}", target.scope.resource.group_resource(), target.scope.namespace, target.name);
+    Error::Api { doing, what, source: Box::new(source) }
+}

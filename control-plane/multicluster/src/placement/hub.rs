@@ -1,0 +1,404 @@
+//! The hub's controller: reads a Placement and its objects, and writes what `plan` says.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use api::{
+    GroupVersionResource, meta,
+    objects::{PatchType, Target},
+};
+use async_trait::async_trait;
+use client::{
+    Context, Error, Informer, ObjectKey, Queue, clock,
+    driver::{After, Reconcile},
+    error::chain,
+    events::{EventType, Recorder},
+    informer::{Change, PartialObject, Selection},
+    placement::{LOCAL_REPLICAS, PLACED_BY},
+    prometheus_client::metrics::{counter::Counter, gauge::Gauge},
+    refs,
+};
+use k8s_openapi::{api::core::v1::ObjectReference, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use serde_json::{Value, json};
+
+use super::{
+    access::{self, Access, Triggers},
+    kinds::{self, Manifest, ObjectSelector, Placement, Resource, State, Status, Work, WorkSpec},
+    limits, manifest,
+    member::ENFORCE,
+    plan::{Cluster, Observed, Plan, Sources},
+    report, shares,
+};
+use crate::{Hub, names};
+
+/// Keeps a Placement until the hub runs all replicas again.
+const FINALIZER: &str = "multicluster.kontiki.io/placement";
+
+struct Controller {
+    api: Access,
+    hub: Hub,
+    recorder: Recorder,
+    placements: Informer<Placement>,
+    works: Informer<Work>,
+    deployments: Informer<PartialObject>,
+    triggers: Triggers,
+    queue: Queue<ObjectKey>,
+    failovers: Counter,
+}
+
+pub(super) fn start(context: &Context, hub: Hub) {
+    let controller = Controller {
+        api: Access(context.client.clone()),
+        hub,
+        recorder: context.recorder("placement-controller"),
+        placements: context.informers.custom(&kinds::placements(), Selection::default()),
+        works: context.informers.custom(&kinds::works(), Selection::default()),
+        deployments: context.informers.partial(&kinds::deployments()),
+        triggers: Triggers::new(&context.informers, ""),
+        queue: Queue::default(),
+        failovers: Counter::default(),
+    };
+    let not_ready = Gauge::<i64>::default();
+    context.register_metric("failovers", "Times that a Placement failed over from a cluster", controller.failovers.clone());
+    context.register_metric("placements_not_ready", "Placements whose condition Ready is not true", not_ready.clone());
+    let queue = controller.queue.clone();
+    controller.placements.on_change(move |change| {
+        let is_ready = |one: &Placement| one.status.conditions.iter().any(|c| c.type_ == "Ready" && c.status == "True");
+        let count = |one: Option<&Placement>| i64::from(one.is_some_and(|one| !is_ready(one)));
+        not_ready.inc_by(count(change.new.as_deref()) - count(change.old.as_deref()));
+        queue.add_after(change.key(), limits::BATCH_DELAY);
+    });
+    let queue = controller.queue.clone();
+    controller.works.on_change(move |change| {
+        let (namespace, name) = change.object().placement();
+        queue.add_after(ObjectKey::new(namespace, name), limits::BATCH_DELAY);
+    });
+    let queue = controller.queue.clone();
+    controller.deployments.on_change(move |change| {
+        if let Some(name) = placed_by(&change.object().metadata) {
+            queue.add_after(ObjectKey::new(&change.key().namespace, name), limits::BATCH_DELAY);
+        }
+    });
+    let (queue, placements) = (controller.queue.clone(), controller.placements.clone());
+    controller.hub.clusters.on_change(move |_| {
+        placements.list().iter().for_each(|one| queue.add(ObjectKey::of(&one.metadata)));
+    });
+    let queue = controller.queue.clone();
+    context.drive("placement", controller, queue);
+}
+
+/// Lets every Deployment run all its replicas here, and every Placement be deleted without a controller.
+pub(super) async fn release_all(api: &Access) -> Result<(), Error> {
+    for deployment in api.list::<PartialObject>(&kinds::deployments(), "", "").await? {
+        if placed_by(&deployment.metadata).is_some() {
+            release(api, &ObjectKey::of(&deployment.metadata)).await?;
+        }
+    }
+    let placements = match api.list::<Placement>(&kinds::placements(), "", "").await {
+        Err(error) if error.is_not_found() => Vec::new(),
+        listed => listed?,
+    };
+    for mut placement in placements {
+        set_finalizer(api, &mut placement, false).await?;
+    }
+    Ok(())
+}
+
+#[async_trait]
+impl Reconcile for Controller {
+    type Key = ObjectKey;
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        let clusters = self.clusters(key);
+        // Without its own profile, the hub does not know the set.
+        if key.name.is_empty() || clusters.iter().all(|one| one.name != self.hub.name) {
+            return Ok(After::Delay(limits::RESYNC_PERIOD));
+        }
+        let Some(mut placement) = self.api.find::<Placement>(&target(kinds::placements(), key)).await? else {
+            // Somebody has removed the finalizer, or a Work was created too late for the last pass to see it.
+            if self.placements.get(key).is_none() {
+                for name in self.claimed(key) {
+                    release(&self.api, &ObjectKey::new(&key.namespace, &name)).await?;
+                }
+                for cluster in &clusters {
+                    self.write_work(key, cluster, None).await?;
+                }
+            }
+            return Ok(After::Change);
+        };
+        let is_deleted = placement.metadata.deletion_timestamp.is_some();
+        if !is_deleted {
+            set_finalizer(&self.api, &mut placement, true).await?;
+        }
+        let sources = self.read(key, &placement).await?;
+        let (hub, now) = (self.hub.name.as_str(), clock::now());
+        let plan = Observed { placement: &placement, hub, clusters: &clusters, sources: &sources, now }.plan();
+        self.write_status(key, &mut placement, &plan.status).await?;
+        let mut failures = Vec::new();
+        for source in sources.objects.iter().filter(|one| one.of.is_deployments()) {
+            match self.write_deployment(key, &source.object, &plan).await {
+                // Another Placement may have claimed it first.
+                Err(error) if error.is_conflict() => return Err(error),
+                outcome => failures.extend(outcome.err()),
+            }
+        }
+        // One member must not hold up the others.
+        for cluster in &clusters {
+            failures.extend(self.write_work(key, cluster, plan.works.get(&cluster.name)).await.err());
+        }
+        if let Some(error) = failures.first() {
+            if !error.is_already_exists() && !error.is_not_found() {
+                self.event(&placement, EventType::Warning, "WriteFailed", chain(error));
+            }
+            return Ok(After::Delay(limits::RETRY_PERIOD));
+        }
+        if is_deleted && plan.deployments.is_empty() {
+            set_finalizer(&self.api, &mut placement, false).await?;
+        }
+        Ok(After::Delay(next_pass(&placement)))
+    }
+}
+
+impl Controller {
+    fn clusters(&self, key: &ObjectKey) -> Vec<Cluster> {
+        let work = kinds::work_name(&key.namespace, &key.name);
+        let cluster = |one: crate::Cluster| Cluster {
+            is_healthy: one.is_healthy || one.name == self.hub.name,
+            work: self.works.find(&names::namespace_of(&one.name), &work),
+            labels: Some(one.labels),
+            name: one.name,
+        };
+        self.hub.clusters.list().into_iter().map(cluster).collect()
+    }
+
+    /// Names of the Deployments that carry the name of this Placement.
+    fn claimed(&self, key: &ObjectKey) -> BTreeSet<String> {
+        let all = self.deployments.in_namespace(&key.namespace);
+        let claimed = all.iter().filter(|one| placed_by(&one.metadata) == Some(&key.name));
+        claimed.filter_map(|one| one.metadata.name.clone()).collect()
+    }
+
+    async fn read(&self, key: &ObjectKey, placement: &Placement) -> Result<Sources, Error> {
+        let mut sources = Sources::default();
+        let discovery = self.api.discover().await?;
+        let resources: BTreeSet<&Resource> = placement.spec.objects.iter().map(|one| &one.of).collect();
+        for of in resources {
+            let selectors: Vec<&ObjectSelector> = placement.spec.objects.iter().filter(|one| one.of == *of).collect();
+            let read = match access::resolve(&discovery, of) {
+                Ok(resource) => self.select(&resource, &key.namespace, &selectors, &mut sources.problems).await.map_err(|error| chain(&error)),
+                Err(why) => Err(why),
+            };
+            let room = limits::OBJECTS_MAX.saturating_sub(sources.objects.len());
+            let too_many = || format!("more than {} objects are selected", limits::OBJECTS_MAX);
+            match read.and_then(|objects| if objects.len() > room { Err(too_many()) } else { Ok(objects) }) {
+                Ok(objects) => sources.objects.extend(objects.into_iter().map(|object| Manifest { of: of.clone(), object })),
+                Err(why) => {
+                    sources.problems.push(why);
+                    sources.unread.insert(of.clone());
+                }
+            }
+        }
+        self.read_deployments(key, placement, &mut sources).await?;
+        let namespace = self.api.find::<Value>(&Target::new(kinds::namespaces(), "", &key.namespace)).await?;
+        sources.pod_security = namespace.as_ref().and_then(|one| meta::label(one, ENFORCE)).unwrap_or("").to_owned();
+        Ok(sources)
+    }
+
+    /// The objects of one resource that the selectors match, each once.
+    async fn select(
+        &self,
+        resource: &GroupVersionResource,
+        namespace: &str,
+        selectors: &[&ObjectSelector],
+        problems: &mut Vec<String>,
+    ) -> Result<Vec<Value>, Error> {
+        let names: BTreeSet<&str> = selectors.iter().filter_map(|one| one.name.as_deref()).collect();
+        let mut objects: Vec<Value> = Vec::new();
+        if selectors.iter().any(|one| one.name.is_none()) {
+            objects = self.api.list(resource, namespace, "").await?;
+        } else {
+            for name in &names {
+                objects.extend(self.api.find::<Value>(&Target::new(resource.clone(), namespace, name)).await?);
+            }
+        }
+        objects.retain(|object| {
+            let meta: ObjectMeta = serde_json::from_value(object["metadata"].clone()).unwrap_or_default();
+            manifest::is_placeable(object) && selectors.iter().any(|one| one.matches(&meta))
+        });
+        for name in names.iter().filter(|name| objects.iter().all(|one| meta::name(one) != **name)) {
+            let of = resource.group_resource();
+            problems.push(format!("{of}/{name} does not exist, or is made by a controller"));
+        }
+        let (queue, placements, followed) = (self.queue.clone(), self.placements.clone(), resource.clone());
+        self.triggers.follow(resource, move |change| {
+            let selects = |one: &ObjectSelector| {
+                let mut states = change.old.iter().chain(&change.new);
+                one.of.resource == followed.resource && states.any(|object| one.matches(&object.metadata))
+            };
+            for placement in placements.in_namespace(&change.key().namespace) {
+                if placement.spec.objects.iter().any(selects) {
+                    queue.add_after(ObjectKey::of(&placement.metadata), limits::BATCH_DELAY);
+                }
+            }
+        });
+        Ok(objects)
+    }
+
+    /// Adds the Deployments that were placed and are not selected now, and the ReplicaSets of all.
+    async fn read_deployments(&self, key: &ObjectKey, placement: &Placement, sources: &mut Sources) -> Result<(), Error> {
+        let of = Resource::parse("deployments.apps");
+        // Those that are placed already are read by name then, and keep their shares.
+        let is_unread = sources.unread.remove(&of);
+        let mut known = self.claimed(key);
+        known.extend(placement.status.workloads.iter().map(|one| one.name.clone()));
+        known.retain(|name| !sources.objects.iter().any(|one| one.of == of && one.name() == name));
+        for name in known {
+            let found = self.api.find::<Value>(&Target::new(kinds::deployments(), &key.namespace, &name)).await?;
+            if let Some(object) = found.filter(|object| !meta::is_terminating(object)) {
+                sources.objects.push(Manifest { of: of.clone(), object });
+                sources.deselected.extend((!is_unread).then_some(name));
+            }
+        }
+        let Sources { objects, problems, .. } = sources;
+        objects.retain(|one| {
+            let other = meta::annotation(&one.object, PLACED_BY).filter(|by| one.of == of && *by != key.name);
+            problems.extend(other.map(|other| format!("{} belongs to Placement {other}", one.id())));
+            other.is_none()
+        });
+        let resource = GroupVersionResource::new("apps", "v1", "replicasets");
+        for deployment in sources.objects.iter().filter(|one| one.of == of) {
+            let labels = deployment.object["spec"]["selector"]["matchLabels"].as_object().into_iter().flatten();
+            let labels: Vec<String> = labels.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or(""))).collect();
+            let mut sets: Vec<Value> = self.api.list(&resource, &key.namespace, &labels.join(",")).await?;
+            sets.retain(|set| sources.sets.iter().all(|known| meta::uid(known) != meta::uid(set)));
+            sources.sets.extend(sets);
+        }
+        let (queue, deployments) = (self.queue.clone(), self.deployments.clone());
+        self.triggers.follow(&resource, move |change: &Change<PartialObject>| {
+            let namespace = change.key().namespace;
+            let owner = refs::controller_of(&change.object().metadata);
+            let deployment = owner.and_then(|owner| deployments.find(&namespace, &owner.name));
+            if let Some(name) = deployment.as_ref().and_then(|one| placed_by(&one.metadata)) {
+                queue.add_after(ObjectKey::new(&namespace, name), limits::BATCH_DELAY);
+            }
+        });
+        Ok(())
+    }
+
+    async fn write_status(&self, key: &ObjectKey, placement: &mut Placement, status: &Status) -> Result<(), Error> {
+        if placement.status == *status {
+            return Ok(());
+        }
+        let patch = json!({"metadata": {"resourceVersion": placement.metadata.resource_version}, "status": status});
+        let written = self.api.patch(&target(kinds::placements(), key).subresource("status"), PatchType::Merge, &patch).await?;
+        placement.metadata.resource_version = Some(meta::resource_version(&written).to_owned());
+        let old = std::mem::replace(&mut placement.status, status.clone());
+        for cluster in &status.clusters {
+            let was_replaced = old.clusters.iter().any(|one| one.name == cluster.name && shares::is_replaced(one.state));
+            let name = &cluster.name;
+            if !was_replaced && cluster.state == State::FailedOver {
+                self.failovers.inc();
+                let message = format!("Cluster {name} is lost; others take its replicas, except those with volumes");
+                self.event(placement, EventType::Warning, "FailedOver", message);
+            } else if was_replaced && cluster.state == State::Healthy {
+                self.event(placement, EventType::Normal, "Returned", format!("Cluster {name} has its share again"));
+            }
+        }
+        for workload in status.workloads.iter().filter(|one| !old.workloads.contains(one)) {
+            let shares: Vec<String> = workload.shares.iter().map(|(name, share)| format!("{name}={share}")).collect();
+            let message = format!("Replicas of Deployment {}: {}", workload.name, shares.join(" "));
+            self.event(placement, EventType::Normal, "Scheduled", message);
+        }
+        Ok(())
+    }
+
+    /// Tells the Deployment controller the hub's share, and shows the sum.
+    async fn write_deployment(&self, key: &ObjectKey, deployment: &Value, plan: &Plan) -> Result<(), Error> {
+        let own = ObjectKey::new(&key.namespace, meta::name(deployment));
+        let is_claimed = meta::annotation(deployment, PLACED_BY).is_some();
+        let Some(placed) = plan.deployments.get(&own.name) else {
+            return if is_claimed { release(&self.api, &own).await } else { Ok(()) };
+        };
+        let share = placed.shares.get(&self.hub.name).copied().unwrap_or(0).to_string();
+        let target = target(kinds::deployments(), &own);
+        if !is_claimed || meta::annotation(deployment, LOCAL_REPLICAS) != Some(&share) {
+            let patch = json!({"metadata": {"resourceVersion": meta::resource_version(deployment),
+                "annotations": {PLACED_BY: key.name, LOCAL_REPLICAS: share}}});
+            // The change brings another pass, which writes the status of the new generation.
+            return self.api.patch(&target, PatchType::Merge, &patch).await.map(drop);
+        }
+        if let Some(patch) = report::deployment_status(deployment, placed.sum, placed.wanted, clock::now()) {
+            self.api.patch(&target.subresource("status"), PatchType::Merge, &patch).await?;
+        }
+        Ok(())
+    }
+
+    async fn write_work(&self, key: &ObjectKey, cluster: &Cluster, wanted: Option<&WorkSpec>) -> Result<(), Error> {
+        let (namespace, name) = (names::namespace_of(&cluster.name), kinds::work_name(&key.namespace, &key.name));
+        let target = Target::new(kinds::works(), &namespace, &name);
+        match (&cluster.work, wanted) {
+            (None, None) => Ok(()),
+            (Some(work), None) => self.api.delete(&target, work.metadata.uid.as_deref().unwrap_or("")).await,
+            (Some(work), Some(spec)) if work.spec == *spec => Ok(()),
+            // Without a resource version, so that a member cannot keep it from succeeding by writing its status.
+            (Some(_), Some(spec)) => {
+                let patch = json!([{"op": "replace", "path": "/spec", "value": spec}]);
+                self.api.patch(&target, PatchType::Json, &patch).await.map(drop)
+            }
+            (None, Some(spec)) => {
+                let work = json!({"apiVersion": kinds::works().api_version(), "kind": "Work",
+                    "metadata": {"namespace": namespace, "name": name}, "spec": spec});
+                self.api.create(&target, &work).await.map(drop)
+            }
+        }
+    }
+
+    fn event(&self, placement: &Placement, kind: EventType, reason: &str, message: String) {
+        let about = ObjectReference {
+            api_version: Some(kinds::placements().api_version()),
+            kind: Some("Placement".to_owned()),
+            namespace: placement.metadata.namespace.clone(),
+            name: placement.metadata.name.clone(),
+            uid: placement.metadata.uid.clone(),
+            ..ObjectReference::default()
+        };
+        self.recorder.event(&about, kind, reason, message);
+    }
+}
+
+/// The time until the first timer of fail-over ends, at most that between two passes.
+fn next_pass(placement: &Placement) -> Duration {
+    let left = placement.status.clusters.iter().filter_map(|cluster| {
+        let (failover, since) = (placement.spec.failover?, cluster.since.as_ref()?);
+        let seconds = if cluster.state == State::Returning { failover.return_after_seconds } else { failover.after_seconds };
+        let left = seconds - clock::now().duration_since(since.0).as_secs();
+        Some(Duration::from_secs(left.max(1).unsigned_abs()))
+    });
+    left.fold(limits::RESYNC_PERIOD, Duration::min)
+}
+
+async fn release(api: &Access, deployment: &ObjectKey) -> Result<(), Error> {
+    let patch = json!({"metadata": {"annotations": {PLACED_BY: null, LOCAL_REPLICAS: null}}});
+    api.patch(&target(kinds::deployments(), deployment), PatchType::Merge, &patch).await.map(drop)
+}
+
+async fn set_finalizer(api: &Access, placement: &mut Placement, is_wanted: bool) -> Result<(), Error> {
+    let mut all = placement.metadata.finalizers.clone().unwrap_or_default();
+    if all.iter().any(|one| one == FINALIZER) == is_wanted {
+        return Ok(());
+    }
+    all.retain(|one| one != FINALIZER);
+    all.extend(is_wanted.then(|| FINALIZER.to_owned()));
+    let patch = json!({"metadata": {"resourceVersion": placement.metadata.resource_version, "finalizers": all}});
+    let target = target(kinds::placements(), &ObjectKey::of(&placement.metadata));
+    let written = api.patch(&target, PatchType::Merge, &patch).await?;
+    placement.metadata.resource_version = Some(meta::resource_version(&written).to_owned());
+    Ok(())
+}
+
+fn placed_by(deployment: &ObjectMeta) -> Option<&String> {
+    deployment.annotations.as_ref()?.get(PLACED_BY)
+}
+
+fn target(resource: GroupVersionResource, key: &ObjectKey) -> Target {
+    Target::new(resource, &key.namespace, &key.name)
+}

@@ -1,0 +1,231 @@
+//! Placement and Work as Rust types. Their schemas are in `placements.yaml` and `works.yaml`.
+
+use std::collections::BTreeMap;
+
+use api::GroupVersionResource;
+use client::informer::Cached;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, LabelSelector, ObjectMeta, Time};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::names::GROUP;
+
+/// The version of both kinds.
+pub(super) const VERSION: &str = "v1alpha1";
+
+/// Replicas by the name of the cluster.
+pub(super) type Shares = BTreeMap<String, i32>;
+
+/// Which objects of a namespace go to which clusters.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Placement {
+    pub(super) metadata: ObjectMeta,
+    pub(super) spec: Spec,
+    #[serde(default)]
+    pub(super) status: Status,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Spec {
+    pub(super) objects: Vec<ObjectSelector>,
+    pub(super) clusters: ClusterSelector,
+    pub(super) strategy: Strategy,
+    pub(super) weights: BTreeMap<String, u16>,
+    pub(super) overrides: Vec<Override>,
+    pub(super) failover: Option<Failover>,
+}
+
+/// A resource as RBAC names it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Resource {
+    #[serde(default)]
+    pub(super) group: String,
+    pub(super) resource: String,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct ObjectSelector {
+    #[serde(flatten)]
+    pub(super) of: Resource,
+    pub(super) name: Option<String>,
+    pub(super) selector: Option<LabelSelector>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+pub(super) struct ClusterSelector {
+    pub(super) names: Option<Vec<String>>,
+    pub(super) selector: Option<LabelSelector>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+pub(super) enum Strategy {
+    #[default]
+    Copy,
+    Divide,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Override {
+    pub(super) cluster: String,
+    pub(super) resource: String,
+    pub(super) name: Option<String>,
+    pub(super) patch: Value,
+}
+
+/// The schema has the defaults.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Failover {
+    pub(super) after_seconds: i64,
+    pub(super) return_after_seconds: i64,
+}
+
+/// The sums for users, and all that the next plan must know of this one.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Status {
+    pub(super) replicas: i64,
+    pub(super) ready_replicas: i64,
+    pub(super) clusters: Vec<ClusterStatus>,
+    pub(super) workloads: Vec<WorkloadStatus>,
+    pub(super) conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct ClusterStatus {
+    pub(super) name: String,
+    pub(super) state: State,
+    /// When the timer that ends this state began, if one runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) since: Option<Time>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum State {
+    #[default]
+    Healthy,
+    /// Out of reach, and nobody stands in for it.
+    Unreachable,
+    /// Out of reach, and the others run its share.
+    FailedOver,
+    /// In reach again, and the others still run its share.
+    Returning,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct WorkloadStatus {
+    pub(super) name: String,
+    pub(super) shares: Shares,
+}
+
+/// What one Placement asks of one member.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Work {
+    pub(super) metadata: ObjectMeta,
+    pub(super) spec: WorkSpec,
+    /// The member wrote it, so nothing in it may keep the Work from being decoded. See `report`.
+    #[serde(default)]
+    pub(super) status: Value,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct WorkSpec {
+    /// The Pod Security level that the namespace enforces at the hub, or empty.
+    pub(super) pod_security: String,
+    pub(super) manifests: Vec<Manifest>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Manifest {
+    #[serde(flatten)]
+    pub(super) of: Resource,
+    pub(super) object: Value,
+}
+
+pub(super) fn placements() -> GroupVersionResource {
+    GroupVersionResource::new(GROUP, VERSION, "placements")
+}
+
+pub(super) fn works() -> GroupVersionResource {
+    GroupVersionResource::new(GROUP, VERSION, "works")
+}
+
+pub(super) fn deployments() -> GroupVersionResource {
+    GroupVersionResource::new("apps", "v1", "deployments")
+}
+
+pub(super) fn namespaces() -> GroupVersionResource {
+    GroupVersionResource::new("", "v1", "namespaces")
+}
+
+/// The name of the Works of a Placement. The name of a namespace has no dot.
+pub(super) fn work_name(namespace: &str, placement: &str) -> String {
+    format!("{namespace}.{placement}")
+}
+
+impl Work {
+    /// Namespace and name of its Placement.
+    pub(super) fn placement(&self) -> (&str, &str) {
+        self.metadata.name.as_deref().and_then(|name| name.split_once('.')).unwrap_or_default()
+    }
+}
+
+impl Resource {
+    /// Reads `deployments.apps` or `services`.
+    pub(super) fn parse(text: &str) -> Self {
+        let (resource, group) = text.split_once('.').unwrap_or((text, ""));
+        Self { group: group.to_owned(), resource: resource.to_owned() }
+    }
+
+    pub(super) fn is_deployments(&self) -> bool {
+        self.group == "apps" && self.resource == "deployments"
+    }
+}
+
+impl std::fmt::Display for Resource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let dot = if self.group.is_empty() { "" } else { "." };
+        write!(f, "{}{dot}{}", self.resource, self.group)
+    }
+}
+
+impl Manifest {
+    pub(super) fn name(&self) -> &str {
+        api::meta::name(&self.object)
+    }
+
+    /// What tells it from the others of its namespace, such as `services/web`.
+    pub(super) fn id(&self) -> String {
+        format!("{}/{}", self.of, self.name())
+    }
+}
+
+impl ObjectSelector {
+    pub(super) fn matches(&self, meta: &ObjectMeta) -> bool {
+        self.name.as_ref().is_none_or(|name| meta.name.as_ref() == Some(name))
+            && self.selector.as_ref().is_none_or(|labels| client::labels::matches(labels, meta.labels.as_ref()))
+    }
+}
+
+impl Cached for Placement {
+    fn meta(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
+
+impl Cached for Work {
+    fn meta(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}

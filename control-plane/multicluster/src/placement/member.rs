@@ -1,0 +1,347 @@
+//! The member's controller: makes one namespace hold what the Works for it ask for, and reports back.
+//!
+//! All Works of a namespace are handled together, so that several Placements can share an object.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    sync::Arc,
+};
+
+use api::{
+    GroupVersionResource,
+    discovery::Discovery,
+    meta,
+    objects::{PatchType, Target},
+};
+use async_trait::async_trait;
+use client::{
+    Context, Error, Informer, Queue,
+    driver::{After, Reconcile},
+    error::chain,
+    informer::{PartialObject, Selection},
+    prometheus_client::metrics::counter::Counter,
+    typed::resource_of,
+};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use super::{
+    access::{self, Access, Triggers},
+    kinds::{self, Manifest, Resource, Work},
+    limits, manifest, report,
+};
+use crate::{ClusterProfile, Member, names};
+
+/// The label of a namespace that sets its Pod Security level.
+pub(super) const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
+/// The label of the objects that were made for the hub.
+const PLACED: &str = "multicluster.kontiki.io/placed";
+/// Their field manager. A copy of an object has the label too, but not this.
+const MANAGER: &str = "kontiki-placement";
+/// With the value `refuse`, this label of a namespace keeps the hub out of it.
+const POLICY: &str = "multicluster.kontiki.io/placement";
+/// The annotation of a namespace that lists the resources to prune, since a Work may be deleted while the member is down.
+const INVENTORY: &str = "multicluster.kontiki.io/placed-resources";
+
+/// Objects by [`Manifest::id`].
+type Objects = BTreeMap<String, (GroupVersionResource, Value)>;
+
+struct Controller {
+    api: Access,
+    hub: Access,
+    member: Member,
+    works: Informer<Work>,
+    triggers: Triggers,
+    queue: Queue<String>,
+    /// By namespace: hashes of a manifest and the resource version that applying it gave. Applying it again would change nothing.
+    applied: Mutex<BTreeMap<String, BTreeSet<u64>>>,
+    pruned: Counter,
+    failures: Counter,
+}
+
+pub(super) async fn start(context: Context, member: Member) {
+    let own = Selection { namespace: member.namespace.clone(), ..Selection::default() };
+    let controller = Controller {
+        api: Access(context.client.clone().managed_by(MANAGER)),
+        hub: Access(member.hub.clone()),
+        works: member.hub_informers.custom(&kinds::works(), own),
+        member,
+        triggers: Triggers::new(&context.informers, PLACED),
+        queue: Queue::default(),
+        applied: Mutex::default(),
+        pruned: Counter::default(),
+        failures: Counter::default(),
+    };
+    context.register_metric("pruned_objects", "Objects deleted because the hub took them away", controller.pruned.clone());
+    context.register_metric("apply_failures", "Times that a Work could not be applied in full", controller.failures.clone());
+    if context.shutdown.run_until_cancelled(controller.works.wait_synced()).await.is_none() {
+        return;
+    }
+    let queue = controller.queue.clone();
+    controller.works.on_change(move |change| queue.add(change.object().placement().0.to_owned()));
+    let (queue, works) = (controller.queue.clone(), controller.works.clone());
+    context.informers.partial(&kinds::namespaces()).on_change(move |change| {
+        let name = change.key().name;
+        let has_inventory = change.object().metadata.annotations.as_ref().is_some_and(|all| all.contains_key(INVENTORY));
+        if has_inventory || works.list().iter().any(|work| work.placement().0 == name) {
+            queue.add_after(name, limits::BATCH_DELAY);
+        }
+    });
+    let queue = controller.queue.clone();
+    context.drive("work", controller, queue);
+}
+
+/// Makes all placed objects the member's own, so that no later hub prunes them.
+pub(super) async fn release_all(api: &Access) -> Result<(), Error> {
+    let discovery = api.discover().await?;
+    for namespace in api.list::<Value>(&kinds::namespaces(), "", "").await? {
+        let (name, resources) = (meta::name(&namespace), inventory(&namespace));
+        for (resource, object) in placed(api, &discovery, name, &resources).await?.into_values() {
+            let patch = json!({"metadata": {"labels": {PLACED: null}}});
+            api.patch(&Target::new(resource, name, meta::name(&object)), PatchType::Merge, &patch).await?;
+        }
+        set_inventory(api, &namespace, &BTreeSet::new()).await?;
+    }
+    Ok(())
+}
+
+#[async_trait]
+impl Reconcile for Controller {
+    type Key = String;
+
+    async fn reconcile(&self, name: &String) -> Result<After, Error> {
+        let mut works = self.works.list();
+        works.retain(|work| work.placement().0 == name);
+        let outcome = self.apply_all(name, &works).await;
+        for (at, work) in works.iter().enumerate() {
+            let status = match &outcome {
+                Ok(statuses) => statuses[at].clone(),
+                Err(error) => status(work, Some(&chain(error)), &Objects::new()),
+            };
+            if status["message"] != "" {
+                self.failures.inc();
+            }
+            if work.status != status {
+                let name = work.metadata.name.as_deref().unwrap_or("");
+                let target = Target::new(kinds::works(), &self.member.namespace, name).subresource("status");
+                let patch = json!({"metadata": {"uid": work.metadata.uid}, "status": status});
+                if let Err(error) = in_time(self.hub.patch(&target, PatchType::Merge, &patch)).await {
+                    tracing::debug!(error = chain(&error), "cannot report to the hub");
+                    return Ok(After::Delay(limits::RETRY_PERIOD));
+                }
+            }
+        }
+        outcome?;
+        Ok(if works.is_empty() { After::Change } else { After::Delay(limits::RESYNC_PERIOD) })
+    }
+}
+
+impl Controller {
+    /// Gives the status of each Work. An object that fails, fails alone.
+    async fn apply_all(&self, name: &str, works: &[Arc<Work>]) -> Result<Vec<Value>, Error> {
+        let known = self.applied.lock().remove(name).unwrap_or_default();
+        let target = Target::new(kinds::namespaces(), "", name);
+        let found = self.api.find::<Value>(&target).await?;
+        let level = works.iter().map(|work| work.spec.pod_security.as_str()).max_by_key(|level| strictness(level));
+        if let Some(why) = refusal(name, found.as_ref(), level.unwrap_or("")) {
+            return Ok(works.iter().map(|work| status(work, Some(&why), &Objects::new())).collect());
+        }
+        let namespace = match found {
+            Some(namespace) => namespace,
+            None if works.iter().all(|work| work.spec.manifests.is_empty()) => {
+                return Ok(works.iter().map(|work| status(work, None, &Objects::new())).collect());
+            }
+            None => {
+                let labels = if level == Some("restricted") { json!({ENFORCE: level}) } else { json!({}) };
+                let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}});
+                self.api.create(&target, &namespace).await?
+            }
+        };
+        let discovery = self.api.discover().await?;
+        let manifests = || works.iter().flat_map(|work| &work.spec.manifests);
+        let wanted: BTreeSet<Resource> = manifests().map(|one| one.of.clone()).collect();
+        let resources: BTreeSet<Resource> = wanted.union(&inventory(&namespace)).take(limits::RESOURCES_MAX).cloned().collect();
+        let namespace = set_inventory(&self.api, &namespace, &resources).await?;
+        let mut objects = placed(&self.api, &discovery, name, &resources).await?;
+        let mut first: BTreeMap<String, (&Manifest, Option<String>)> = BTreeMap::new();
+        let (mut statuses, mut applied) = (Vec::new(), BTreeSet::new());
+        for work in works {
+            let mut problem = None;
+            for one in &work.spec.manifests {
+                let id = one.id();
+                let why = match first.get(&id) {
+                    Some((earlier, why)) if *earlier == one => why.clone(),
+                    Some(_) => Some(format!("{id} is placed differently by another Placement")),
+                    None => {
+                        let is_unchanged = objects.get(&id).is_some_and(|(_, object)| known.contains(&fingerprint(one, object)));
+                        let why = if is_unchanged { None } else { self.apply(&discovery, name, one, &mut objects).await.err() };
+                        applied.extend(objects.get(&id).filter(|_| why.is_none()).map(|(_, object)| fingerprint(one, object)));
+                        first.insert(id, (one, why.clone()));
+                        why
+                    }
+                };
+                problem = problem.or(why);
+            }
+            statuses.push(status(work, problem.as_deref(), &objects));
+        }
+        if !applied.is_empty() {
+            self.applied.lock().insert(name.to_owned(), applied);
+        }
+        objects.retain(|id, (resource, _)| !first.contains_key(id) && resource.resource != "persistentvolumeclaims");
+        match self.prune(name, objects).await {
+            Ok(()) => drop(set_inventory(&self.api, &namespace, &wanted.intersection(&resources).cloned().collect()).await?),
+            Err(error) => {
+                tracing::debug!(namespace = name, error = chain(&error), "cannot prune yet");
+                self.queue.add_after(name.to_owned(), limits::RETRY_PERIOD);
+            }
+        }
+        Ok(statuses)
+    }
+
+    async fn apply(&self, discovery: &Discovery, namespace: &str, manifest: &Manifest, objects: &mut Objects) -> Result<(), String> {
+        let mut resource = access::resolve(discovery, &manifest.of)?;
+        let (queue, followed) = (self.queue.clone(), resource.clone());
+        let version = manifest.object["apiVersion"].as_str().and_then(|text| text.rsplit('/').next());
+        resource.version = version.unwrap_or("").to_owned();
+        let target = Target::new(resource.clone(), namespace, manifest.name());
+        let mut object = manifest::essence(&manifest.object);
+        object["metadata"]["labels"][PLACED] = json!("true");
+        let found = self.api.find::<Value>(&target).await.map_err(|error| chain(&error))?;
+        if let Some(found) = &found {
+            if !is_placed(found) {
+                return Err(format!("{} exists and was not made for the hub", manifest.id()));
+            }
+            object["metadata"]["uid"] = json!(meta::uid(found));
+        }
+        // Without force at first: somebody may have made an object of this name since it was looked for.
+        let written = self.api.patch(&target, PatchType::Apply { force: found.is_some() }, &object).await;
+        objects.insert(manifest.id(), (resource, written.map_err(|error| chain(&error))?));
+        self.triggers.follow(&followed, move |change: &client::informer::Change<PartialObject>| {
+            queue.add_after(change.key().namespace, limits::BATCH_DELAY);
+        });
+        Ok(())
+    }
+
+    /// Asks the hub again first: a cache may be behind, and a member that is being removed loses its Works but keeps its objects.
+    async fn prune(&self, namespace: &str, mut objects: Objects) -> Result<(), Error> {
+        if objects.is_empty() {
+            return Ok(());
+        }
+        let works: Vec<Work> = in_time(self.hub.list(&kinds::works(), &self.member.namespace, "")).await?;
+        let profile = Target::new(resource_of::<ClusterProfile>(), names::NAMESPACE, &self.member.name);
+        if in_time(self.hub.find::<Value>(&profile)).await?.is_none_or(|one| meta::is_terminating(&one)) {
+            return Err(Error::internal("prune", namespace, "this cluster is no member"));
+        }
+        let wanted = works.iter().filter(|work| work.placement().0 == namespace).flat_map(|work| &work.spec.manifests);
+        let kept = wanted.filter_map(|one| objects.remove(&one.id())).count();
+        for (id, (resource, object)) in objects {
+            self.api.delete(&Target::new(resource, namespace, meta::name(&object)), meta::uid(&object)).await?;
+            self.pruned.inc();
+            tracing::info!(namespace, object = id, "deleted an object that the hub took away");
+        }
+        if kept > 0 { Err(Error::internal("prune", namespace, "the cache of Works is behind")) } else { Ok(()) }
+    }
+}
+
+/// Why nothing may be placed in a namespace, given the Pod Security level that it enforces at the hub.
+fn refusal(name: &str, found: Option<&Value>, level: &str) -> Option<String> {
+    let why = match found {
+        _ if name.starts_with("kube-") || name.starts_with("kontiki-") || names::member_of(name).is_some() => {
+            "belongs to the cluster".to_owned()
+        }
+        Some(found) if meta::is_terminating(found) => "is being deleted".to_owned(),
+        Some(found) if meta::label(found, POLICY) == Some("refuse") => format!("has the label {POLICY}=refuse"),
+        Some(found) if strictness(meta::label(found, ENFORCE).unwrap_or("")) < strictness(level) => {
+            format!("must have the label {ENFORCE}={level}, as at the hub")
+        }
+        // The member's default may be stricter, and the hub must not be able to loosen it.
+        None if level == "baseline" => format!("must be created with the label {ENFORCE}={level}, as at the hub"),
+        Some(_) | None => return None,
+    };
+    Some(format!("namespace {name} {why}"))
+}
+
+fn strictness(level: &str) -> usize {
+    ["baseline", "restricted"].iter().position(|one| *one == level).map_or(0, |at| at + 1)
+}
+
+fn is_placed(object: &Value) -> bool {
+    let mut managers = object["metadata"]["managedFields"].as_array().into_iter().flatten();
+    meta::label(object, PLACED).is_some() && managers.any(|one| one["manager"] == MANAGER)
+}
+
+/// The objects of these resources that were made for the hub. A resource that is not served or not granted has none.
+async fn placed(api: &Access, discovery: &Discovery, namespace: &str, resources: &BTreeSet<Resource>) -> Result<Objects, Error> {
+    let mut objects = Objects::new();
+    for of in resources {
+        let Ok(resource) = access::resolve(discovery, of) else { continue };
+        let listed: Vec<Value> = match api.list(&resource, namespace, PLACED).await {
+            Err(error) if error.is(api::Reason::Forbidden) => continue,
+            listed => listed?,
+        };
+        for object in listed.into_iter().filter(is_placed) {
+            objects.insert(format!("{of}/{}", meta::name(&object)), (resource.clone(), object));
+        }
+    }
+    Ok(objects)
+}
+
+fn inventory(namespace: &Value) -> BTreeSet<Resource> {
+    let listed = meta::annotation(namespace, INVENTORY).unwrap_or("").split_terminator(',');
+    listed.take(limits::RESOURCES_MAX).map(Resource::parse).collect()
+}
+
+/// Gives the namespace as it is afterwards.
+async fn set_inventory(api: &Access, namespace: &Value, resources: &BTreeSet<Resource>) -> Result<Value, Error> {
+    if inventory(namespace) == *resources {
+        return Ok(namespace.clone());
+    }
+    let text = resources.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let patch = json!({"metadata": {"annotations": {INVENTORY: (!text.is_empty()).then_some(text)}}});
+    api.patch(&Target::new(kinds::namespaces(), "", meta::name(namespace)), PatchType::Merge, &patch).await
+}
+
+fn status(work: &Work, problem: Option<&str>, objects: &Objects) -> Value {
+    let deployments = work.spec.manifests.iter().filter(|one| one.of.is_deployments());
+    let entries: Vec<Value> = deployments.filter_map(|one| objects.get(&one.id())).map(|(_, one)| report::entry(one)).collect();
+    json!({"observedGeneration": work.metadata.generation, "message": report::printable(problem.unwrap_or("")),
+        "deployments": entries})
+}
+
+fn fingerprint(manifest: &Manifest, object: &Value) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (manifest.object.to_string(), meta::uid(object), meta::resource_version(object)).hash(&mut hasher);
+    hasher.finish()
+}
+
+async fn in_time<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let outcome = tokio::time::timeout(limits::HUB_TIMEOUT, call).await;
+    outcome.unwrap_or_else(|_| Err(Error::internal("call", "the hub", "it does not answer")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_namespace_gives_no_more_than_it_does_at_the_hub() {
+        let rows = [
+            ("shop", None, "", true),
+            ("shop", None, "restricted", true),
+            ("shop", None, "baseline", false),
+            ("shop", Some(json!({})), "privileged", true),
+            ("shop", Some(json!({})), "baseline", false),
+            ("shop", Some(json!({ENFORCE: "baseline"})), "restricted", false),
+            ("shop", Some(json!({ENFORCE: "restricted"})), "baseline", true),
+            ("shop", Some(json!({POLICY: "refuse"})), "", false),
+            ("kube-system", Some(json!({})), "", false),
+            (names::NAMESPACE, Some(json!({})), "", false),
+            ("clusterset-b", None, "", false),
+        ];
+        for (name, labels, level, is_allowed) in rows {
+            let found = labels.map(|labels| json!({"metadata": {"labels": labels}}));
+            assert_eq!(refusal(name, found.as_ref(), level).is_none(), is_allowed, "{name} {found:?} {level}");
+        }
+    }
+}

@@ -1,0 +1,337 @@
+//! All that the hub should write for one Placement, given what it has read. Pure.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use client::labels::{self, Labels};
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use serde_json::{Value, json};
+
+use super::{
+    kinds::{ClusterStatus, Manifest, Placement, Resource, Shares, State, Status, Strategy, Work, WorkSpec, WorkloadStatus},
+    limits, manifest,
+    report::{self, Counts},
+    shares::{self, Workload},
+};
+
+/// A cluster of the set.
+pub(super) struct Cluster {
+    pub(super) name: String,
+    pub(super) labels: Option<Labels>,
+    pub(super) is_healthy: bool,
+    /// Its Work for this Placement. The hub has none.
+    pub(super) work: Option<Arc<Work>>,
+}
+
+/// The objects of a Placement as they are at the hub.
+#[derive(Default)]
+pub(super) struct Sources {
+    /// Those that it selects, and the Deployments that it has to give back.
+    pub(super) objects: Vec<Manifest>,
+    /// Names of the Deployments that it no longer selects.
+    pub(super) deselected: BTreeSet<String>,
+    /// Resources that could not be read. Members keep what they have of them.
+    pub(super) unread: BTreeSet<Resource>,
+    /// The ReplicaSets of the Deployments.
+    pub(super) sets: Vec<Value>,
+    pub(super) pod_security: String,
+    pub(super) problems: Vec<String>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) status: Status,
+    /// By cluster. The Works of the other clusters are deleted.
+    pub(super) works: BTreeMap<String, WorkSpec>,
+    /// By name. The other Deployments of the sources are given back to the hub.
+    pub(super) deployments: BTreeMap<String, Placed>,
+}
+
+/// A Deployment that stays placed.
+#[derive(Debug, Default)]
+pub(super) struct Placed {
+    pub(super) shares: Shares,
+    pub(super) wanted: i32,
+    pub(super) sum: Counts,
+    has_volumes: bool,
+}
+
+/// All that a plan is made from.
+pub(super) struct Observed<'a> {
+    pub(super) placement: &'a Placement,
+    pub(super) hub: &'a str,
+    pub(super) clusters: &'a [Cluster],
+    pub(super) sources: &'a Sources,
+    pub(super) now: Timestamp,
+}
+
+impl Observed<'_> {
+    pub(super) fn plan(&self) -> Plan {
+        let mut plan = Plan::default();
+        let mut problems = self.sources.problems.clone();
+        plan.status.clusters = self.select(&mut problems);
+        let deployments = || self.sources.objects.iter().filter(|one| one.of.is_deployments());
+        for source in deployments() {
+            plan.deployments.extend(self.divide(source, &plan.status.clusters).map(|one| (source.name().to_owned(), one)));
+        }
+        for cluster in self.clusters.iter().filter(|one| one.name != self.hub) {
+            let is_selected = plan.status.clusters.iter().any(|one| one.name == cluster.name);
+            if is_selected || plan.deployments.values().any(|one| one.shares.contains_key(&cluster.name)) {
+                let work = self.work(cluster, &plan.deployments, &mut problems);
+                plan.works.insert(cluster.name.clone(), work);
+            }
+        }
+        for source in deployments() {
+            let Some(placed) = plan.deployments.get_mut(source.name()) else { continue };
+            placed.sum = self.sum(source, &placed.shares, &plan.works);
+            plan.status.replicas += i64::from(placed.wanted);
+            plan.status.ready_replicas += i64::from(placed.sum.ready);
+            let workload = WorkloadStatus { name: source.name().to_owned(), shares: placed.shares.clone() };
+            plan.status.workloads.push(workload);
+        }
+        if self.placement.spec.overrides.iter().any(|one| one.cluster == self.hub) {
+            problems.push(format!("cluster {} is the hub, which runs the originals and takes no overrides", self.hub));
+        }
+        let ready = self.ready(&plan, &problems);
+        plan.status.conditions = [Some(ready), self.failed_over(&plan)].into_iter().flatten().collect();
+        plan
+    }
+
+    fn is_deleted(&self) -> bool {
+        self.placement.metadata.deletion_timestamp.is_some()
+    }
+
+    fn most_are_lost(&self) -> bool {
+        shares::most_are_lost(self.clusters.iter().filter(|one| !one.is_healthy).count(), self.clusters.len())
+    }
+
+    /// The selected clusters with their next states.
+    fn select(&self, problems: &mut Vec<String>) -> Vec<ClusterStatus> {
+        if self.is_deleted() {
+            return Vec::new();
+        }
+        let Placement { spec, status, .. } = self.placement;
+        let known = |cluster: &Cluster| status.clusters.iter().find(|one| one.name == cluster.name);
+        let matches = |cluster: &&Cluster| {
+            spec.clusters.names.as_ref().is_none_or(|names| names.contains(&cluster.name))
+                && spec.clusters.selector.as_ref().is_none_or(|by| labels::matches(by, cluster.labels.as_ref()))
+        };
+        let mut selected: Vec<&Cluster> = self.clusters.iter().filter(matches).collect();
+        if selected.is_empty() {
+            // More likely a misspelt label than the wish to remove everything.
+            problems.push("no cluster matches spec.clusters, so the objects stay where they are".to_owned());
+            selected = self.clusters.iter().filter(|one| known(one).is_some()).collect();
+        }
+        let step = |cluster: &Cluster| {
+            let new = ClusterStatus { name: cluster.name.clone(), ..ClusterStatus::default() };
+            let previous = known(cluster).unwrap_or(&new);
+            shares::step(previous, cluster.is_healthy, self.most_are_lost(), spec.failover, self.now)
+        };
+        selected.into_iter().map(step).collect()
+    }
+
+    /// `None` when the hub has taken all replicas back for good.
+    fn divide(&self, source: &Manifest, selected: &[ClusterStatus]) -> Option<Placed> {
+        let Placement { spec, status, .. } = self.placement;
+        let (name, object) = (source.name(), &source.object);
+        let replicas = object["spec"]["replicas"].as_i64().and_then(|count| count.try_into().ok()).unwrap_or(1);
+        let local = Counts::local(object, &self.sources.sets);
+        let mut overridden = self.clusters.iter().filter_map(|one| manifest::render(source, &spec.overrides, &one.name).ok());
+        let has_volumes = manifest::has_volumes(object) || overridden.any(|one| manifest::has_volumes(&one.object));
+        let mut previous = match status.workloads.iter().find(|one| one.name == name) {
+            Some(known) => known.shares.clone(),
+            None => {
+                // A pod that is not ready may still have data.
+                let running = if has_volumes { local.replicas } else { local.available };
+                (running > 0).then(|| (self.hub.to_owned(), running)).into_iter().collect()
+            }
+        };
+        previous.retain(|name, _| self.clusters.iter().any(|one| one.name == *name));
+        let mut available = Shares::from([(self.hub.to_owned(), local.available)]);
+        for cluster in self.clusters.iter().filter(|one| one.is_healthy) {
+            if let Some((work, share)) = cluster.work.as_ref().filter(|work| report::is_current(work)).zip(previous.get(&cluster.name)) {
+                available.insert(cluster.name.clone(), Counts::reported(work, name, *share).available);
+            }
+        }
+        let selected = if self.sources.deselected.contains(name) { &[] } else { selected };
+        let workload = Workload { replicas, has_volumes, previous: &previous, available: &available };
+        let shares = shares::plan(spec, selected, self.hub, &workload);
+        let copies = if spec.strategy == Strategy::Copy { selected.len().max(1) } else { 1 };
+        let wanted = replicas.saturating_mul(copies.try_into().unwrap_or(i32::MAX));
+        let is_back = selected.is_empty() && shares.keys().all(|name| name == self.hub);
+        (!is_back).then(|| Placed { shares, wanted, sum: Counts::default(), has_volumes })
+    }
+
+    /// What cannot be made anew stays as the member has it, so that a mistake at the hub deletes nothing.
+    fn work(&self, cluster: &Cluster, deployments: &BTreeMap<String, Placed>, problems: &mut Vec<String>) -> WorkSpec {
+        let old = cluster.work.as_ref().map_or(&[][..], |work| &work.spec.manifests[..]);
+        let mut manifests: Vec<Manifest> = old.iter().filter(|one| self.sources.unread.contains(&one.of)).cloned().collect();
+        for source in &self.sources.objects {
+            match manifest::render(source, &self.placement.spec.overrides, &cluster.name) {
+                Ok(rendered) => manifests.push(rendered),
+                Err(why) => {
+                    problems.push(why);
+                    manifests.extend(old.iter().find(|one| one.id() == source.id()).cloned());
+                }
+            }
+        }
+        if json!(manifests).to_string().len() > limits::WORK_BYTES_MAX {
+            problems.push(format!("the objects have more than {} bytes; use several Placements", limits::WORK_BYTES_MAX));
+            manifests = old.to_vec();
+        }
+        manifests.retain_mut(|one| {
+            if !one.of.is_deployments() {
+                return true;
+            }
+            let share = deployments.get(one.name()).and_then(|placed| placed.shares.get(&cluster.name));
+            if let Some(Value::Object(spec)) = one.object.get_mut("spec") {
+                spec.insert("replicas".to_owned(), json!(share));
+            }
+            share.is_some()
+        });
+        // Pods start after what they need.
+        manifests.sort_by_key(|one| (one.of.group == "apps", one.id()));
+        WorkSpec { pod_security: self.sources.pod_security.clone(), manifests }
+    }
+
+    /// The replicas of all clusters in reach. They count as updated when the member has applied what is planned now.
+    fn sum(&self, source: &Manifest, shares: &Shares, works: &BTreeMap<String, WorkSpec>) -> Counts {
+        let reported = self.clusters.iter().filter(|one| one.is_healthy).filter_map(|cluster| {
+            let counts = Counts::reported(cluster.work.as_ref()?, source.name(), *shares.get(&cluster.name)?);
+            Some(if has_applied(cluster, works) { counts } else { Counts { updated: 0, ..counts } })
+        });
+        reported.fold(Counts::local(&source.object, &self.sources.sets), Counts::plus)
+    }
+
+    fn ready(&self, plan: &Plan, problems: &[String]) -> Condition {
+        let not = |reason: &str, message: &str| self.condition("Ready", false, reason, message);
+        if self.is_deleted() {
+            return not("Deleting", "members keep their replicas until those of the hub are available");
+        }
+        if let Some(problem) = problems.first() {
+            return not("NotPlaced", problem);
+        }
+        if let Some(lost) = plan.status.clusters.iter().find(|one| one.state == State::Unreachable) {
+            return not("ClusterUnreachable", &format!("cluster {} is out of reach", lost.name));
+        }
+        for cluster in self.clusters.iter().filter(|one| one.is_healthy && plan.works.contains_key(&one.name)) {
+            if !has_applied(cluster, &plan.works) {
+                return not("Applying", &format!("cluster {} has not applied the objects yet", cluster.name));
+            }
+            let said = cluster.work.as_ref().and_then(|work| work.status["message"].as_str());
+            if let Some(message) = said.filter(|message| !message.is_empty()) {
+                return not("ApplyFailed", &format!("cluster {} says: {message}", cluster.name));
+            }
+        }
+        match plan.deployments.iter().find(|(_, one)| !one.sum.is_complete(one.wanted)) {
+            Some((name, _)) => not("Progressing", &format!("not all replicas of Deployment {name} are updated and available")),
+            None => self.condition("Ready", true, "Placed", "the objects are applied and their replicas are available"),
+        }
+    }
+
+    fn failed_over(&self, plan: &Plan) -> Option<Condition> {
+        self.placement.spec.failover?;
+        let replaced = plan.status.clusters.iter().filter(|one| shares::is_replaced(one.state));
+        let names = replaced.map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
+        let pinned = plan.deployments.iter().find(|(_, one)| one.has_volumes);
+        let pinned = pinned.map(|(name, _)| format!("Deployment {name} has volumes and is never moved"));
+        let (holds, reason, message) = if !names.is_empty() && plan.deployments.values().any(|one| !one.has_volumes) {
+            let but = pinned.map(|pinned| format!("; {pinned}")).unwrap_or_default();
+            (true, "ClusterLost", format!("other clusters run the share of {names}{but}"))
+        } else if self.most_are_lost() {
+            (false, "MostClustersUnreachable", "the hub itself may be cut off, so nothing is moved".to_owned())
+        } else if let Some(pinned) = pinned {
+            (false, "HasVolumes", pinned)
+        } else {
+            (false, "NotNeeded", "each cluster runs its own share".to_owned())
+        };
+        Some(self.condition("FailedOver", holds, reason, &message))
+    }
+
+    fn condition(&self, kind: &str, holds: bool, reason: &str, message: &str) -> Condition {
+        let status = if holds { "True" } else { "False" };
+        let mut known = self.placement.status.conditions.iter();
+        let since = known.find(|one| one.type_ == kind && one.status == status).map(|one| json!(one.last_transition_time));
+        let condition = json!({"type": kind, "status": status, "reason": reason, "message": report::printable(message),
+            "observedGeneration": self.placement.metadata.generation,
+            "lastTransitionTime": since.unwrap_or_else(|| json!(client::clock::whole_seconds(self.now)))});
+        serde_json::from_value(condition).expect("these are the fields of a condition")
+    }
+}
+
+fn has_applied(cluster: &Cluster, works: &BTreeMap<String, WorkSpec>) -> bool {
+    cluster.work.as_ref().is_some_and(|work| report::is_current(work) && works.get(&cluster.name) == Some(&work.spec))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn source(resource: &str, spec: Value) -> Manifest {
+        let object = json!({"apiVersion": "v1", "kind": "Any", "metadata": {"name": "web", "namespace": "shop"}, "spec": spec});
+        Manifest { of: Resource::parse(resource), object }
+    }
+
+    fn sources() -> Sources {
+        let objects = vec![source("deployments.apps", json!({"replicas": 6})), source("services", json!({}))];
+        Sources { objects, ..Sources::default() }
+    }
+
+    /// The plan after a first one whose Works all members have applied. The hub is a.
+    fn replan(changes: Value, sources: &Sources, lost: &str) -> Plan {
+        let mut placement = json!({"metadata": {}, "spec": {"strategy": "Divide",
+            "failover": {"afterSeconds": 0, "returnAfterSeconds": 0}}});
+        let cluster = |name: &str| Cluster { name: name.to_owned(), labels: None, is_healthy: true, work: None };
+        let mut clusters = ["a", "b", "c"].map(cluster);
+        let plan = |placement: Value, clusters: &[Cluster], sources: &Sources| {
+            let placement = &serde_json::from_value(placement).unwrap();
+            Observed { placement, hub: "a", clusters, sources, now: Timestamp::UNIX_EPOCH }.plan()
+        };
+        let first = plan(placement.clone(), &clusters, &self::sources());
+        placement["status"] = json!(first.status);
+        for cluster in &mut clusters[1..] {
+            let work = json!({"metadata": {"generation": 1}, "spec": first.works[&cluster.name], "status": {"observedGeneration": 1}});
+            cluster.work = Some(Arc::new(serde_json::from_value(work).unwrap()));
+            cluster.is_healthy = !lost.contains(&cluster.name);
+        }
+        plan(api::patch::merge(&placement, &changes).unwrap(), &clusters, sources)
+    }
+
+    #[test]
+    fn mistakes_and_lost_clusters_take_nothing_from_a_member() {
+        let settled = replan(json!({}), &sources(), "").works;
+        assert_eq!(settled["c"].manifests.len(), 2);
+        let patched = |patch: Value| json!({"spec": {"overrides": [{"cluster": "c", "resource": "deployments", "patch": [patch]}]}});
+        let mut unread = sources();
+        unread.unread.extend(unread.objects.pop().map(|one| one.of));
+        let mut huge = sources();
+        huge.objects[1] = source("services", json!("x".repeat(limits::WORK_BYTES_MAX)));
+        let rows = [
+            (json!({"spec": {"clusters": {"names": ["typo"]}}}), sources(), "", "NotPlaced NotNeeded"),
+            (patched(json!({"op": "remove", "path": "/absent"})), sources(), "", "NotPlaced NotNeeded"),
+            (json!({}), unread, "", "Progressing NotNeeded"),
+            (json!({}), huge, "", "NotPlaced NotNeeded"),
+            (json!({}), sources(), "c", "Applying ClusterLost"),
+            (json!({}), sources(), "bc", "ClusterUnreachable MostClustersUnreachable"),
+            (json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}), sources(), "", "Deleting NotNeeded"),
+        ];
+        for (changes, sources, lost, expected) in rows {
+            let plan = replan(changes, &sources, lost);
+            let reasons: Vec<&str> = plan.status.conditions.iter().map(|one| one.reason.as_str()).collect();
+            assert_eq!(reasons.join(" "), expected);
+            assert_eq!(plan.works["c"], settled["c"], "{expected}");
+        }
+    }
+
+    #[test]
+    fn a_volume_that_an_override_adds_prevents_fail_over() {
+        let template = json!({"spec": {"volumes": [{"persistentVolumeClaim": {}}]}});
+        let patch = json!([{"op": "add", "path": "/spec/template", "value": template}]);
+        let changes = json!({"spec": {"overrides": [{"cluster": "c", "resource": "deployments", "patch": patch}]}});
+        assert_eq!(replan(changes, &sources(), "c").deployments["web"].shares["b"], 2);
+        assert_eq!(replan(json!({}), &sources(), "c").deployments["web"].shares["b"], 3);
+    }
+}

@@ -1,0 +1,58 @@
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: works.multicluster.kontiki.io
+spec:
+  group: multicluster.kontiki.io
+  scope: Namespaced
+  names: {kind: Work, listKind: WorkList, plural: works, singular: work}
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    subresources: {status: {}}
+    additionalPrinterColumns:
+    - {name: Generation, type: integer, jsonPath: .metadata.generation}
+    - {name: Observed, type: integer, jsonPath: .status.observedGeneration}
+    - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
+    schema:
+      openAPIV3Schema:
+        description: What one Placement asks of one member. The hub writes it and names it NAMESPACE.PLACEMENT.
+        type: object
+        required: [spec]
+        properties:
+          spec:
+            type: object
+            properties:
+              podSecurity:
+                description: The Pod Security level that the namespace enforces at the hub.
+                type: string
+              manifests:
+                type: array
+                items:
+                  type: object
+                  required: [resource, object]
+                  properties:
+                    group: {type: string}
+                    resource: {type: string}
+                    object: {type: object, x-kubernetes-preserve-unknown-fields: true}
+          status:
+            description: Written by the member.
+            type: object
+            properties:
+              observedGeneration: {type: integer, format: int64}
+              message:
+                description: Why not all objects were applied; empty if they were.
+                type: string
+                maxLength: 512
+              deployments:
+                type: array
+                maxItems: 200
+                items:
+                  type: object
+                  properties:
+                    name: {type: string, maxLength: 253}
+                    replicas: {type: integer, format: int32}
+                    updatedReplicas: {type: integer, format: int32}
+                    readyReplicas: {type: integer, format: int32}
+                    availableReplicas: {type: integer, format: int32}
