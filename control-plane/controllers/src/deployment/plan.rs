@@ -53,7 +53,8 @@ pub(super) fn plan(observed: Observed<'_>) -> Plan {
         return plan_whole(observed);
     };
     let mut local = observed.deployment.clone();
-    local.spec.replicas = Some(share);
+    // Anybody who edits the Deployment can write the annotation, so it must not get around a policy on `spec.replicas`.
+    local.spec.replicas = Some(share.min(local.spec.replicas.unwrap_or(1)));
     // Its status counts the pods of all clusters.
     let collision_count = local.status.as_ref().and_then(|status| status.collision_count);
     let blank = DeploymentStatus { collision_count, ..DeploymentStatus::default() };
