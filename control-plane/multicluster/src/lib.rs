@@ -20,9 +20,5 @@ pub use self::{
 
 /// The parts that Kontiki has.
 pub fn parts() -> Vec<Arc<dyn Part>> {
-    vec![
-        Arc::new(services::Services),
-        Arc::new(network::Network),
-        Arc::new(placement::Placements),
-    ]
+    vec![Arc::new(services::Services), Arc::new(network::Network), Arc::new(placement::Placements)]
 }

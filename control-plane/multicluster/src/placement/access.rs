@@ -26,7 +26,8 @@ pub(super) struct Access(pub(super) Client);
 
 impl Access {
     pub(super) async fn discover(&self) -> Result<std::sync::Arc<Discovery>, Error> {
-        let failed = |source| Error::Api { doing: "discover", what: "resources".into(), source: Box::new(source) };
+        let failed =
+            |source| Error::Api { doing: "discover", what: "resources".into(), source: Box::new(source) };
         self.0.objects().discover().await.map_err(failed)
     }
 
@@ -47,7 +48,8 @@ impl Access {
         let scope = Scope { resource: resource.clone(), namespace: namespace.to_owned() };
         let options = ListOptions { label_selector: labels.to_owned(), ..ListOptions::default() };
         let listed = typed::list_all(&**self.0.objects(), &scope, &options).await;
-        let (items, _) = listed.map_err(|status| failed("list", &Target::new(resource.clone(), namespace, ""), status))?;
+        let (items, _) =
+            listed.map_err(|status| failed("list", &Target::new(resource.clone(), namespace, ""), status))?;
         items.iter().map(|body| typed::decode(body)).collect()
     }
 
@@ -56,13 +58,20 @@ impl Access {
         typed::decode(&answer.map_err(|status| failed("create", target, status))?)
     }
 
-    pub(super) async fn patch(&self, target: &Target, kind: PatchType, patch: &Value) -> Result<Value, Error> {
-        let answer = self.0.objects().patch(target, kind, typed::encode(patch)?, self.0.write_options()).await;
+    pub(super) async fn patch(
+        &self,
+        target: &Target,
+        kind: PatchType,
+        patch: &Value,
+    ) -> Result<Value, Error> {
+        let answer =
+            self.0.objects().patch(target, kind, typed::encode(patch)?, self.0.write_options()).await;
         typed::decode(&answer.map_err(|status| failed("patch", target, status))?)
     }
 
     pub(super) async fn delete(&self, target: &Target, uid: &str) -> Result<(), Error> {
-        let deletion = Deletion { propagation: Some(typed::Propagation::Background), ..Deletion::of_uid(uid) };
+        let deletion =
+            Deletion { propagation: Some(typed::Propagation::Background), ..Deletion::of_uid(uid) };
         match self.0.objects().delete(target, deletion.body(), self.0.write_options()).await {
             Err(status) if !status.is(Reason::NotFound) => Err(failed("delete", target, status)),
             _ => Ok(()),
@@ -106,6 +115,7 @@ pub(super) fn resolve(discovery: &Discovery, of: &Resource) -> Result<GroupVersi
 }
 
 fn failed(doing: &'static str, target: &Target, source: Status) -> Error {
-    let what = format!("{} {}/{}", target.scope.resource.group_resource(), target.scope.namespace, target.name);
+    let what =
+        format!("{} {}/{}", target.scope.resource.group_resource(), target.scope.namespace, target.name);
     Error::Api { doing, what, source: Box::new(source) }
 }

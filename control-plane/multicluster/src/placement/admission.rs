@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{kinds::VERSION, limits};
+use super::{RESERVED_PREFIXES, kinds::VERSION, limits};
 use crate::names::GROUP;
 
 /// A Placement creates objects in members, shows their content there, and changes how many replicas the hub runs.
@@ -14,7 +14,8 @@ pub(super) fn policies() -> Vec<Value> {
     let version = "admissionregistration.k8s.io/v1";
     let pair = |verb: &str| {
         let name = format!("{verb}.placements.{GROUP}");
-        let validations: Vec<Value> = (0..limits::SELECTORS_MAX).map(|index| validation(verb, index)).collect();
+        let rights = (0..limits::SELECTORS_MAX).map(|index| validation(verb, index));
+        let validations: Vec<Value> = [not_reserved()].into_iter().chain(rights).collect();
         let rule = json!({"apiGroups": [GROUP], "apiVersions": [VERSION], "resources": ["placements"],
             "operations": ["CREATE", "UPDATE"]});
         let changed = json!({"name": "spec-changes", "expression": "oldObject == null || object.spec != oldObject.spec"});
@@ -27,6 +28,15 @@ pub(super) fn policies() -> Vec<Value> {
         ]
     };
     VERBS.into_iter().flat_map(pair).collect()
+}
+
+/// Members refuse these namespaces too, but by then they have been sent the hub's own Secrets.
+fn not_reserved() -> Value {
+    json!({
+        "expression": format!("!{}.exists(prefix, request.namespace.startsWith(prefix))", json!(RESERVED_PREFIXES)),
+        "message": "this namespace belongs to the cluster, and nothing in it can be placed",
+        "reason": "Forbidden",
+    })
 }
 
 fn validation(verb: &str, index: usize) -> Value {

@@ -58,11 +58,20 @@ pub(super) fn start(context: &Context, hub: Hub) {
         failovers: Counter::default(),
     };
     let not_ready = Gauge::<i64>::default();
-    context.register_metric("failovers", "Times that a Placement failed over from a cluster", controller.failovers.clone());
-    context.register_metric("placements_not_ready", "Placements whose condition Ready is not true", not_ready.clone());
+    context.register_metric(
+        "failovers",
+        "Times that a Placement failed over from a cluster",
+        controller.failovers.clone(),
+    );
+    context.register_metric(
+        "placements_not_ready",
+        "Placements whose condition Ready is not true",
+        not_ready.clone(),
+    );
     let queue = controller.queue.clone();
     controller.placements.on_change(move |change| {
-        let is_ready = |one: &Placement| one.status.conditions.iter().any(|c| c.type_ == "Ready" && c.status == "True");
+        let is_ready =
+            |one: &Placement| one.status.conditions.iter().any(|c| c.type_ == "Ready" && c.status == "True");
         let count = |one: Option<&Placement>| i64::from(one.is_some_and(|one| !is_ready(one)));
         not_ready.inc_by(count(change.new.as_deref()) - count(change.old.as_deref()));
         queue.add_after(change.key(), limits::BATCH_DELAY);
@@ -131,7 +140,8 @@ impl Reconcile for Controller {
         }
         let sources = self.read(key, &placement).await?;
         let (hub, now) = (self.hub.name.as_str(), clock::now());
-        let plan = Observed { placement: &placement, hub, clusters: &clusters, sources: &sources, now }.plan();
+        let plan =
+            Observed { placement: &placement, hub, clusters: &clusters, sources: &sources, now }.plan();
         self.write_status(key, &mut placement, &plan.status).await?;
         let mut failures = Vec::new();
         for source in sources.objects.iter().filter(|one| one.of.is_deployments()) {
@@ -182,15 +192,21 @@ impl Controller {
         let discovery = self.api.discover().await?;
         let resources: BTreeSet<&Resource> = placement.spec.objects.iter().map(|one| &one.of).collect();
         for of in resources {
-            let selectors: Vec<&ObjectSelector> = placement.spec.objects.iter().filter(|one| one.of == *of).collect();
+            let selectors: Vec<&ObjectSelector> =
+                placement.spec.objects.iter().filter(|one| one.of == *of).collect();
             let read = match access::resolve(&discovery, of) {
-                Ok(resource) => self.select(&resource, &key.namespace, &selectors, &mut sources.problems).await.map_err(|error| chain(&error)),
+                Ok(resource) => self
+                    .select(&resource, &key.namespace, &selectors, &mut sources.problems)
+                    .await
+                    .map_err(|error| chain(&error)),
                 Err(why) => Err(why),
             };
             let room = limits::OBJECTS_MAX.saturating_sub(sources.objects.len());
             let too_many = || format!("more than {} objects are selected", limits::OBJECTS_MAX);
             match read.and_then(|objects| if objects.len() > room { Err(too_many()) } else { Ok(objects) }) {
-                Ok(objects) => sources.objects.extend(objects.into_iter().map(|object| Manifest { of: of.clone(), object })),
+                Ok(objects) => sources
+                    .objects
+                    .extend(objects.into_iter().map(|object| Manifest { of: of.clone(), object })),
                 Err(why) => {
                     sources.problems.push(why);
                     sources.unread.insert(of.clone());
@@ -199,7 +215,8 @@ impl Controller {
         }
         self.read_deployments(key, placement, &mut sources).await?;
         let namespace = self.api.find::<Value>(&Target::new(kinds::namespaces(), "", &key.namespace)).await?;
-        sources.pod_security = namespace.as_ref().and_then(|one| meta::label(one, ENFORCE)).unwrap_or("").to_owned();
+        sources.pod_security =
+            namespace.as_ref().and_then(|one| meta::label(one, ENFORCE)).unwrap_or("").to_owned();
         Ok(sources)
     }
 
@@ -217,7 +234,8 @@ impl Controller {
             objects = self.api.list(resource, namespace, "").await?;
         } else {
             for name in &names {
-                objects.extend(self.api.find::<Value>(&Target::new(resource.clone(), namespace, name)).await?);
+                objects
+                    .extend(self.api.find::<Value>(&Target::new(resource.clone(), namespace, name)).await?);
             }
         }
         objects.retain(|object| {
@@ -244,7 +262,12 @@ impl Controller {
     }
 
     /// Adds the Deployments that were placed and are not selected now, and the ReplicaSets of all.
-    async fn read_deployments(&self, key: &ObjectKey, placement: &Placement, sources: &mut Sources) -> Result<(), Error> {
+    async fn read_deployments(
+        &self,
+        key: &ObjectKey,
+        placement: &Placement,
+        sources: &mut Sources,
+    ) -> Result<(), Error> {
         let of = Resource::parse("deployments.apps");
         // Those that are placed already are read by name then, and keep their shares.
         let is_unread = sources.unread.remove(&of);
@@ -252,7 +275,8 @@ impl Controller {
         known.extend(placement.status.workloads.iter().map(|one| one.name.clone()));
         known.retain(|name| !sources.objects.iter().any(|one| one.of == of && one.name() == name));
         for name in known {
-            let found = self.api.find::<Value>(&Target::new(kinds::deployments(), &key.namespace, &name)).await?;
+            let found =
+                self.api.find::<Value>(&Target::new(kinds::deployments(), &key.namespace, &name)).await?;
             if let Some(object) = found.filter(|object| !meta::is_terminating(object)) {
                 sources.objects.push(Manifest { of: of.clone(), object });
                 sources.deselected.extend((!is_unread).then_some(name));
@@ -266,8 +290,10 @@ impl Controller {
         });
         let resource = GroupVersionResource::new("apps", "v1", "replicasets");
         for deployment in sources.objects.iter().filter(|one| one.of == of) {
-            let labels = deployment.object["spec"]["selector"]["matchLabels"].as_object().into_iter().flatten();
-            let labels: Vec<String> = labels.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or(""))).collect();
+            let labels =
+                deployment.object["spec"]["selector"]["matchLabels"].as_object().into_iter().flatten();
+            let labels: Vec<String> =
+                labels.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or(""))).collect();
             let mut sets: Vec<Value> = self.api.list(&resource, &key.namespace, &labels.join(",")).await?;
             sets.retain(|set| sources.sets.iter().all(|known| meta::uid(known) != meta::uid(set)));
             sources.sets.extend(sets);
@@ -284,27 +310,44 @@ impl Controller {
         Ok(())
     }
 
-    async fn write_status(&self, key: &ObjectKey, placement: &mut Placement, status: &Status) -> Result<(), Error> {
+    async fn write_status(
+        &self,
+        key: &ObjectKey,
+        placement: &mut Placement,
+        status: &Status,
+    ) -> Result<(), Error> {
         if placement.status == *status {
             return Ok(());
         }
-        let patch = json!({"metadata": {"resourceVersion": placement.metadata.resource_version}, "status": status});
-        let written = self.api.patch(&target(kinds::placements(), key).subresource("status"), PatchType::Merge, &patch).await?;
+        let patch =
+            json!({"metadata": {"resourceVersion": placement.metadata.resource_version}, "status": status});
+        let written = self
+            .api
+            .patch(&target(kinds::placements(), key).subresource("status"), PatchType::Merge, &patch)
+            .await?;
         placement.metadata.resource_version = Some(meta::resource_version(&written).to_owned());
         let old = std::mem::replace(&mut placement.status, status.clone());
         for cluster in &status.clusters {
-            let was_replaced = old.clusters.iter().any(|one| one.name == cluster.name && shares::is_replaced(one.state));
+            let was_replaced =
+                old.clusters.iter().any(|one| one.name == cluster.name && shares::is_replaced(one.state));
             let name = &cluster.name;
             if !was_replaced && cluster.state == State::FailedOver {
                 self.failovers.inc();
-                let message = format!("Cluster {name} is lost; others take its replicas, except those with volumes");
+                let message =
+                    format!("Cluster {name} is lost; others take its replicas, except those with volumes");
                 self.event(placement, EventType::Warning, "FailedOver", message);
             } else if was_replaced && cluster.state == State::Healthy {
-                self.event(placement, EventType::Normal, "Returned", format!("Cluster {name} has its share again"));
+                self.event(
+                    placement,
+                    EventType::Normal,
+                    "Returned",
+                    format!("Cluster {name} has its share again"),
+                );
             }
         }
         for workload in status.workloads.iter().filter(|one| !old.workloads.contains(one)) {
-            let shares: Vec<String> = workload.shares.iter().map(|(name, share)| format!("{name}={share}")).collect();
+            let shares: Vec<String> =
+                workload.shares.iter().map(|(name, share)| format!("{name}={share}")).collect();
             let message = format!("Replicas of Deployment {}: {}", workload.name, shares.join(" "));
             self.event(placement, EventType::Normal, "Scheduled", message);
         }
@@ -332,8 +375,14 @@ impl Controller {
         Ok(())
     }
 
-    async fn write_work(&self, key: &ObjectKey, cluster: &Cluster, wanted: Option<&WorkSpec>) -> Result<(), Error> {
-        let (namespace, name) = (names::namespace_of(&cluster.name), kinds::work_name(&key.namespace, &key.name));
+    async fn write_work(
+        &self,
+        key: &ObjectKey,
+        cluster: &Cluster,
+        wanted: Option<&WorkSpec>,
+    ) -> Result<(), Error> {
+        let (namespace, name) =
+            (names::namespace_of(&cluster.name), kinds::work_name(&key.namespace, &key.name));
         let target = Target::new(kinds::works(), &namespace, &name);
         match (&cluster.work, wanted) {
             (None, None) => Ok(()),
@@ -369,7 +418,11 @@ impl Controller {
 fn next_pass(placement: &Placement) -> Duration {
     let left = placement.status.clusters.iter().filter_map(|cluster| {
         let (failover, since) = (placement.spec.failover?, cluster.since.as_ref()?);
-        let seconds = if cluster.state == State::Returning { failover.return_after_seconds } else { failover.after_seconds };
+        let seconds = if cluster.state == State::Returning {
+            failover.return_after_seconds
+        } else {
+            failover.after_seconds
+        };
         let left = seconds - clock::now().duration_since(since.0).as_secs();
         Some(Duration::from_secs(left.max(1).unsigned_abs()))
     });
@@ -388,7 +441,8 @@ async fn set_finalizer(api: &Access, placement: &mut Placement, is_wanted: bool)
     }
     all.retain(|one| one != FINALIZER);
     all.extend(is_wanted.then(|| FINALIZER.to_owned()));
-    let patch = json!({"metadata": {"resourceVersion": placement.metadata.resource_version, "finalizers": all}});
+    let patch =
+        json!({"metadata": {"resourceVersion": placement.metadata.resource_version, "finalizers": all}});
     let target = target(kinds::placements(), &ObjectKey::of(&placement.metadata));
     let written = api.patch(&target, PatchType::Merge, &patch).await?;
     placement.metadata.resource_version = Some(meta::resource_version(&written).to_owned());

@@ -206,7 +206,10 @@ impl Manifest {
 impl ObjectSelector {
     pub(super) fn matches(&self, meta: &ObjectMeta) -> bool {
         self.name.as_ref().is_none_or(|name| meta.name.as_ref() == Some(name))
-            && self.selector.as_ref().is_none_or(|labels| client::labels::matches(labels, meta.labels.as_ref()))
+            && self
+                .selector
+                .as_ref()
+                .is_none_or(|labels| client::labels::matches(labels, meta.labels.as_ref()))
     }
 }
 

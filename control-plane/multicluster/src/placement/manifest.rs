@@ -41,7 +41,8 @@ pub(super) fn render(source: &Manifest, overrides: &[Override], cluster: &str) -
     };
     for one in overrides.iter().filter(applies) {
         let refuse = |why: &str| format!("the override of {} for cluster {cluster} {why}", source.id());
-        object = api::patch::json(&object, &one.patch).map_err(|why| refuse(&format!("fails: {}", why.message)))?;
+        object = api::patch::json(&object, &one.patch)
+            .map_err(|why| refuse(&format!("fails: {}", why.message)))?;
         let identity = ["/apiVersion", "/kind", "/metadata/name", "/metadata/namespace"];
         if identity.iter().any(|field| object.pointer(field) != source.object.pointer(field)) {
             return Err(refuse("changes its kind, name or namespace"));
@@ -70,7 +71,10 @@ pub(super) fn essence(object: &Value) -> Value {
 /// Whether the pods of a Deployment keep data in their cluster.
 pub(super) fn has_volumes(deployment: &Value) -> bool {
     let volumes = deployment["spec"]["template"]["spec"]["volumes"].as_array();
-    volumes.into_iter().flatten().any(|volume| STATELESS_VOLUMES.iter().all(|kind| volume.get(kind).is_none()))
+    volumes
+        .into_iter()
+        .flatten()
+        .any(|volume| STATELESS_VOLUMES.iter().all(|kind| volume.get(kind).is_none()))
 }
 
 fn without_allocations(mut object: Value) -> Value {
@@ -86,7 +90,8 @@ fn without_allocations(mut object: Value) -> Value {
                 remove(object.get_mut("spec"), &["clusterIP"]);
             }
             remove(object.get_mut("spec"), &["clusterIPs", "ipFamilies", "healthCheckNodePort"]);
-            for port in object.pointer_mut("/spec/ports").and_then(Value::as_array_mut).into_iter().flatten() {
+            for port in object.pointer_mut("/spec/ports").and_then(Value::as_array_mut).into_iter().flatten()
+            {
                 remove(Some(port), &["nodePort"]);
             }
         }
@@ -106,7 +111,12 @@ mod tests {
             "metadata": {"name": "web", "namespace": "shop", "uid": "1", "finalizers": ["a"],
                 "annotations": {"kubectl.kubernetes.io/last-applied-configuration": "{}", "a": "b"}},
             "spec": {"clusterIP": "10.0.0.1", "clusterIPs": ["10.0.0.1"], "ports": [{"port": 80, "nodePort": 30000}]}});
-        let one = |cluster: &str, patch| Override { cluster: cluster.into(), resource: "services".into(), name: None, patch };
+        let one = |cluster: &str, patch| Override {
+            cluster: cluster.into(),
+            resource: "services".into(),
+            name: None,
+            patch,
+        };
         let overrides = [one("b", patch), one("c", json!([{"op": "remove", "path": "/spec"}]))];
         render(&Manifest { of: Resource::parse("services"), object }, &overrides, "b").map(|made| made.object)
     }

@@ -27,6 +27,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{
+    RESERVED_PREFIXES,
     access::{self, Access, Triggers},
     kinds::{self, Manifest, Resource, Work},
     limits, manifest, report,
@@ -73,8 +74,16 @@ pub(super) async fn start(context: Context, member: Member) {
         pruned: Counter::default(),
         failures: Counter::default(),
     };
-    context.register_metric("pruned_objects", "Objects deleted because the hub took them away", controller.pruned.clone());
-    context.register_metric("apply_failures", "Times that a Work could not be applied in full", controller.failures.clone());
+    context.register_metric(
+        "pruned_objects",
+        "Objects deleted because the hub took them away",
+        controller.pruned.clone(),
+    );
+    context.register_metric(
+        "apply_failures",
+        "Times that a Work could not be applied in full",
+        controller.failures.clone(),
+    );
     if context.shutdown.run_until_cancelled(controller.works.wait_synced()).await.is_none() {
         return;
     }
@@ -83,7 +92,8 @@ pub(super) async fn start(context: Context, member: Member) {
     let (queue, works) = (controller.queue.clone(), controller.works.clone());
     context.informers.partial(&kinds::namespaces()).on_change(move |change| {
         let name = change.key().name;
-        let has_inventory = change.object().metadata.annotations.as_ref().is_some_and(|all| all.contains_key(INVENTORY));
+        let has_inventory =
+            change.object().metadata.annotations.as_ref().is_some_and(|all| all.contains_key(INVENTORY));
         if has_inventory || works.list().iter().any(|work| work.placement().0 == name) {
             queue.add_after(name, limits::BATCH_DELAY);
         }
@@ -143,7 +153,8 @@ impl Controller {
         let known = self.applied.lock().remove(name).unwrap_or_default();
         let target = Target::new(kinds::namespaces(), "", name);
         let found = self.api.find::<Value>(&target).await?;
-        let level = works.iter().map(|work| work.spec.pod_security.as_str()).max_by_key(|level| strictness(level));
+        let level =
+            works.iter().map(|work| work.spec.pod_security.as_str()).max_by_key(|level| strictness(level));
         if let Some(why) = refusal(name, found.as_ref(), level.unwrap_or("")) {
             return Ok(works.iter().map(|work| status(work, Some(&why), &Objects::new())).collect());
         }
@@ -161,7 +172,8 @@ impl Controller {
         let discovery = self.api.discover().await?;
         let manifests = || works.iter().flat_map(|work| &work.spec.manifests);
         let wanted: BTreeSet<Resource> = manifests().map(|one| one.of.clone()).collect();
-        let resources: BTreeSet<Resource> = wanted.union(&inventory(&namespace)).take(limits::RESOURCES_MAX).cloned().collect();
+        let resources: BTreeSet<Resource> =
+            wanted.union(&inventory(&namespace)).take(limits::RESOURCES_MAX).cloned().collect();
         let namespace = set_inventory(&self.api, &namespace, &resources).await?;
         let mut objects = placed(&self.api, &discovery, name, &resources).await?;
         let mut first: BTreeMap<String, (&Manifest, Option<String>)> = BTreeMap::new();
@@ -174,9 +186,20 @@ impl Controller {
                     Some((earlier, why)) if *earlier == one => why.clone(),
                     Some(_) => Some(format!("{id} is placed differently by another Placement")),
                     None => {
-                        let is_unchanged = objects.get(&id).is_some_and(|(_, object)| known.contains(&fingerprint(one, object)));
-                        let why = if is_unchanged { None } else { self.apply(&discovery, name, one, &mut objects).await.err() };
-                        applied.extend(objects.get(&id).filter(|_| why.is_none()).map(|(_, object)| fingerprint(one, object)));
+                        let is_unchanged = objects
+                            .get(&id)
+                            .is_some_and(|(_, object)| known.contains(&fingerprint(one, object)));
+                        let why = if is_unchanged {
+                            None
+                        } else {
+                            self.apply(&discovery, name, one, &mut objects).await.err()
+                        };
+                        applied.extend(
+                            objects
+                                .get(&id)
+                                .filter(|_| why.is_none())
+                                .map(|(_, object)| fingerprint(one, object)),
+                        );
                         first.insert(id, (one, why.clone()));
                         why
                     }
@@ -188,9 +211,14 @@ impl Controller {
         if !applied.is_empty() {
             self.applied.lock().insert(name.to_owned(), applied);
         }
-        objects.retain(|id, (resource, _)| !first.contains_key(id) && resource.resource != "persistentvolumeclaims");
+        objects.retain(|id, (resource, _)| {
+            !first.contains_key(id) && resource.resource != "persistentvolumeclaims"
+        });
         match self.prune(name, objects).await {
-            Ok(()) => drop(set_inventory(&self.api, &namespace, &wanted.intersection(&resources).cloned().collect()).await?),
+            Ok(()) => drop(
+                set_inventory(&self.api, &namespace, &wanted.intersection(&resources).cloned().collect())
+                    .await?,
+            ),
             Err(error) => {
                 tracing::debug!(namespace = name, error = chain(&error), "cannot prune yet");
                 self.queue.add_after(name.to_owned(), limits::RETRY_PERIOD);
@@ -199,7 +227,13 @@ impl Controller {
         Ok(statuses)
     }
 
-    async fn apply(&self, discovery: &Discovery, namespace: &str, manifest: &Manifest, objects: &mut Objects) -> Result<(), String> {
+    async fn apply(
+        &self,
+        discovery: &Discovery,
+        namespace: &str,
+        manifest: &Manifest,
+        objects: &mut Objects,
+    ) -> Result<(), String> {
         let mut resource = access::resolve(discovery, &manifest.of)?;
         let (queue, followed) = (self.queue.clone(), resource.clone());
         let version = manifest.object["apiVersion"].as_str().and_then(|text| text.rsplit('/').next());
@@ -233,30 +267,41 @@ impl Controller {
         if in_time(self.hub.find::<Value>(&profile)).await?.is_none_or(|one| meta::is_terminating(&one)) {
             return Err(Error::internal("prune", namespace, "this cluster is no member"));
         }
-        let wanted = works.iter().filter(|work| work.placement().0 == namespace).flat_map(|work| &work.spec.manifests);
+        let wanted =
+            works.iter().filter(|work| work.placement().0 == namespace).flat_map(|work| &work.spec.manifests);
         let kept = wanted.filter_map(|one| objects.remove(&one.id())).count();
         for (id, (resource, object)) in objects {
-            self.api.delete(&Target::new(resource, namespace, meta::name(&object)), meta::uid(&object)).await?;
+            self.api
+                .delete(&Target::new(resource, namespace, meta::name(&object)), meta::uid(&object))
+                .await?;
             self.pruned.inc();
             tracing::info!(namespace, object = id, "deleted an object that the hub took away");
         }
-        if kept > 0 { Err(Error::internal("prune", namespace, "the cache of Works is behind")) } else { Ok(()) }
+        if kept > 0 {
+            Err(Error::internal("prune", namespace, "the cache of Works is behind"))
+        } else {
+            Ok(())
+        }
     }
 }
 
 /// Why nothing may be placed in a namespace, given the Pod Security level that it enforces at the hub.
 fn refusal(name: &str, found: Option<&Value>, level: &str) -> Option<String> {
     let why = match found {
-        _ if name.starts_with("kube-") || name.starts_with("kontiki-") || names::member_of(name).is_some() => {
+        _ if RESERVED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) => {
             "belongs to the cluster".to_owned()
         }
         Some(found) if meta::is_terminating(found) => "is being deleted".to_owned(),
-        Some(found) if meta::label(found, POLICY) == Some("refuse") => format!("has the label {POLICY}=refuse"),
+        Some(found) if meta::label(found, POLICY) == Some("refuse") => {
+            format!("has the label {POLICY}=refuse")
+        }
         Some(found) if strictness(meta::label(found, ENFORCE).unwrap_or("")) < strictness(level) => {
             format!("must have the label {ENFORCE}={level}, as at the hub")
         }
         // The member's default may be stricter, and the hub must not be able to loosen it.
-        None if level == "baseline" => format!("must be created with the label {ENFORCE}={level}, as at the hub"),
+        None if level == "baseline" => {
+            format!("must be created with the label {ENFORCE}={level}, as at the hub")
+        }
         Some(_) | None => return None,
     };
     Some(format!("namespace {name} {why}"))
@@ -272,7 +317,12 @@ fn is_placed(object: &Value) -> bool {
 }
 
 /// The objects of these resources that were made for the hub. A resource that is not served or not granted has none.
-async fn placed(api: &Access, discovery: &Discovery, namespace: &str, resources: &BTreeSet<Resource>) -> Result<Objects, Error> {
+async fn placed(
+    api: &Access,
+    discovery: &Discovery,
+    namespace: &str,
+    resources: &BTreeSet<Resource>,
+) -> Result<Objects, Error> {
     let mut objects = Objects::new();
     for of in resources {
         let Ok(resource) = access::resolve(discovery, of) else { continue };
@@ -293,7 +343,11 @@ fn inventory(namespace: &Value) -> BTreeSet<Resource> {
 }
 
 /// Gives the namespace as it is afterwards.
-async fn set_inventory(api: &Access, namespace: &Value, resources: &BTreeSet<Resource>) -> Result<Value, Error> {
+async fn set_inventory(
+    api: &Access,
+    namespace: &Value,
+    resources: &BTreeSet<Resource>,
+) -> Result<Value, Error> {
     if inventory(namespace) == *resources {
         return Ok(namespace.clone());
     }
@@ -304,7 +358,8 @@ async fn set_inventory(api: &Access, namespace: &Value, resources: &BTreeSet<Res
 
 fn status(work: &Work, problem: Option<&str>, objects: &Objects) -> Value {
     let deployments = work.spec.manifests.iter().filter(|one| one.of.is_deployments());
-    let entries: Vec<Value> = deployments.filter_map(|one| objects.get(&one.id())).map(|(_, one)| report::entry(one)).collect();
+    let entries: Vec<Value> =
+        deployments.filter_map(|one| objects.get(&one.id())).map(|(_, one)| report::entry(one)).collect();
     json!({"observedGeneration": work.metadata.generation, "message": report::printable(problem.unwrap_or("")),
         "deployments": entries})
 }
@@ -341,7 +396,11 @@ mod tests {
         ];
         for (name, labels, level, is_allowed) in rows {
             let found = labels.map(|labels| json!({"metadata": {"labels": labels}}));
-            assert_eq!(refusal(name, found.as_ref(), level).is_none(), is_allowed, "{name} {found:?} {level}");
+            assert_eq!(
+                refusal(name, found.as_ref(), level).is_none(),
+                is_allowed,
+                "{name} {found:?} {level}"
+            );
         }
     }
 }

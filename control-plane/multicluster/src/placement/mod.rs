@@ -51,6 +51,8 @@ const RESOURCES: [(&str, &[&str]); 7] = [
     ("networking.k8s.io", &["ingresses", "networkpolicies"]),
     ("policy", &["poddisruptionbudgets"]),
 ];
+/// Namespaces that begin so hold a cluster's own credentials and privileged pods.
+const RESERVED_PREFIXES: [&str; 3] = ["kube-", "kontiki-", "clusterset-"];
 const READ: &[&str] = &["get", "list", "watch"];
 
 /// The part of a cluster set that places workloads.
@@ -73,9 +75,11 @@ impl Part for Placements {
 
     fn rights(&self) -> Rights {
         let verbs = ["get", "list", "watch", "create", "patch", "delete"];
-        on_resources(&verbs)
-            .allow(&["get", "list", "watch", "create", "patch"], "", &["namespaces"])
-            .allow(&["list", "patch"], GROUP, &["placements"])
+        on_resources(&verbs).allow(&["get", "list", "watch", "create", "patch"], "", &["namespaces"]).allow(
+            &["list", "patch"],
+            GROUP,
+            &["placements"],
+        )
     }
 
     fn hub_rights(&self) -> Option<Rights> {

@@ -11,7 +11,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::{Value, json};
 
 use super::{
-    kinds::{ClusterStatus, Manifest, Placement, Resource, Shares, State, Status, Strategy, Work, WorkSpec, WorkloadStatus},
+    kinds::{
+        ClusterStatus, Manifest, Placement, Resource, Shares, State, Status, Strategy, Work, WorkSpec,
+        WorkloadStatus,
+    },
     limits, manifest,
     report::{self, Counts},
     shares::{self, Workload},
@@ -75,7 +78,9 @@ impl Observed<'_> {
         plan.status.clusters = self.select(&mut problems);
         let deployments = || self.sources.objects.iter().filter(|one| one.of.is_deployments());
         for source in deployments() {
-            plan.deployments.extend(self.divide(source, &plan.status.clusters).map(|one| (source.name().to_owned(), one)));
+            plan.deployments.extend(
+                self.divide(source, &plan.status.clusters).map(|one| (source.name().to_owned(), one)),
+            );
         }
         for cluster in self.clusters.iter().filter(|one| one.name != self.hub) {
             let is_selected = plan.status.clusters.iter().any(|one| one.name == cluster.name);
@@ -93,7 +98,10 @@ impl Observed<'_> {
             plan.status.workloads.push(workload);
         }
         if self.placement.spec.overrides.iter().any(|one| one.cluster == self.hub) {
-            problems.push(format!("cluster {} is the hub, which runs the originals and takes no overrides", self.hub));
+            problems.push(format!(
+                "cluster {} is the hub, which runs the originals and takes no overrides",
+                self.hub
+            ));
         }
         let ready = self.ready(&plan, &problems);
         plan.status.conditions = [Some(ready), self.failed_over(&plan)].into_iter().flatten().collect();
@@ -117,7 +125,11 @@ impl Observed<'_> {
         let known = |cluster: &Cluster| status.clusters.iter().find(|one| one.name == cluster.name);
         let matches = |cluster: &&Cluster| {
             spec.clusters.names.as_ref().is_none_or(|names| names.contains(&cluster.name))
-                && spec.clusters.selector.as_ref().is_none_or(|by| labels::matches(by, cluster.labels.as_ref()))
+                && spec
+                    .clusters
+                    .selector
+                    .as_ref()
+                    .is_none_or(|by| labels::matches(by, cluster.labels.as_ref()))
         };
         let mut selected: Vec<&Cluster> = self.clusters.iter().filter(matches).collect();
         if selected.is_empty() {
@@ -137,10 +149,13 @@ impl Observed<'_> {
     fn divide(&self, source: &Manifest, selected: &[ClusterStatus]) -> Option<Placed> {
         let Placement { spec, status, .. } = self.placement;
         let (name, object) = (source.name(), &source.object);
-        let replicas = object["spec"]["replicas"].as_i64().and_then(|count| count.try_into().ok()).unwrap_or(1);
+        let replicas =
+            object["spec"]["replicas"].as_i64().and_then(|count| count.try_into().ok()).unwrap_or(1);
         let local = Counts::local(object, &self.sources.sets);
-        let mut overridden = self.clusters.iter().filter_map(|one| manifest::render(source, &spec.overrides, &one.name).ok());
-        let has_volumes = manifest::has_volumes(object) || overridden.any(|one| manifest::has_volumes(&one.object));
+        let mut overridden =
+            self.clusters.iter().filter_map(|one| manifest::render(source, &spec.overrides, &one.name).ok());
+        let has_volumes =
+            manifest::has_volumes(object) || overridden.any(|one| manifest::has_volumes(&one.object));
         let mut previous = match status.workloads.iter().find(|one| one.name == name) {
             Some(known) => known.shares.clone(),
             None => {
@@ -152,7 +167,9 @@ impl Observed<'_> {
         previous.retain(|name, _| self.clusters.iter().any(|one| one.name == *name));
         let mut available = Shares::from([(self.hub.to_owned(), local.available)]);
         for cluster in self.clusters.iter().filter(|one| one.is_healthy) {
-            if let Some((work, share)) = cluster.work.as_ref().filter(|work| report::is_current(work)).zip(previous.get(&cluster.name)) {
+            if let Some((work, share)) =
+                cluster.work.as_ref().filter(|work| report::is_current(work)).zip(previous.get(&cluster.name))
+            {
                 available.insert(cluster.name.clone(), Counts::reported(work, name, *share).available);
             }
         }
@@ -166,9 +183,15 @@ impl Observed<'_> {
     }
 
     /// What cannot be made anew stays as the member has it, so that a mistake at the hub deletes nothing.
-    fn work(&self, cluster: &Cluster, deployments: &BTreeMap<String, Placed>, problems: &mut Vec<String>) -> WorkSpec {
+    fn work(
+        &self,
+        cluster: &Cluster,
+        deployments: &BTreeMap<String, Placed>,
+        problems: &mut Vec<String>,
+    ) -> WorkSpec {
         let old = cluster.work.as_ref().map_or(&[][..], |work| &work.spec.manifests[..]);
-        let mut manifests: Vec<Manifest> = old.iter().filter(|one| self.sources.unread.contains(&one.of)).cloned().collect();
+        let mut manifests: Vec<Manifest> =
+            old.iter().filter(|one| self.sources.unread.contains(&one.of)).cloned().collect();
         for source in &self.sources.objects {
             match manifest::render(source, &self.placement.spec.overrides, &cluster.name) {
                 Ok(rendered) => manifests.push(rendered),
@@ -179,7 +202,10 @@ impl Observed<'_> {
             }
         }
         if json!(manifests).to_string().len() > limits::WORK_BYTES_MAX {
-            problems.push(format!("the objects have more than {} bytes; use several Placements", limits::WORK_BYTES_MAX));
+            problems.push(format!(
+                "the objects have more than {} bytes; use several Placements",
+                limits::WORK_BYTES_MAX
+            ));
             manifests = old.to_vec();
         }
         manifests.retain_mut(|one| {
@@ -217,7 +243,8 @@ impl Observed<'_> {
         if let Some(lost) = plan.status.clusters.iter().find(|one| one.state == State::Unreachable) {
             return not("ClusterUnreachable", &format!("cluster {} is out of reach", lost.name));
         }
-        for cluster in self.clusters.iter().filter(|one| one.is_healthy && plan.works.contains_key(&one.name)) {
+        for cluster in self.clusters.iter().filter(|one| one.is_healthy && plan.works.contains_key(&one.name))
+        {
             if !has_applied(cluster, &plan.works) {
                 return not("Applying", &format!("cluster {} has not applied the objects yet", cluster.name));
             }
@@ -227,8 +254,16 @@ impl Observed<'_> {
             }
         }
         match plan.deployments.iter().find(|(_, one)| !one.sum.is_complete(one.wanted)) {
-            Some((name, _)) => not("Progressing", &format!("not all replicas of Deployment {name} are updated and available")),
-            None => self.condition("Ready", true, "Placed", "the objects are applied and their replicas are available"),
+            Some((name, _)) => not(
+                "Progressing",
+                &format!("not all replicas of Deployment {name} are updated and available"),
+            ),
+            None => self.condition(
+                "Ready",
+                true,
+                "Placed",
+                "the objects are applied and their replicas are available",
+            ),
         }
     }
 
@@ -238,23 +273,30 @@ impl Observed<'_> {
         let names = replaced.map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
         let pinned = plan.deployments.iter().find(|(_, one)| one.has_volumes);
         let pinned = pinned.map(|(name, _)| format!("Deployment {name} has volumes and is never moved"));
-        let (holds, reason, message) = if !names.is_empty() && plan.deployments.values().any(|one| !one.has_volumes) {
-            let but = pinned.map(|pinned| format!("; {pinned}")).unwrap_or_default();
-            (true, "ClusterLost", format!("other clusters run the share of {names}{but}"))
-        } else if self.most_are_lost() {
-            (false, "MostClustersUnreachable", "the hub itself may be cut off, so nothing is moved".to_owned())
-        } else if let Some(pinned) = pinned {
-            (false, "HasVolumes", pinned)
-        } else {
-            (false, "NotNeeded", "each cluster runs its own share".to_owned())
-        };
+        let (holds, reason, message) =
+            if !names.is_empty() && plan.deployments.values().any(|one| !one.has_volumes) {
+                let but = pinned.map(|pinned| format!("; {pinned}")).unwrap_or_default();
+                (true, "ClusterLost", format!("other clusters run the share of {names}{but}"))
+            } else if self.most_are_lost() {
+                (
+                    false,
+                    "MostClustersUnreachable",
+                    "the hub itself may be cut off, so nothing is moved".to_owned(),
+                )
+            } else if let Some(pinned) = pinned {
+                (false, "HasVolumes", pinned)
+            } else {
+                (false, "NotNeeded", "each cluster runs its own share".to_owned())
+            };
         Some(self.condition("FailedOver", holds, reason, &message))
     }
 
     fn condition(&self, kind: &str, holds: bool, reason: &str, message: &str) -> Condition {
         let status = if holds { "True" } else { "False" };
         let mut known = self.placement.status.conditions.iter();
-        let since = known.find(|one| one.type_ == kind && one.status == status).map(|one| json!(one.last_transition_time));
+        let since = known
+            .find(|one| one.type_ == kind && one.status == status)
+            .map(|one| json!(one.last_transition_time));
         let condition = json!({"type": kind, "status": status, "reason": reason, "message": report::printable(message),
             "observedGeneration": self.placement.metadata.generation,
             "lastTransitionTime": since.unwrap_or_else(|| json!(client::clock::whole_seconds(self.now)))});
@@ -263,7 +305,10 @@ impl Observed<'_> {
 }
 
 fn has_applied(cluster: &Cluster, works: &BTreeMap<String, WorkSpec>) -> bool {
-    cluster.work.as_ref().is_some_and(|work| report::is_current(work) && works.get(&cluster.name) == Some(&work.spec))
+    cluster
+        .work
+        .as_ref()
+        .is_some_and(|work| report::is_current(work) && works.get(&cluster.name) == Some(&work.spec))
 }
 
 #[cfg(test)]
@@ -284,7 +329,8 @@ mod tests {
     fn replan(changes: Value, sources: &Sources, lost: &str) -> Plan {
         let mut placement = json!({"metadata": {}, "spec": {"strategy": "Divide",
             "failover": {"afterSeconds": 0, "returnAfterSeconds": 0}}});
-        let cluster = |name: &str| Cluster { name: name.to_owned(), labels: None, is_healthy: true, work: None };
+        let cluster =
+            |name: &str| Cluster { name: name.to_owned(), labels: None, is_healthy: true, work: None };
         let mut clusters = ["a", "b", "c"].map(cluster);
         let plan = |placement: Value, clusters: &[Cluster], sources: &Sources| {
             let placement = &serde_json::from_value(placement).unwrap();
@@ -316,7 +362,12 @@ mod tests {
             (json!({}), huge, "", "NotPlaced NotNeeded"),
             (json!({}), sources(), "c", "Applying ClusterLost"),
             (json!({}), sources(), "bc", "ClusterUnreachable MostClustersUnreachable"),
-            (json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}), sources(), "", "Deleting NotNeeded"),
+            (
+                json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}),
+                sources(),
+                "",
+                "Deleting NotNeeded",
+            ),
         ];
         for (changes, sources, lost, expected) in rows {
             let plan = replan(changes, &sources, lost);
@@ -330,7 +381,8 @@ mod tests {
     fn a_volume_that_an_override_adds_prevents_fail_over() {
         let template = json!({"spec": {"volumes": [{"persistentVolumeClaim": {}}]}});
         let patch = json!([{"op": "add", "path": "/spec/template", "value": template}]);
-        let changes = json!({"spec": {"overrides": [{"cluster": "c", "resource": "deployments", "patch": patch}]}});
+        let changes =
+            json!({"spec": {"overrides": [{"cluster": "c", "resource": "deployments", "patch": patch}]}});
         assert_eq!(replan(changes, &sources(), "c").deployments["web"].shares["b"], 2);
         assert_eq!(replan(json!({}), &sources(), "c").deployments["web"].shares["b"], 3);
     }

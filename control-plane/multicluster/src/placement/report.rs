@@ -17,15 +17,22 @@ pub(super) struct Counts {
 impl Counts {
     /// From the status of a Deployment or ReplicaSet, or from an entry of a Work's status.
     pub(super) fn read(status: &Value, max: i32) -> Self {
-        let count = |field: &str, max: i32| status[field].as_i64().unwrap_or(0).clamp(0, max.max(0).into()) as i32;
+        let count =
+            |field: &str, max: i32| status[field].as_i64().unwrap_or(0).clamp(0, max.max(0).into()) as i32;
         let replicas = count("replicas", max);
         let ready = count("readyReplicas", replicas);
-        Self { replicas, updated: count("updatedReplicas", replicas), ready, available: count("availableReplicas", ready) }
+        Self {
+            replicas,
+            updated: count("updatedReplicas", replicas),
+            ready,
+            available: count("availableReplicas", ready),
+        }
     }
 
     /// What a member says of a Deployment of which it was given `share` replicas. A rollout may double them.
     pub(super) fn reported(work: &Work, name: &str, share: i32) -> Self {
-        let entry = work.status["deployments"].as_array().into_iter().flatten().find(|one| one["name"] == name);
+        let entry =
+            work.status["deployments"].as_array().into_iter().flatten().find(|one| one["name"] == name);
         entry.map(|entry| Self::read(entry, share.saturating_mul(2))).unwrap_or_default()
     }
 
@@ -85,12 +92,18 @@ pub(super) fn printable(text: &str) -> String {
 }
 
 /// The merge patch that makes the status of a Deployment at the hub show the sum, unless it does.
-pub(super) fn deployment_status(deployment: &Value, sum: Counts, wanted: i32, now: Timestamp) -> Option<Value> {
+pub(super) fn deployment_status(
+    deployment: &Value,
+    sum: Counts,
+    wanted: i32,
+    now: Timestamp,
+) -> Option<Value> {
     let old = &deployment["status"];
     let condition = |kind: &str, holds: bool, reason: &str| {
         let status = if holds { "True" } else { "False" };
         let mut known = old["conditions"].as_array().into_iter().flatten();
-        let same = known.find(|one| one["type"] == kind && one["status"] == status && one["reason"] == reason);
+        let same =
+            known.find(|one| one["type"] == kind && one["status"] == status && one["reason"] == reason);
         let now = client::clock::whole_seconds(now);
         same.cloned().unwrap_or_else(|| {
             json!({"type": kind, "status": status, "reason": reason, "message": "The sum of all clusters.",
@@ -113,7 +126,8 @@ pub(super) fn deployment_status(deployment: &Value, sum: Counts, wanted: i32, no
         "terminatingReplicas": null,
         "conditions": [available, condition("Progressing", true, progress)],
     });
-    let differs = |(field, value): (&String, &Value)| old[field] != *value && !(value.is_null() && old[field] == 0);
+    let differs =
+        |(field, value): (&String, &Value)| old[field] != *value && !(value.is_null() && old[field] == 0);
     let is_stale = status.as_object().into_iter().flatten().any(differs);
     is_stale.then(|| json!({"metadata": {"uid": api::meta::uid(deployment)}, "status": status}))
 }
@@ -133,8 +147,14 @@ mod tests {
     fn a_member_cannot_claim_more_than_its_share_allows() {
         let counts = |replicas, updated, ready, available| Counts { replicas, updated, ready, available };
         let rows = [
-            (json!([{"name": "web", "replicas": 3, "updatedReplicas": 1, "readyReplicas": 2}]), counts(3, 1, 2, 0)),
-            (json!([{"name": "web", "replicas": i64::MAX, "readyReplicas": 99, "availableReplicas": -1}]), counts(4, 0, 4, 0)),
+            (
+                json!([{"name": "web", "replicas": 3, "updatedReplicas": 1, "readyReplicas": 2}]),
+                counts(3, 1, 2, 0),
+            ),
+            (
+                json!([{"name": "web", "replicas": i64::MAX, "readyReplicas": 99, "availableReplicas": -1}]),
+                counts(4, 0, 4, 0),
+            ),
             (json!([{"name": "web", "replicas": "many", "availableReplicas": 2}]), Counts::default()),
             (json!([{"name": "other", "replicas": 2}, 7]), Counts::default()),
             (json!("nonsense"), Counts::default()),
@@ -143,16 +163,23 @@ mod tests {
             let work = json!({"metadata": {}, "spec": {}, "status": {"deployments": deployments}});
             assert_eq!(Counts::reported(&serde_json::from_value(work).unwrap(), "web", 2), expected);
         }
-        assert_eq!(printable(&format!("\u{1b}[2J{}", "é".repeat(9999))).chars().count(), limits::MESSAGE_CHARS_MAX);
+        assert_eq!(
+            printable(&format!("\u{1b}[2J{}", "é".repeat(9999))).chars().count(),
+            limits::MESSAGE_CHARS_MAX
+        );
     }
 
     #[test]
     fn the_sum_is_written_once() {
-        let deployment = json!({"metadata": {"uid": "1", "generation": 4}, "status": {"unavailableReplicas": 1}});
+        let deployment =
+            json!({"metadata": {"uid": "1", "generation": 4}, "status": {"unavailableReplicas": 1}});
         let sum = Counts { replicas: 6, updated: 6, ready: 6, available: 6 };
         let patch = deployment_status(&deployment, sum, 6, Timestamp::UNIX_EPOCH).unwrap();
         let patched = api::patch::merge(&deployment, &patch).unwrap();
-        assert_eq!((&patched["status"]["readyReplicas"], patched["status"].get("unavailableReplicas")), (&json!(6), None));
+        assert_eq!(
+            (&patched["status"]["readyReplicas"], patched["status"].get("unavailableReplicas")),
+            (&json!(6), None)
+        );
         assert_eq!(deployment_status(&patched, sum, 6, Timestamp::MAX), None);
     }
 }

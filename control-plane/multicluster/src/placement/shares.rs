@@ -72,8 +72,9 @@ pub(super) fn plan(spec: &Spec, clusters: &[ClusterStatus], hub: &str, workload:
         false => targets(spec, clusters, workload, &replaced),
     };
     let of = |shares: &Shares, name: &str| shares.get(name).copied().unwrap_or(0);
-    let missing =
-        |name: &str| (of(&targets, name) - of(workload.available, name).min(of(workload.previous, name))).max(0);
+    let missing = |name: &str| {
+        (of(&targets, name) - of(workload.available, name).min(of(workload.previous, name))).max(0)
+    };
     let mut shares = targets.clone();
     for (name, previous) in workload.previous {
         let others = targets.keys().filter(|other| *other != name && !replaced(other));
@@ -116,7 +117,8 @@ fn divide(replicas: i32, weights: &BTreeMap<&str, u16>) -> Shares {
     let weights: Vec<(&str, i64)> =
         weights.iter().map(|(name, weight)| (*name, i64::from(least.max(*weight)))).collect();
     let total: i64 = weights.iter().map(|(_, weight)| weight).sum();
-    let mut counts: Vec<i64> = weights.iter().map(|(_, weight)| i64::from(replicas) * weight / total).collect();
+    let mut counts: Vec<i64> =
+        weights.iter().map(|(_, weight)| i64::from(replicas) * weight / total).collect();
     let left = i64::from(replicas) - counts.iter().sum::<i64>();
     for _ in 0..left {
         let by_quotient = |a: &usize, b: &usize| {
@@ -148,7 +150,8 @@ mod tests {
             "~" => State::Returning,
             _ => State::Healthy,
         };
-        let cluster = |one: &str| ClusterStatus { name: one[..1].to_owned(), state: state(&one[1..]), since: None };
+        let cluster =
+            |one: &str| ClusterStatus { name: one[..1].to_owned(), state: state(&one[1..]), since: None };
         text.split_whitespace().map(cluster).collect()
     }
 
@@ -184,9 +187,17 @@ mod tests {
             ("deleted and taken back", "", "", 6, false, "a6 b2 c2", "a6 b2", "a6"),
         ];
         for (why, weights, selected, replicas, has_volumes, previous, available, expected) in rows {
-            let workload =
-                Workload { replicas, has_volumes, previous: &shares(previous), available: &shares(available) };
-            assert_eq!(plan(&divided(weights), &clusters(selected), "a", &workload), shares(expected), "{why}");
+            let workload = Workload {
+                replicas,
+                has_volumes,
+                previous: &shares(previous),
+                available: &shares(available),
+            };
+            assert_eq!(
+                plan(&divided(weights), &clusters(selected), "a", &workload),
+                shares(expected),
+                "{why}"
+            );
         }
     }
 
@@ -238,7 +249,12 @@ mod tests {
             let mut states = clusters(&"a b c d e"[..[5, 7, 9][random(3) as usize]]);
             let spec = divided(&format!("a{} b{} c{}", random(4), random(4), 1 + random(3)));
             let (replicas, has_volumes, none) = (1 + random(20) as i32, random(4) == 0, Shares::new());
-            let home = plan(&spec, &states, "a", &Workload { replicas, has_volumes, previous: &none, available: &none });
+            let home = plan(
+                &spec,
+                &states,
+                "a",
+                &Workload { replicas, has_volumes, previous: &none, available: &none },
+            );
             let (mut assigned, mut running) = (home.clone(), home.clone());
             let mut healthy = vec![true; states.len()];
             for second in 0..400 {
@@ -260,7 +276,9 @@ mod tests {
                 let workload = Workload { replicas, has_volumes, previous: &assigned, available: &available };
                 let next = plan(&spec, &states, "a", &workload);
                 let at = format!("seed {seed}, second {second}: {assigned:?} to {next:?}, {available:?}");
-                let serving = |shares: &Shares| available.iter().map(|(name, pods)| shares[name].min(*pods)).sum::<i32>();
+                let serving = |shares: &Shares| {
+                    available.iter().map(|(name, pods)| shares[name].min(*pods)).sum::<i32>()
+                };
                 assert!(home.iter().all(|(name, share)| next[name] >= *share), "{at}");
                 assert!(!has_volumes || next == home, "{at}");
                 assert!(!is_suspended || next.iter().all(|(name, share)| *share <= assigned[name]), "{at}");
