@@ -28,7 +28,7 @@ const QUIET: Duration = Duration::from_secs(35);
 /// Prints a line for each request: its start and its end in seconds, and the pod that answered, or `error`.
 const CLIENT: &str = r#"trap exit TERM; while sleep 0.2; do
     read begin _ </proc/uptime
-    pod=$(wget -T 1 -qO- http://web.shop.svc.clusterset.local/ 2>/dev/null | sed -n 's/^hostname: //p')
+    pod=$(timeout 1 wget -qO- http://web.shop.svc.clusterset.local/ 2>/dev/null | sed -n 's/^hostname: //p')
     read end _ </proc/uptime
     echo "$begin $end ${pod:-error}"
 done"#;
