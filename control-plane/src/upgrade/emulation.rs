@@ -19,7 +19,7 @@ pub(crate) fn source(server: &store::Server) -> VersionSource {
     VersionSource::new(move || version_at(member.level(), has_founded))
 }
 
-/// A new cluster leaves the first level a second after all its members are up, and need not wait for that.
+/// A new cluster leaves the first level as soon as all its members are up, and need not wait for that.
 fn version_at(level: Level, has_founded: bool) -> KubernetesVersion {
     if level >= LEVEL_OF_1_37 || (has_founded && level == Level::FIRST) {
         KubernetesVersion::V1_37

@@ -60,6 +60,21 @@ async fn a_cluster_of_the_version_before_gets_nothing_new_until_it_is_finalized(
     server.stop().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_that_is_restarted_at_once_keeps_its_version() {
+    let directory = tempfile::tempdir().unwrap();
+    for _ in 0..2 {
+        let server = ControlPlane::builder().data_dir(directory.path()).start().await.unwrap();
+        server.objects().list(&trust_bundles(), &ListOptions::default()).await.unwrap();
+        server.stop().await.unwrap();
+    }
+}
+
+fn trust_bundles() -> Scope {
+    let resource = GroupVersionResource::new("certificates.k8s.io", "v1", "clustertrustbundles");
+    Scope { resource, namespace: String::new() }
+}
+
 fn unpack(archive: &Path) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     assert!(Command::new("tar").arg("-xzf").arg(archive).current_dir(&directory).status().unwrap().success());

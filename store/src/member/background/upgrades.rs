@@ -22,9 +22,14 @@ use crate::machine::command::Command;
 pub async fn run(member: Handle, mut has_founded: bool) -> Result<(), Error> {
     let (machine, mut rise) = (member.machine().clone(), Rise::default());
     let mut ticks = interval(LEVEL_CHECK_INTERVAL);
-    let mut was_held = false;
+    let (mut leadership, mut was_held) = (member.leadership(), false);
     while machine.level() < machine.known_level() {
-        ticks.tick().await;
+        // A new cluster rises with its first election. If it were stopped before, it would have to wait for the delay.
+        tokio::select! {
+            biased;
+            _ = ticks.tick() => {}
+            Ok(()) = leadership.changed(), if has_founded => {}
+        }
         let hold = member.options().upgrade_hold_file.as_deref();
         let is_held = hold.is_some_and(|file| file.try_exists().unwrap_or(true));
         was_held |= is_held;
