@@ -150,6 +150,10 @@ pub struct Options {
     /// Megabytes of old values outside that window, beyond which the oldest are removed; 512 when not set. Give all servers the same.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history_size_mb: Option<u64>,
+    /// After an upgrade by hand: for how long all servers run this binary before they store what the previous one cannot read, and
+    /// serve this binary's version of Kubernetes. `24h` when not set; `0s` ends the way back at once. The leader's value counts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upgrade_delay: Option<String>,
     /// Built-in components to switch off: `ingress`, `servicelb`, `local-storage`, `dns`, `network-policy`, `history`, `monitoring`, `console`, `kept-logs`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disable: Vec<Component>,
@@ -219,6 +223,7 @@ impl Default for Options {
             history_window: None,
             history_retention: Vec::new(),
             history_size_mb: None,
+            upgrade_delay: None,
             disable: Vec::new(),
             https_proxy: None,
             prometheus: None,
@@ -250,6 +255,7 @@ impl Options {
         }
         self.history()?;
         self.history_window_s()?;
+        self.upgrade_delay_s()?;
         http_proxy::check(self.https_proxy.as_deref()).map_err(Error::Options)?;
         if self.virtual_ip.is_some() && !cfg!(feature = "virtual-ip") {
             return Err(Error::options("virtualIp needs the cargo feature `virtual-ip`"));
@@ -282,6 +288,13 @@ impl Options {
         let seconds = past::parse_duration(text).map(|window| window.as_secs());
         let wrong = || Error::Options(format!("--history-window: {text:?} is not a duration of 1m or more"));
         seconds.filter(|seconds| *seconds >= HISTORY_WINDOW_S_MIN).map(Some).ok_or_else(wrong)
+    }
+
+    /// The seconds of [`upgrade_delay`](Self::upgrade_delay), if it is set.
+    pub(crate) fn upgrade_delay_s(&self) -> Result<Option<u64>, Error> {
+        let Some(text) = &self.upgrade_delay else { return Ok(None) };
+        let wrong = || Error::Options(format!("--upgrade-delay: {text:?} is not a duration"));
+        past::parse_duration(text).map(|delay| Some(delay.as_secs())).ok_or_else(wrong)
     }
 
     /// The proxy for services outside the cluster.

@@ -60,6 +60,7 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
     store.history_retention = history.store_retention();
     let usual = if history.enabled { crate::limits::HISTORY_WINDOW_S } else { store.history_window_s };
     store.history_window_s = options.history_window_s()?.unwrap_or(usual);
+    store.upgrade_delay_s = options.upgrade_delay_s()?.unwrap_or(store.upgrade_delay_s);
     store.upgrade_hold_file = options.upgrades.then(crate::upgrade::pending_file);
     store.cluster_token = options.cluster_token.clone();
     store.listen_peer = options.listen_peer.into_iter().collect();

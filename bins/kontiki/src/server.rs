@@ -89,6 +89,9 @@ pub struct Server {
     /// Size in megabytes of old values outside that window, beyond which the oldest are removed [default: 512]
     #[arg(long, value_name = "MB")]
     history_size_mb: Option<u64>,
+    /// After an upgrade by hand: time for which all servers can return to the old binary, and serve its version of Kubernetes [default: 24h]
+    #[arg(long, value_name = "DURATION")]
+    upgrade_delay: Option<String>,
     /// Proxy for HTTPS requests to OpenID Connect issuers and S3
     #[arg(long, value_name = "URL")]
     https_proxy: Option<String>,
@@ -286,6 +289,7 @@ impl Server {
         options.history_window = self.history_window.or(options.history_window);
         options.history_retention.extend(self.history_retention);
         options.history_size_mb = self.history_size_mb.or(options.history_size_mb);
+        options.upgrade_delay = self.upgrade_delay.or(options.upgrade_delay);
         options.prometheus = self.prometheus.or(options.prometheus);
         options.https_proxy = self.https_proxy.or(options.https_proxy);
         options.no_proxy.extend(self.no_proxy);

@@ -54,6 +54,9 @@ pub struct Up {
     /// Built-in components to switch off in the servers and nodes that this starts, as for `kontiki server`
     #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "ephemeral")]
     disable: Vec<Component>,
+    /// For the data of an older binary: time for which that binary can take it back, as for `kontiki server` [default: 24h]
+    #[arg(long, value_name = "DURATION", conflicts_with = "ephemeral")]
+    upgrade_delay: Option<String>,
     /// Keep the cluster in memory and in the foreground, and print its kubeconfig; needs no root and no --data-dir
     #[arg(long, conflicts_with_all = ["agents", "isolated", "images", "private_registry"])]
     ephemeral: bool,
@@ -87,6 +90,7 @@ impl Up {
             images: self.images,
             private_registry: self.private_registry,
             disable: self.disable,
+            upgrade_delay: self.upgrade_delay,
             program: std::env::current_exe()?,
         };
         let started = program::block_on(local::up(request, &say))??;

@@ -58,6 +58,19 @@ async fn a_cluster_of_the_version_before_gets_nothing_new_until_it_is_finalized(
     written.retain(|name| name != "configmaps/cluster-info");
     assert_eq!(written, [""; 0]);
     server.stop().await.unwrap();
+
+    let builder = ControlPlane::builder().data_dir(directory.path());
+    let server = builder.configure(|options| options.upgrade_delay = Some("0s".into())).start().await.unwrap();
+    let (objects, services) = (server.objects(), GroupVersionResource::new("apiregistration.k8s.io", "v1", "apiservices"));
+    let service = Target::new(services, "", "v1.storagemigration.k8s.io");
+    let is_created = async {
+        while objects.get(&service).await.is_err() {
+            tokio::time::sleep(crate::limits::VERSION_POLL).await;
+        }
+    };
+    timeout(Duration::from_secs(60), is_created).await.unwrap();
+    objects.list(&trust_bundles(), &ListOptions::default()).await.unwrap();
+    server.stop().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
