@@ -41,7 +41,7 @@ const SELINUX_TYPES: [(&str, u64); 5] = [
 ];
 
 /// Settings of the kernel that concern nobody else on the node, and the minor version since which they are allowed.
-const SYSCTLS: [(&str, u64); 12] = [
+const SYSCTLS: [(&str, u64); 14] = [
     ("kernel.shm_rmid_forced", 0),
     ("net.ipv4.ip_local_port_range", 0),
     ("net.ipv4.tcp_syncookies", 0),
@@ -54,6 +54,8 @@ const SYSCTLS: [(&str, u64); 12] = [
     ("net.ipv4.tcp_keepalive_probes", 29),
     ("net.ipv4.tcp_rmem", 32),
     ("net.ipv4.tcp_wmem", 32),
+    ("net.ipv4.tcp_slow_start_after_idle", 37),
+    ("net.ipv4.tcp_notsent_lowat", 37),
 ];
 
 fn is_allowed(table: &[(&str, u64)], word: &str, minor: u64) -> bool {

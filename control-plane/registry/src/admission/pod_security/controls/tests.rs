@@ -182,6 +182,7 @@ fn baseline_cases() -> Vec<Case> {
             "seccompProfile (container \"c\" must not set securityContext.seccompProfile.type to \"Unconfined\")",
         ),
         ("sysctls", "baseline:v1.32", sysctl("net.ipv4.tcp_rmem"), none(), ""),
+        ("sysctls", "baseline:v1.37", sysctl("net.ipv4.tcp_notsent_lowat"), none(), ""),
         (
             "sysctls",
             "baseline:v1.31",
