@@ -60,8 +60,10 @@ async fn a_cluster_of_the_version_before_gets_nothing_new_until_it_is_finalized(
     server.stop().await.unwrap();
 
     let builder = ControlPlane::builder().data_dir(directory.path());
-    let server = builder.configure(|options| options.upgrade_delay = Some("0s".into())).start().await.unwrap();
-    let (objects, services) = (server.objects(), GroupVersionResource::new("apiregistration.k8s.io", "v1", "apiservices"));
+    let server =
+        builder.configure(|options| options.upgrade_delay = Some("0s".into())).start().await.unwrap();
+    let (objects, services) =
+        (server.objects(), GroupVersionResource::new("apiregistration.k8s.io", "v1", "apiservices"));
     let service = Target::new(services, "", "v1.storagemigration.k8s.io");
     let is_created = async {
         while objects.get(&service).await.is_err() {

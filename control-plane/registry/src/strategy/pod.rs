@@ -64,6 +64,7 @@ impl Strategy for Pod {
         if let Some(class) = old.at("/status/qosClass") {
             set(new, &["status", "qosClass"], class.clone());
         }
+        keep_claim_statuses(old, new);
     }
 
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
@@ -117,6 +118,15 @@ impl Strategy for Pod {
             0 => Grace::None,
             negative if negative < 0 => Grace::Seconds(1),
             period => Grace::Seconds(period),
+        }
+    }
+}
+
+/// A client that is older than these fields drops them when it updates the status. The pod's claims could then never be released.
+fn keep_claim_statuses(old: &Value, new: &mut Value) {
+    for field in ["resourceClaimStatuses", "extendedResourceClaimStatus"] {
+        if new["status"][field].is_null() {
+            copy(old, new, &["status", field]);
         }
     }
 }
@@ -353,6 +363,15 @@ pub(crate) fn set_condition(object: &mut Value, kind: &str, status: &str, now: &
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_status_that_lacks_the_claims_keeps_them() {
+        let old = json!({"status": {"extendedResourceClaimStatus": {"resourceClaimName": "c"}}});
+        let mut new = json!({"status": {"phase": "Running"}});
+        keep_claim_statuses(&old, &mut new);
+        let kept = json!({"phase": "Running", "extendedResourceClaimStatus": {"resourceClaimName": "c"}});
+        assert_eq!(new["status"], kept);
+    }
 
     #[test]
     fn quality_of_service_follows_requests_and_limits() {
