@@ -128,6 +128,16 @@ mod tests {
     }
 
     #[test]
+    fn a_huge_import_makes_no_more_records_than_an_answer_could_hold() {
+        let ports: Vec<_> = (1..=100).map(|port| (format!("p{port}"), "tcp", port)).collect();
+        let endpoints: Vec<_> = (1..=250).map(|last| (format!("10.3.0.{last}"), (), true)).collect();
+        let mut table = table();
+        table.apply(&serde_json::to_vec(&("slice/shop/d2-c", ("d2", ports, endpoints, "c"))).unwrap()).unwrap();
+        let name = Name::from_ascii(format!("db.shop.svc.{DOMAIN}")).unwrap();
+        assert_eq!(answer(&table, &name, RecordType::SRV).answers.len(), crate::limits::SRV_RECORDS_MAX);
+    }
+
+    #[test]
     fn an_address_has_a_name_in_the_cluster_set_unless_it_has_a_local_one() {
         for (ip, expect) in [
             ("10.96.0.2", "web.shop.svc.clusterset.local."),

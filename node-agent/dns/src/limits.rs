@@ -24,6 +24,9 @@ pub const UDP_QUERY_BYTES_MAX: usize = 4096;
 /// Bytes of an answer over UDP (RFC 1035). For more, the client asks again over TCP.
 pub const UDP_ANSWER_BYTES_MAX: u16 = 512;
 
+/// SRV records that are made for one query: more than the largest answer holds. Endpoints times ports can be hundreds of thousands.
+pub const SRV_RECORDS_MAX: usize = 4096;
+
 /// Time until a socket is read again after an error, such as a lack of descriptors.
 pub const SOCKET_RETRY: Duration = Duration::from_millis(10);
 

@@ -12,7 +12,7 @@ use hickory_server::proto::rr::{
     rdata::{A, AAAA, CNAME, PTR, SOA, SRV, TXT},
 };
 
-use crate::limits::TTL_S;
+use crate::limits::{SRV_RECORDS_MAX, TTL_S};
 
 /// A port of a service or endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -214,12 +214,15 @@ impl Zone {
         let wanted =
             |port: &Port| only.is_none_or(|(name, protocol)| port.name == name && port.protocol == protocol);
         // A target with an address in each family is one record.
-        let mut targets: Vec<(String, u16)> = Vec::new();
+        let (mut targets, mut known) = (Vec::<(String, u16)>::new(), BTreeSet::new());
         let mut ips_of: BTreeMap<String, BTreeSet<IpAddr>> = BTreeMap::new();
         let mut add = |target: String, ips: &[IpAddr], ports: &[Port]| {
             for port in ports.iter().filter(|port| wanted(port)) {
+                if targets.len() == SRV_RECORDS_MAX {
+                    return;
+                }
                 ips_of.entry(target.clone()).or_default().extend(ips);
-                if !targets.iter().any(|(known, number)| (known, *number) == (&target, port.port)) {
+                if known.insert((target.clone(), port.port)) {
                     targets.push((target.clone(), port.port));
                 }
             }
