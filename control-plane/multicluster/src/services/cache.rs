@@ -108,6 +108,17 @@ impl Cache {
             .collect()
     }
 
+    /// The endpoints of all exports of a member.
+    pub fn endpoints_of(&self, member: &str) -> usize {
+        let exports = self.published.in_namespace(&crate::names::namespace_of(member));
+        exports.iter().flat_map(|export| &export.spec.slices).map(|slice| slice.endpoints.len()).sum()
+    }
+
+    /// Whether the exports of this cluster have been listed. Until then a missing one has not been withdrawn.
+    pub fn knows_exports(&self) -> bool {
+        self.exports.revision() > 0
+    }
+
     pub fn imported_slices(&self, key: &ObjectKey) -> Vec<Arc<EndpointSlice>> {
         self.slices.by_index(BY_IMPORT, &key.to_string())
     }

@@ -50,6 +50,9 @@ impl Reconcile for Exporter {
     type Key = ObjectKey;
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        if !self.cache.knows_exports() {
+            return Ok(After::Delay(limits::STALE_CACHE_RETRY));
+        }
         let Some((export, local)) = self.cache.exports.get(key).zip(self.cache.local(key)) else {
             return self.publish(key, None).await.map(|()| After::Change);
         };

@@ -51,8 +51,17 @@ spec:
               exported:
                 type: object
                 properties:
-                  exportedLabels: {type: object, maxProperties: 32, additionalProperties: {type: string, maxLength: 63}}
-                  exportedAnnotations: {type: object, maxProperties: 32, additionalProperties: {type: string, maxLength: 1024}}
+                  exportedLabels:
+                    type: object
+                    maxProperties: 32
+                    additionalProperties: {type: string, maxLength: 63}
+                    x-kubernetes-validations: &keys
+                    - {rule: "self.all(key, size(key) <= 317)", message: a key is too long}
+                  exportedAnnotations:
+                    type: object
+                    maxProperties: 32
+                    additionalProperties: {type: string, maxLength: 1024}
+                    x-kubernetes-validations: *keys
               slices:
                 type: array
                 maxItems: 4

@@ -55,6 +55,9 @@ impl Reconcile for Importer {
     type Key = ObjectKey;
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        if !self.cache.knows_exports() {
+            return Ok(After::Delay(limits::STALE_CACHE_RETRY));
+        }
         if self.namespaces.find("", &key.namespace).is_none_or(|namespace| refs::is_terminating(&*namespace))
         {
             return Ok(After::Change);
@@ -78,7 +81,7 @@ impl Importer {
             }
             return Ok(After::Change);
         }
-        let Some((exports, own)) = known else {
+        let Some((mut exports, own)) = known else {
             if let Some(import) = existing {
                 self.write_slices(key, &import, None).await?;
             }
@@ -87,29 +90,48 @@ impl Importer {
         let Some((spec, metadata)) = merge::import(&exports, &own) else {
             return self.remove(key, existing).await.map(|()| After::Change);
         };
+        let imported = self.reduce(&mut exports);
         let mut import = self.write_import(key, existing, spec, metadata).await?;
-        let service = self.write_service(key, &import).await;
-        let (ready, after) = match &service {
+        let (written, ready) = match self.write_service(key, &import).await {
             Ok(Ok(service)) => {
-                self.write_slices(key, &import, Some(&exports)).await?;
-                import = self.write_ips(import, Some(service)).await?;
-                (Verdict::new(true, "Ready", "the Service is imported"), After::Change)
+                let written = self.write_slices(key, &import, Some(&exports)).await;
+                import = self.write_ips(import, Some(&service)).await?;
+                (written, imported)
             }
             Ok(Err(refused)) => {
                 import = self.write_ips(import, None).await?;
-                (refused.clone(), After::Delay(limits::NAME_CONFLICT_RETRY))
+                (self.delete_slices(key).await, (refused, After::Delay(limits::NAME_CONFLICT_RETRY)))
             }
+            // A Service that cannot be changed must not keep endpoints that are gone.
+            Err(error) => {
+                self.write_slices(key, &import, Some(&exports)).await?;
+                (Err(error), imported)
+            }
+        };
+        let (ready, after) = match &written {
+            Ok(()) => ready,
             Err(error) if error.is_conflict() || error.is_already_exists() => {
                 return Ok(After::Delay(limits::STALE_CACHE_RETRY));
             }
-            Err(error) => {
-                // A Service that cannot be changed must not keep endpoints that are gone.
-                self.write_slices(key, &import, Some(&exports)).await?;
-                (Verdict::new(false, "Pending", chain(error)), After::Change)
-            }
+            Err(error) => (Verdict::new(false, "Pending", chain(error)), After::Change),
         };
         self.write_status(import, &exports, ready).await?;
-        service.map(|_| after)
+        written.map(|()| after)
+    }
+
+    /// Reduces the exports of other members that have too many endpoints in all. Answers the condition `Ready` of the finished import.
+    ///
+    /// What was imported whole before stays until it changes: that was within the bound.
+    fn reduce(&self, exports: &mut [Export]) -> (Verdict, After) {
+        let (mut message, mut after) = ("the Service is imported".to_owned(), After::Change);
+        for export in exports.iter_mut().filter(|export| export.cluster.name != self.cache.member.name) {
+            let (name, count_max) = (export.cluster.name.clone(), limits::MEMBER_ENDPOINTS_MAX);
+            if self.cache.endpoints_of(&name) > count_max && merge::reduce(export) {
+                message += &format!("; only in part from {name}, which exports more than {count_max} endpoints");
+                after = After::Delay(limits::REDUCED_IMPORT_RETRY);
+            }
+        }
+        (Verdict::new(true, "Ready", message), after)
     }
 
     #[boxed]
@@ -154,7 +176,6 @@ impl Importer {
             delete(&self.client, &*unfit).await?;
         }
         if import.spec.ip_families.is_empty() {
-            self.delete_slices(key).await?;
             let why = "this cluster has none of the IP families of the oldest export";
             return Ok(Err(Verdict::new(false, "IPFamilyNotSupported", why)));
         }

@@ -14,6 +14,15 @@ pub const SLICES_MAX: usize = 4;
 /// Endpoints of one of them: the most that an EndpointSlice may have. Ready ones come first.
 pub const SLICE_ENDPOINTS_MAX: usize = 1000;
 
+/// Endpoints that one member may export in all. Every node of every other member holds them in memory.
+pub const MEMBER_ENDPOINTS_MAX: usize = 20_000;
+
+/// Endpoints that are imported of each slice of a member that exports more. Its Services still answer.
+pub const REDUCED_SLICE_ENDPOINTS_MAX: usize = 20;
+
+/// How often an import with reduced slices looks whether their member is within its bound again.
+pub const REDUCED_IMPORT_RETRY: Duration = Duration::from_secs(60);
+
 /// Exported labels, and exported annotations.
 pub const METADATA_ENTRIES_MAX: usize = 32;
 

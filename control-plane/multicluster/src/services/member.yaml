@@ -147,3 +147,24 @@ spec:
     subresources: {status: {}}
     additionalPrinterColumns: *serviceimport-columns
     schema: *serviceimport-schema
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: clusterset-services-view
+  labels: {rbac.authorization.k8s.io/aggregate-to-view: "true"}
+rules:
+- apiGroups: [multicluster.x-k8s.io]
+  resources: [serviceexports, serviceimports]
+  verbs: [get, list, watch]
+---
+# Not for `edit`: an export draws traffic from the namespace of the same name in every cluster.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: clusterset-services-admin
+  labels: {rbac.authorization.k8s.io/aggregate-to-admin: "true"}
+rules:
+- apiGroups: [multicluster.x-k8s.io]
+  resources: [serviceexports]
+  verbs: [create, delete, deletecollection, patch, update]

@@ -28,6 +28,17 @@ pub fn ranked(mut exports: Vec<Export>) -> Vec<Export> {
     exports
 }
 
+/// Keeps only the first endpoints of each slice, and says whether any are lost.
+pub fn reduce(export: &mut Export) -> bool {
+    let count_max = limits::REDUCED_SLICE_ENDPOINTS_MAX;
+    let is_large = export.object.spec.slices.iter().any(|slice| slice.endpoints.len() > count_max);
+    if is_large {
+        let slices = &mut Arc::make_mut(&mut export.object).spec.slices;
+        slices.iter_mut().for_each(|slice| slice.endpoints.truncate(count_max));
+    }
+    is_large
+}
+
 /// The import that ranked exports make in a cluster: the properties of the oldest, and the ports of all.
 pub fn import(exports: &[Export], own: &Cluster) -> Option<(ImportSpec, ExportedMetadata)> {
     let oldest = &exports.first()?.object.spec;

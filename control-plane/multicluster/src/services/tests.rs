@@ -15,7 +15,7 @@ use super::{
     Services,
     derived::{self, LocalExport},
     export,
-    kinds::{FALLBACK, IMPORTED, SOURCE_CLUSTER, ServiceExport, ServiceImport, label},
+    kinds::{ExportedService, FALLBACK, IMPORTED, SOURCE_CLUSTER, ServiceExport, ServiceImport, label},
     limits,
     merge::{self, Export},
 };
@@ -284,7 +284,7 @@ async fn without_the_hub_imports_stay_and_own_endpoints_are_current() {
     a.export("10.1.0.5").await;
     b.export("10.2.0.5").await;
     b.imported().await;
-    hub.fail_conversion(&client::typed::resource_of::<super::kinds::ExportedService>(), true);
+    hub.fail_conversion(&client::typed::resource_of::<ExportedService>(), true);
     b.restart(&hub).await;
     let moved = json!({"endpoints": [{"addresses": ["10.2.0.6"]}]});
     b.client.merge::<EndpointSlice>("shop", "web-1", &moved).await.unwrap();
@@ -309,4 +309,37 @@ async fn an_import_takes_no_object_of_somebody_else() {
     a.client.delete::<ServiceExport>("shop", "web", &Deletion::default()).await.unwrap();
     b.imported().await;
     assert_eq!(b.client.get::<Service>("shop", &name).await.unwrap(), theirs);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_namespace_gets_its_imports_when_it_is_created() {
+    let hub = hub().await;
+    let b = Running::new("b", &hub).await;
+    let mut export = Arc::unwrap_or_clone(export_of("a", 1, json!({})).object);
+    export.metadata = read(json!({"namespace": names::namespace_of("a"), "name": "late.web"}));
+    Client::new(Arc::new(hub)).create(&export).await.unwrap();
+    b.imported().await;
+    assert!(b.client.list::<ServiceImport>("", "").await.unwrap().is_empty());
+    b.create::<Namespace>(json!({"metadata": {"name": "late"}})).await;
+    b.imported().await;
+    assert_eq!(b.client.list::<EndpointSlice>("late", IMPORTED).await.unwrap().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_with_too_many_endpoints_is_imported_in_part() {
+    let hub = hub().await;
+    let at_hub = Client::new(Arc::new(hub.clone()));
+    let endpoint = |n: usize| json!({"address": format!("10.1.{}.{}", n / 256, n % 256), "state": "Ready"});
+    let endpoints: Vec<Value> = (0..limits::SLICE_ENDPOINTS_MAX).map(endpoint).collect();
+    let large = export_of("a", 1, json!({"slices": [{"addressType": "IPv4", "endpoints": endpoints}]}));
+    let others = (0..limits::MEMBER_ENDPOINTS_MAX / limits::SLICE_ENDPOINTS_MAX).map(|n| format!("other.s{n}"));
+    for name in others.chain(["shop.web".to_owned()]) {
+        let metadata = read(json!({"namespace": names::namespace_of("a"), "name": name}));
+        at_hub.create(&ExportedService { metadata, spec: large.object.spec.clone() }).await.unwrap();
+    }
+    let b = Running::new("b", &hub).await;
+    let count = |slices: Vec<String>| slices[0].matches("10.1.").count();
+    assert_eq!(count(b.imported().await), limits::REDUCED_SLICE_ENDPOINTS_MAX);
+    at_hub.delete::<ExportedService>("clusterset-a", "other.s0", &Deletion::default()).await.unwrap();
+    assert_eq!(count(b.imported().await), limits::SLICE_ENDPOINTS_MAX);
 }
