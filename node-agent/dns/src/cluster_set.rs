@@ -132,7 +132,9 @@ mod tests {
         let ports: Vec<_> = (1..=100).map(|port| (format!("p{port}"), "tcp", port)).collect();
         let endpoints: Vec<_> = (1..=250).map(|last| (format!("10.3.0.{last}"), (), true)).collect();
         let mut table = table();
-        table.apply(&serde_json::to_vec(&("slice/shop/d2-c", ("d2", ports, endpoints, "c"))).unwrap()).unwrap();
+        table
+            .apply(&serde_json::to_vec(&("slice/shop/d2-c", ("d2", ports, endpoints, "c"))).unwrap())
+            .unwrap();
         let name = Name::from_ascii(format!("db.shop.svc.{DOMAIN}")).unwrap();
         assert_eq!(answer(&table, &name, RecordType::SRV).answers.len(), crate::limits::SRV_RECORDS_MAX);
     }

@@ -127,7 +127,8 @@ impl Importer {
         for export in exports.iter_mut().filter(|export| export.cluster.name != self.cache.member.name) {
             let (name, count_max) = (export.cluster.name.clone(), limits::MEMBER_ENDPOINTS_MAX);
             if self.cache.endpoints_of(&name) > count_max && merge::reduce(export) {
-                message += &format!("; only in part from {name}, which exports more than {count_max} endpoints");
+                message +=
+                    &format!("; only in part from {name}, which exports more than {count_max} endpoints");
                 after = After::Delay(limits::REDUCED_IMPORT_RETRY);
             }
         }

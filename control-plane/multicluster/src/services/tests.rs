@@ -332,7 +332,8 @@ async fn a_member_with_too_many_endpoints_is_imported_in_part() {
     let endpoint = |n: usize| json!({"address": format!("10.1.{}.{}", n / 256, n % 256), "state": "Ready"});
     let endpoints: Vec<Value> = (0..limits::SLICE_ENDPOINTS_MAX).map(endpoint).collect();
     let large = export_of("a", 1, json!({"slices": [{"addressType": "IPv4", "endpoints": endpoints}]}));
-    let others = (0..limits::MEMBER_ENDPOINTS_MAX / limits::SLICE_ENDPOINTS_MAX).map(|n| format!("other.s{n}"));
+    let others =
+        (0..limits::MEMBER_ENDPOINTS_MAX / limits::SLICE_ENDPOINTS_MAX).map(|n| format!("other.s{n}"));
     for name in others.chain(["shop.web".to_owned()]) {
         let metadata = read(json!({"namespace": names::namespace_of("a"), "name": name}));
         at_hub.create(&ExportedService { metadata, spec: large.object.spec.clone() }).await.unwrap();
