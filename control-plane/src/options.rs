@@ -43,6 +43,10 @@ pub struct Options {
     /// port is taken, the server runs without it and keeps trying.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub console_listen: Option<SocketAddr>,
+    /// `HOST:PORT` at which browsers reach the console; the consoles of a cluster set link to it. By default the virtual IP or else the
+    /// advertised address, with the port of `consoleListen`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub console_address: Option<String>,
     /// OpenID Connect client ID of the console. It must be an audience of an issuer in `authenticationConfig`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub console_oidc_client_id: Option<String>,
@@ -179,6 +183,7 @@ impl Default for Options {
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             listen_shared: None,
             console_listen: None,
+            console_address: None,
             console_oidc_client_id: None,
             console_oidc_client_secret_file: None,
             console_oidc_scopes: Vec::new(),
@@ -249,6 +254,10 @@ impl Options {
                 "--tls-san: {wrong:?} is neither a lower-case DNS name nor an IP address"
             )));
         }
+        let is_address = |text: &str| !text.contains('@') && text.parse::<http::uri::Authority>().is_ok();
+        if let Some(wrong) = self.console_address.as_ref().filter(|text| !is_address(text)) {
+            return Err(Error::Options(format!("--console-address: {wrong:?} is not of the form HOST:PORT")));
+        }
         #[cfg(feature = "monitoring")]
         if let Some(text) = &self.prometheus {
             text.parse::<monitoring::prometheus::Location>().map_err(Error::Options)?;
@@ -263,6 +272,26 @@ impl Options {
         #[cfg(feature = "virtual-ip")]
         crate::virtual_ip::check(self).map_err(Error::Options)?;
         Ok(())
+    }
+
+    /// The URL at which a browser on another machine finds the console, if there is one.
+    pub fn console_origin(&self) -> Option<String> {
+        #[cfg(feature = "console")]
+        let has_pages = self.console_files.is_some();
+        #[cfg(not(feature = "console"))]
+        let has_pages = false;
+        let listen =
+            self.console_listen.filter(|_| has_pages && !self.disable.contains(&Component::Console))?;
+        if let Some(address) = &self.console_address {
+            return Some(format!("https://{address}"));
+        }
+        let ip = if listen.ip().is_unspecified() {
+            self.virtual_ip.unwrap_or(self.advertise)
+        } else {
+            listen.ip()
+        };
+        let is_reachable = !ip.is_loopback() && !ip.is_unspecified() && listen.port() != 0;
+        is_reachable.then(|| format!("https://{}", SocketAddr::new(ip, listen.port())))
     }
 
     /// Whether and for how long the past is kept.
@@ -321,4 +350,39 @@ impl Options {
 /// Defaults of newer options are not written, so that an older server can read the file.
 pub(crate) fn is_kubernetes(apis: &Apis) -> bool {
     *apis == Apis::Kubernetes
+}
+
+#[cfg(all(test, feature = "console"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_console_is_named_only_where_others_can_reach_it() {
+        let server = |listen: &str, advertise: &str| Options {
+            console_listen: listen.parse().ok(),
+            console_files: Some(console::Files::Embedded(&[])),
+            advertise: advertise.parse().unwrap(),
+            ..Options::default()
+        };
+        let open = || server("0.0.0.0:7443", "192.0.2.1");
+        let named = |address: &str| Options { console_address: Some(address.into()), ..open() };
+        for (options, expected) in [
+            (open(), Some("https://192.0.2.1:7443")),
+            (server("[::]:1", "2001:db8::1"), Some("https://[2001:db8::1]:1")),
+            (server("192.0.2.2:7443", "192.0.2.1"), Some("https://192.0.2.2:7443")),
+            (Options { virtual_ip: "192.0.2.9".parse().ok(), ..open() }, Some("https://192.0.2.9:7443")),
+            (named("a.example"), Some("https://a.example")),
+            (server("127.0.0.1:7443", "192.0.2.1"), None),
+            (server("0.0.0.0:7443", "127.0.0.1"), None),
+            (server("", "192.0.2.1"), None),
+            (Options { console_files: None, ..open() }, None),
+            (Options { disable: vec![Component::Console], ..named("a.example") }, None),
+        ] {
+            assert_eq!(options.console_origin().as_deref(), expected);
+        }
+        named("a.example:443").validate().unwrap();
+        for wrong in ["https://a.example", "a.example@b.example", ""] {
+            named(wrong).validate().unwrap_err();
+        }
+    }
 }

@@ -123,6 +123,9 @@ struct ConsoleFlags {
     /// Listen address of the web console [default: port 7443 at the address of --listen]
     #[arg(long, value_name = "ADDRESS:PORT")]
     console_listen: Option<SocketAddr>,
+    /// Where browsers reach the console; the consoles of a cluster set link to it [default: the virtual IP or the advertised address, with the console's port]
+    #[arg(long, value_name = "HOST:PORT")]
+    console_address: Option<String>,
     /// OpenID Connect client ID of the console: an audience of an issuer in --authentication-config. Its redirect URI is https://HOST:7443/callback
     #[arg(long, value_name = "ID")]
     console_oidc_client_id: Option<String>,
@@ -141,6 +144,7 @@ impl ConsoleFlags {
         let address = if is_open { IpAddr::from([0u8; 4]) } else { options.listen.ip() };
         let usual = SocketAddr::new(address, kontiki::console::PORT);
         options.console_listen = self.console_listen.or(options.console_listen).or(Some(usual));
+        options.console_address = self.console_address.or(options.console_address.take());
         options.console_oidc_client_id =
             self.console_oidc_client_id.or(options.console_oidc_client_id.take());
         options.console_oidc_client_secret_file =
