@@ -57,6 +57,13 @@ function kubectlOf(kubeconfig) {
 
 export const kubectl = kubectlOf(join(DATA_DIR, "kubeconfig"));
 
+/** Applies objects as the administrator. `name` is that of their file. */
+export function apply(name, items) {
+  const file = join(WORKDIR, `${name}.json`);
+  writeFileSync(file, JSON.stringify({ apiVersion: "v1", kind: "List", items }));
+  return kubectl("apply", "-f", file);
+}
+
 /** A user with a client certificate and one of the default roles. */
 export async function user(name, role) {
   const kubeconfig = join(WORKDIR, `${name}.kubeconfig`);
@@ -69,8 +76,7 @@ export async function user(name, role) {
     roleRef: { apiGroup: rbac, kind: "ClusterRole", name: role },
     subjects: [{ apiGroup: rbac, kind: "User", name }],
   };
-  writeFileSync(join(WORKDIR, `${name}.json`), JSON.stringify(binding));
-  await kubectl("apply", "-f", join(WORKDIR, `${name}.json`));
+  await apply(name, [binding]);
   return { name, kubeconfig, kubectl: kubectlOf(kubeconfig) };
 }
 
@@ -104,9 +110,8 @@ export async function signIn({ name, kubeconfig }) {
   page.loadedBytes = 0;
   network.on("Network.loadingFinished", ({ encodedDataLength }) => (page.loadedBytes += encodedDataLength));
   await network.send("Network.enable");
-  const link = await until("there is a link", () =>
-    run(KONTIKI, ["console", "--no-browser", "--kubeconfig", kubeconfig]),
-  );
+  page.link = (...flags) => run(KONTIKI, ["console", "--no-browser", "--kubeconfig", kubeconfig, ...flags]);
+  const link = await until("there is a link", () => page.link());
   page.visit = (path) => page.goto(new URL(path, link).href);
   await page.goto(link);
   return page;

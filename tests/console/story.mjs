@@ -1,7 +1,8 @@
 // One night with the console. Bob breaks things, Alice is woken and mends them, and Vera may only look. run.sh starts this.
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
-import { examine, kontiki, kubectl, signIn, tell, until, user } from "./harness.mjs";
+import { definitions, members } from "./clusterset.mjs";
+import { apply, examine, kontiki, kubectl, signIn, tell, until, user } from "./harness.mjs";
 
 const FIRST_LOAD_BYTES_MAX = 300_000;
 const WEB = "/r/apps/deployments/shop/web";
@@ -216,6 +217,61 @@ await tell({
     await slider.press("Home");
     await alice.waitForURL(/at=/);
     await entry(alice, "alice changed").first().waitFor({ state: "detached" });
+  },
+
+  async "a cluster set shows only where there is one, and only to who may read it"() {
+    const asked = [];
+    const note = (request) =>
+      /\/cluster(profiles|properties)|\/placements/.test(request.url()) && asked.push(request.url());
+    for (const page of [alice, vera]) page.on("request", note);
+    await alice.visit("/clusters");
+    await alice.getByText("No clusters to show").waitFor();
+    const { port } = new URL(alice.url());
+    await alice.goto("about:blank");
+    alice.off("request", note);
+    await apply("definitions", definitions);
+    await apply("members", members(`https://localhost:${port}`));
+    await visitAndAwaitRights(vera, "/", "list", "clusterprofiles");
+    await vera.getByRole("heading", { name: "What is wrong" }).waitFor();
+    assert.equal(await vera.getByRole("link", { name: "Clusters" }).count(), 0);
+    await vera.goto("about:blank");
+    assert.deepEqual(asked, []);
+
+    await alice.visit("/");
+    await entry(alice, "Placement shop/web has failed over.").getByText("the share of c").waitFor();
+    await examine(alice, "cluster-lost");
+    await alice.getByRole("link", { name: "Cluster c is unreachable." }).click();
+    await alice.getByRole("row", { name: /^a Hub Healthy .* 1.37.0 10.201.0.0\/16/ }).waitFor();
+    await alice.getByRole("row", { name: /shop web .* a: 3 b: 3 c: 2, failed over/ }).waitFor();
+    await examine(alice, "clusters");
+  },
+
+  // The console of `b` is this one under another name, which for a browser is another origin.
+  async "the switch to another cluster takes the view along, and no credential"() {
+    await alice.visit("/r/core/pods?ns=shop");
+    const host = `localhost:${new URL(alice.url()).port}`;
+    await button(alice, "Cluster a").click();
+    const dialog = alice.getByRole("dialog");
+    await entry(dialog, "Unreachable").getByText("No address of a console").waitFor();
+    await examine(alice, "switcher");
+    const [arrival] = await Promise.all([
+      alice.waitForRequest((request) => request.isNavigationRequest()),
+      dialog.getByRole("link", { name: host }).click(),
+    ]);
+    assert.equal(arrival.url(), `https://${host}/r/core/pods?ns=shop&cluster=b`);
+    const headers = Object.keys(await arrival.allHeaders());
+    assert.deepEqual(
+      headers.filter((name) => /cookie|referer|session|authorization/.test(name)),
+      [],
+    );
+    await alice.getByText(`kontiki console --context b --address ${host}`).waitFor();
+    await examine(alice, "switched");
+    // The command opens a new tab, and the one that waits goes on with its view.
+    const opened = await alice.context().newPage();
+    await opened.goto(await alice.link("--address", host));
+    await alice.getByRole("heading", { name: "Pods" }).waitFor();
+    await opened.close();
+    await alice.getByText("This is cluster a. The link was meant for cluster b.").waitFor();
   },
 
   async "the other pages are accessible, too"() {

@@ -4,6 +4,8 @@ import { useEffect, useErrorBoundary, useRef, useState } from "preact/hooks";
 import { connected } from "../api/client";
 import { discover, findKind, kinds } from "../api/kinds";
 import { useLoad } from "../api/load";
+import { FollowClusters } from "../clusters/load";
+import { Switcher, WrongCluster } from "../clusters/switcher";
 import { dateTime } from "../format";
 import { KindsPage } from "../list/kinds";
 import { ListPage } from "../list/page";
@@ -79,6 +81,7 @@ export function Frame() {
           <button class="quiet menu" aria-label="Menu" onClick={() => setOpen("menu")}>
             <Icon name="menu" />
           </button>
+          <Switcher />
           <button class="scope" onClick={() => setOpen("namespace")}>
             {namespace.value && <span class="muted">Namespace</span>}
             <span>{namespace.value || "All namespaces"}</span>
@@ -110,12 +113,14 @@ export function Frame() {
         </Modal>
       )}
       <Toasts />
+      <FollowClusters />
     </div>
   );
 }
 
 const Banners = () => (
   <div role="status">
+    <WrongCluster />
     {moment.value && (
       <p class="banner past">
         <Icon name="clock" />

@@ -3,7 +3,7 @@ import { findKind, type Kind, kinds, tablePage, title } from "../api/kinds";
 import { useLoad } from "../api/load";
 import { readSession, signOut } from "../api/session";
 import { href, path } from "../location";
-import { PAGES } from "../pages";
+import { offeredPages } from "../pages";
 import { Icon, type IconName, Logo } from "../ui/icon";
 import { toast } from "../ui/toast";
 
@@ -40,7 +40,7 @@ export function Navigation() {
         Kontiki
       </a>
       <nav aria-label="Pages">
-        {PAGES.map((page) => (
+        {offeredPages().map((page) => (
           <Entry to={page.path} text={page.title} icon={page.icon} />
         ))}
         <Entry to="/kinds" text="All kinds" icon="grid" />

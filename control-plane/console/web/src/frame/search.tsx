@@ -5,7 +5,7 @@ import { findKind, kinds, matches, objectHref, tablePage, title } from "../api/k
 import { pause, useLoad } from "../api/load";
 import { readTable } from "../api/table";
 import { go, here, href, moment, path } from "../location";
-import { PAGES } from "../pages";
+import { offeredPages } from "../pages";
 import { Modal } from "../ui/dialog";
 import { Icon } from "../ui/icon";
 
@@ -26,11 +26,13 @@ interface Found {
 
 export function Search({ onClose }: { onClose: () => void }) {
   const known = (text: string): Choice[] => [
-    ...PAGES.filter((page) => page.title.toLowerCase().includes(text.toLowerCase())).map((page) => ({
-      text: page.title,
-      detail: "Page",
-      to: href(page.path),
-    })),
+    ...offeredPages()
+      .filter((page) => page.title.toLowerCase().includes(text.toLowerCase()))
+      .map((page) => ({
+        text: page.title,
+        detail: "Page",
+        to: href(page.path),
+      })),
     ...kinds.value
       .filter((kind) => text && matches(kind, text))
       .sort(

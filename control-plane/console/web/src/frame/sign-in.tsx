@@ -2,6 +2,8 @@ import { signal } from "@preact/signals";
 import { messageOf, token } from "../api/client";
 import { useLoad } from "../api/load";
 import { readProvider, redeem, redeemAddress, visitProvider } from "../api/session";
+import { signInCommand } from "../clusters/set";
+import { meantCluster } from "../clusters/switcher";
 import { Logo } from "../ui/icon";
 import { toast } from "../ui/toast";
 
@@ -28,6 +30,7 @@ async function attempt(signingIn: Promise<void>) {
 export function SignIn() {
   const { value: provider, error } = useLoad(readProvider, []);
   const problem = refusal.value || (error ? messageOf(error) : "");
+  const cluster = meantCluster();
   function submit(event: Event) {
     event.preventDefault();
     const pasted = String(new FormData(event.target as HTMLFormElement).get("code"));
@@ -37,7 +40,7 @@ export function SignIn() {
     <main class="sign-in">
       <form class="stack" onSubmit={submit}>
         <Logo />
-        <h1>Sign in to Kontiki</h1>
+        <h1>Sign in to {cluster ? `cluster ${cluster}` : "Kontiki"}</h1>
         {problem && (
           <p class="notice bad" role="alert">
             {problem}
@@ -51,7 +54,7 @@ export function SignIn() {
         <p class="muted">
           {provider ? "Or run" : "Run"} this where you use kubectl. It opens the console with the same rights.
         </p>
-        <pre class="notice">kontiki console</pre>
+        <pre class="notice">{cluster ? signInCommand(cluster, location.host) : "kontiki console"}</pre>
         <label for="code" class="muted">
           On another machine, paste its link or code. It works once.
         </label>

@@ -1,6 +1,8 @@
 // The pages beside the tables, and the tabs of an object. A new one is a row here.
 import type { ComponentChildren } from "preact";
 import type { Kind, KubeObject, Target } from "../api/kinds";
+import { clusters } from "../clusters/load";
+import { ClustersPage } from "../clusters/page";
 import type { IconName } from "../ui/icon";
 import { lazy } from "../ui/states";
 import { HistoryPage, HistoryTab } from "./history";
@@ -25,6 +27,8 @@ export interface Page {
   path: string;
   title: string;
   icon: IconName;
+  /** Whether the navigation and the search have it; always, if this is absent. */
+  isOffered?: () => boolean;
   View: (props: object) => ComponentChildren;
 }
 
@@ -49,7 +53,16 @@ export const PAGES: Page[] = [
   { path: "/", title: "Overview", icon: "pulse", View: OverviewPage },
   { path: "/history", title: "History", icon: "clock", View: HistoryPage },
   { path: "/logs", title: "Logs", icon: "lines", View: lazy(async () => (await import("./logs")).LogsPage) },
+  {
+    path: "/clusters",
+    title: "Clusters",
+    icon: "globe",
+    isOffered: () => clusters.value.length > 0,
+    View: ClustersPage,
+  },
 ];
+
+export const offeredPages = () => PAGES.filter((page) => page.isOffered?.() ?? true);
 
 /** After the summary and the YAML, which every object has. */
 export const TABS: Tab[] = [

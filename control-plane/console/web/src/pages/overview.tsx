@@ -1,6 +1,8 @@
 // What is wrong first; then servers and nodes.
 import { hasCode, json, messageOf } from "../api/client";
 import { LIVE_MS, useLoad } from "../api/load";
+import { clusters, usePlacements } from "../clusters/load";
+import { troublesOf } from "../clusters/set";
 import { bytes, count } from "../format";
 import { href, moment, namespace } from "../location";
 import { Age, Badge, Card, Heading, ObjectLink } from "../ui/parts";
@@ -12,6 +14,8 @@ import "./overview.css";
 
 /** So many problems load their changes and last lines without being asked. */
 const EXPLAINED = 5;
+/** One lost cluster makes all Placements fail over, and they must not bury the other problems. */
+const TROUBLES_SHOWN = 20;
 const ALERTS_MS = 15_000;
 const ALERTS_SHOWN = 50;
 
@@ -102,9 +106,10 @@ function Present() {
 function Problems({ problems, more, pods, nodes }: Overview) {
   const key = ({ object, summary }: Problem) => (object ? JSON.stringify(object) : summary);
   const unseen = [!pods && "all pods", !nodes && "nodes and servers"].filter(Boolean).join(", nor ");
+  const troubles = troublesOf(clusters.value, usePlacements().value?.items ?? []);
   return (
     <Card title="What is wrong">
-      {!problems.length && (
+      {!problems.length && !troubles.length && (
         <Empty icon="check" title={unseen ? "Nothing is wrong with what you may see" : "Nothing is wrong"}>
           {unseen
             ? `You may not list ${unseen}.`
@@ -112,11 +117,18 @@ function Problems({ problems, more, pods, nodes }: Overview) {
         </Empty>
       )}
       <ul class="entries flush">
+        {troubles.slice(0, TROUBLES_SHOWN).map(({ since = null, ...trouble }) => (
+          <ProblemRow
+            key={trouble.summary}
+            problem={{ ...trouble, since, reason: "", object: null, pod: null, uses: [] }}
+            to={href("/clusters")}
+          />
+        ))}
         {problems.map((problem, index) => (
           <ProblemRow key={key(problem)} problem={problem} isExplained={index < EXPLAINED} />
         ))}
       </ul>
-      {more && (
+      {(more || troubles.length > TROUBLES_SHOWN) && (
         <p class="notice warn">There are more problems than these. Choose a namespace to see its own.</p>
       )}
     </Card>

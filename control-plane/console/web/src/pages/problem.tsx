@@ -36,7 +36,16 @@ export interface Problem {
   uses: Reference[];
 }
 
-export function ProblemRow({ problem, isExplained }: { problem: Problem; isExplained: boolean }) {
+/** `to` is where a problem without an object leads. */
+export function ProblemRow({
+  problem,
+  isExplained,
+  to,
+}: {
+  problem: Problem;
+  isExplained?: boolean;
+  to?: string;
+}) {
   const [isAsked, setAsked] = useState(false);
   const { severity, summary, cause, since, object, pod } = problem;
   return (
@@ -46,7 +55,15 @@ export function ProblemRow({ problem, isExplained }: { problem: Problem; isExpla
       </span>
       <div class="grow">
         <div class="row">
-          <h3 class="grow">{object ? <ObjectLink {...object}>{summary}</ObjectLink> : summary}</h3>
+          <h3 class="grow">
+            {object ? (
+              <ObjectLink {...object}>{summary}</ObjectLink>
+            ) : to ? (
+              <a href={to}>{summary}</a>
+            ) : (
+              summary
+            )}
+          </h3>
           <span class="muted">
             {since && (
               <>
