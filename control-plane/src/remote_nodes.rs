@@ -198,7 +198,7 @@ impl RemoteNodes {
                 public_key = Some(self.tunnel.public_key().await.map_err(unavailable)?);
             }
             self.tunnel.connect(plan, is_resync).await.map_err(unavailable)?;
-            plan.refused.first().map_or(Ok(()), |why| Err(("PodCIDROverlap", why.clone())))
+            plan.refused.values().next().map_or(Ok(()), |why| Err(("PodCIDROverlap", why.clone())))
         };
         let fault = connected.await.err();
         Status { public_key, fault }

@@ -23,6 +23,8 @@ pub const ENDPOINT: &str = "multicluster.kontiki.io/wireguard-endpoint";
 pub const CONDITION: &str = "ClusterSetNetworkReady";
 /// The UDP port of the tunnel. The one below is for WireGuard within a cluster.
 pub const PORT: u16 = 51823;
+/// On an imported EndpointSlice: the name of the cluster that its endpoints are in.
+pub const SOURCE_CLUSTER: &str = "multicluster.kubernetes.io/source-cluster";
 
 /// The other clusters, by name.
 pub type Clusters = BTreeMap<String, Cluster>;
@@ -78,6 +80,9 @@ pub struct Reachability {
     pub clusters: BTreeSet<IpNet>,
     /// The pod CIDRs of the remote nodes that answer probes. They do not overlap.
     pub answering: BTreeSet<IpNet>,
+    /// The names of the clusters whose pod CIDRs overlap with addresses here. They are not routed into the tunnel, so their endpoints are
+    /// never used: the packets would go to other machines, unencrypted.
+    pub refused: BTreeSet<String>,
 }
 
 impl Reachability {
@@ -100,6 +105,7 @@ mod tests {
         let reachability = Reachability {
             clusters: cidrs(&["10.1.0.0/16", "10.3.0.0/16", "fd01::/48"]),
             answering: cidrs(&["10.1.0.0/24", "10.1.2.0/24", "fd01:0:0:1::/64"]),
+            ..Reachability::default()
         };
         for (address, expect) in [
             ("10.0.0.5", false),

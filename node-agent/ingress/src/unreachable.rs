@@ -2,13 +2,17 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use client::remote_nodes::Reachability;
+use client::remote_nodes::{Reachability, SOURCE_CLUSTER};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 
 use crate::followed::service_of;
 
-/// A Service keeps them if it has no other ready endpoint.
-pub fn leave_out(slices: &mut [Arc<EndpointSlice>], reachability: &Reachability) {
+/// A Service keeps them if it has no other ready endpoint, unless their cluster is refused.
+pub fn leave_out(slices: &mut Vec<Arc<EndpointSlice>>, reachability: &Reachability) {
+    slices.retain(|slice| {
+        let source = slice.metadata.labels.as_ref().and_then(|labels| labels.get(SOURCE_CLUSTER));
+        source.is_none_or(|source| !reachability.refused.contains(source))
+    });
     if reachability.clusters.is_empty() {
         return;
     }
@@ -39,7 +43,8 @@ mod tests {
     #[test]
     fn an_unreachable_endpoint_is_used_only_when_no_other_is_ready() {
         let slice = |(service, address, ready): (&str, &str, bool)| {
-            let metadata = json!({"namespace": "shop", "labels": {"kubernetes.io/service-name": service}});
+            let labels = json!({"kubernetes.io/service-name": service, SOURCE_CLUSTER: address});
+            let metadata = json!({"namespace": "shop", "labels": labels});
             let endpoints = json!([{"addresses": [address], "conditions": {"ready": ready}}]);
             let slice = json!({"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints});
             Arc::new(serde_json::from_value::<EndpointSlice>(slice).unwrap())
@@ -49,10 +54,16 @@ mod tests {
             ("a", "10.2.0.2", true),
             ("b", "10.1.0.3", false),
             ("b", "10.2.0.3", true),
+            ("b", "192.168.0.3", true),
         ]
-        .map(slice);
-        let clusters = ["10.2.0.0/16".parse().unwrap()].into();
-        leave_out(&mut slices, &Reachability { clusters, answering: BTreeSet::new() });
-        assert_eq!(slices.map(|slice| slice.endpoints.iter().flatten().count()), [1, 0, 1, 1]);
+        .map(slice)
+        .to_vec();
+        // Each cluster is named after its one endpoint.
+        let (clusters, refused) =
+            (["10.2.0.0/16".parse().unwrap()].into(), ["192.168.0.3".to_owned()].into());
+        leave_out(&mut slices, &Reachability { clusters, answering: BTreeSet::new(), refused });
+        let counts: Vec<usize> =
+            slices.iter().map(|slice| slice.endpoints.iter().flatten().count()).collect();
+        assert_eq!(counts, [1, 0, 1, 1]);
     }
 }

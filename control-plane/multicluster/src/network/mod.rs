@@ -138,6 +138,8 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, task: &Task) -> Result<After, Error> {
         match task {
+            // Only a list has a revision. An informer also counts as synced while a hub that starts does not serve its resource.
+            Task::Publish if self.networks.revision() == 0 => return Ok(After::Delay(limits::BATCH_DELAY)),
             Task::Publish => self.publish().await?,
             Task::Mirror => self.mirror().await?,
         }
@@ -147,7 +149,6 @@ impl Reconcile for Controller {
 
 impl Controller {
     async fn publish(&self) -> Result<(), Error> {
-        self.networks.wait_synced().await;
         let Member { hub, namespace, .. } = &self.member;
         let spec = ClusterNetworkSpec { nodes: plan::own_nodes(self.nodes.list()) };
         match self.networks.find(namespace, NAME) {
@@ -165,6 +166,10 @@ impl Controller {
 
     async fn mirror(&self) -> Result<(), Error> {
         let clusters = &self.member.clusters;
+        // Without our own profile the members are not known yet. Keys that are dropped now might not come back while the hub is away.
+        if clusters.get(&self.member.name).is_none() {
+            return Ok(());
+        }
         let current = self.mirror.find(remote_nodes::NAMESPACE, remote_nodes::NAME);
         let mut claims = current.as_deref().map(remote_nodes::read).unwrap_or_default();
         for network in self.networks.list().iter().filter(|one| one.metadata.name.as_deref() == Some(NAME)) {

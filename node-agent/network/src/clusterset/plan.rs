@@ -18,12 +18,12 @@ use crate::{
 pub struct Plan {
     /// The pod CIDRs of this node.
     pub own_cidrs: Vec<IpNet>,
-    /// Those of the other clusters, in the families that this node's pods have.
+    /// Those of the other clusters, in the families that this cluster has.
     pub cluster_cidrs: BTreeSet<IpNet>,
     /// The remote nodes, each with the name of its cluster, and with only the pod CIDRs and endpoints that this node can use.
     pub nodes: Vec<(String, RemoteNode)>,
-    /// Why clusters are left out.
-    pub refused: Vec<String>,
+    /// The clusters that are left out, by name, each with the reason.
+    pub refused: BTreeMap<String, String>,
 }
 
 impl Plan {
@@ -38,7 +38,8 @@ impl Plan {
     ) -> Self {
         let mut plan = Self { own_cidrs: own_cidrs.iter().map(IpNet::trunc).collect(), ..Self::default() };
         let routable = |cidrs: &[IpNet]| -> Vec<IpNet> {
-            let has_family = |cidr: &&IpNet| own_cidrs.iter().any(|own| same_family(own.addr(), cidr.addr()));
+            // Also a node without pod CIDRs must close the other clusters': its host network uses Services.
+            let has_family = |cidr: &&IpNet| internal.iter().any(|own| same_family(own.addr(), cidr.addr()));
             cidrs.iter().filter(has_family).map(IpNet::trunc).collect()
         };
         let hosts = own.iter().chain(hosts).map(|address| IpNet::from(*address));
@@ -49,7 +50,8 @@ impl Plan {
                 Some((cidr, *taken.iter().find(|other| cidr.contains(*other) || other.contains(cidr))?))
             });
             if let Some((cidr, other)) = overlap {
-                plan.refused.push(format!("the pod CIDR {cidr} of cluster {name} overlaps {other}"));
+                let why = format!("the pod CIDR {cidr} of cluster {name} overlaps {other}");
+                plan.refused.insert(name.clone(), why);
                 continue;
             }
             taken.extend(&cidrs);
@@ -63,7 +65,12 @@ impl Plan {
             let address = endpoint.ip().to_canonical();
             // An address among the pods would send the encrypted packets into a device again.
             let is_inside = internal.iter().chain(&plan.cluster_cidrs).any(|cidr| cidr.contains(&address));
-            let is_special = address.is_loopback() || address.is_unspecified() || address.is_multicast();
+            let is_on_link = match address {
+                IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
+                IpAddr::V6(address) => address.is_unicast_link_local(),
+            };
+            let is_special =
+                is_on_link || address.is_loopback() || address.is_unspecified() || address.is_multicast();
             let is_foreign = !is_inside && !is_special && !own.contains(&address);
             is_foreign && endpoint.port() != 0 && own.iter().any(|own| same_family(*own, endpoint.ip()))
         };
@@ -138,9 +145,24 @@ mod tests {
     }
 
     #[test]
+    fn a_node_without_pod_cidrs_closes_those_of_other_clusters() {
+        let clusters = serde_json::from_value(json!({"b": cluster("10.2.0.0/16", &[])})).unwrap();
+        let plan = Plan::new(&clusters, &[], &[], &["10.1.0.0/16".parse().unwrap()], &[]);
+        assert_eq!(plan.cluster_cidrs, BTreeSet::from(["10.2.0.0/16".parse().unwrap()]));
+    }
+
+    #[test]
     fn endpoints_that_lead_to_this_node_or_into_a_tunnel_are_not_tried() {
-        let bad =
-            ["127.0.0.1:1", "192.0.2.1:1", "10.2.0.2:1", "10.96.0.1:1", "224.0.0.1:1", "[2001:db8::1]:1"];
+        let bad = [
+            "127.0.0.1:1",
+            "192.0.2.1:1",
+            "10.2.0.2:1",
+            "10.96.0.1:1",
+            "224.0.0.1:1",
+            "255.255.255.255:1",
+            "169.254.169.254:1",
+            "[2001:db8::1]:1",
+        ];
         let plan = plan(json!({"b": cluster("10.2.0.0/16", &[&bad[..], &["203.0.113.2:1"][..]].concat())}));
         assert_eq!(plan.nodes[0].1.endpoints, ["203.0.113.2:1".parse::<SocketAddr>().unwrap()]);
     }

@@ -41,6 +41,7 @@ pub struct Probes {
 struct Targets {
     nodes: BTreeMap<IpAddr, Target>,
     clusters: BTreeSet<IpNet>,
+    refused: BTreeSet<String>,
     round: u64,
 }
 
@@ -92,15 +93,15 @@ impl Probes {
             loop {
                 rounds.tick().await;
                 // The device may be a new one. Without it the probes are not sent, which counts as no answer.
-                for socket in four.iter().chain(&six) {
-                    _ = setsockopt(socket, BindToDevice, &device);
-                }
+                let is_bound =
+                    four.iter().chain(&six).all(|socket| setsockopt(socket, BindToDevice, &device).is_ok());
                 let due = self.targets.lock().next_round();
                 self.publish();
                 for address in due {
                     let (socket, request) =
                         if address.is_ipv4() { (&four, &ECHO_REQUEST_V4) } else { (&six, &ECHO_REQUEST_V6) };
                     match socket {
+                        Some(_) if !is_bound => {}
                         Some(socket) => _ = socket.try_send_to(request, (address, 0).into()),
                         None => self.targets.lock().answered(address),
                     }
@@ -126,9 +127,11 @@ impl Probes {
 
     fn publish(&self) {
         let now = self.targets.lock().reachability();
-        let remote_nodes = || format!("{:?}", self.counts());
         if *self.verdict.borrow() != now {
-            info!(reachable_and_not = remote_nodes(), "the reachability of remote nodes has changed");
+            let counts = self.counts().into_iter();
+            let counts: Vec<String> =
+                counts.map(|(name, [up, down])| format!("{name}: {up}/{}", up + down)).collect();
+            info!(reachable = counts.join(", "), "the reachability of remote nodes has changed");
             self.verdict.send_replace(now);
         }
     }
@@ -137,7 +140,7 @@ impl Probes {
 impl Targets {
     fn set(&mut self, plan: &Plan, clusters: BTreeSet<IpNet>) {
         let mut before = std::mem::take(&mut self.nodes);
-        self.clusters = clusters;
+        (self.clusters, self.refused) = (clusters, plan.refused.keys().cloned().collect());
         for (cluster, node) in &plan.nodes {
             let Some(address) = node.pod_cidrs.first().and_then(gateway) else { continue };
             let known = before.remove(&address).unwrap_or_default();
@@ -171,7 +174,7 @@ impl Targets {
     fn reachability(&self) -> Reachability {
         let answering = self.nodes.values().filter(|target| !target.is_unreachable);
         let answering = answering.flat_map(|target| &target.pod_cidrs).copied().collect();
-        Reachability { clusters: self.clusters.clone(), answering }
+        Reachability { clusters: self.clusters.clone(), answering, refused: self.refused.clone() }
     }
 }
 

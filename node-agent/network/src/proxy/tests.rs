@@ -67,7 +67,7 @@ fn an_unreachable_endpoint_of_another_cluster_gets_traffic_only_when_no_other_is
     web(&mut planner, json!({}));
     let (clusters, answering) =
         (["10.2.0.0/16".parse().unwrap()].into(), ["10.2.1.0/24".parse().unwrap()].into());
-    planner.put_reachability(Reachability { clusters, answering });
+    planner.put_reachability(Reachability { clusters, answering, ..Reachability::default() });
     for (other, is_ready, expect) in [
         ("10.244.1.2", true, "10.244.1.2"),
         ("10.2.1.2", true, "10.2.1.2"),
@@ -77,6 +77,23 @@ fn an_unreachable_endpoint_of_another_cluster_gets_traffic_only_when_no_other_is
         put_slice(&mut planner, "web", 8080, json!([{"addresses": ["10.2.0.2"]}, other]));
         let backs: Vec<String> = planner.desired().endpoints.values().map(|(ip, _)| ip.to_string()).collect();
         assert_eq!(backs, [expect]);
+    }
+}
+
+#[test]
+fn an_endpoint_of_a_refused_cluster_never_gets_traffic() {
+    let mut planner = Planner::new(options());
+    web(&mut planner, json!({}));
+    let labels = json!({"kubernetes.io/service-name": "web", client::remote_nodes::SOURCE_CLUSTER: "b"});
+    let slice = json!({
+        "metadata": {"namespace": "default", "labels": labels}, "addressType": "IPv4",
+        "ports": [{"port": 8080}], "endpoints": [{"addresses": ["192.168.0.2"]}],
+    });
+    planner.put_slice(&ObjectKey::new("default", "web-b"), Some(&serde_json::from_value(slice).unwrap()));
+    for (refused, expect) in [("c", 1), ("b", 0)] {
+        planner
+            .put_reachability(Reachability { refused: [refused.into()].into(), ..Reachability::default() });
+        assert_eq!(planner.desired().endpoints.len(), expect, "{refused}");
     }
 }
 

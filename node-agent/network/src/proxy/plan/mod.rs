@@ -10,7 +10,10 @@ use std::{
     sync::Arc,
 };
 
-use client::{ObjectKey, remote_nodes::Reachability};
+use client::{
+    ObjectKey,
+    remote_nodes::{Reachability, SOURCE_CLUSTER},
+};
 use ipnet::IpNet;
 use k8s_openapi::api::{
     core::v1::{ConfigMap, Node, Service},
@@ -145,6 +148,8 @@ struct Endpoint {
 #[derive(Clone, Debug)]
 struct Slice {
     service: ObjectKey,
+    /// The cluster that it is imported from.
+    source: Option<String>,
     /// Port by name and protocol.
     ports: HashMap<(String, Protocol), u16>,
     endpoints: Vec<Endpoint>,
@@ -320,13 +325,15 @@ impl Planner {
         });
         Some(Slice {
             service: ObjectKey::new(namespace, service),
+            source: labels.get(SOURCE_CLUSTER).cloned(),
             ports: ports.collect(),
             endpoints: endpoints.collect(),
         })
     }
 
     fn slices_of(&self, service: &ObjectKey) -> impl Iterator<Item = &Slice> + use<'_> {
-        self.by_service.get(service).into_iter().flatten().filter_map(|key| self.slices.get(key))
+        let all = self.by_service.get(service).into_iter().flatten().filter_map(|key| self.slices.get(key));
+        all.filter(|slice| slice.source.as_ref().is_none_or(|name| !self.reachability.refused.contains(name)))
     }
 
     /// The endpoints of a port, each with where it listens.
