@@ -5,6 +5,7 @@ use store::auth::password::{self, Hashed};
 use store::auth::{Caller, Change, Permission, PermissionKind, token};
 use store::machine::{command::Command, response::Response};
 use store::mvcc::layout::{self, Before, Done, LeaseRecord, Logged, Version};
+use store_client::past::Author;
 use store_client::{
     Compare, KeyRange, KeyValue, LeaseId, Op, OpResult, Order, Range, RangeResult, Revision, Target, Txn,
     TxnResult,
@@ -60,7 +61,8 @@ pub fn command_seeds() -> Vec<Vec<u8>> {
     let ann = Caller::user("ann", 3);
     let others = [Caller::Nobody, ann].map(|caller| Command::Txn(txn()).encode_for(&caller));
     let responses = responses().into_iter().map(|response| response.encode());
-    let records = commands.chain(others).chain(responses);
+    let author = Author { unix_us: 1_700_000_000_000_000, name: "ann".into() };
+    let records = commands.chain(others).chain([Command::TxnBy(txn(), author).encode()]).chain(responses);
     records.map(|bytes| bytes.expect("seeds are small").to_vec()).chain([deep()]).collect()
 }
 

@@ -64,10 +64,8 @@ impl Options {
 
     /// What the store has to keep for these options. Give it to the store below the registry.
     pub fn store_retention(&self) -> Retention {
-        // Also with history off, so that what was purged before goes.
-        let purge_prefix = Some(PURGED.to_owned());
         if !self.enabled {
-            return Retention { purge_prefix, ..Retention::default() };
+            return Retention::default();
         }
         let mut times = BTreeMap::from([(String::new(), SHORT), (OBJECTS.to_owned(), self.retention)]);
         let named = self.resources.iter().map(|(name, time)| (name.as_str(), *time));
@@ -78,7 +76,7 @@ impl Options {
         let rules =
             times.into_iter().map(|(prefix, time)| Rule { prefix, seconds: time.as_secs() }).collect();
         // A key up to its fourth slash is a resource.
-        Retention { rules, bytes_max: self.bytes_max, group_depth: 4, purge_prefix }
+        Retention { rules, bytes_max: self.bytes_max, group_depth: 4, purge_prefix: Some(PURGED.to_owned()) }
     }
 
     /// Whether the changes of a resource are listed.

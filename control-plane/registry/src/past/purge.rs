@@ -33,12 +33,13 @@ pub(super) async fn secret(core: &Core, namespace: &str, name: &str) -> Result<u
     // Read first and compared below, so that a slow purge cannot lower the mark of a later one.
     let (marked, _) = read::one(core, &mark).await?;
     let (present, newest) = read::one(core, &key).await?;
-    let kept = present.map_or(newest + 1, |kv| kv.mod_revision.0);
+    let kept = present.as_ref().map_or(newest + 1, |kv| kv.mod_revision.0);
+    let kept_before = marked.as_ref().map_or(0, kept_from);
     let mut purged = 0;
     if is_counted {
-        purged =
-            Box::pin(replaced(core, key, marked.as_ref().map_or(0, kept_from), kept.min(newest))).await?;
-        if purged == 0 {
+        purged = Box::pin(replaced(core, key, kept_before, kept.min(newest))).await?;
+        // Another member may keep more than this one has counted. But a name that means nothing gets no mark, which would stay for ever.
+        if purged == 0 && (present.is_none() || kept == kept_before) {
             return Ok(0);
         }
     }

@@ -25,7 +25,8 @@ impl Found {
     /// `None` if the key is no object's.
     pub(super) fn of(kv: KeyValue) -> Option<Self> {
         let name = layout::name_of(&kv.key)?.to_owned();
-        let is_erased = kv.version == 0;
+        // Some external stores count no versions.
+        let is_erased = kv.version == 0 && kv.value.is_empty();
         let value = if is_erased { Err(purge::WHY.to_owned()) } else { Ok(kv.value) };
         Some(Self { name, revision: kv.mod_revision.0, value })
     }

@@ -279,4 +279,11 @@ async fn a_purge_takes_the_old_values_of_one_secret_and_leaves_their_authors() {
     let changes = world.changes(of("secrets", "a")).await;
     assert!(changes.iter().all(|change| change.user == "alice" && change.unreadable.is_some()));
     assert!(changes[0].before.is_none() && changes[0].after.is_some() && changes[1].after.is_none());
+
+    // Another member may have old values of a Secret of which this one has none.
+    for name in ["b", "never"] {
+        assert_eq!(world.registry.purge_secret("d", name).await.unwrap(), 0);
+    }
+    let marks = ["a", "b"].map(|name| format!("/history/purged/registry/core/secrets/d/{name}"));
+    assert_eq!(world.other_keys().await, marks);
 }
