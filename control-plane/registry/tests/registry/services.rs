@@ -27,6 +27,10 @@ async fn a_service_is_given_an_address_and_gives_it_back() {
     assert_eq!((&spec["ipFamilies"], &spec["ipFamilyPolicy"]), (&json!(["IPv4"]), &json!("SingleStack")));
     assert_eq!(spec["ports"][0], json!({"port": 80, "protocol": "TCP", "targetPort": 80}));
     assert_eq!(world.get("ipaddresses", &ip).await.unwrap()["spec"]["parentRef"]["name"], "a");
+    let address = crate::support::at("ipaddresses", &ip);
+    world.patch(&address, registry::PatchBody::Merge(json!({}))).await.unwrap();
+    let moved = registry::PatchBody::Merge(json!({"spec": {"parentRef": {"name": "b"}}}));
+    assert_eq!(world.patch(&address, moved).await.unwrap_err().code, 422);
     let taken =
         world.create("services", service("b", json!({"clusterIP": ip, "ports": ports()}))).await.unwrap_err();
     assert!(taken.message.contains("provided IP is already allocated"), "{}", taken.message);
