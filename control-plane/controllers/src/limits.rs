@@ -126,6 +126,9 @@ pub const MIGRATIONS_MAX: usize = 2;
 pub const MIGRATION_PAGE: u32 = 500;
 /// Writes of one migration under way at the same time: few, so that it does not crowd out other writers.
 pub const MIGRATION_WRITES: usize = 4;
+/// Waits before a write of a migration is tried again. After the last the whole pass is.
+pub const MIGRATION_RETRY_WAITS: [Duration; 3] =
+    [Duration::from_secs(1), Duration::from_secs(4), Duration::from_secs(15)];
 /// Wait before a migration begins, so that every server knows the storage version that was set just before it.
 pub const MIGRATION_SETTLE: Duration = Duration::from_secs(3);
 /// How long a migration waits for a resource that is not served, as one whose definition is applied along with it.

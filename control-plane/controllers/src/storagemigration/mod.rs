@@ -148,19 +148,33 @@ impl Migrator {
 
     async fn page(&self, resource: &ApiResource, continue_token: String) -> Result<List, Error> {
         let scope = Scope { resource: resource.resource.clone(), namespace: String::new() };
-        let options = ListOptions {
+        let mut options = ListOptions {
             limit: limits::MIGRATION_PAGE,
             continue_token,
             metadata_only: true,
             ..ListOptions::default()
         };
-        let page = self.client.objects().list(&scope, &options).await;
+        let mut page = self.client.objects().list(&scope, &options).await;
+        // A large resource outlasts the revision of its list. Objects that have come since need no migration.
+        if let Some(token) = page.as_ref().err().and_then(plan::token_after_expiry) {
+            options.continue_token = token;
+            page = self.client.objects().list(&scope, &options).await;
+        }
         page.map_err(|status| failed("list", &resource.resource.resource, status))
     }
 
     async fn rewrite(&self, target: Target) -> Result<(), Error> {
         let (objects, options) = (self.client.objects(), self.client.write_options());
-        match objects.patch(&target, PatchType::Merge, Bytes::from_static(b"{}"), options).await {
+        let patch = || objects.patch(&target, PatchType::Merge, Bytes::from_static(b"{}"), options);
+        let mut outcome = patch().await;
+        // An error ends the pass, and among very many writes some fail by chance.
+        for wait in limits::MIGRATION_RETRY_WAITS {
+            if outcome.as_ref().is_err_and(|status| !status.is(Reason::NotFound) && !plan::is_final(status)) {
+                tokio::time::sleep(wait).await;
+                outcome = patch().await;
+            }
+        }
+        match outcome {
             Ok(_) => Ok(()),
             // A resource that is not served any more says the same as an object that is gone, but names none.
             Err(status)

@@ -43,6 +43,11 @@ pub(super) fn is_final(refusal: &Status) -> bool {
     matches!(refusal.code, 400 | 403 | 405 | 413 | 415 | 422)
 }
 
+/// The token with which a list goes on at the newest revision, if it was refused because its own is compacted.
+pub(super) fn token_after_expiry(refusal: &Status) -> Option<String> {
+    Some(serde_json::to_value(refusal).ok()?["metadata"]["continue"].as_str()?.to_owned())
+}
+
 /// The migration with the conditions of a state. Those of others stay.
 pub(super) fn in_state(migration: &Migration, state: &State, now: &Time) -> Migration {
     let (kind, reason, message) = match state {
@@ -84,5 +89,11 @@ mod tests {
         assert_eq!(done_after(10, None), 10);
         assert_eq!(done_after(10, Some(&definition("10"))), 10);
         assert_eq!(done_after(10, Some(&definition("11"))), u64::MAX);
+    }
+
+    #[test]
+    fn an_expired_list_goes_on_with_the_token_of_its_refusal() {
+        assert_eq!(token_after_expiry(&Status::expired("old").with_continue("t")).as_deref(), Some("t"));
+        assert_eq!(token_after_expiry(&Status::internal("down")), None);
     }
 }

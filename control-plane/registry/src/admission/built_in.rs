@@ -172,6 +172,7 @@ impl AdmissionPlugin for BuiltIn {
             Self::ClusterTrustBundleAttest => certificates::check_attestation(request, object),
             Self::DenyServiceExternalIPs => external_ips::check(request, object),
             Self::PodResizeValidator => pod_resize::check(request, object).await,
+            Self::CertificateRevocation if changes_nothing(request, object) => Ok(()),
             Self::CertificateRevocation => certificates::check_revocation(request),
             Self::ResourceClaimAuthorization => resource_claims::check(request, object).await,
             Self::ReservedAddresses => own_addresses::check(request, object).await,
@@ -189,5 +190,19 @@ async fn restrict_node(request: &Request<'_>, object: &Value) -> Result<(), Stat
     node_restriction::check(request, request.stores_object().then_some(object))?;
     node_restriction::check_registration(request).await?;
     node_restriction::check_pod_certificate(request, object).await?;
+    if request.is_for("", "configmaps") && changes_nothing(request, object) {
+        return Ok(());
+    }
     node_restriction::check_departure_record(request).await
+}
+
+/// Whether an object is written as it is stored. A storage version migration does that to all objects, with no right but to patch them.
+fn changes_nothing(request: &Request<'_>, new: &Value) -> bool {
+    let content = |object: &Value| {
+        let mut object = object.clone();
+        crate::tree::take(&mut object, &["metadata", "managedFields"]);
+        object
+    };
+    request.operation() == Operation::Update
+        && request.old_object().is_some_and(|old| content(old) == content(new))
 }
