@@ -274,9 +274,11 @@ pub const POD_CERTIFICATE_WAITS: [Duration; 5] = [
     Duration::from_millis(800),
     Duration::from_millis(1500),
 ];
-/// Time between two looks at a request that is to replace a certificate.
-pub const POD_CERTIFICATE_POLL: Duration = Duration::from_secs(10);
-/// Wait after a signer denied or failed a request, before it is asked again.
+/// Time between two looks at a request that is to replace a certificate. It grows while the signer is silent, which all pods wait for.
+pub const POD_CERTIFICATE_POLL_MIN: Duration = Duration::from_secs(10);
+/// See [`POD_CERTIFICATE_POLL_MIN`]. It is far below the 15 minutes after which requests are deleted.
+pub const POD_CERTIFICATE_POLL_MAX: Duration = Duration::from_secs(120);
+/// Wait after a signer denied or failed a request, before it is asked again. A signer that is silent for so long is worth a warning.
 pub const POD_CERTIFICATE_RETRY: Duration = Duration::from_secs(300);
 /// Different service account tokens of one pod.
 pub const POD_TOKENS_MAX: usize = 256;

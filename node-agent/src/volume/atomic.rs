@@ -12,7 +12,7 @@
 use std::{
     collections::BTreeSet,
     fs, io,
-    os::unix::fs::{DirBuilderExt, PermissionsExt, symlink},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, symlink},
     path::{Path, PathBuf},
 };
 
@@ -67,7 +67,9 @@ fn put(dir: &Path, path: &str, file: &File) -> io::Result<()> {
     if let Some(parent) = full.parent() {
         fs::create_dir_all(parent)?;
     }
-    fs::write(&full, &file.data)?;
+    // Containers see this directory already, and the file may be a private key.
+    let mut closed = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&full)?;
+    io::Write::write_all(&mut closed, &file.data)?;
     if file.owner.is_some() {
         std::os::unix::fs::chown(&full, file.owner, None)?;
     }

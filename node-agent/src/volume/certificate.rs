@@ -3,7 +3,7 @@
 //! A key is never written anywhere but to the pod's volume, which is in memory. Requests are polled and not watched: most are answered
 //! at once, and a watch would take one of the connection's streams.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use api::objects::{ListOptions, Scope};
 use aws_lc_rs::signature::Ed25519KeyPair;
@@ -17,8 +17,8 @@ use k8s_openapi::api::{
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, RsaKeySize};
 use serde_json::json;
 
-use super::trust_bundle;
-use crate::{limits, shared::Shared, spec, sys::clock::after};
+use super::{payload, trust_bundle};
+use crate::{events::Events, limits, shared::Shared, spec, sys::clock::after};
 
 /// The name of a volume, and the place of a source in it.
 pub type Place = (String, usize);
@@ -30,7 +30,6 @@ pub struct Issued {
     /// The pod's certificate, then those of intermediate CAs.
     pub chain: String,
     refresh_at: Timestamp,
-    not_after: Timestamp,
 }
 
 /// The certificates of one pod.
@@ -47,6 +46,8 @@ struct Slot {
     request: Option<String>,
     /// When a signer that has refused is asked again, and what it said.
     refused: Option<(Timestamp, String)>,
+    /// Until when no further warning is recorded.
+    quiet_until: Timestamp,
 }
 
 struct Key {
@@ -64,20 +65,24 @@ enum Answer {
     Issued {
         chain: String,
         refresh_at: Timestamp,
-        not_after: Timestamp,
     },
 }
 
 impl Certificates {
-    /// Gets the certificates of a volume that are missing or due. One that cannot be replaced stays.
+    /// Gets the certificates of a volume that are missing or due. One that cannot be replaced stays, and fails nothing.
     pub async fn refresh(&mut self, shared: &Shared, pod: &Pod, volume: &Volume) -> Result<(), String> {
         let mut outcome = Ok(());
         let sources = volume.projected.as_ref().and_then(|projected| projected.sources.as_deref());
         for (at, source) in sources.unwrap_or_default().iter().enumerate() {
             let Some(source) = &source.pod_certificate else { continue };
             let place = (volume.name.clone(), at);
-            if self.0.len() >= limits::POD_CERTIFICATES_MAX && !self.0.contains_key(&place) {
-                return Err(format!("a pod may have at most {} certificates", limits::POD_CERTIFICATES_MAX));
+            if !self.0.contains_key(&place) {
+                if self.0.len() >= limits::POD_CERTIFICATES_MAX {
+                    return Err(format!("a pod may have at most {} certificates", limits::POD_CERTIFICATES_MAX));
+                }
+                let dir = super::path(&shared.options.pod_dir(spec::uid(pod)), volume);
+                let issued = mounted(&dir, source, shared.clock.now()).await.map(Arc::new);
+                self.0.insert(place.clone(), Slot { issued, ..Slot::default() });
             }
             outcome =
                 outcome.and(Box::pin(self.0.entry(place).or_default().refresh(shared, pod, source)).await);
@@ -92,8 +97,7 @@ impl Certificates {
 
     /// When the first is to be looked at again.
     pub fn due(&self, now: Timestamp) -> Option<Timestamp> {
-        let first = self.0.values().filter_map(|slot| Some(slot.issued.as_ref()?.refresh_at)).min()?;
-        Some(first.max(after(now, limits::POD_CERTIFICATE_POLL)))
+        self.0.values().filter_map(|slot| Some(next_look(slot.issued.as_ref()?.refresh_at, now))).min()
     }
 }
 
@@ -105,9 +109,28 @@ impl Slot {
         source: &PodCertificateProjection,
     ) -> Result<(), String> {
         let now = shared.clock.now();
-        if self.issued.as_ref().is_some_and(|issued| issued.refresh_at > now) {
+        let refresh_at = self.issued.as_ref().map(|issued| issued.refresh_at);
+        if refresh_at.is_some_and(|at| at > now) {
             return Ok(());
         }
+        let Err(why) = self.replace(shared, pod, source, now).await else { return Ok(()) };
+        let Some(refresh_at) = refresh_at else { return Err(why) };
+        let is_late = self.refused.is_some() || after(refresh_at, limits::POD_CERTIFICATE_RETRY) <= now;
+        if is_late && self.quiet_until <= now {
+            self.quiet_until = after(now, limits::POD_CERTIFICATE_RETRY);
+            Events::new(shared.recorder.clone(), pod).warning("CertificateOverdueForRefresh", why);
+        }
+        Ok(())
+    }
+
+    /// Takes the next step towards a new certificate. An error says why there is none yet.
+    async fn replace(
+        &mut self,
+        shared: &Shared,
+        pod: &Pod,
+        source: &PodCertificateProjection,
+        now: Timestamp,
+    ) -> Result<(), String> {
         if let Some((_, why)) = self.refused.as_ref().filter(|(until, _)| *until > now) {
             return Err(why.clone());
         }
@@ -139,23 +162,44 @@ impl Slot {
                     self.refused = Some((after(now, limits::POD_CERTIFICATE_RETRY), why.clone()));
                     return Err(why);
                 }
-                Answer::Issued { chain, refresh_at, not_after } => {
+                Answer::Issued { chain, refresh_at } => {
                     // A node whose clock is far ahead must not ask without pause.
                     let refresh_at = refresh_at.max(after(now, limits::POD_CERTIFICATE_RETRY));
-                    let issued = Issued { key: key.pem.clone(), chain, refresh_at, not_after };
+                    let issued = Issued { key: key.pem.clone(), chain, refresh_at };
                     *self = Self { issued: Some(Arc::new(issued)), ..Self::default() };
                     return Ok(());
                 }
             }
         }
-        let waiting =
-            format!("the signer {} has not issued the PodCertificateRequest {name} yet", source.signer_name);
-        match &self.issued {
-            Some(issued) if issued.not_after > now => Ok(()),
-            Some(_) => Err(format!("the certificate has expired, and {waiting}")),
-            None => Err(waiting),
+        let signer = &source.signer_name;
+        Err(format!("the signer {signer} has not issued the PodCertificateRequest {name} yet"))
+    }
+}
+
+/// The longer a refresh is overdue, the less often it is looked at.
+fn next_look(refresh_at: Timestamp, now: Timestamp) -> Timestamp {
+    if refresh_at > now {
+        return refresh_at;
+    }
+    let overdue = now.duration_since(refresh_at).unsigned_abs();
+    after(now, overdue.clamp(limits::POD_CERTIFICATE_POLL_MIN, limits::POD_CERTIFICATE_POLL_MAX))
+}
+
+/// What an earlier agent has put into the volume. It is replaced at once, but until then containers can restart, and the other files of
+/// the volume are updated, even if the signer is down.
+async fn mounted(volume: &Path, source: &PodCertificateProjection, now: Timestamp) -> Option<Issued> {
+    let paths = [&source.credential_bundle_path, &source.key_path, &source.certificate_chain_path];
+    let (mut key, mut chain) = (String::new(), String::new());
+    for path in paths.into_iter().flatten().filter(|path| !path.is_empty()) {
+        let text = tokio::fs::read_to_string(volume.join(payload::inside(path)?)).await.ok()?;
+        let parts = text.split_at(text.find("-----BEGIN CERTIFICATE-----").unwrap_or(text.len()));
+        for (known, part) in [(&mut key, parts.0), (&mut chain, parts.1)] {
+            if known.is_empty() {
+                known.push_str(part);
+            }
         }
     }
+    Some(Issued { key, chain, refresh_at: now })
 }
 
 fn generate(key_type: &str) -> Result<Key, String> {
@@ -243,12 +287,31 @@ fn answer(request: Option<PodCertificateRequest>, key: &Key) -> Answer {
             request.spec.signer_name
         ));
     }
-    match (status.certificate_chain, status.begin_refresh_at, status.not_after) {
-        (Some(chain), Some(refresh_at), Some(not_after)) => Answer::Issued {
+    match (status.certificate_chain, status.begin_refresh_at) {
+        (Some(chain), Some(refresh_at)) => Answer::Issued {
             chain: trust_bundle::certificates(&chain).collect(),
             refresh_at: refresh_at.0,
-            not_after: not_after.0,
         },
         _ => Answer::Pending,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_signer_is_polled_less_and_less_often() {
+        let at = |seconds| Timestamp::from_second(seconds).unwrap();
+        for (now, expect) in [(0, 100), (100, 110), (130, 160), (1_000, 1_120)] {
+            assert_eq!(next_look(at(100), at(now)), at(expect), "{now}");
+        }
+    }
+
+    #[test]
+    fn keys_of_all_types_are_in_pkcs_8() {
+        for key_type in ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"] {
+            assert!(generate(key_type).unwrap().pem.starts_with("-----BEGIN PRIVATE KEY-----"), "{key_type}");
+        }
     }
 }

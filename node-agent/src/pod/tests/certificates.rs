@@ -68,12 +68,18 @@ async fn a_pod_waits_for_its_trust_bundle_and_sees_it_change() {
     node.wait_until("one is left", || read(&file) == pem("BBBB")).await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_pod_waits_for_its_certificate_and_keeps_it_until_the_next_is_issued() {
+/// A node that the API knows, with the service account of its pod.
+async fn registered() -> Node {
     let node = Node::start().await;
     node.client.create::<v1::Node>(&from_value(json!({"metadata": {"name": "n1"}})).unwrap()).await.unwrap();
     let account = json!({"metadata": {"name": "default", "namespace": "default"}});
     node.client.create::<ServiceAccount>(&from_value(account).unwrap()).await.unwrap();
+    node
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_waits_for_its_certificate_and_keeps_it_until_the_next_is_issued() {
+    let node = registered().await;
     let file = mount(&node, json!({"podCertificate": {"signerName": "a.io/ca", "keyType": "ED25519", "credentialBundlePath": "f"}})).await;
     node.wait_for_event("FailedMount", "has not issued").await;
     assert_eq!(node.count("create_container"), 0);
@@ -86,9 +92,28 @@ async fn a_pod_waits_for_its_certificate_and_keeps_it_until_the_next_is_issued()
     let issued_at = node.clock.now();
     answer(&node, "Denied", "CCCC").await;
     assert!(node.clock.now() > after(issued_at, Duration::from_secs(1_700)), "it is not refreshed early");
-    node.wait_for_event("FailedMount", "denied the request: Said").await;
+    node.wait_for_event("CertificateOverdueForRefresh", "denied the request: Said").await;
     assert_eq!(read(&file), first);
     answer(&node, "Issued", "BBBB").await;
     node.wait_until("the next is there", || read(&file).ends_with(&pem("BBBB"))).await;
     assert!(!read(&file).starts_with(key), "it has a new key");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_agent_needs_no_signer_to_restart_a_container() {
+    let mut node = registered().await;
+    let source = json!({"signerName": "a.io/ca", "keyType": "ED25519", "credentialBundlePath": "f", "keyPath": "key"});
+    let file = mount(&node, json!({"podCertificate": source})).await;
+    answer(&node, "Issued", "AAAA").await;
+    node.wait_for_pod("ready", is_ready).await;
+    let files = || [read(&file), read(&file.with_file_name("key"))];
+    let before = files();
+    node.stop_agent().await;
+    node.runtime.exit("web", 1);
+    node.start_agent();
+    node.wait_for_pod("restarted", |pod| is_ready(pod) && super::restarts(pod, "web") == 1).await;
+    node.wait_for_event("CertificateOverdueForRefresh", "has not issued").await;
+    assert_eq!(files(), before);
+    answer(&node, "Issued", "BBBB").await;
+    node.wait_until("the next is there", || read(&file).ends_with(&pem("BBBB"))).await;
 }
