@@ -78,7 +78,10 @@ impl Certificates {
             let place = (volume.name.clone(), at);
             if !self.0.contains_key(&place) {
                 if self.0.len() >= limits::POD_CERTIFICATES_MAX {
-                    return Err(format!("a pod may have at most {} certificates", limits::POD_CERTIFICATES_MAX));
+                    return Err(format!(
+                        "a pod may have at most {} certificates",
+                        limits::POD_CERTIFICATES_MAX
+                    ));
                 }
                 let dir = super::path(&shared.options.pod_dir(spec::uid(pod)), volume);
                 let issued = mounted(&dir, source, shared.clock.now()).await.map(Arc::new);
@@ -288,10 +291,9 @@ fn answer(request: Option<PodCertificateRequest>, key: &Key) -> Answer {
         ));
     }
     match (status.certificate_chain, status.begin_refresh_at) {
-        (Some(chain), Some(refresh_at)) => Answer::Issued {
-            chain: trust_bundle::certificates(&chain).collect(),
-            refresh_at: refresh_at.0,
-        },
+        (Some(chain), Some(refresh_at)) => {
+            Answer::Issued { chain: trust_bundle::certificates(&chain).collect(), refresh_at: refresh_at.0 }
+        }
         _ => Answer::Pending,
     }
 }

@@ -7,6 +7,7 @@ use client::{
     informer::PartialObject,
     typed::{Deletion, resource_of},
 };
+use jiff::Timestamp;
 use k8s_openapi::api::certificates::v1::PodCertificateRequest;
 
 use crate::{Options, discovery::when_served, limits};
@@ -43,13 +44,32 @@ impl Reconcile for Cleaner {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(request) = self.requests.get(key) else { return Ok(After::Change) };
-        let created = request.metadata.creation_timestamp.as_ref();
-        let obsolete = created.and_then(|at| at.0.checked_add(limits::POD_CERTIFICATE_REQUEST_AGE_MAX).ok());
-        if let Some(at) = obsolete.filter(|at| *at > clock::now()) {
+        if let Some(at) = kept_until(&request, clock::now()) {
             return Ok(after(at));
         }
         let deletion = Deletion { uid: request.metadata.uid.clone(), ..Deletion::default() };
         self.client.delete::<PodCertificateRequest>(&key.namespace, &key.name, &deletion).await?;
         Ok(After::Change)
+    }
+}
+
+/// `None` if the request is old enough to be deleted now.
+fn kept_until(request: &PartialObject, now: Timestamp) -> Option<Timestamp> {
+    let created = request.metadata.creation_timestamp.as_ref()?.0;
+    created.checked_add(limits::POD_CERTIFICATE_REQUEST_AGE_MAX).ok().filter(|at| *at > now)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_request_is_kept_for_a_quarter_of_an_hour() {
+        let request = from_value(json!({"metadata": {"creationTimestamp": "1970-01-01T00:00:00Z"}})).unwrap();
+        let at = |seconds| Timestamp::from_second(seconds).unwrap();
+        assert_eq!(kept_until(&request, at(899)), Some(at(900)));
+        assert_eq!(kept_until(&request, at(900)), None);
     }
 }

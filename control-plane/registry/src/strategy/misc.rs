@@ -144,8 +144,9 @@ impl Strategy for IpAddress {
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         // The allocator stores an empty group, which every other write drops.
-        let is_same =
-            |field: &&str| rules::same(old["spec"]["parentRef"].get(field), new["spec"]["parentRef"].get(field));
+        let is_same = |field: &&str| {
+            rules::same(old["spec"]["parentRef"].get(field), new["spec"]["parentRef"].get(field))
+        };
         if !["group", "resource", "namespace", "name"].iter().all(is_same) {
             immutable("spec.parentRef", "/spec/parentRef", old, new, causes);
         }

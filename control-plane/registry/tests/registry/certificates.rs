@@ -96,6 +96,8 @@ async fn a_trust_bundle_has_distinct_cas_and_the_name_of_a_signer_that_its_autho
         ("a.io:ca:1", "", ca.clone(), "must not have \":\""),
         ("other", "a.io/ca", ca.clone(), "must be named with prefix a.io:ca:"),
         ("twice", "", ca.repeat(2), "duplicate trust anchor"),
+        ("hidden", "", format!("text\r{}\n{ca}", leaf.replace('\n', "\r")), "not valid PEM"),
+        ("cut", "", ca.replace("END CERTIFICATE", "END X"), "not valid PEM"),
         ("leaf", "", leaf, "does not have the CA bit set"),
         ("empty", "", "text".to_owned(), "at least one trust anchor"),
     ] {
@@ -196,5 +198,50 @@ async fn a_pod_certificate_is_issued_once_by_its_signer_to_the_requested_key() {
         let refusal =
             world.patch(&target, status).await.err().map(|status| status.message).unwrap_or_default();
         assert!(refusal.contains(expect) && refusal.is_empty() == expect.is_empty(), "{expect}: {refusal}");
+    }
+}
+
+#[tokio::test]
+async fn a_projection_stays_in_its_volume_and_asks_for_a_lifetime_that_signers_give() {
+    let world = world().await;
+    for (change, expect) in [
+        (json!({"keyPath": "../key"}), "must not contain '..'"),
+        (json!({"keyPath": "..data"}), "must not start with '..'"),
+        (json!({"certificateChainPath": "key"}), "conflicting duplicate paths"),
+        (json!({"maxExpirationSeconds": 3599}), "maxExpirationSeconds must be >= 3600"),
+        (json!({"maxExpirationSeconds": 7_862_401}), "maxExpirationSeconds must be <= 7862400"),
+        (json!({"maxExpirationSeconds": 86_401, "signerName": "kubernetes.io/ca"}), "must be <= 86400"),
+    ] {
+        let mut source = json!({"signerName": "a.io/ca", "keyType": "ED25519", "keyPath": "key"});
+        source.as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
+        let mut pod = support::pod("p");
+        pod["spec"]["volumes"] =
+            json!([{"name": "v", "projected": {"sources": [{"podCertificate": source}]}}]);
+        let refused = world.create("pods", pod).await.unwrap_err();
+        assert!(refused.message.contains(expect), "{change}: {refused}");
+    }
+}
+
+#[tokio::test]
+async fn a_migration_needs_no_right_to_revoke_certificates_or_to_delete_nodes() {
+    let world = world().await;
+    let migrator = Caller { user: "migrator".into(), ..Caller::default() };
+    for (namespace, name) in
+        [(api::revocation::NAMESPACE, api::revocation::NAME), (api::identity::LEFT_NAMESPACE, "n")]
+    {
+        _ = world.create("namespaces", json!({"metadata": {"name": namespace}})).await;
+        let at = |name: &str| Target::new(support::gvr("configmaps"), namespace, name);
+        world.create_at(&at(""), json!({"metadata": {"name": name}})).await.unwrap();
+        let patch = async |patch: Value| {
+            world
+                .registry
+                .patch(&migrator, &at(name), PatchBody::Merge(patch), &WriteOptions::default())
+                .await
+        };
+        patch(json!({})).await.unwrap();
+        let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "gone", "uid": "gone"});
+        for change in [json!({"data": {"a": "b"}}), json!({"metadata": {"ownerReferences": [owner]}})] {
+            assert_eq!(patch(change).await.unwrap_err().code, 403, "{name}");
+        }
     }
 }

@@ -102,7 +102,8 @@ async fn a_pod_waits_for_its_certificate_and_keeps_it_until_the_next_is_issued()
 #[tokio::test(start_paused = true)]
 async fn a_restarted_agent_needs_no_signer_to_restart_a_container() {
     let mut node = registered().await;
-    let source = json!({"signerName": "a.io/ca", "keyType": "ED25519", "credentialBundlePath": "f", "keyPath": "key"});
+    let source =
+        json!({"signerName": "a.io/ca", "keyType": "ED25519", "credentialBundlePath": "f", "keyPath": "key"});
     let file = mount(&node, json!({"podCertificate": source})).await;
     answer(&node, "Issued", "AAAA").await;
     node.wait_for_pod("ready", is_ready).await;

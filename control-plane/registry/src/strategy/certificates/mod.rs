@@ -24,16 +24,6 @@ fn lifetime_max_s(signer: &str) -> i64 {
     if is_own { 86_400 } else { 91 * 86_400 }
 }
 
-/// Checks `maxExpirationSeconds` of a request or a projection, which also has the `signerName`.
-fn max_expiration(path: &str, of: &Value, causes: &mut Vec<Cause>) {
-    let (asked, max) =
-        (&of["maxExpirationSeconds"], lifetime_max_s(of["signerName"].as_str().unwrap_or_default()));
-    if asked.as_i64().is_some_and(|seconds| !(LIFETIME_MIN_S..=max).contains(&seconds)) {
-        let why = format!("must be in the range [{LIFETIME_MIN_S}, {max}]");
-        causes.push(Cause::invalid(format!("{path}.maxExpirationSeconds"), asked, &why));
-    }
-}
-
 /// What the author of a pod tells the signer: annotations whose keys all have a domain.
 fn user_annotations(path: &str, all: Option<&Value>, causes: &mut Vec<Cause>) {
     annotations(path, all, causes);

@@ -5,7 +5,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::{LIFETIME_MIN_S, invalid, max_expiration, user_annotations, x509};
+use super::{LIFETIME_MIN_S, invalid, lifetime_max_s, user_annotations, x509};
 use crate::strategy::{
     Context, Selectable, Strategy, conditions,
     rules::{immutable, items, one_of, same, subdomain, text},
@@ -46,7 +46,11 @@ impl Strategy for PodRequest {
                 _ => causes.push(Cause::too_long(format!("spec.{of}UID"), UID_BYTES_MAX)),
             }
         }
-        max_expiration("spec", spec, causes);
+        let (asked, max) = (&spec["maxExpirationSeconds"], lifetime_max_s(text(spec, "/signerName")));
+        if asked.as_i64().is_some_and(|seconds| !(LIFETIME_MIN_S..=max).contains(&seconds)) {
+            let why = format!("must be in the range [{LIFETIME_MIN_S}, {max}]");
+            causes.push(Cause::invalid("spec.maxExpirationSeconds", asked, &why));
+        }
         let request = request(object);
         if request.len() > REQUEST_BYTES_MAX {
             causes.push(Cause::too_long("spec.stubPKCS10Request", REQUEST_BYTES_MAX));

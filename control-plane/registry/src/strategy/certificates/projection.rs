@@ -3,7 +3,7 @@
 use api::status::Cause;
 use serde_json::Value;
 
-use super::{max_expiration, trust_bundle, user_annotations};
+use super::{LIFETIME_MIN_S, lifetime_max_s, trust_bundle, user_annotations};
 use crate::strategy::{
     rules::{one_of, selector, text},
     signing_request::signer,
@@ -49,7 +49,12 @@ pub(in crate::strategy) fn pod_certificate(path: &str, source: &Value, causes: &
     signer(&format!("{path}.signerName"), text(source, "/signerName"), causes);
     user_annotations(&format!("{path}.userAnnotations"), source.get("userAnnotations"), causes);
     one_of(&format!("{path}.keyType"), Some(&source["keyType"]), &KEY_TYPES, causes);
-    max_expiration(path, source, causes);
+    let (asked, max) = (&source["maxExpirationSeconds"], lifetime_max_s(text(source, "/signerName")));
+    if let Some(seconds) = asked.as_i64().filter(|seconds| !(LIFETIME_MIN_S..=max).contains(seconds)) {
+        let bound = if seconds > max { format!("<= {max}") } else { format!(">= {LIFETIME_MIN_S}") };
+        let why = format!("if provided, maxExpirationSeconds must be {bound}");
+        causes.push(Cause::invalid(format!("{path}.maxExpirationSeconds"), asked, &why));
+    }
     if CERTIFICATE_PATHS.iter().all(|field| text(&source[field], "").is_empty()) {
         let why = "specify at least one of credentialBundlePath, keyPath, and certificateChainPath";
         causes.push(Cause::required(path, why));

@@ -47,7 +47,13 @@ pub(super) fn certificates(pem: &str) -> Result<Vec<Certificate>, String> {
         };
         Ok(certificate)
     };
-    Pem::iter_from_buffer(pem.as_bytes()).enumerate().map(read).collect()
+    let all = Pem::iter_from_buffer(pem.as_bytes()).enumerate().map(read).collect::<Result<Vec<_>, _>>()?;
+    // Parsers differ in where a block may begin and end. Nodes must find exactly the certificates that were checked here.
+    let markers = ["-----BEGIN ", "-----BEGIN CERTIFICATE-----", "\n-----END CERTIFICATE-----"];
+    if markers.iter().any(|marker| pem.matches(marker).count() != all.len()) {
+        return Err("has a block that is not valid PEM".to_owned());
+    }
+    Ok(all)
 }
 
 /// The public key of a PKCS #10 request in DER, if it is of a type that pods may have and the request is signed with it.
