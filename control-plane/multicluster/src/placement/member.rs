@@ -377,7 +377,69 @@ async fn in_time<T>(call: impl Future<Output = Result<T, Error>>) -> Result<T, E
 
 #[cfg(test)]
 mod tests {
+    use client::{Client, Informers, fake};
+    use tokio_util::sync::CancellationToken;
+
     use super::*;
+    use crate::Clusters;
+
+    /// The objects that a member still has after a while, when the hub has no Work for it.
+    async fn left_without_works(is_member: bool, is_in_reach: bool) -> Vec<String> {
+        let (local, remote) = (fake::Objects::new(), fake::Objects::new());
+        remote.refuse_watches(!is_in_reach);
+        let shutdown = CancellationToken::new();
+        let context = Context::new(Arc::new(local), "test", shutdown.clone());
+        let (api, hub) = (Access(context.client.clone()), Access(Client::new(Arc::new(remote.clone()))));
+        let create = async |api: &Access, resource, namespace: &str, metadata: Value| {
+            let target = Target::new(resource, namespace, metadata["name"].as_str().unwrap());
+            api.create(&target, &json!({"metadata": metadata})).await.unwrap();
+        };
+        let core = |resource| GroupVersionResource::new("", "v1", resource);
+        let namespace = json!({"name": "shop", "annotations": {INVENTORY: "configmaps,persistentvolumeclaims"}});
+        create(&api, kinds::namespaces(), "", namespace).await;
+        let (label, manager) = (json!({PLACED: "true"}), json!([{"manager": MANAGER}]));
+        for (resource, metadata) in [
+            ("configmaps", json!({"name": "copied", "labels": label})),
+            ("configmaps", json!({"name": "kept", "managedFields": manager})),
+            ("configmaps", json!({"name": "placed", "labels": label, "managedFields": manager})),
+            ("persistentvolumeclaims", json!({"name": "claim", "labels": label, "managedFields": manager})),
+        ] {
+            create(&api, core(resource), "shop", metadata).await;
+        }
+        if is_member {
+            create(&hub, resource_of::<ClusterProfile>(), names::NAMESPACE, json!({"name": "b"})).await;
+        }
+        if !is_in_reach {
+            // The fake then fails to list Works.
+            create(&hub, kinds::works(), "clusterset-b", json!({"name": "other.web"})).await;
+            remote.fail_conversion(&kinds::works(), true);
+        }
+        let member = Member {
+            name: "b".to_owned(),
+            namespace: names::namespace_of("b"),
+            is_hub: false,
+            hub: hub.0.clone(),
+            hub_informers: Informers::new(Arc::new(remote), shutdown.clone()),
+            clusters: Clusters::new(&context.informers),
+        };
+        context.spawn(start(context.clone(), member));
+        tokio::time::sleep(limits::RESYNC_PERIOD * 2).await;
+        let mut left = Vec::new();
+        for resource in ["configmaps", "persistentvolumeclaims"] {
+            let objects: Vec<Value> = api.list(&core(resource), "shop", "").await.unwrap();
+            left.extend(objects.iter().map(|object| meta::name(object).to_owned()));
+        }
+        shutdown.cancel();
+        left
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_member_deletes_only_what_it_made_and_only_when_its_hub_says_so() {
+        assert_eq!(left_without_works(true, true).await, ["copied", "kept", "claim"]);
+        for (is_member, is_in_reach) in [(false, true), (true, false)] {
+            assert_eq!(left_without_works(is_member, is_in_reach).await, ["copied", "kept", "placed", "claim"]);
+        }
+    }
 
     #[test]
     fn a_namespace_gives_no_more_than_it_does_at_the_hub() {
