@@ -395,7 +395,8 @@ mod tests {
             api.create(&target, &json!({"metadata": metadata})).await.unwrap();
         };
         let core = |resource| GroupVersionResource::new("", "v1", resource);
-        let namespace = json!({"name": "shop", "annotations": {INVENTORY: "configmaps,persistentvolumeclaims"}});
+        let namespace =
+            json!({"name": "shop", "annotations": {INVENTORY: "configmaps,persistentvolumeclaims"}});
         create(&api, kinds::namespaces(), "", namespace).await;
         let (label, manager) = (json!({PLACED: "true"}), json!([{"manager": MANAGER}]));
         for (resource, metadata) in [
@@ -437,7 +438,10 @@ mod tests {
     async fn a_member_deletes_only_what_it_made_and_only_when_its_hub_says_so() {
         assert_eq!(left_without_works(true, true).await, ["copied", "kept", "claim"]);
         for (is_member, is_in_reach) in [(false, true), (true, false)] {
-            assert_eq!(left_without_works(is_member, is_in_reach).await, ["copied", "kept", "placed", "claim"]);
+            assert_eq!(
+                left_without_works(is_member, is_in_reach).await,
+                ["copied", "kept", "placed", "claim"]
+            );
         }
     }
 
