@@ -27,6 +27,8 @@ pub enum Need {
     Ipv6,
     /// The program.
     Kubectl,
+    /// The program `wg`, and the kernel's module or `wireguard-go`.
+    WireGuard,
     /// Somebody else's client, by its place in the folder `KONTIKI_PEERS` is in.
     Peer(&'static str),
 }
@@ -45,6 +47,9 @@ pub fn missing(needs: &[Need]) -> bool {
         }
         Need::Ipv6 => std::net::UdpSocket::bind("[::1]:0").is_err(),
         Need::Kubectl => program("kubectl").is_none(),
+        Need::WireGuard => {
+            program("wg").is_none() || program("wireguard-go").is_none() && !Path::new("/sys/module/wireguard").exists()
+        }
         Need::Peer(path) => peer(path).is_none(),
     };
     let missing: Vec<_> = needs.iter().filter(|need| lacks(need)).collect();
@@ -53,6 +58,7 @@ pub fn missing(needs: &[Need]) -> bool {
             Need::Root => "root",
             Need::Ipv6 => "IPv6",
             Need::Kubectl => "kubectl",
+            Need::WireGuard => "wireguard-tools or wireguard-go",
             Need::Peer(path) => path,
         });
     }

@@ -43,7 +43,7 @@ struct Request {
 
 #[test]
 fn an_application_outlives_a_cluster_and_the_hub() -> anyhow::Result<()> {
-    if missing(&[Need::Root, Need::Kubectl]) {
+    if missing(&[Need::Root, Need::Kubectl, Need::WireGuard]) {
         return Ok(());
     }
     let network = Network::with_delay(&CLUSTERS, DELAY)?;
