@@ -188,7 +188,7 @@ impl RemoteNodes {
                 public_key = None;
                 peers::make_key(&self.key_file).map_err(|why| ("SetupFailed", why))?;
             }
-            self.tunnel.guard(plan, closed).await.map_err(|why| ("SetupFailed", chain(&why)))?;
+            let guarded = self.tunnel.guard(plan, closed).await;
             if !self.has_own_runtime || Plugins::load(&Cni::default()).is_some() {
                 let why = "the network between clusters needs the built-in container runtime and pod network";
                 return Err(("UnsupportedPodNetwork", why.to_owned()));
@@ -197,6 +197,8 @@ impl RemoteNodes {
             if public_key.is_none() {
                 public_key = Some(self.tunnel.public_key().await.map_err(unavailable)?);
             }
+            // The key stays published after such a failure, because what an earlier agent left still works.
+            guarded.map_err(|why| ("SetupFailed", chain(&why)))?;
             self.tunnel.connect(plan, is_resync).await.map_err(unavailable)?;
             plan.refused.values().next().map_or(Ok(()), |why| Err(("PodCIDROverlap", why.clone())))
         };

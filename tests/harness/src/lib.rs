@@ -48,7 +48,8 @@ pub fn missing(needs: &[Need]) -> bool {
         Need::Ipv6 => std::net::UdpSocket::bind("[::1]:0").is_err(),
         Need::Kubectl => program("kubectl").is_none(),
         Need::WireGuard => {
-            program("wg").is_none() || program("wireguard-go").is_none() && !Path::new("/sys/module/wireguard").exists()
+            program("wg").is_none()
+                || program("wireguard-go").is_none() && !Path::new("/sys/module/wireguard").exists()
         }
         Need::Peer(path) => peer(path).is_none(),
     };
