@@ -8,6 +8,32 @@ pub const GROUP: &str = "multicluster.kontiki.io";
 /// In every member: the namespace of the ClusterProfiles and of the membership. Parts may keep their own objects there.
 pub const NAMESPACE: &str = "kontiki-clusterset";
 
+/// The Lease in `kube-system` whose holder runs the plugins of the cluster set.
+pub(crate) const ELECTION: &str = "clusterset";
+
+/// Namespace and name of the ConfigMap in which a cluster announces a new CA.
+pub(crate) const CLUSTER_CA: (&str, &str) = ("kube-system", "kontiki-cluster-ca");
+
+/// The name of a member's Lease, RoleBinding and ResourceQuota in its namespace at the hub.
+pub(crate) const MEMBER: &str = "member";
+
+/// The label with a member's name, on its namespace and its credential at the hub.
+pub(crate) const MEMBER_LABEL: &str = "multicluster.kontiki.io/member";
+
+/// The label by which a member asks, on its Lease, to be removed.
+pub(crate) const LEAVING_LABEL: &str = "multicluster.kontiki.io/leaving";
+
+/// The group of all members at the hub.
+pub(crate) const MEMBERS_GROUP: &str = "system:bootstrappers:kontiki:clusterset:members";
+
+/// The group of the tokens with which clusters join.
+pub(crate) const TOKENS_GROUP: &str = "system:bootstrappers:kontiki:clusterset:tokens";
+
+/// The groups of one member at the hub: that of all, and its own.
+pub(crate) fn groups_of(member: &str) -> [String; 2] {
+    [MEMBERS_GROUP.to_owned(), format!("{MEMBERS_GROUP}:{member}")]
+}
+
 const MEMBER_NAMESPACE_PREFIX: &str = "clusterset-";
 
 /// The namespace at the hub in which a member may write.

@@ -1,0 +1,119 @@
+//! `kontiki clusterset`
+
+use clap::{Args, Subcommand};
+use commands::program;
+use jiff::SignedDuration;
+use kontiki::{
+    join::{Invitation, clusterset::Administrator},
+    multicluster::admin,
+};
+
+use crate::location::Location;
+
+/// How long the token that `init` prints can be used.
+const TOKEN_TTL: &str = "1h";
+
+/// Join clusters to a set that shares Services and workloads.
+///
+/// Run it on a server: it reads the cluster's keys. One cluster is the hub, and the others dial its API.
+#[derive(Args)]
+pub struct Clusterset {
+    #[command(flatten)]
+    location: Location,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Make this cluster the hub and first member of a new set, and print a join command
+    Init {
+        /// Name of this cluster in the set: a DNS label
+        #[arg(long)]
+        name: String,
+    },
+    /// At the hub: create a token that admits one cluster, and print it
+    Token {
+        /// Time to live, such as 30m or 48h
+        #[arg(long, value_name = "DURATION", default_value = TOKEN_TTL, value_parser = parse_ttl)]
+        ttl: SignedDuration,
+    },
+    /// Make this cluster a member of a set
+    Join {
+        /// Address of the hub's API: a host, with or without https:// and a port
+        hub: String,
+        /// What `kontiki clusterset token` printed at the hub
+        #[arg(long, env = "KONTIKI_CLUSTERSET_TOKEN", hide_env_values = true)]
+        token: String,
+        /// Name of this cluster in the set: a DNS label
+        #[arg(long)]
+        name: String,
+    },
+    /// Take this cluster out of its set. Imported Services are deleted; placed workloads stay
+    Leave,
+    /// At the hub: take a member out of the set, and revoke its credential
+    Remove {
+        /// Name of the member
+        name: String,
+    },
+    /// List the members with their health, and say whether the hub is in reach
+    Status,
+}
+
+fn parse_ttl(text: &str) -> Result<SignedDuration, String> {
+    text.parse().ok().filter(SignedDuration::is_positive).ok_or_else(|| "expected a time such as 30m or 48h".to_owned())
+}
+
+impl Clusterset {
+    pub fn run(self) -> anyhow::Result<()> {
+        let (dir, port) = self.location.find()?;
+        program::block_on(async { self.command.run(&Administrator::of(&dir, port)?).await })?
+    }
+}
+
+impl Command {
+    async fn run(self, cluster: &Administrator) -> anyhow::Result<()> {
+        match self {
+            Self::Init { name } => {
+                let address = cluster.init(&name).await?;
+                let token = cluster.token(TOKEN_TTL.parse()?).await?;
+                println!("This cluster is the hub {name}. Within {TOKEN_TTL}, one more can join; on a server of it, run:\n");
+                println!("kontiki clusterset join {address} --token {token} --name NAME");
+            }
+            Self::Token { ttl } => println!("{}", cluster.token(ttl).await?),
+            Self::Join { hub, token, name } => {
+                cluster.join(&name, &Invitation { address: hub, token: token.parse()? }).await?;
+                println!("this cluster has joined as {name}");
+            }
+            Self::Leave => {
+                let untold = admin::leave(cluster.client()).await?;
+                println!("this cluster has left the set");
+                if let Some(why) = untold {
+                    eprintln!("The hub was not told: {why}. If it still lists this cluster, run `kontiki clusterset remove` there.");
+                }
+            }
+            Self::Remove { name } => {
+                admin::remove(cluster.client(), &name).await?;
+                println!("{name} is removed. If it is out of reach now, run `kontiki clusterset leave` there");
+            }
+            Self::Status => show(&admin::status(cluster.client()).await?),
+        }
+        Ok(())
+    }
+}
+
+fn show(status: &admin::Status) {
+    let admin::Status { name, hub, is_leaving, hub_failure, members } = status;
+    println!("This cluster is {name}{}; the hub is {hub}.", if *is_leaving { ", and is leaving" } else { "" });
+    if let Some(why) = hub_failure {
+        println!("The hub cannot be used: {why}. This is what it said last.");
+    }
+    let width = members.iter().map(|member| member.name.len()).fold(4, usize::max) + 3;
+    println!("\n{:<width$}{:<10}{:<23}POD CIDRS", "NAME", "HEALTHY", "SINCE");
+    for member in members {
+        let since = member.health_changed.map(|since| since.to_string()).unwrap_or_default();
+        let cidrs: Vec<String> = member.pod_cidrs.iter().map(ToString::to_string).collect();
+        let healthy = if member.is_healthy { "yes" } else { "no" };
+        println!("{:<width$}{healthy:<10}{since:<23}{}", member.name, cidrs.join(","));
+    }
+}

@@ -1,0 +1,116 @@
+//! What a member may do at the hub: roles, quota and admission policies.
+
+use serde_json::{Value, json};
+
+use crate::{
+    HubResource, cluster_info,
+    names::{
+        CLUSTER_CA, MEMBER, MEMBER_LABEL, MEMBERS_GROUP, NAMESPACE, TOKENS_GROUP, groups_of, namespace_of,
+    },
+};
+
+const RBAC: &str = "rbac.authorization.k8s.io";
+const RBAC_VERSION: &str = "rbac.authorization.k8s.io/v1";
+const ADMISSION_VERSION: &str = "admissionregistration.k8s.io/v1";
+const READ: &[&str] = &["get", "list", "watch"];
+
+/// The ClusterRole that a member has in its own namespace.
+pub(super) const OWN_ROLE: &str = "kontiki:clusterset:member";
+/// The roles that all members have, in the whole cluster and in single namespaces.
+const SHARED_ROLE: &str = "kontiki:clusterset:members";
+
+/// What holds for all members. The policies come first, so that no right is ever in force without them.
+pub(crate) fn of_all(resources: &[HubResource]) -> Vec<Value> {
+    let rule = |of: &HubResource, subresource: &str, verbs: &[&str]| {
+        json!({"apiGroups": [of.resource.group], "resources": [format!("{}{subresource}", of.resource.resource)], "verbs": verbs})
+    };
+    let named = |group: &str, resource: &str, name: &str, verbs: &[&str]| {
+        json!({"apiGroups": [group], "resources": [resource], "resourceNames": [name], "verbs": verbs})
+    };
+    let mut own = vec![named("coordination.k8s.io", "leases", MEMBER, &["get", "patch"])];
+    for of in resources {
+        own.push(rule(of, "", &[READ, of.verbs].concat()));
+        own.extend((!of.status_verbs.is_empty()).then(|| rule(of, "/status", of.status_verbs)));
+    }
+    let shared: Vec<Value> = resources.iter().filter(|of| of.is_shared).map(|of| rule(of, "", READ)).collect();
+    let profiles = json!({"apiGroups": ["multicluster.x-k8s.io"], "resources": ["clusterprofiles"], "verbs": READ});
+
+    let mut all = policies();
+    all.push(json!({"apiVersion": RBAC_VERSION, "kind": "ClusterRole", "metadata": {"name": OWN_ROLE}, "rules": own}));
+    for (namespace, rules) in [
+        ("", shared),
+        (NAMESPACE, vec![profiles]),
+        (cluster_info::NAMESPACE, vec![named("", "configmaps", cluster_info::NAME, READ)]),
+        (CLUSTER_CA.0, vec![named("", "configmaps", CLUSTER_CA.1, READ)]),
+    ] {
+        let (kind, metadata) = match namespace {
+            "" => ("ClusterRole", json!({"name": SHARED_ROLE})),
+            _ => ("Role", json!({"namespace": namespace, "name": SHARED_ROLE})),
+        };
+        all.push(json!({"apiVersion": RBAC_VERSION, "kind": kind, "metadata": metadata, "rules": rules}));
+        all.push(json!({
+            "apiVersion": RBAC_VERSION, "kind": format!("{kind}Binding"), "metadata": metadata,
+            "roleRef": {"apiGroup": RBAC, "kind": kind, "name": SHARED_ROLE},
+            "subjects": [{"apiGroup": RBAC, "kind": "Group", "name": MEMBERS_GROUP}],
+        }));
+    }
+    all
+}
+
+/// The namespace of one member and what is in it. The binding comes after the quota.
+pub(super) fn of_member(name: &str, resources: &[HubResource]) -> [Value; 4] {
+    let (namespace, [_, group]) = (namespace_of(name), groups_of(name));
+    let metadata = json!({"namespace": namespace, "name": MEMBER});
+    let count = |of: &HubResource| {
+        (format!("count/{}.{}", of.resource.resource, of.resource.group), Value::from(of.count_max.to_string()))
+    };
+    let hard: serde_json::Map<String, Value> = resources.iter().map(count).collect();
+    [
+        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace, "labels": {MEMBER_LABEL: name}}}),
+        json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": metadata, "spec": {"hard": hard}}),
+        json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata}),
+        json!({
+            "apiVersion": RBAC_VERSION, "kind": "RoleBinding", "metadata": metadata,
+            "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": OWN_ROLE},
+            "subjects": [{"apiGroup": RBAC, "kind": "Group", "name": group}],
+        }),
+    ]
+}
+
+fn policies() -> Vec<Value> {
+    let check = |expression: &str, message: &str| json!({"expression": expression, "message": message, "reason": "Forbidden"});
+    // A finalizer would keep a removed member's namespace, and an owner reference involves the hub's garbage collector.
+    let metadata = json!({
+        "matchConstraints": {
+            "namespaceSelector": {"matchExpressions": [{"key": MEMBER_LABEL, "operator": "Exists"}]},
+            "resourceRules": [{"apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"], "operations": ["CREATE", "UPDATE"], "scope": "Namespaced"}],
+        },
+        "validations": [
+            check("!has(object.metadata.finalizers) && !has(object.metadata.ownerReferences)", "a member may set no finalizers or owners"),
+            check("!has(object.metadata.labels) || size(object.metadata.labels) <= 16", "a member may set at most 16 labels"),
+            check(
+                "!has(object.metadata.annotations) || request.resource.resource == 'leases' && size(object.metadata.annotations) <= 8",
+                "a member may set no annotations",
+            ),
+        ],
+    });
+    // Guides to TLS bootstrapping let all of `system:bootstrappers` ask for the certificates of nodes.
+    let certificates = json!({
+        "matchConstraints": {
+            "resourceRules": [{"apiGroups": ["certificates.k8s.io"], "apiVersions": ["*"], "resources": ["certificatesigningrequests"], "operations": ["CREATE"]}],
+        },
+        "validations": [check("false", "a member of the cluster set may not ask for certificates")],
+    });
+    let is_member = format!(
+        "has(request.userInfo.groups) && request.userInfo.groups.exists(g, g in ['{MEMBERS_GROUP}', '{TOKENS_GROUP}'])"
+    );
+    let mut all = Vec::new();
+    for (name, mut spec) in [("kontiki-clusterset-metadata", metadata), ("kontiki-clusterset-certificates", certificates)] {
+        spec["matchConditions"] = json!([{"name": "member", "expression": is_member}]);
+        let binding = json!({"policyName": name, "validationActions": ["Deny"]});
+        for (kind, spec) in [("ValidatingAdmissionPolicy", spec), ("ValidatingAdmissionPolicyBinding", binding)] {
+            all.push(json!({"apiVersion": ADMISSION_VERSION, "kind": kind, "metadata": {"name": name}, "spec": spec}));
+        }
+    }
+    all
+}

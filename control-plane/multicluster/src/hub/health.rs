@@ -1,0 +1,126 @@
+//! Decides which members are healthy, from when the hub has seen their Leases change. No member's clock is believed.
+//!
+//! Silence may be the hub's own fault. So it declares nobody unhealthy just after its start, while it does not hear itself, or for a
+//! while when most of the set falls silent together.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use tokio::time::Instant;
+
+use crate::limits::{HEALTH_GRACE, HEALTH_HOLD_MAX, HEALTH_QUIET, HEALTH_RECOVERY};
+
+/// One member at one moment.
+pub(super) struct Observation {
+    pub(super) name: String,
+    /// `renewTime` of its Lease.
+    pub(super) renewed: Option<Timestamp>,
+    /// What its profile says.
+    pub(super) is_healthy: bool,
+}
+
+struct Record {
+    renewed: Option<Timestamp>,
+    /// When that was first seen.
+    since: Instant,
+    /// Whether it has changed in this term. The Lease that a new leader finds may be of any age.
+    has_changed: bool,
+}
+
+pub(super) struct Health {
+    hub: String,
+    records: BTreeMap<String, Record>,
+    /// The last time at which the hub had a reason to doubt itself.
+    doubted: Instant,
+    /// Since when most members are quiet.
+    isolated: Option<Instant>,
+}
+
+impl Health {
+    pub(super) fn new(hub: &str, now: Instant) -> Self {
+        Self { hub: hub.to_owned(), records: BTreeMap::new(), doubted: now, isolated: None }
+    }
+
+    /// Whether each member is healthy, in the order given.
+    pub(super) fn step(&mut self, members: &[Observation], now: Instant) -> Vec<bool> {
+        let is_quiet = |record: &Record| now - record.since >= HEALTH_QUIET;
+        // Before the new renewals count: after a pause of this process, its own may be the first to arrive.
+        let has_stalled = self.records.get(&self.hub).is_some_and(is_quiet);
+        self.records.retain(|name, _| members.iter().any(|member| member.name == *name));
+        for Observation { name, renewed, .. } in members {
+            let first = Record { renewed: *renewed, since: now, has_changed: false };
+            let record = self.records.entry(name.clone()).or_insert(first);
+            if record.renewed != *renewed {
+                *record = Record { renewed: *renewed, since: now, has_changed: true };
+            }
+        }
+        let quiet = members.iter().filter(|one| one.is_healthy && is_quiet(&self.records[&one.name])).count();
+        self.isolated = (quiet * 2 > members.len()).then(|| self.isolated.unwrap_or(now));
+        if has_stalled || self.isolated.is_some_and(|since| now - since < HEALTH_HOLD_MAX) {
+            self.doubted = now;
+        }
+        let is_sure = now - self.doubted >= HEALTH_RECOVERY;
+        let verdict = |member: &Observation| {
+            let record = &self.records[&member.name];
+            match now - record.since < HEALTH_GRACE {
+                true => member.is_healthy || record.has_changed,
+                false => member.is_healthy && !is_sure,
+            }
+        };
+        members.iter().map(verdict).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    /// Runs 500 seconds of a set whose hub is `a`, and lists the changes. Each member is silent in its range of seconds.
+    fn changes(silences: &[(&str, std::ops::Range<u64>)], is_healthy: bool) -> Vec<String> {
+        let start = Instant::now();
+        let (mut health, mut changes) = (Health::new("a", start), Vec::new());
+        let observation = |(name, _): &(&str, _)| Observation { name: (*name).to_owned(), renewed: None, is_healthy };
+        let mut members: Vec<Observation> = silences.iter().map(observation).collect();
+        for second in 0..500_u64 {
+            for (member, (_, silence)) in members.iter_mut().zip(silences) {
+                if !silence.contains(&second) {
+                    member.renewed = Timestamp::from_second(second.try_into().unwrap()).ok();
+                }
+            }
+            let verdicts = health.step(&members, start + Duration::from_secs(second));
+            for (member, verdict) in members.iter_mut().zip(verdicts) {
+                if std::mem::replace(&mut member.is_healthy, verdict) != verdict {
+                    changes.push(format!("{second} {} {verdict}", member.name));
+                }
+            }
+        }
+        changes
+    }
+
+    #[test]
+    fn a_silent_member_is_unhealthy_until_it_renews() {
+        assert_eq!(changes(&[("a", 0..0), ("b", 0..0), ("c", 101..200)], true), ["115 c false", "200 c true"]);
+        assert_eq!(changes(&[("a", 0..0), ("b", 101..200)], true), ["115 b false", "200 b true"]);
+    }
+
+    #[test]
+    fn a_lease_that_is_only_found_makes_nobody_healthy() {
+        assert_eq!(changes(&[("a", 0..0), ("b", 1..500)], false), ["1 a true"]);
+    }
+
+    #[test]
+    fn members_have_time_to_reconnect_to_a_hub_that_has_started_or_stalled() {
+        assert!(changes(&[("a", 0..0), ("b", 0..19)], true).is_empty());
+        assert!(changes(&[("a", 100..200), ("b", 100..215)], true).is_empty());
+        assert_eq!(changes(&[("a", 0..0), ("b", 0..500)], true), ["20 b false"]);
+    }
+
+    #[test]
+    fn a_hub_that_is_cut_off_suspects_itself_but_not_for_ever() {
+        assert!(changes(&[("a", 0..0), ("b", 100..300), ("c", 103..315)], true).is_empty());
+        let lost = changes(&[("a", 0..0), ("b", 101..500), ("c", 101..500)], true);
+        assert_eq!(lost, ["428 b false", "428 c false"]);
+    }
+}

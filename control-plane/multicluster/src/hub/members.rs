@@ -1,0 +1,191 @@
+//! Admits and removes members. It reads no cache: such changes are rare, and must not rest on an old list.
+
+use api::{
+    Cidrs,
+    bootstrap_token::{self, SECRET_PREFIX},
+};
+use async_trait::async_trait;
+use client::{
+    Client, Error, clock,
+    driver::{After, Reconcile},
+    refs,
+};
+use k8s_openapi::api::{
+    coordination::v1::Lease,
+    core::v1::{Namespace, Secret},
+};
+use serde_json::json;
+use tracing::info;
+
+use super::{access, admission, label};
+use crate::{
+    Cluster, ClusterProfile, HubResource,
+    cluster_info::ClusterInfo,
+    delete, limits, manifests,
+    membership::{bytes_in, json_in},
+    names::{LEAVING_LABEL, MEMBER, MEMBER_LABEL, NAMESPACE, groups_of, is_member_name, namespace_of},
+    profile::{POD_CIDRS, SERVICE_CIDRS, SET_NAME},
+    request::{self, Request},
+};
+
+/// The annotation of a ClusterProfile with the id of the token that admitted it. An admission that was interrupted goes on by it.
+const TOKEN_ID: &str = "multicluster.kontiki.io/join-token";
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum Task {
+    /// Answer the request of the token with this id.
+    Request(String),
+    /// Make or delete what belongs to the member with this name.
+    Member(String),
+}
+
+pub(super) struct Controller {
+    pub(super) client: Client,
+    /// The hub's name in the set.
+    pub(super) hub: String,
+    pub(super) resources: Vec<HubResource>,
+}
+
+enum Answer {
+    Admit,
+    Refuse(String),
+    /// The namespace of a former member with this name is still there.
+    Wait,
+}
+
+#[async_trait]
+impl Reconcile for Controller {
+    type Key = Task;
+
+    async fn reconcile(&self, task: &Task) -> Result<After, Error> {
+        match task {
+            Task::Request(id) => self.answer(id).await,
+            Task::Member(name) if is_member_name(name) => self.maintain(name).await,
+            Task::Member(_) => Ok(After::Change),
+        }
+    }
+}
+
+impl Controller {
+    async fn answer(&self, id: &str) -> Result<After, Error> {
+        let (namespace, token) = (bootstrap_token::NAMESPACE, format!("{SECRET_PREFIX}{id}"));
+        let stored = self.client.find::<Secret>(namespace, &format!("{}{id}", request::PREFIX)).await?;
+        let Some(stored) = stored.filter(|one| bytes_in(one, request::REFUSAL).is_empty()) else {
+            return Ok(After::Change);
+        };
+        let Ok(request) = json_in::<Request>(&stored, request::REQUEST) else { return Ok(After::Change) };
+        // The request outlives its token for a moment, and must not admit a removed member again.
+        if self.client.find::<Secret>(namespace, &token).await?.is_none() {
+            return Ok(After::Change);
+        }
+        match self.decide(id, &request).await? {
+            Answer::Wait => return Ok(After::Delay(limits::RETRY_PERIOD)),
+            Answer::Refuse(why) => {
+                self.client.merge_seen(&stored, json!({"stringData": {request::REFUSAL: why}})).await?;
+            }
+            Answer::Admit => {
+                let Request { name, pod_cidrs, service_cidrs, secret } = &request;
+                self.create_profile(name, id, *pod_cidrs, *service_cidrs).await?;
+                manifests::apply(&self.client, &access::of_member(name, &self.resources)).await?;
+                let (groups, description) = (groups_of(name).join(","), format!("member {name} of the cluster set"));
+                let mut credential =
+                    request::bootstrap_token(&request::credential_id(id), secret, &groups, &description);
+                credential["metadata"]["labels"] = json!({MEMBER_LABEL: name});
+                manifests::apply(&self.client, &[credential]).await?;
+                delete::<Secret>(&self.client, namespace, &token).await?;
+                delete::<Secret>(&self.client, namespace, refs::name(&stored)).await?;
+                info!(member = name, "a cluster has joined the cluster set");
+            }
+        }
+        Ok(After::Change)
+    }
+
+    async fn decide(&self, id: &str, request: &Request) -> Result<Answer, Error> {
+        let profiles = self.client.list::<ClusterProfile>(NAMESPACE, "").await?;
+        let (begun, others): (Vec<_>, Vec<_>) = profiles.iter().partition(|profile| {
+            profile.metadata.annotations.as_ref().and_then(|all| all.get(TOKEN_ID)).is_some_and(|of| of == id)
+        });
+        if begun.iter().any(|profile| refs::name(*profile) != request.name) {
+            return Ok(Answer::Refuse("the token has admitted another cluster".to_owned()));
+        }
+        // A profile without CIDRs holds its name all the same.
+        let cluster = |profile: &ClusterProfile| {
+            Cluster::of(profile).unwrap_or_else(|| Cluster { name: refs::name(profile).to_owned(), ..Cluster::default() })
+        };
+        let others: Vec<Cluster> = others.into_iter().map(cluster).collect();
+        if !others.iter().any(|other| other.name == self.hub && !other.pod_cidrs.is_empty()) {
+            return Ok(Answer::Wait);
+        }
+        let hub: Vec<_> = ClusterInfo::read(&self.client).await?.addresses().map(|address| address.ip()).collect();
+        if let Err(why) = admission::check(request, &others, &hub) {
+            return Ok(Answer::Refuse(why));
+        }
+        if !begun.is_empty() {
+            return Ok(Answer::Admit);
+        }
+        let credential = format!("{SECRET_PREFIX}{}", request::credential_id(id));
+        if self.client.find::<Secret>(bootstrap_token::NAMESPACE, &credential).await?.is_some() {
+            return Ok(Answer::Refuse("the id of the credential is taken: use another token".to_owned()));
+        }
+        // Whoever has rights in a namespace that exists could write in the member's name.
+        let namespace = namespace_of(&request.name);
+        Ok(match self.client.find::<Namespace>("", &namespace).await? {
+            None => Answer::Admit,
+            Some(former) if label(&former, MEMBER_LABEL) == Some(&request.name) => Answer::Wait,
+            Some(_) => Answer::Refuse(format!("the hub has a namespace {namespace}: delete it, or choose another --name")),
+        })
+    }
+
+    async fn create_profile(&self, name: &str, token_id: &str, pods: Cidrs, services: Cidrs) -> Result<(), Error> {
+        let profile = json!({
+            "apiVersion": "multicluster.x-k8s.io/v1alpha1", "kind": "ClusterProfile",
+            "metadata": {
+                "namespace": NAMESPACE, "name": name,
+                "labels": {"x-k8s.io/cluster-manager": "kontiki"}, "annotations": {TOKEN_ID: token_id},
+            },
+            "spec": {"displayName": name, "clusterManager": {"name": "kontiki"}},
+        });
+        manifests::apply(&self.client, &[profile]).await?;
+        let mut profile: ClusterProfile = self.client.get(NAMESPACE, name).await?;
+        let status = &mut profile.status;
+        status.set_property(POD_CIDRS, Some(&pods.to_string()));
+        status.set_property(SERVICE_CIDRS, Some(&services.to_string()));
+        status.set_property(SET_NAME, Some(&self.hub));
+        status.set_condition("Joined", true, "Admitted", "The hub has admitted the cluster.", clock::time());
+        self.client.update_status(&profile).await.map(drop)
+    }
+
+    async fn maintain(&self, name: &str) -> Result<After, Error> {
+        let profile = self.client.find::<ClusterProfile>(NAMESPACE, name).await?;
+        let is_admitted = profile.as_ref().and_then(Cluster::of).is_some();
+        if name == self.hub {
+            if !is_admitted {
+                let own = ClusterInfo::read(&self.client).await?;
+                self.create_profile(name, "", own.cluster_cidr, own.service_cidr).await?;
+            }
+        } else if !is_admitted {
+            return self.clean_up(name).await;
+        } else {
+            let lease = self.client.find::<Lease>(&namespace_of(name), MEMBER).await?;
+            if lease.is_some_and(|lease| label(&lease, LEAVING_LABEL).is_some()) {
+                delete::<ClusterProfile>(&self.client, NAMESPACE, name).await?;
+                return self.clean_up(name).await;
+            }
+        }
+        manifests::apply(&self.client, &access::of_member(name, &self.resources)).await?;
+        Ok(After::Delay(limits::RESYNC_PERIOD))
+    }
+
+    async fn clean_up(&self, name: &str) -> Result<After, Error> {
+        let selector = format!("{MEMBER_LABEL}={name}");
+        for credential in self.client.list::<Secret>(bootstrap_token::NAMESPACE, &selector).await? {
+            delete::<Secret>(&self.client, bootstrap_token::NAMESPACE, refs::name(&credential)).await?;
+            info!(member = name, "a cluster is no member of the cluster set any more");
+        }
+        let namespace = self.client.find::<Namespace>("", &namespace_of(name)).await?;
+        if namespace.is_some_and(|one| label(&one, MEMBER_LABEL) == Some(name) && !refs::is_terminating(&one)) {
+            delete::<Namespace>(&self.client, "", &namespace_of(name)).await?;
+        }
+        Ok(After::Change)
+    }
+}

@@ -1,0 +1,79 @@
+//! Applies the objects that a cluster set needs, in order.
+
+use api::{
+    GroupVersionResource, Status,
+    objects::{PatchType, Target},
+};
+use client::{Client, Error};
+use serde_json::Value;
+
+use crate::{Part, limits};
+
+/// The same for commands and all servers, so that a field which a new version lacks is removed.
+const FIELD_MANAGER: &str = "kontiki-clusterset";
+
+/// The documents of a part.
+pub(crate) fn of_part(part: &dyn Part, is_hub: bool) -> Result<Vec<Value>, Error> {
+    let mut texts = part.manifests();
+    texts.extend(if is_hub { part.hub_manifests() } else { Vec::new() });
+    Ok(texts.into_iter().map(parse).collect::<Result<Vec<_>, _>>()?.concat())
+}
+
+pub(crate) fn parse(text: &str) -> Result<Vec<Value>, Error> {
+    serde_saphyr::from_multiple(text).map_err(|why| Error::internal("parse", "a manifest", why))
+}
+
+/// Applies the objects server-side, and waits for each CRD to be established. Answers the last object as it is stored.
+pub(crate) async fn apply(client: &Client, objects: &[Value]) -> Result<Value, Error> {
+    let (client, mut last) = (client.clone().managed_by(FIELD_MANAGER), Value::Null);
+    for object in objects {
+        last = apply_one(&client, object).await.map_err(|source| Error::Api {
+            doing: "apply",
+            what: format!("{} {}", object["kind"].as_str().unwrap_or_default(), api::meta::name(object)),
+            source: Box::new(source),
+        })?;
+    }
+    Ok(last)
+}
+
+async fn apply_one(client: &Client, object: &Value) -> Result<Value, Status> {
+    let text = |field: &str| object[field].as_str().unwrap_or_default();
+    let (group, version) = text("apiVersion").split_once('/').unwrap_or(("", text("apiVersion")));
+    let discovery = client.objects().discover().await?;
+    let served = discovery.find_kind(group, text("kind"));
+    let served = served.ok_or_else(|| Status::unavailable("the kind is not served"))?;
+    let resource = GroupVersionResource::new(group, version, &served.resource.resource);
+    let target = Target::new(resource, api::meta::namespace(object), api::meta::name(object));
+    let (patch, body) = (PatchType::Apply { force: true }, object.to_string().into());
+    let mut body = client.objects().patch(&target, patch, body, client.write_options()).await?;
+    let deadline = tokio::time::Instant::now() + limits::STEP_TIMEOUT;
+    loop {
+        let stored: Value = serde_json::from_slice(&body).map_err(Status::internal)?;
+        let mut conditions = stored["status"]["conditions"].as_array().into_iter().flatten();
+        if text("kind") != "CustomResourceDefinition"
+            || conditions.any(|one| one["type"] == "Established" && one["status"] == "True")
+        {
+            return Ok(stored);
+        }
+        if tokio::time::Instant::now() > deadline {
+            return Err(Status::timeout("it did not become established"));
+        }
+        tokio::time::sleep(limits::POLL_PERIOD).await;
+        body = client.objects().get(&target).await?;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_manifests_are_objects_with_a_kind_and_a_name() {
+        let parts = crate::parts();
+        let mut all = crate::runtime::own_manifests(&parts, true).unwrap();
+        all.extend(parts.iter().flat_map(|part| of_part(&**part, true).unwrap()));
+        for object in &all {
+            assert!(object["kind"].is_string() && !api::meta::name(object).is_empty(), "{object}");
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Keeps the way to the hub current: its servers as they come and go, and its CA as it is rotated.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use client::{
+    Client, Context, Error, Informer, Queue,
+    driver::{After, Reconcile},
+    informer::Selection,
+};
+use k8s_openapi::api::core::v1::ConfigMap;
+
+use crate::{
+    Member, Server,
+    cluster_info::{self, ClusterInfo},
+    membership::{HubAccess, Membership},
+    names::CLUSTER_CA,
+};
+
+struct Controller {
+    client: Client,
+    server: Arc<dyn Server>,
+    cluster_info: Informer<ConfigMap>,
+    cluster_ca: Informer<ConfigMap>,
+}
+
+pub(super) fn start(context: &Context, member: &Member, server: Arc<dyn Server>) {
+    let queue = Queue::<()>::default();
+    let watch = |(namespace, name): (&str, &str)| {
+        let by_name = Selection::of_fields(&format!("metadata.name={name}"));
+        let informer: Informer<ConfigMap> =
+            member.hub_informers.select(Selection { namespace: namespace.to_owned(), ..by_name });
+        let queue = queue.clone();
+        informer.on_change(move |_| queue.add(()));
+        informer
+    };
+    let (cluster_info, cluster_ca) = (watch((cluster_info::NAMESPACE, cluster_info::NAME)), watch(CLUSTER_CA));
+    let controller = Controller { client: context.client.clone(), server, cluster_info, cluster_ca };
+    context.drive("clusterset-hub-access", controller, queue);
+}
+
+#[async_trait]
+impl Reconcile for Controller {
+    type Key = ();
+
+    async fn reconcile(&self, (): &()) -> Result<After, Error> {
+        let stored = Membership::read(&self.client).await?.and_then(|membership| membership.hub);
+        let Some(stored) = stored else { return Ok(After::Change) };
+        let current = self.current(stored.clone())?;
+        if current != stored {
+            Membership::update(&self.client, |membership| membership.hub = Some(current)).await?;
+        }
+        Ok(After::Change)
+    }
+}
+
+impl Controller {
+    fn current(&self, mut access: HubAccess) -> Result<HubAccess, Error> {
+        if let Some(map) = self.cluster_info.list().first().filter(|_| access.follows_servers) {
+            let published = ClusterInfo::of(map)?.urls();
+            if !published.is_empty() {
+                access.servers = published;
+            }
+        }
+        if let Some(data) = self.cluster_ca.list().first().and_then(|map| map.data.as_ref()) {
+            let text = |key: &str| data.get(key).map_or("", String::as_str);
+            // Whoever can write that ConfigMap must not gain the members by it.
+            if self.server.is_endorsed(text("ca.crt"), &access.ca, text("cross.crt")) {
+                text("ca.crt").clone_into(&mut access.ca);
+            }
+        }
+        Ok(access)
+    }
+}

@@ -1,0 +1,234 @@
+//! Runs the plugins of a cluster set while the cluster is a member. Before that it stores nothing, and holds one watch.
+
+use std::sync::Arc;
+
+use api::objects::Objects;
+use async_recursion::async_recursion as boxed;
+use async_trait::async_trait;
+use client::{
+    Client, Context, Error, Informer, Informers, Leadership, Object, Plugin, PluginError, Rights,
+    error::chain, grpc::Remote, informer::Selection, refs,
+};
+use futures::future::BoxFuture;
+use k8s_openapi::api::{
+    core::v1::Secret,
+    rbac::v1::{ClusterRole, ClusterRoleBinding, RoleBinding},
+};
+use serde_json::Value;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::{
+    ClusterProfile, Clusters, Hub, HubResource, Member, Part, hub, limits, manifests, member,
+    membership::{self, HubAccess, Membership},
+    names::{ELECTION, NAMESPACE, groups_of, namespace_of},
+};
+
+/// What a cluster set needs of the server that it runs in.
+pub trait Server: Send + Sync + 'static {
+    /// The API of this cluster, as a user in these groups.
+    fn connect(&self, user: &str, groups: &[String]) -> Arc<dyn Objects>;
+
+    /// The future that runs plugins under identities of their own until `stop`, as [`client::Supervisor::prepare`] returns it.
+    fn supervise(&self, plugins: Vec<Arc<dyn Plugin>>, stop: CancellationToken) -> Result<BoxFuture<'static, ()>, PluginError>;
+
+    /// Where people reach the API of this cluster.
+    fn api_url(&self) -> String;
+
+    /// Where people reach its console.
+    fn console_url(&self) -> Option<String>;
+
+    /// Whether `announced` has CAs, and each is in `trusted` or was cross-signed by one of those in `cross`. All are PEM.
+    fn is_endorsed(&self, announced: &str, trusted: &str, cross: &str) -> bool;
+}
+
+/// Runs the parts whenever this cluster is a member of a set, until `shutdown`. Every server of a cluster calls it.
+#[boxed]
+pub async fn run(server: Arc<dyn Server>, parts: Vec<Arc<dyn Part>>, shutdown: CancellationToken) {
+    let objects = server.connect("system:apiserver", &["system:masters".to_owned()]);
+    let by_name = Selection::of_fields(&format!("metadata.name={}", membership::NAME));
+    let informers = Informers::new(objects.clone(), shutdown.clone());
+    let secret = informers.select(Selection { namespace: membership::NAMESPACE.to_owned(), ..by_name });
+    let runtime = Runtime { server, parts, administrator: Client::new(objects), secret };
+    let mut changes = runtime.secret.changes();
+    while !shutdown.is_cancelled() {
+        let Some((uid, membership)) = runtime.membership() else {
+            shutdown.run_until_cancelled(changes.next()).await;
+            continue;
+        };
+        if let Err(why) = runtime.run(&uid, &membership, shutdown.child_token()).await {
+            warn!(why = chain(&*why), "cannot start the plugins of the cluster set");
+            shutdown.run_until_cancelled(tokio::time::sleep(limits::RETRY_PERIOD)).await;
+        } else if runtime.secret.is_empty()
+            && let Some(Err(why)) = shutdown.run_until_cancelled(runtime.delete_roles()).await
+        {
+            warn!(why = chain(&why), "cannot delete the roles of the cluster set's plugins");
+        }
+    }
+}
+
+/// What must exist before any plugin runs.
+pub(crate) fn own_manifests(parts: &[Arc<dyn Part>], is_hub: bool) -> Result<Vec<Value>, Error> {
+    let mut all = manifests::parse(member::MANIFESTS)?;
+    if is_hub {
+        all.extend(hub::access::of_all(&hub_resources(parts)));
+    }
+    Ok(all)
+}
+
+fn hub_resources(parts: &[Arc<dyn Part>]) -> Vec<HubResource> {
+    parts.iter().flat_map(|part| part.hub_resources()).collect()
+}
+
+struct Runtime {
+    server: Arc<dyn Server>,
+    parts: Vec<Arc<dyn Part>>,
+    /// Applies manifests. No plugin is given it.
+    administrator: Client,
+    secret: Informer<Secret>,
+}
+
+impl Runtime {
+    /// The membership, with the UID of its Secret.
+    fn membership(&self) -> Option<(String, Membership)> {
+        let secret = self.secret.find(membership::NAMESPACE, membership::NAME)?;
+        let read = Membership::of(&secret).inspect_err(|_| warn!("the Secret of the cluster set cannot be understood"));
+        Some((refs::uid(&*secret).to_owned(), read.ok()?))
+    }
+
+    /// Runs the plugins until `stop`, or until the membership needs others.
+    async fn run(&self, uid: &str, membership: &Membership, stop: CancellationToken) -> Result<(), PluginError> {
+        let remote = membership.hub.as_ref().map(HubAccess::connect).transpose()?;
+        let following = async {
+            self.follow(uid, membership.clone(), remote.as_ref()).await;
+            stop.cancel();
+            std::future::pending::<Result<(), PluginError>>().await
+        };
+        let running = async {
+            let own = own_manifests(&self.parts, membership.hub.is_none())?;
+            let applied = stop.run_until_cancelled(manifests::apply(&self.administrator, &own)).await;
+            if applied.transpose()?.is_some() {
+                self.server.supervise(self.plugins(membership, remote.clone()), stop.clone())?.await;
+            }
+            Ok::<(), PluginError>(())
+        };
+        tokio::select! {
+            ended = following => ended,
+            ended = running => ended,
+        }
+    }
+
+    /// Gives the connection to the hub new servers and CAs. Returns at any other change.
+    async fn follow(&self, uid: &str, mut known: Membership, remote: Option<&Remote>) {
+        let mut changes = self.secret.later_changes();
+        loop {
+            let Some((_, current)) = self.membership().filter(|(of, _)| of == uid) else { return };
+            if let (Some(old), Some(new), Some(remote)) = (&mut known.hub, &current.hub, remote)
+                && old != new
+                && old.token == new.token
+                && new.configure(remote).is_ok()
+            {
+                old.clone_from(new);
+            }
+            if current != known {
+                return;
+            }
+            changes.next().await;
+        }
+    }
+
+    fn plugins(&self, membership: &Membership, remote: Option<Remote>) -> Vec<Arc<dyn Plugin>> {
+        let (name, is_hub, mut parts) = (&membership.name, remote.is_none(), self.parts.clone());
+        parts.push(Arc::new(member::Presence { membership: membership.clone(), server: self.server.clone() }));
+        if membership.is_leaving {
+            return vec![Arc::new(member::Leave(parts))];
+        }
+        let hub: Arc<dyn Objects> = match remote {
+            Some(remote) => Arc::new(remote),
+            None => self.server.connect(&format!("kontiki:clusterset:{name}"), &groups_of(name)),
+        };
+        let mut plugins: Vec<Arc<dyn Plugin>> = Vec::new();
+        for part in parts {
+            let member = PartPlugin {
+                name: format!("clusterset-{}", part.name()),
+                rights: part.rights(),
+                hub: Some(hub.clone()),
+                cluster: name.clone(),
+                is_hub,
+                administrator: self.administrator.clone(),
+                installed: Arc::default(),
+                part,
+            };
+            if let Some(rights) = member.part.hub_rights().filter(|_| is_hub) {
+                let name = format!("{}-hub", member.name);
+                plugins.push(Arc::new(PartPlugin { name, rights, hub: None, ..member.clone() }));
+            }
+            plugins.push(Arc::new(member));
+        }
+        if is_hub {
+            plugins.push(Arc::new(hub::Members { name: name.clone(), resources: hub_resources(&self.parts) }));
+        }
+        plugins
+    }
+
+    /// Deletes the roles and bindings that the supervisor has stored.
+    async fn delete_roles(&self) -> Result<(), Error> {
+        self.delete_of_election::<RoleBinding>().await?;
+        self.delete_of_election::<ClusterRoleBinding>().await?;
+        self.delete_of_election::<ClusterRole>().await
+    }
+
+    async fn delete_of_election<K: Object>(&self) -> Result<(), Error> {
+        for one in self.administrator.list::<K>("", &format!("kontiki.dev/plugin={ELECTION}")).await? {
+            crate::delete::<K>(&self.administrator, refs::namespace(&one), refs::name(&one)).await?;
+        }
+        Ok(())
+    }
+}
+
+/// One side of a part, as a plugin.
+#[derive(Clone)]
+struct PartPlugin {
+    name: String,
+    rights: Rights,
+    part: Arc<dyn Part>,
+    /// The hub with this member's rights; none for the side that runs at the hub only.
+    hub: Option<Arc<dyn Objects>>,
+    cluster: String,
+    is_hub: bool,
+    administrator: Client,
+    /// Set once the part's manifests are applied. A part whose manifests are refused holds up no other.
+    installed: Arc<tokio::sync::OnceCell<Value>>,
+}
+
+#[async_trait]
+impl Plugin for PartPlugin {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn rights(&self) -> Rights {
+        self.rights.clone().in_namespace(NAMESPACE, Rights::new().read::<ClusterProfile>())
+    }
+
+    fn leadership(&self) -> Leadership {
+        Leadership::Group(ELECTION.to_owned())
+    }
+
+    async fn run(&self, context: Context) -> Result<(), PluginError> {
+        let administrator = self.administrator.clone().fenced(context.fence().cloned());
+        let objects = manifests::of_part(&*self.part, self.is_hub)?;
+        self.installed.get_or_try_init(|| manifests::apply(&administrator, &objects)).await?;
+        let (name, clusters) = (self.cluster.clone(), Clusters::new(&context.informers));
+        let Some(hub) = self.hub.clone() else { return self.part.run_hub(context, Hub { name, clusters }).await };
+        let member = Member {
+            namespace: namespace_of(&name),
+            name,
+            is_hub: self.is_hub,
+            hub: Client::new(hub.clone()).managed_by(&self.name),
+            hub_informers: Informers::new(hub, context.shutdown.clone()),
+            clusters,
+        };
+        self.part.run_member(context, member).await
+    }
+}

@@ -1,0 +1,82 @@
+//! Gives the plugins of a cluster set what they need of this server.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use api::objects::Objects;
+use apiserver::pki::{blocks, is_endorsed};
+use client::{Monitor, Plugin, PluginError, grpc::Remote};
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use registry::Caller;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    Component, Options,
+    plugins::{self, Hosting},
+};
+
+/// The future that runs them whenever the cluster is a member, until `stop`. `port` is that of the API.
+pub(crate) fn host(
+    options: &Options,
+    port: u16,
+    api: &apiserver::Handle,
+    hosting: Hosting,
+    stop: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    let url = |port| format!("https://{}", SocketAddr::new(options.virtual_ip.unwrap_or(options.advertise), port));
+    let console = options.console_listen.filter(|_| !options.disable.contains(&Component::Console));
+    let health = Arc::new(Health::default());
+    api.add_report(health.clone());
+    let (api_url, console_url) = (url(port), console.map(|listen| url(listen.port())));
+    let server = Server { api: api.clone(), hosting, health, api_url, console_url };
+    multicluster::run(Arc::new(server), multicluster::parts(), stop)
+}
+
+struct Server {
+    api: apiserver::Handle,
+    hosting: Hosting,
+    health: Arc<Health>,
+    api_url: String,
+    console_url: Option<String>,
+}
+
+impl multicluster::Server for Server {
+    fn connect(&self, user: &str, groups: &[String]) -> Arc<dyn Objects> {
+        let caller = Caller { user: user.to_owned(), groups: groups.to_vec(), ..Caller::default() };
+        Arc::new(Remote::from_channel(self.api.local_channel(caller)))
+    }
+
+    fn supervise(&self, plugins: Vec<Arc<dyn Plugin>>, stop: CancellationToken) -> Result<BoxFuture<'static, ()>, PluginError> {
+        let (running, report) = plugins::supervise(plugins, &self.api, self.hosting.clone(), stop)?;
+        *self.health.0.lock() = report.monitor;
+        let health = self.health.clone();
+        Ok(Box::pin(async move {
+            running.await;
+            *health.0.lock() = Monitor::default();
+        }))
+    }
+
+    fn api_url(&self) -> String {
+        self.api_url.clone()
+    }
+
+    fn console_url(&self) -> Option<String> {
+        self.console_url.clone()
+    }
+
+    fn is_endorsed(&self, announced: &str, trusted: &str, cross: &str) -> bool {
+        blocks(announced).next().is_some() && blocks(announced).all(|ca| is_endorsed(ca, trusted, cross))
+    }
+}
+
+/// Shows the plugins that run now at `/healthz/plugins`.
+#[derive(Default)]
+struct Health(Mutex<Monitor>);
+
+impl apiserver::Report for Health {
+    fn metrics(&self, _text: &mut String) {}
+
+    fn health(&self) -> Vec<(String, Result<(), String>)> {
+        self.0.lock().health()
+    }
+}
