@@ -23,7 +23,8 @@ pub(crate) fn host(
     hosting: Hosting,
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    let url = |port| format!("https://{}", SocketAddr::new(options.virtual_ip.unwrap_or(options.advertise), port));
+    let url =
+        |port| format!("https://{}", SocketAddr::new(options.virtual_ip.unwrap_or(options.advertise), port));
     let console = options.console_listen.filter(|_| !options.disable.contains(&Component::Console));
     let health = Arc::new(Health::default());
     api.add_report(health.clone());
@@ -46,7 +47,11 @@ impl multicluster::Server for Server {
         Arc::new(Remote::from_channel(self.api.local_channel(caller)))
     }
 
-    fn supervise(&self, plugins: Vec<Arc<dyn Plugin>>, stop: CancellationToken) -> Result<BoxFuture<'static, ()>, PluginError> {
+    fn supervise(
+        &self,
+        plugins: Vec<Arc<dyn Plugin>>,
+        stop: CancellationToken,
+    ) -> Result<BoxFuture<'static, ()>, PluginError> {
         let (running, report) = plugins::supervise(plugins, &self.api, self.hosting.clone(), stop)?;
         *self.health.0.lock() = report.monitor;
         let health = self.health.clone();

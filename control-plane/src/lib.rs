@@ -42,6 +42,7 @@
 //! | `history` | history of objects, differences between moments, undelete and rollback | |
 //! | `monitoring` | metrics of objects, a day of charts, the search of logs | |
 //! | `console` | the web console | |
+//! | `multicluster` | cluster sets: Services and workloads across clusters | |
 //! | `pod-logs` | `node`, and logs that outlive their pod, their search and forwarding | |
 //! | `full` | all of these | |
 
@@ -56,6 +57,8 @@ mod builder;
 mod built_in;
 mod certificates;
 mod cloud;
+#[cfg(feature = "multicluster")]
+mod clusterset;
 mod component;
 mod control_plane;
 mod crds;
@@ -144,6 +147,8 @@ pub use k8s_openapi;
 pub use kube;
 #[cfg(feature = "monitoring")]
 pub use monitoring;
+#[cfg(feature = "multicluster")]
+pub use multicluster;
 pub use registry::{
     Apis, Caller, Encoded, Resource,
     admission::{self, AdmissionPlugin},

@@ -25,6 +25,7 @@ const THREADS: usize = 4;
 const POOLS: [&str; 3] = ["scheduler", "controllers", "plugins"];
 
 /// How a server runs its plugins.
+#[derive(Clone)]
 pub(crate) struct Hosting {
     /// The name of the server.
     pub(crate) name: String,
@@ -42,6 +43,18 @@ pub(crate) fn host(
     hosting: Hosting,
     stop: CancellationToken,
 ) -> Result<BoxFuture<'static, ()>, Error> {
+    let (running, report) = supervise(plugins, api, hosting, stop)?;
+    api.add_report(Arc::new(report));
+    Ok(running)
+}
+
+/// The same for plugins that come and go. The server does not show their report.
+pub(crate) fn supervise(
+    plugins: Vec<Arc<dyn Plugin>>,
+    api: &apiserver::Handle,
+    hosting: Hosting,
+    stop: CancellationToken,
+) -> Result<(BoxFuture<'static, ()>, Report), Error> {
     let server = Caller {
         user: "system:apiserver".to_owned(),
         groups: vec!["system:masters".to_owned()],
@@ -84,12 +97,13 @@ pub(crate) fn host(
         }
     }
     let supervisor = supervisor.plugins(plugins);
-    api.add_report(Arc::new(Report { monitor: supervisor.monitor(), pools, requests }));
+    let report = Report { monitor: supervisor.monitor(), pools, requests };
     let running = supervisor.prepare(stop).map_err(|why| Error::Options(why.to_string()))?;
-    Ok(Box::pin(async move {
+    let running = async move {
         let _threads = threads;
         running.await;
-    }))
+    };
+    Ok((running.boxed(), report))
 }
 
 /// The name of the plugin's group, or else its own.
@@ -110,8 +124,8 @@ fn pool_of(unit: &str) -> &'static str {
 }
 
 /// Shows the plugins at `/metrics` and `/healthz/plugins`, and the scheduler and the controllers on pages of their own.
-struct Report {
-    monitor: Monitor,
+pub(crate) struct Report {
+    pub(crate) monitor: Monitor,
     /// By plugin.
     pools: BTreeMap<String, &'static str>,
     /// By pool.

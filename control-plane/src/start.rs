@@ -164,8 +164,15 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     };
     let (name, leadership_s) = (options.name.clone(), options.leadership_s);
     let hosting = Hosting { name, leadership_s, liveness, has_own_threads: host.is_none() };
-    let plugins = plugins::host(plugins, &api, hosting, stop.clone())?;
     let is_bootstrapped = CancellationToken::new();
+    #[cfg(feature = "multicluster")]
+    if host.is_none() && options.apis == registry::Apis::Kubernetes {
+        let port = options.listen_shared.unwrap_or(address).port();
+        let running = crate::clusterset::host(&options, port, &api, hosting.clone(), stop.clone());
+        let ready = stop.clone().run_until_cancelled_owned(is_bootstrapped.clone().cancelled_owned());
+        tasks.spawn("the cluster set", ready.then(|_| running).map(Ok).boxed());
+    }
+    let plugins = plugins::host(plugins, &api, hosting, stop.clone())?;
     // Plugins may need the CRDs, and those of a generic control plane must not act before its data is known to be generic.
     let must_wait = !crds.is_empty() || options.apis != registry::Apis::Kubernetes;
     let (bootstrapped, ending) = (must_wait.then(|| is_bootstrapped.clone()), stop.clone());

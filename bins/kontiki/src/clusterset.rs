@@ -61,7 +61,10 @@ enum Command {
 }
 
 fn parse_ttl(text: &str) -> Result<SignedDuration, String> {
-    text.parse().ok().filter(SignedDuration::is_positive).ok_or_else(|| "expected a time such as 30m or 48h".to_owned())
+    text.parse()
+        .ok()
+        .filter(SignedDuration::is_positive)
+        .ok_or_else(|| "expected a time such as 30m or 48h".to_owned())
 }
 
 impl Clusterset {
@@ -77,7 +80,9 @@ impl Command {
             Self::Init { name } => {
                 let address = cluster.init(&name).await?;
                 let token = cluster.token(TOKEN_TTL.parse()?).await?;
-                println!("This cluster is the hub {name}. Within {TOKEN_TTL}, one more can join; on a server of it, run:\n");
+                println!(
+                    "This cluster is the hub {name}. Within {TOKEN_TTL}, one more can join; on a server of it, run:\n"
+                );
                 println!("kontiki clusterset join {address} --token {token} --name NAME");
             }
             Self::Token { ttl } => println!("{}", cluster.token(ttl).await?),
@@ -89,12 +94,16 @@ impl Command {
                 let untold = admin::leave(cluster.client()).await?;
                 println!("this cluster has left the set");
                 if let Some(why) = untold {
-                    eprintln!("The hub was not told: {why}. If it still lists this cluster, run `kontiki clusterset remove` there.");
+                    eprintln!(
+                        "The hub was not told: {why}. If it still lists this cluster, run `kontiki clusterset remove` there."
+                    );
                 }
             }
             Self::Remove { name } => {
                 admin::remove(cluster.client(), &name).await?;
-                println!("{name} is removed. If it is out of reach now, run `kontiki clusterset leave` there");
+                println!(
+                    "{name} is removed. If it is out of reach now, run `kontiki clusterset leave` there"
+                );
             }
             Self::Status => show(&admin::status(cluster.client()).await?),
         }
@@ -104,7 +113,10 @@ impl Command {
 
 fn show(status: &admin::Status) {
     let admin::Status { name, hub, is_leaving, hub_failure, members } = status;
-    println!("This cluster is {name}{}; the hub is {hub}.", if *is_leaving { ", and is leaving" } else { "" });
+    println!(
+        "This cluster is {name}{}; the hub is {hub}.",
+        if *is_leaving { ", and is leaving" } else { "" }
+    );
     if let Some(why) = hub_failure {
         println!("The hub cannot be used: {why}. This is what it said last.");
     }

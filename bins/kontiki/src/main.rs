@@ -15,6 +15,7 @@ mod agent;
 mod backup;
 mod certificate;
 mod cluster;
+mod clusterset;
 mod config;
 mod console;
 mod doctor;
@@ -84,6 +85,7 @@ enum Command {
     Token(token::Token),
     Certificate(certificate::Certificate),
     Leave(leave::Leave),
+    Clusterset(clusterset::Clusterset),
     Store(Box<store::Store>),
     #[command(flatten)]
     Ask(Box<store_ctl::Command>),
@@ -152,6 +154,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Token(token) => token.run(),
         Command::Certificate(certificate) => certificate.run(),
         Command::Leave(leave) => leave.run(),
+        Command::Clusterset(clusterset) => clusterset.run(),
         Command::Store(store) => store.run(),
         Command::Ask(ask) => store::ask(*ask),
         Command::Kubeconfig(kubeconfig) => kubeconfig.run(),

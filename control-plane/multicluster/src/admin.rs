@@ -78,7 +78,8 @@ pub async fn init(client: &Client, name: &str) -> Result<(), Error> {
 #[boxed]
 pub async fn add_token(client: &Client, id: &str, secret: &str, expires: Timestamp) -> Result<(), Error> {
     require_hub(client).await?;
-    let mut token = request::bootstrap_token(id, secret, TOKENS_GROUP, "admits one cluster to the cluster set");
+    let mut token =
+        request::bootstrap_token(id, secret, TOKENS_GROUP, "admits one cluster to the cluster set");
     token["stringData"]["expiration"] = format!("{expires:.0}").into();
     let token = manifests::apply(client, &[token]).await?;
     let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": api::meta::name(&token), "uid": api::meta::uid(&token)});
@@ -107,11 +108,19 @@ pub async fn join(client: &Client, name: &str, invitation: Invitation) -> Result
     let mut access = HubAccess { servers: vec![url.clone()], follows_servers: false, ca, token };
     let as_guest = connect(&access)?;
     let published = ClusterInfo::read(&as_guest).await.map_err(|why| {
-        refused(format!("cannot use the hub at {url}: {}. Its certificate must have that address: see --tls-san", chain(&why)))
+        refused(format!(
+            "cannot use the hub at {url}: {}. Its certificate must have that address: see --tls-san",
+            chain(&why)
+        ))
     })?;
     access.token = format!("{}.{secret}", request::credential_id(&id));
     let own = ClusterInfo::read(client).await?;
-    let request = Request { name: name.to_owned(), pod_cidrs: own.cluster_cidr, service_cidrs: own.service_cidr, secret };
+    let request = Request {
+        name: name.to_owned(),
+        pod_cidrs: own.cluster_cidr,
+        service_cidrs: own.service_cidr,
+        secret,
+    };
     let profile = ask(&as_guest, &connect(&access)?, &id, &request).await?;
     if published.urls().contains(&url) {
         (access.servers, access.follows_servers) = (published.urls(), true);
@@ -132,7 +141,10 @@ pub async fn leave(client: &Client) -> Result<Option<String>, Error> {
         let (hub, patch) = (connect(access)?, json!({"metadata": {"labels": {LEAVING_LABEL: "true"}}}));
         untold = failure_of(hub.merge::<Lease>(&namespace, MEMBER, &patch)).await;
     } else if let Some(other) = members(client).await?.iter().find(|other| other.name != membership.name) {
-        return Err(refused(format!("the hub leaves last: first run `kontiki clusterset remove {}`", other.name)));
+        return Err(refused(format!(
+            "the hub leaves last: first run `kontiki clusterset remove {}`",
+            other.name
+        )));
     }
     let deadline = Deadline::new("the cluster has not cleaned up");
     while let Some(current) = Membership::read(client).await? {
@@ -161,7 +173,8 @@ pub async fn remove(client: &Client, name: &str) -> Result<(), Error> {
         return Err(refused(format!("the set has no member {name}; `kontiki clusterset status` lists them")));
     }
     crate::delete::<ClusterProfile>(client, NAMESPACE, name).await?;
-    let (deadline, selector) = (Deadline::new("the credential was not revoked"), format!("{MEMBER_LABEL}={name}"));
+    let (deadline, selector) =
+        (Deadline::new("the credential was not revoked"), format!("{MEMBER_LABEL}={name}"));
     while !client.list::<Secret>(bootstrap_token::NAMESPACE, &selector).await?.is_empty() {
         deadline.pause().await?;
     }
@@ -180,11 +193,18 @@ pub async fn status(client: &Client) -> Result<Status, Error> {
 }
 
 /// Writes the request, and waits until the hub has refused it or the new credential works.
-async fn ask(as_guest: &Client, as_member: &Client, id: &str, request: &Request) -> Result<ClusterProfile, Error> {
+async fn ask(
+    as_guest: &Client,
+    as_member: &Client,
+    id: &str,
+    request: &Request,
+) -> Result<ClusterProfile, Error> {
     let (namespace, name) = (bootstrap_token::NAMESPACE, format!("{}{id}", request::PREFIX));
     let mut secret = match as_guest.get::<Secret>(namespace, &name).await {
         Err(why) if why.is(api::Reason::Forbidden) => {
-            return Err(refused("the token is not for a cluster set: `kontiki clusterset token` at the hub makes one"));
+            return Err(refused(
+                "the token is not for a cluster set: `kontiki clusterset token` at the hub makes one",
+            ));
         }
         found => found?,
     };
@@ -223,7 +243,10 @@ async fn start(client: &Client, membership: &Membership) -> Result<(), Error> {
 
 async fn check_new(client: &Client, name: &str) -> Result<(), Error> {
     if !names::is_member_name(name) {
-        return Err(refused(format!("the name must be a DNS label of at most {} characters", limits::NAME_LENGTH_MAX)));
+        return Err(refused(format!(
+            "the name must be a DNS label of at most {} characters",
+            limits::NAME_LENGTH_MAX
+        )));
     }
     match Membership::read(client).await? {
         Some(Membership { name, set, .. }) => Err(refused(format!(
@@ -241,7 +264,9 @@ async fn require_member(client: &Client) -> Result<Membership, Error> {
 async fn require_hub(client: &Client) -> Result<Membership, Error> {
     let membership = require_member(client).await?;
     match membership.hub {
-        Some(_) => Err(refused(format!("this cluster is not the hub: run this in the cluster {}", membership.set))),
+        Some(_) => {
+            Err(refused(format!("this cluster is not the hub: run this in the cluster {}", membership.set)))
+        }
         None => Ok(membership),
     }
 }
@@ -284,7 +309,11 @@ impl Deadline {
     /// Waits before the next look, unless the time is over.
     async fn pause(&self) -> Result<(), Error> {
         if Instant::now() > self.at {
-            return Err(refused(format!("{} in {:?}: see the log of its servers", self.failure, limits::STEP_TIMEOUT)));
+            return Err(refused(format!(
+                "{} in {:?}: see the log of its servers",
+                self.failure,
+                limits::STEP_TIMEOUT
+            )));
         }
         sleep(limits::POLL_PERIOD).await;
         Ok(())

@@ -47,7 +47,11 @@ pub fn parts() -> Vec<Arc<dyn Part>> {
 }
 
 /// Deletes an object. That it is gone already is success.
-async fn delete<K: client::Object>(client: &client::Client, namespace: &str, name: &str) -> Result<(), client::Error> {
+async fn delete<K: client::Object>(
+    client: &client::Client,
+    namespace: &str,
+    name: &str,
+) -> Result<(), client::Error> {
     let deleted = client.delete::<K>(namespace, name, &client::typed::Deletion::default()).await;
     deleted.or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
 }

@@ -71,12 +71,20 @@ impl ProfileStatus {
     /// Sets or removes a property.
     pub(crate) fn set_property(&mut self, name: &str, value: Option<&str>) {
         self.properties.retain(|one| one.name != name);
-        self.properties.extend(value.map(|value| Property { name: name.to_owned(), value: value.to_owned() }));
+        self.properties
+            .extend(value.map(|value| Property { name: name.to_owned(), value: value.to_owned() }));
         self.properties.sort_by(|one, other| one.name.cmp(&other.name));
     }
 
     /// Sets a condition, unless it has this status already.
-    pub(crate) fn set_condition(&mut self, kind: &str, is_true: bool, reason: &str, message: &str, now: Time) {
+    pub(crate) fn set_condition(
+        &mut self,
+        kind: &str,
+        is_true: bool,
+        reason: &str,
+        message: &str,
+        now: Time,
+    ) {
         let status = if is_true { "True" } else { "False" };
         if self.conditions.iter().any(|one| one.type_ == kind && one.status == status) {
             return;

@@ -1,6 +1,6 @@
 //! How a cluster asks to join: what the command and the hub must agree on.
 //!
-//! A join token may read and patch one Secret at the hub. The cluster writes its request there, with a secret of its own choice. The hub
+//! A join token may read and update one Secret at the hub. The cluster writes its request there, with a secret of its own choice. The hub
 //! either writes a refusal, or makes that secret the member's credential and deletes the join token. So a token admits one cluster, and
 //! is worth nothing afterwards.
 

@@ -30,7 +30,11 @@ pub trait Server: Send + Sync + 'static {
     fn connect(&self, user: &str, groups: &[String]) -> Arc<dyn Objects>;
 
     /// The future that runs plugins under identities of their own until `stop`, as [`client::Supervisor::prepare`] returns it.
-    fn supervise(&self, plugins: Vec<Arc<dyn Plugin>>, stop: CancellationToken) -> Result<BoxFuture<'static, ()>, PluginError>;
+    fn supervise(
+        &self,
+        plugins: Vec<Arc<dyn Plugin>>,
+        stop: CancellationToken,
+    ) -> Result<BoxFuture<'static, ()>, PluginError>;
 
     /// Where people reach the API of this cluster.
     fn api_url(&self) -> String;
@@ -92,12 +96,18 @@ impl Runtime {
     /// The membership, with the UID of its Secret.
     fn membership(&self) -> Option<(String, Membership)> {
         let secret = self.secret.find(membership::NAMESPACE, membership::NAME)?;
-        let read = Membership::of(&secret).inspect_err(|_| warn!("the Secret of the cluster set cannot be understood"));
+        let read = Membership::of(&secret)
+            .inspect_err(|_| warn!("the Secret of the cluster set cannot be understood"));
         Some((refs::uid(&*secret).to_owned(), read.ok()?))
     }
 
     /// Runs the plugins until `stop`, or until the membership needs others.
-    async fn run(&self, uid: &str, membership: &Membership, stop: CancellationToken) -> Result<(), PluginError> {
+    async fn run(
+        &self,
+        uid: &str,
+        membership: &Membership,
+        stop: CancellationToken,
+    ) -> Result<(), PluginError> {
         let remote = membership.hub.as_ref().map(HubAccess::connect).transpose()?;
         let following = async {
             self.follow(uid, membership.clone(), remote.as_ref()).await;
@@ -139,7 +149,8 @@ impl Runtime {
 
     fn plugins(&self, membership: &Membership, remote: Option<Remote>) -> Vec<Arc<dyn Plugin>> {
         let (name, is_hub, mut parts) = (&membership.name, remote.is_none(), self.parts.clone());
-        parts.push(Arc::new(member::Presence { membership: membership.clone(), server: self.server.clone() }));
+        parts
+            .push(Arc::new(member::Presence { membership: membership.clone(), server: self.server.clone() }));
         if membership.is_leaving {
             return vec![Arc::new(member::Leave(parts))];
         }
@@ -166,7 +177,8 @@ impl Runtime {
             plugins.push(Arc::new(member));
         }
         if is_hub {
-            plugins.push(Arc::new(hub::Members { name: name.clone(), resources: hub_resources(&self.parts) }));
+            plugins
+                .push(Arc::new(hub::Members { name: name.clone(), resources: hub_resources(&self.parts) }));
         }
         plugins
     }
@@ -220,7 +232,9 @@ impl Plugin for PartPlugin {
         let objects = manifests::of_part(&*self.part, self.is_hub)?;
         self.installed.get_or_try_init(|| manifests::apply(&administrator, &objects)).await?;
         let (name, clusters) = (self.cluster.clone(), Clusters::new(&context.informers));
-        let Some(hub) = self.hub.clone() else { return self.part.run_hub(context, Hub { name, clusters }).await };
+        let Some(hub) = self.hub.clone() else {
+            return self.part.run_hub(context, Hub { name, clusters }).await;
+        };
         let member = Member {
             namespace: namespace_of(&name),
             name,

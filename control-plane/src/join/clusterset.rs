@@ -47,7 +47,10 @@ impl Administrator {
     pub fn new(pki: &Pki, address: SocketAddr) -> Result<Self, Error> {
         let tls: ClientTls = Admin::tls(pki, USER)?;
         let remote = Remote::connect(&[format!("https://{address}")], &tls).map_err(admin::Error::from)?;
-        Ok(Self { admin: Admin::with(pki, address.to_string(), &tls)?, client: Client::new(Arc::new(remote)) })
+        Ok(Self {
+            admin: Admin::with(pki, address.to_string(), &tls)?,
+            client: Client::new(Arc::new(remote)),
+        })
     }
 
     /// A client with all rights.
@@ -68,7 +71,8 @@ impl Administrator {
     #[boxed]
     pub async fn token(&self, lifetime: SignedDuration) -> Result<Token, Error> {
         let expires = Timestamp::now().checked_add(lifetime);
-        let expires = expires.map_err(|why| super::Error::Refused(format!("a token cannot live that long: {why}")))?;
+        let expires =
+            expires.map_err(|why| super::Error::Refused(format!("a token cannot live that long: {why}")))?;
         let token = Token::generate(&self.admin.ca)?;
         admin::add_token(&self.client, &token.id, &token.secret, expires).await?;
         Ok(token)
@@ -80,7 +84,9 @@ impl Administrator {
         self.check_version().await?;
         let ca = match Box::pin(invitation.accept()).await {
             Err(super::Error::Refused(why)) => {
-                let why = why.replace("was deleted", "was used or deleted").replace("token create", "clusterset token");
+                let why = why
+                    .replace("was deleted", "was used or deleted")
+                    .replace("token create", "clusterset token");
                 return Err(super::Error::Refused(why).into());
             }
             accepted => accepted?.1.ca,
@@ -102,7 +108,8 @@ impl Administrator {
             return Ok(());
         }
         Err(super::Error::Refused(
-            "cluster sets need Kubernetes 1.37: finish the upgrade first, with `kontiki upgrade --finalize`".to_owned(),
+            "cluster sets need Kubernetes 1.37: finish the upgrade first, with `kontiki upgrade --finalize`"
+                .to_owned(),
         ))
     }
 

@@ -15,6 +15,8 @@ pub mod address;
 mod admin;
 pub(crate) mod cluster_ca;
 pub(crate) mod cluster_info;
+#[cfg(feature = "multicluster")]
+pub mod clusterset;
 mod invitation;
 pub(crate) mod membership;
 #[cfg(feature = "node")]

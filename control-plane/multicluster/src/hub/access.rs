@@ -21,19 +21,17 @@ const SHARED_ROLE: &str = "kontiki:clusterset:members";
 
 /// What holds for all members. The policies come first, so that no right is ever in force without them.
 pub(crate) fn of_all(resources: &[HubResource]) -> Vec<Value> {
-    let rule = |of: &HubResource, subresource: &str, verbs: &[&str]| {
-        json!({"apiGroups": [of.resource.group], "resources": [format!("{}{subresource}", of.resource.resource)], "verbs": verbs})
-    };
-    let named = |group: &str, resource: &str, name: &str, verbs: &[&str]| {
-        json!({"apiGroups": [group], "resources": [resource], "resourceNames": [name], "verbs": verbs})
-    };
+    let rule = |of: &HubResource, subresource: &str, verbs: &[&str]| json!({"apiGroups": [of.resource.group], "resources": [format!("{}{subresource}", of.resource.resource)], "verbs": verbs});
+    let named = |group: &str, resource: &str, name: &str, verbs: &[&str]| json!({"apiGroups": [group], "resources": [resource], "resourceNames": [name], "verbs": verbs});
     let mut own = vec![named("coordination.k8s.io", "leases", MEMBER, &["get", "patch"])];
     for of in resources {
         own.push(rule(of, "", &[READ, of.verbs].concat()));
         own.extend((!of.status_verbs.is_empty()).then(|| rule(of, "/status", of.status_verbs)));
     }
-    let shared: Vec<Value> = resources.iter().filter(|of| of.is_shared).map(|of| rule(of, "", READ)).collect();
-    let profiles = json!({"apiGroups": ["multicluster.x-k8s.io"], "resources": ["clusterprofiles"], "verbs": READ});
+    let shared: Vec<Value> =
+        resources.iter().filter(|of| of.is_shared).map(|of| rule(of, "", READ)).collect();
+    let profiles =
+        json!({"apiGroups": ["multicluster.x-k8s.io"], "resources": ["clusterprofiles"], "verbs": READ});
 
     let mut all = policies();
     all.push(json!({"apiVersion": RBAC_VERSION, "kind": "ClusterRole", "metadata": {"name": OWN_ROLE}, "rules": own}));
@@ -62,7 +60,10 @@ pub(super) fn of_member(name: &str, resources: &[HubResource]) -> [Value; 4] {
     let (namespace, [_, group]) = (namespace_of(name), groups_of(name));
     let metadata = json!({"namespace": namespace, "name": MEMBER});
     let count = |of: &HubResource| {
-        (format!("count/{}.{}", of.resource.resource, of.resource.group), Value::from(of.count_max.to_string()))
+        (
+            format!("count/{}.{}", of.resource.resource, of.resource.group),
+            Value::from(of.count_max.to_string()),
+        )
     };
     let hard: serde_json::Map<String, Value> = resources.iter().map(count).collect();
     [
@@ -105,10 +106,14 @@ fn policies() -> Vec<Value> {
         "has(request.userInfo.groups) && request.userInfo.groups.exists(g, g in ['{MEMBERS_GROUP}', '{TOKENS_GROUP}'])"
     );
     let mut all = Vec::new();
-    for (name, mut spec) in [("kontiki-clusterset-metadata", metadata), ("kontiki-clusterset-certificates", certificates)] {
+    for (name, mut spec) in
+        [("kontiki-clusterset-metadata", metadata), ("kontiki-clusterset-certificates", certificates)]
+    {
         spec["matchConditions"] = json!([{"name": "member", "expression": is_member}]);
         let binding = json!({"policyName": name, "validationActions": ["Deny"]});
-        for (kind, spec) in [("ValidatingAdmissionPolicy", spec), ("ValidatingAdmissionPolicyBinding", binding)] {
+        for (kind, spec) in
+            [("ValidatingAdmissionPolicy", spec), ("ValidatingAdmissionPolicyBinding", binding)]
+        {
             all.push(json!({"apiVersion": ADMISSION_VERSION, "kind": kind, "metadata": {"name": name}, "spec": spec}));
         }
     }

@@ -28,14 +28,23 @@ pub(super) fn check(request: &Request, others: &[Cluster], hub: &[IpAddr]) -> Re
     if others.len() >= MEMBERS_MAX {
         return Err(format!("the set has {MEMBERS_MAX} members, which is the most"));
     }
-    let shortest = |cidr: &IpNet| if cidr.addr().is_ipv4() { PREFIX_LENGTH_MIN.0 } else { PREFIX_LENGTH_MIN.1 };
-    if let Some(wide) = pod_cidrs.iter().chain(service_cidrs.iter()).find(|cidr| cidr.prefix_len() < shortest(cidr)) {
+    let shortest =
+        |cidr: &IpNet| if cidr.addr().is_ipv4() { PREFIX_LENGTH_MIN.0 } else { PREFIX_LENGTH_MIN.1 };
+    if let Some(wide) =
+        pod_cidrs.iter().chain(service_cidrs.iter()).find(|cidr| cidr.prefix_len() < shortest(cidr))
+    {
         return Err(format!("the CIDR {wide} is too wide: a member may have a /{} at most", shortest(&wide)));
     }
     let advice = |flag: &str| {
-        let taken: Vec<IpNet> = others.iter().flat_map(|one| [&one.pod_cidrs, &one.service_cidrs]).flatten().copied().collect();
-        let taken = [taken, hub.iter().copied().map(IpNet::from).collect(), pod_cidrs.iter().chain(service_cidrs.iter()).collect()];
-        let example = free_cidr(&taken.concat()).map(|free| format!(", for IPv4 such as {free}")).unwrap_or_default();
+        let taken: Vec<IpNet> =
+            others.iter().flat_map(|one| [&one.pod_cidrs, &one.service_cidrs]).flatten().copied().collect();
+        let taken = [
+            taken,
+            hub.iter().copied().map(IpNet::from).collect(),
+            pod_cidrs.iter().chain(service_cidrs.iter()).collect(),
+        ];
+        let example =
+            free_cidr(&taken.concat()).map(|free| format!(", for IPv4 such as {free}")).unwrap_or_default();
         format!("A cluster's CIDRs cannot be changed: create it again with another {flag}{example}")
     };
     for other in others {
@@ -55,7 +64,9 @@ pub(super) fn check(request: &Request, others: &[Cluster], hub: &[IpAddr]) -> Re
         }
     }
     match hub.iter().find(|address| pod_cidrs.iter().any(|cidr| cidr.contains(*address))) {
-        Some(address) => Err(format!("the pod CIDR contains the hub's address {address}. {}", advice("--cluster-cidr"))),
+        Some(address) => {
+            Err(format!("the pod CIDR contains the hub's address {address}. {}", advice("--cluster-cidr")))
+        }
         None => Ok(()),
     }
 }
@@ -66,7 +77,8 @@ fn overlap(one: IpNet, other: IpNet) -> bool {
 
 /// A /16 of 10.128.0.0/9 that overlaps with nothing. Machines are more often in the lower half.
 fn free_cidr(taken: &[IpNet]) -> Option<IpNet> {
-    let mut candidates = (128..=255).rev().filter_map(|second| IpNet::new([10, second, 0, 0].into(), 16).ok());
+    let mut candidates =
+        (128..=255).rev().filter_map(|second| IpNet::new([10, second, 0, 0].into(), 16).ok());
     candidates.find(|candidate| !taken.iter().any(|one| overlap(*one, *candidate)))
 }
 

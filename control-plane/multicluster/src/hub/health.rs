@@ -81,7 +81,8 @@ mod tests {
     fn changes(silences: &[(&str, std::ops::Range<u64>)], is_healthy: bool) -> Vec<String> {
         let start = Instant::now();
         let (mut health, mut changes) = (Health::new("a", start), Vec::new());
-        let observation = |(name, _): &(&str, _)| Observation { name: (*name).to_owned(), renewed: None, is_healthy };
+        let observation =
+            |(name, _): &(&str, _)| Observation { name: (*name).to_owned(), renewed: None, is_healthy };
         let mut members: Vec<Observation> = silences.iter().map(observation).collect();
         for second in 0..500_u64 {
             for (member, (_, silence)) in members.iter_mut().zip(silences) {
@@ -101,7 +102,10 @@ mod tests {
 
     #[test]
     fn a_silent_member_is_unhealthy_until_it_renews() {
-        assert_eq!(changes(&[("a", 0..0), ("b", 0..0), ("c", 101..200)], true), ["115 c false", "200 c true"]);
+        assert_eq!(
+            changes(&[("a", 0..0), ("b", 0..0), ("c", 101..200)], true),
+            ["115 c false", "200 c true"]
+        );
         assert_eq!(changes(&[("a", 0..0), ("b", 101..200)], true), ["115 b false", "200 b true"]);
     }
 

@@ -87,7 +87,8 @@ impl Controller {
                 let Request { name, pod_cidrs, service_cidrs, secret } = &request;
                 self.create_profile(name, id, *pod_cidrs, *service_cidrs).await?;
                 manifests::apply(&self.client, &access::of_member(name, &self.resources)).await?;
-                let (groups, description) = (groups_of(name).join(","), format!("member {name} of the cluster set"));
+                let (groups, description) =
+                    (groups_of(name).join(","), format!("member {name} of the cluster set"));
                 let mut credential =
                     request::bootstrap_token(&request::credential_id(id), secret, &groups, &description);
                 credential["metadata"]["labels"] = json!({MEMBER_LABEL: name});
@@ -110,13 +111,15 @@ impl Controller {
         }
         // A profile without CIDRs holds its name all the same.
         let cluster = |profile: &ClusterProfile| {
-            Cluster::of(profile).unwrap_or_else(|| Cluster { name: refs::name(profile).to_owned(), ..Cluster::default() })
+            Cluster::of(profile)
+                .unwrap_or_else(|| Cluster { name: refs::name(profile).to_owned(), ..Cluster::default() })
         };
         let others: Vec<Cluster> = others.into_iter().map(cluster).collect();
         if !others.iter().any(|other| other.name == self.hub && !other.pod_cidrs.is_empty()) {
             return Ok(Answer::Wait);
         }
-        let hub: Vec<_> = ClusterInfo::read(&self.client).await?.addresses().map(|address| address.ip()).collect();
+        let hub: Vec<_> =
+            ClusterInfo::read(&self.client).await?.addresses().map(|address| address.ip()).collect();
         if let Err(why) = admission::check(request, &others, &hub) {
             return Ok(Answer::Refuse(why));
         }
@@ -132,11 +135,19 @@ impl Controller {
         Ok(match self.client.find::<Namespace>("", &namespace).await? {
             None => Answer::Admit,
             Some(former) if label(&former, MEMBER_LABEL) == Some(&request.name) => Answer::Wait,
-            Some(_) => Answer::Refuse(format!("the hub has a namespace {namespace}: delete it, or choose another --name")),
+            Some(_) => Answer::Refuse(format!(
+                "the hub has a namespace {namespace}: delete it, or choose another --name"
+            )),
         })
     }
 
-    async fn create_profile(&self, name: &str, token_id: &str, pods: Cidrs, services: Cidrs) -> Result<(), Error> {
+    async fn create_profile(
+        &self,
+        name: &str,
+        token_id: &str,
+        pods: Cidrs,
+        services: Cidrs,
+    ) -> Result<(), Error> {
         let profile = json!({
             "apiVersion": "multicluster.x-k8s.io/v1alpha1", "kind": "ClusterProfile",
             "metadata": {
@@ -183,7 +194,8 @@ impl Controller {
             info!(member = name, "a cluster is no member of the cluster set any more");
         }
         let namespace = self.client.find::<Namespace>("", &namespace_of(name)).await?;
-        if namespace.is_some_and(|one| label(&one, MEMBER_LABEL) == Some(name) && !refs::is_terminating(&one)) {
+        if namespace.is_some_and(|one| label(&one, MEMBER_LABEL) == Some(name) && !refs::is_terminating(&one))
+        {
             delete::<Namespace>(&self.client, "", &namespace_of(name)).await?;
         }
         Ok(After::Change)

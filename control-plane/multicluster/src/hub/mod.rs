@@ -38,7 +38,8 @@ impl Plugin for Members {
 
     fn rights(&self) -> Rights {
         let (rbac, apply) = ("rbac.authorization.k8s.io", ["create", "patch"]);
-        let profiles = Rights::new().read::<ClusterProfile>().write::<ClusterProfile>().status::<ClusterProfile>();
+        let profiles =
+            Rights::new().read::<ClusterProfile>().write::<ClusterProfile>().status::<ClusterProfile>();
         let info = Rights::new().allow_named(&["get"], "", &["configmaps"], &[cluster_info::NAME]);
         Rights::new()
             .read::<Namespace>()
@@ -69,7 +70,8 @@ impl Plugin for Members {
         let leases: Informer<Lease> = informers.select(select("", "", &format!("metadata.name={MEMBER}")));
         let namespaces: Informer<Namespace> = informers.select(select("", MEMBER_LABEL, ""));
         let credentials: Informer<Secret> = informers.select(select(tokens, MEMBER_LABEL, ""));
-        let requests: Informer<Secret> = informers.select(select(tokens, "", &format!("type={}", request::TYPE)));
+        let requests: Informer<Secret> =
+            informers.select(select(tokens, "", &format!("type={}", request::TYPE)));
 
         let enqueue = |task: fn(String) -> Task| {
             let queue = queue.clone();
@@ -92,8 +94,11 @@ impl Plugin for Members {
         queue.add(Task::Member(self.name.clone()));
 
         context.spawn(status::maintain(context.client.clone(), self.name.clone(), profiles, leases));
-        let controller =
-            Controller { client: context.client.clone(), hub: self.name.clone(), resources: self.resources.clone() };
+        let controller = Controller {
+            client: context.client.clone(),
+            hub: self.name.clone(),
+            resources: self.resources.clone(),
+        };
         // One worker, so that two clusters cannot be given the same name or CIDR.
         context.drive_with(1, "clusterset-members", controller, queue);
         Ok(())

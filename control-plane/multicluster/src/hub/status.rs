@@ -12,7 +12,12 @@ use crate::{
     profile::{API_SERVER, CONSOLE, HEALTHY, ProfileStatus, VERSION},
 };
 
-pub(super) async fn maintain(client: Client, hub: String, profiles: Informer<ClusterProfile>, leases: Informer<Lease>) {
+pub(super) async fn maintain(
+    client: Client,
+    hub: String,
+    profiles: Informer<ClusterProfile>,
+    leases: Informer<Lease>,
+) {
     profiles.wait_synced().await;
     leases.wait_synced().await;
     let mut health = Health::new(&hub, Instant::now());
@@ -51,7 +56,8 @@ fn status_of(mut status: ProfileStatus, lease: &Lease, is_healthy: bool, now: Ti
     let claim = |name: &str| {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || ".:/-[]".contains(c);
         let value = lease.metadata.annotations.as_ref()?.get(name)?.as_str();
-        ((1..=limits::CLAIM_LENGTH_MAX).contains(&value.len()) && value.chars().all(is_plain)).then_some(value)
+        ((1..=limits::CLAIM_LENGTH_MAX).contains(&value.len()) && value.chars().all(is_plain))
+            .then_some(value)
     };
     for name in [API_SERVER, CONSOLE] {
         status.set_property(name, claim(name).filter(|url| url.starts_with("https://")));
@@ -72,7 +78,10 @@ mod tests {
         });
         let lease = serde_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap();
         let status = status_of(ProfileStatus::default(), &lease, true, clock::time());
-        assert_eq!(json!(status.properties), json!([{"name": API_SERVER, "value": "https://[fd00::1]:6443"}]));
+        assert_eq!(
+            json!(status.properties),
+            json!([{"name": API_SERVER, "value": "https://[fd00::1]:6443"}])
+        );
         assert!(status.version.is_null());
         assert_eq!(status_of(status.clone(), &lease, true, Time(jiff::Timestamp::MAX)), status);
     }

@@ -34,7 +34,8 @@ pub(super) fn start(context: &Context, member: &Member, server: Arc<dyn Server>)
         informer.on_change(move |_| queue.add(()));
         informer
     };
-    let (cluster_info, cluster_ca) = (watch((cluster_info::NAMESPACE, cluster_info::NAME)), watch(CLUSTER_CA));
+    let (cluster_info, cluster_ca) =
+        (watch((cluster_info::NAMESPACE, cluster_info::NAME)), watch(CLUSTER_CA));
     let controller = Controller { client: context.client.clone(), server, cluster_info, cluster_ca };
     context.drive("clusterset-hub-access", controller, queue);
 }

@@ -83,7 +83,8 @@ impl Controller {
         let mut copy = match self.local.find(NAMESPACE, refs::name(original)) {
             Some(local) => ClusterProfile::clone(&local),
             None => {
-                let metadata = ObjectMeta { namespace, name, labels: labels.clone(), ..ObjectMeta::default() };
+                let metadata =
+                    ObjectMeta { namespace, name, labels: labels.clone(), ..ObjectMeta::default() };
                 self.client.create(&ClusterProfile { metadata, ..original.clone() }).await?
             }
         };

@@ -49,9 +49,7 @@ impl Part for Presence {
             CONSOLE: self.server.console_url(),
             VERSION: api::KubernetesVersion::NEWEST.to_string(),
         });
-        let property = |name: &str, value: &str| {
-            json!({"apiVersion": "about.k8s.io/v1beta1", "kind": "ClusterProperty", "metadata": {"name": name}, "spec": {"value": value}})
-        };
+        let property = |name: &str, value: &str| json!({"apiVersion": "about.k8s.io/v1beta1", "kind": "ClusterProperty", "metadata": {"name": name}, "spec": {"value": value}});
         let properties = [property(CLUSTER_NAME, &member.name), property(SET_NAME, &self.membership.set)];
         manifests::apply(&context.client, &properties).await?;
         context.spawn(renew(member.hub.clone(), member.namespace.clone(), claims));
@@ -74,8 +72,10 @@ impl Part for Presence {
 }
 
 fn rights() -> Rights {
-    let profiles = Rights::new().read::<ClusterProfile>().write::<ClusterProfile>().status::<ClusterProfile>();
-    let secret = Rights::new().allow_named(&["get", "update", "delete"], "", &["secrets"], &[membership::NAME]);
+    let profiles =
+        Rights::new().read::<ClusterProfile>().write::<ClusterProfile>().status::<ClusterProfile>();
+    let secret =
+        Rights::new().allow_named(&["get", "update", "delete"], "", &["secrets"], &[membership::NAME]);
     Rights::new()
         .write::<ClusterProperty>()
         .in_namespace(NAMESPACE, profiles)
@@ -97,7 +97,10 @@ async fn renew(hub: Client, namespace: String, claims: Value) {
         if let Some(why) = failure {
             failures = failures.saturating_add(1);
             if u64::from(failures) == failures_max {
-                warn!(why, "cannot renew the Lease at the hub of the cluster set; this cluster goes on as it is");
+                warn!(
+                    why,
+                    "cannot renew the Lease at the hub of the cluster set; this cluster goes on as it is"
+                );
             }
         } else if u64::from(std::mem::take(&mut failures)) >= failures_max {
             info!("the hub of the cluster set is in reach again");
