@@ -11,7 +11,7 @@ use registry::Caller;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Component, Options,
+    Options,
     plugins::{self, Hosting},
 };
 
@@ -23,12 +23,9 @@ pub(crate) fn host(
     hosting: Hosting,
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    let url =
-        |port| format!("https://{}", SocketAddr::new(options.virtual_ip.unwrap_or(options.advertise), port));
-    let console = options.console_listen.filter(|_| !options.disable.contains(&Component::Console));
-    let health = Arc::new(Health::default());
+    let api_url = format!("https://{}", SocketAddr::new(options.virtual_ip.unwrap_or(options.advertise), port));
+    let (health, console_url) = (Arc::new(Health::default()), options.console_origin());
     api.add_report(health.clone());
-    let (api_url, console_url) = (url(port), console.map(|listen| url(listen.port())));
     let server = Server { api: api.clone(), hosting, health, api_url, console_url };
     multicluster::run(Arc::new(server), multicluster::parts(), stop)
 }

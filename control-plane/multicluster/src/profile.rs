@@ -9,6 +9,12 @@ use crate::kind::kind;
 /// The condition that says whether a member renews its Lease at the hub.
 pub(crate) const HEALTHY: &str = "ControlPlaneHealthy";
 
+/// The condition of a member's own local profile that says whether its copies are current.
+pub(crate) const HUB_REACHABLE: &str = "HubReachable";
+
+/// The property that is `true` for the hub.
+pub(crate) const IS_HUB: &str = "hub.multicluster.kontiki.io";
+
 /// The property with a member's pod CIDRs, separated by commas.
 pub(crate) const POD_CIDRS: &str = "pod-cidrs.multicluster.kontiki.io";
 

@@ -108,7 +108,7 @@ impl Administrator {
             return Ok(());
         }
         Err(super::Error::Refused(
-            "cluster sets need Kubernetes 1.37: finish the upgrade first, with `kontiki upgrade --finalize`"
+            "cluster sets need Kubernetes 1.37: finish the upgrade first, with `kontiki upgrade --finalize`, or by starting the servers with `--upgrade-delay 0s`"
                 .to_owned(),
         ))
     }

@@ -24,7 +24,7 @@ use crate::{
     delete, limits, manifests,
     membership::{bytes_in, json_in},
     names::{LEAVING_LABEL, MEMBER, MEMBER_LABEL, NAMESPACE, groups_of, is_member_name, namespace_of},
-    profile::{POD_CIDRS, SERVICE_CIDRS, SET_NAME},
+    profile::{IS_HUB, POD_CIDRS, SERVICE_CIDRS, SET_NAME},
     request::{self, Request},
 };
 
@@ -161,7 +161,8 @@ impl Controller {
         let status = &mut profile.status;
         status.set_property(POD_CIDRS, Some(&pods.to_string()));
         status.set_property(SERVICE_CIDRS, Some(&services.to_string()));
-        status.set_property(SET_NAME, Some(&self.hub));
+        status.set_property(IS_HUB, (name == self.hub).then_some("true"));
+status.set_property(SET_NAME, Some(&self.hub));
         status.set_condition("Joined", true, "Admitted", "The hub has admitted the cluster.", clock::time());
         self.client.update_status(&profile).await.map(drop)
     }

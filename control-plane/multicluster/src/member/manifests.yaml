@@ -103,3 +103,12 @@ spec:
     storage: false
     additionalPrinterColumns: *columns
     schema: *schema
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: clusterset-members-view
+  labels: {rbac.authorization.k8s.io/aggregate-to-view: "true"}
+rules:
+- {apiGroups: [multicluster.x-k8s.io], resources: [clusterprofiles], verbs: [get, list, watch]}
+- {apiGroups: [about.k8s.io], resources: [clusterproperties], verbs: [get, list, watch]}

@@ -9,7 +9,7 @@ use client::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use crate::{ClusterProfile, Member, membership::Membership, names::NAMESPACE};
+use crate::{ClusterProfile, Member, membership::Membership, names::NAMESPACE, profile::HUB_REACHABLE};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Task {
@@ -92,8 +92,10 @@ impl Controller {
             (copy.metadata.labels, copy.spec) = (labels, original.spec.clone());
             copy = self.client.update(&copy).await?;
         }
-        if copy.status != original.status {
-            copy.status = original.status.clone();
+        let mut status = original.status.clone();
+        status.conditions.extend(copy.condition(HUB_REACHABLE).cloned());
+        if copy.status != status {
+            copy.status = status;
             self.client.update_status(&copy).await?;
         }
         Ok(())

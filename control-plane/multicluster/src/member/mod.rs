@@ -1,22 +1,21 @@
 //! What every member does for its membership: it renews its Lease, and copies what the hub says of the set.
 
 mod follow;
+mod lease;
 mod leave;
 mod mirror;
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use client::{Client, Context, PluginError, Rights, clock, error::chain};
-use k8s_openapi::api::coordination::v1::Lease;
-use serde_json::{Value, json};
-use tracing::{info, warn};
+use client::{Client, Context, PluginError, Rights};
+use serde_json::json;
 
 pub(crate) use self::leave::Leave;
 use crate::{
-    ClusterProfile, ClusterProperty, HubResource, Member, Part, Server, limits, manifests,
+    ClusterProfile, ClusterProperty, HubResource, Member, Part, Server, manifests,
     membership::{self, Membership},
-    names::{MEMBER, NAMESPACE},
+    names::NAMESPACE,
     profile::{API_SERVER, CLUSTER_NAME, CONSOLE, SET_NAME, VERSION},
 };
 
@@ -52,7 +51,7 @@ impl Part for Presence {
         let property = |name: &str, value: &str| json!({"apiVersion": "about.k8s.io/v1beta1", "kind": "ClusterProperty", "metadata": {"name": name}, "spec": {"value": value}});
         let properties = [property(CLUSTER_NAME, &member.name), property(SET_NAME, &self.membership.set)];
         manifests::apply(&context.client, &properties).await?;
-        context.spawn(renew(member.hub.clone(), member.namespace.clone(), claims));
+        lease::start(&context, member.clone(), claims);
         if !member.is_hub {
             follow::start(&context, &member, self.server.clone());
             mirror::start(&context, &member);
@@ -80,31 +79,4 @@ fn rights() -> Rights {
         .write::<ClusterProperty>()
         .in_namespace(NAMESPACE, profiles)
         .in_namespace(membership::NAMESPACE, secret)
-}
-
-/// Renews the Lease for ever. The hub looks only at whether the time changes, so clocks may differ.
-async fn renew(hub: Client, namespace: String, claims: Value) {
-    let mut failures = 0_u32;
-    let failures_max = limits::HEALTH_GRACE.as_secs() / limits::RENEW_PERIOD.as_secs();
-    loop {
-        let next = tokio::time::Instant::now() + limits::RENEW_PERIOD;
-        let patch = json!({"metadata": {"annotations": claims}, "spec": {"renewTime": clock::micro_time()}});
-        let renewal = hub.merge::<Lease>(&namespace, MEMBER, &patch);
-        let failure = match tokio::time::timeout(limits::RENEW_TIMEOUT, renewal).await {
-            Ok(renewed) => renewed.err().map(|why| chain(&why)),
-            Err(_) => Some("no answer".to_owned()),
-        };
-        if let Some(why) = failure {
-            failures = failures.saturating_add(1);
-            if u64::from(failures) == failures_max {
-                warn!(
-                    why,
-                    "cannot renew the Lease at the hub of the cluster set; this cluster goes on as it is"
-                );
-            }
-        } else if u64::from(std::mem::take(&mut failures)) >= failures_max {
-            info!("the hub of the cluster set is in reach again");
-        }
-        tokio::time::sleep_until(next).await;
-    }
 }

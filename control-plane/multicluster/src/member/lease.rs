@@ -1,0 +1,60 @@
+//! Renews the member's Lease at the hub. The hub looks only at whether the time changes, so clocks may differ.
+
+use client::{Client, Context, Informer, clock, error::chain, informer::Selection};
+use k8s_openapi::api::coordination::v1::Lease;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep_until, timeout};
+use tracing::{debug, info, warn};
+
+use crate::{
+    ClusterProfile, Member, limits,
+    names::{MEMBER, NAMESPACE},
+    profile::HUB_REACHABLE,
+};
+
+/// `claims` become the annotations of the Lease.
+pub(super) fn start(context: &Context, member: Member, claims: Value) {
+    let local: Informer<ClusterProfile> =
+        context.informers.select(Selection { namespace: NAMESPACE.to_owned(), ..Selection::default() });
+    let client = context.client.clone();
+    context.spawn(async move {
+        let mut renewed = Instant::now();
+        loop {
+            let next = Instant::now() + limits::RENEW_PERIOD;
+            let failure = renew(&member, &claims).await.err();
+            if failure.is_none() {
+                renewed = Instant::now();
+            }
+            if (failure.is_none() || renewed.elapsed() >= limits::HEALTH_GRACE)
+                && let Some(own) = local.find(NAMESPACE, &member.name).filter(|_| !member.is_hub)
+            {
+                report(&client, &own, failure).await;
+            }
+            sleep_until(next).await;
+        }
+    });
+}
+
+async fn renew(member: &Member, claims: &Value) -> Result<(), String> {
+    let patch = json!({"metadata": {"annotations": claims}, "spec": {"renewTime": clock::micro_time()}});
+    let renewal = timeout(limits::RENEW_TIMEOUT, member.hub.merge::<Lease>(&member.namespace, MEMBER, &patch));
+    renewal.await.map_err(|_| "the hub does not answer".to_owned())?.map(drop).map_err(|why| chain(&why))
+}
+
+/// Says on the member's own profile whether the local copies are current.
+async fn report(client: &Client, own: &ClusterProfile, failure: Option<String>) {
+    let (reason, message) = match &failure {
+        Some(why) => ("LeaseNotRenewed", why.as_str()),
+        None => ("LeaseRenewed", "The hub answers."),
+    };
+    let mut changed = own.clone();
+    changed.status.set_condition(HUB_REACHABLE, failure.is_none(), reason, message, clock::time());
+    if changed == *own {
+        return;
+    }
+    match (client.update_status(&changed).await, failure) {
+        (Err(why), _) => debug!(why = chain(&why), "cannot update the own ClusterProfile"),
+        (Ok(_), Some(why)) => warn!(why, "the hub of the cluster set is out of reach; this cluster goes on as it is"),
+        (Ok(_), None) => info!("the hub of the cluster set is in reach"),
+    }
+}
