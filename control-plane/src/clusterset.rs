@@ -23,7 +23,8 @@ pub(crate) fn host(
     hosting: Hosting,
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    let api_url = format!("https://{}", SocketAddr::new(options.virtual_ip.unwrap_or(options.advertise), port));
+    let api_url =
+        format!("https://{}", SocketAddr::new(options.virtual_ip.unwrap_or(options.advertise), port));
     let (health, console_url) = (Arc::new(Health::default()), options.console_origin());
     api.add_report(health.clone());
     let server = Server { api: api.clone(), hosting, health, api_url, console_url };

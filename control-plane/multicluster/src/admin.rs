@@ -6,14 +6,17 @@ use api::bootstrap_token;
 use async_recursion::async_recursion as boxed;
 use client::{Client, error::chain, grpc::ConnectError};
 use jiff::Timestamp;
-use k8s_openapi::api::{coordination::v1::Lease, core::v1::Secret};
+use k8s_openapi::api::{
+    coordination::v1::Lease,
+    core::v1::{Namespace, Secret},
+};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     Cluster, ClusterProfile,
     cluster_info::ClusterInfo,
-    limits, manifests,
+    hub, limits, manifests,
     membership::{HubAccess, Membership, bytes_in},
     names::{self, LEAVING_LABEL, MEMBER, MEMBER_LABEL, NAMESPACE, TOKENS_GROUP, namespace_of},
     profile::SET_NAME,
@@ -69,9 +72,21 @@ pub async fn init(client: &Client, name: &str) -> Result<(), Error> {
     let membership = Membership { name: name.to_owned(), set: name.to_owned(), hub: None, is_leaving: false };
     if Membership::read(client).await?.as_ref() != Some(&membership) {
         check_new(client, name).await?;
+        let namespace = namespace_of(name);
+        let is_foreign =
+            |found: Namespace| !found.metadata.labels.is_some_and(|all| all.contains_key(MEMBER_LABEL));
+        if client.find("", &namespace).await?.is_some_and(is_foreign) {
+            return Err(refused(format!(
+                "this cluster has a namespace {namespace}: delete it, or choose another --name"
+            )));
+        }
+        install(client, true).await?;
+        // The parts then have their rights as a member from the start.
+        manifests::apply(client, &hub::access::of_member(name, &runtime::hub_resources(&crate::parts())))
+            .await?;
         membership.create(client).await?;
     }
-    start(client, &membership).await
+    until_healthy(client, name).await
 }
 
 /// Stores a bootstrap token with which one cluster can join.
@@ -128,7 +143,8 @@ pub async fn join(client: &Client, name: &str, invitation: Invitation) -> Result
     let set = profile.property(SET_NAME).unwrap_or_default().to_owned();
     let membership = Membership { name: name.to_owned(), set, hub: Some(access), is_leaving: false };
     membership.create(client).await?;
-    start(client, &membership).await
+    install(client, false).await?;
+    until_healthy(client, name).await
 }
 
 /// Leaves the set. Answers why the hub could not be told, if it could not: it then lists this cluster until it is removed there.
@@ -158,7 +174,7 @@ pub async fn leave(client: &Client) -> Result<Option<String>, Error> {
         deadline.pause().await?;
     }
     if membership.hub.is_none() {
-        crate::delete::<k8s_openapi::api::core::v1::Namespace>(client, "", &namespace).await?;
+        crate::delete::<Namespace>(client, "", &namespace).await?;
     }
     Ok(untold)
 }
@@ -226,16 +242,20 @@ async fn ask(
     }
 }
 
-/// Applies the manifests, and waits until the cluster knows itself as healthy. The server applies them too, but cannot show a failure here.
-async fn start(client: &Client, membership: &Membership) -> Result<(), Error> {
-    let (parts, is_hub) = (crate::parts(), membership.hub.is_none());
+/// Applies the manifests. The servers do that too, but cannot show a failure to the administrator.
+async fn install(client: &Client, is_hub: bool) -> Result<(), Error> {
+    let parts = crate::parts();
     let mut objects: Vec<Value> = runtime::own_manifests(&parts, is_hub)?;
     for part in &parts {
         objects.extend(manifests::of_part(&**part, is_hub)?);
     }
     manifests::apply(client, &objects).await?;
+    Ok(())
+}
+
+async fn until_healthy(client: &Client, name: &str) -> Result<(), Error> {
     let deadline = Deadline::new("the cluster is a member, but has not become healthy");
-    while !members(client).await?.iter().any(|one| one.name == membership.name && one.is_healthy) {
+    while !members(client).await?.iter().any(|one| one.name == name && one.is_healthy) {
         deadline.pause().await?;
     }
     Ok(())

@@ -80,7 +80,7 @@ pub(crate) fn own_manifests(parts: &[Arc<dyn Part>], is_hub: bool) -> Result<Vec
     Ok(all)
 }
 
-fn hub_resources(parts: &[Arc<dyn Part>]) -> Vec<HubResource> {
+pub(crate) fn hub_resources(parts: &[Arc<dyn Part>]) -> Vec<HubResource> {
     parts.iter().flat_map(|part| part.hub_resources()).collect()
 }
 

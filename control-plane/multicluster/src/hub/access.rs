@@ -56,7 +56,7 @@ pub(crate) fn of_all(resources: &[HubResource]) -> Vec<Value> {
 }
 
 /// The namespace of one member and what is in it. The binding comes after the quota.
-pub(super) fn of_member(name: &str, resources: &[HubResource]) -> [Value; 4] {
+pub(crate) fn of_member(name: &str, resources: &[HubResource]) -> [Value; 4] {
     let (namespace, [_, group]) = (namespace_of(name), groups_of(name));
     let metadata = json!({"namespace": namespace, "name": MEMBER});
     let count = |of: &HubResource| {
@@ -80,12 +80,20 @@ pub(super) fn of_member(name: &str, resources: &[HubResource]) -> [Value; 4] {
 
 fn policies() -> Vec<Value> {
     let check = |expression: &str, message: &str| json!({"expression": expression, "message": message, "reason": "Forbidden"});
+    let in_member_namespaces = json!({
+        "namespaceSelector": {"matchExpressions": [{"key": MEMBER_LABEL, "operator": "Exists"}]},
+        "resourceRules": [{"apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"], "operations": ["CREATE", "UPDATE"], "scope": "Namespaced"}],
+    });
+    // No schema bounds them, so a member could fill the hub's store with them.
+    let removal = "has(object.metadata.managedFields) ? [JSONPatch{op: 'remove', path: '/metadata/managedFields'}] : []";
+    let managed_fields = json!({
+        "matchConstraints": in_member_namespaces,
+        "reinvocationPolicy": "Never",
+        "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": removal}}],
+    });
     // A finalizer would keep a removed member's namespace, and an owner reference involves the hub's garbage collector.
     let metadata = json!({
-        "matchConstraints": {
-            "namespaceSelector": {"matchExpressions": [{"key": MEMBER_LABEL, "operator": "Exists"}]},
-            "resourceRules": [{"apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"], "operations": ["CREATE", "UPDATE"], "scope": "Namespaced"}],
-        },
+        "matchConstraints": in_member_namespaces,
         "validations": [
             check("!has(object.metadata.finalizers) && !has(object.metadata.ownerReferences)", "a member may set no finalizers or owners"),
             check("!has(object.metadata.labels) || size(object.metadata.labels) <= 16", "a member may set at most 16 labels"),
@@ -106,14 +114,17 @@ fn policies() -> Vec<Value> {
         "has(request.userInfo.groups) && request.userInfo.groups.exists(g, g in ['{MEMBERS_GROUP}', '{TOKENS_GROUP}'])"
     );
     let mut all = Vec::new();
-    for (name, mut spec) in
-        [("kontiki-clusterset-metadata", metadata), ("kontiki-clusterset-certificates", certificates)]
-    {
+    for (kind, name, mut spec) in [
+        ("MutatingAdmissionPolicy", "kontiki-clusterset-managed-fields", managed_fields),
+        ("ValidatingAdmissionPolicy", "kontiki-clusterset-metadata", metadata),
+        ("ValidatingAdmissionPolicy", "kontiki-clusterset-certificates", certificates),
+    ] {
         spec["matchConditions"] = json!([{"name": "member", "expression": is_member}]);
-        let binding = json!({"policyName": name, "validationActions": ["Deny"]});
-        for (kind, spec) in
-            [("ValidatingAdmissionPolicy", spec), ("ValidatingAdmissionPolicyBinding", binding)]
-        {
+        let mut binding = json!({"policyName": name});
+        if spec.get("validations").is_some() {
+            binding["validationActions"] = json!(["Deny"]);
+        }
+        for (kind, spec) in [(kind.to_owned(), spec), (format!("{kind}Binding"), binding)] {
             all.push(json!({"apiVersion": ADMISSION_VERSION, "kind": kind, "metadata": {"name": name}, "spec": spec}));
         }
     }

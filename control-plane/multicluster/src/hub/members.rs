@@ -162,7 +162,7 @@ impl Controller {
         status.set_property(POD_CIDRS, Some(&pods.to_string()));
         status.set_property(SERVICE_CIDRS, Some(&services.to_string()));
         status.set_property(IS_HUB, (name == self.hub).then_some("true"));
-status.set_property(SET_NAME, Some(&self.hub));
+        status.set_property(SET_NAME, Some(&self.hub));
         status.set_condition("Joined", true, "Admitted", "The hub has admitted the cluster.", clock::time());
         self.client.update_status(&profile).await.map(drop)
     }

@@ -37,7 +37,8 @@ pub(super) fn start(context: &Context, member: Member, claims: Value) {
 
 async fn renew(member: &Member, claims: &Value) -> Result<(), String> {
     let patch = json!({"metadata": {"annotations": claims}, "spec": {"renewTime": clock::micro_time()}});
-    let renewal = timeout(limits::RENEW_TIMEOUT, member.hub.merge::<Lease>(&member.namespace, MEMBER, &patch));
+    let renewal =
+        timeout(limits::RENEW_TIMEOUT, member.hub.merge::<Lease>(&member.namespace, MEMBER, &patch));
     renewal.await.map_err(|_| "the hub does not answer".to_owned())?.map(drop).map_err(|why| chain(&why))
 }
 
@@ -54,7 +55,9 @@ async fn report(client: &Client, own: &ClusterProfile, failure: Option<String>) 
     }
     match (client.update_status(&changed).await, failure) {
         (Err(why), _) => debug!(why = chain(&why), "cannot update the own ClusterProfile"),
-        (Ok(_), Some(why)) => warn!(why, "the hub of the cluster set is out of reach; this cluster goes on as it is"),
+        (Ok(_), Some(why)) => {
+            warn!(why, "the hub of the cluster set is out of reach; this cluster goes on as it is")
+        }
         (Ok(_), None) => info!("the hub of the cluster set is in reach"),
     }
 }

@@ -1,5 +1,8 @@
 //! `kontiki clusterset`: whole clusters join a set with the same kind of token as machines join a cluster.
 
+#[cfg(test)]
+mod tests;
+
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
 use api::KubernetesVersion;
