@@ -299,6 +299,13 @@ async fn a_node_reaches_only_what_its_pods_refer_to() {
     assert_eq!(patched.code, 200, "{:?}", patched.body);
     assert_eq!(n1.send(Method::PATCH, "/api/v1/nodes/n2/status", merge, "{}").await.code, 403);
 
+    let requests = "/apis/certificates.k8s.io/v1/namespaces/default/podcertificaterequests";
+    let of_n1 = format!("{requests}?fieldSelector=spec.nodeName%3Dn1");
+    assert_eq!([n1.get(&of_n1).await.code, n2.get(&of_n1).await.code], [200, 403]);
+    assert_eq!(n1.get(requests).await.code, 403);
+    assert_eq!(n1.send(Method::PATCH, &format!("{requests}/r/status"), merge, "{}").await.code, 403);
+    assert_eq!(n1.get("/apis/certificates.k8s.io/v1/clustertrustbundles").await.code, 200);
+
     // What a storage driver needs to know of a volume goes to the nodes whose pods have it.
     let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "disk"}, "spec": {
         "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"],

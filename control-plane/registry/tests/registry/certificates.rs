@@ -155,7 +155,7 @@ async fn a_node_asks_only_for_what_its_pods_name() {
         };
         let made = world
             .registry
-            .create(&node, &of("podcertificaterequests", "default", ""), request, &World::strict())
+            .create(&node, &of("podcertificaterequests", "d", ""), request, &World::strict())
             .await;
         let refusal = made.err().map(|status| status.message).unwrap_or_default();
         assert!(refusal.contains(expect) && refusal.is_empty() == expect.is_empty(), "{change}: {refusal}");
@@ -166,7 +166,7 @@ async fn a_node_asks_only_for_what_its_pods_name() {
 async fn a_pod_certificate_is_issued_once_by_its_signer_to_the_requested_key() {
     let (world, key) = (world().await, KeyPair::generate().unwrap());
     let request = json!({"metadata": {"name": "r"}, "spec": pod_request(&world, &key).await});
-    let made = world.create_at(&of("podcertificaterequests", "default", ""), request).await.unwrap();
+    let made = world.create_at(&of("podcertificaterequests", "d", ""), request).await.unwrap();
     let now: jiff::Timestamp = made["metadata"]["creationTimestamp"].as_str().unwrap().parse().unwrap();
     let issued = |key: &KeyPair, life_s: u64, refresh_s: u64| {
         let seconds = std::time::Duration::from_secs;
@@ -179,7 +179,7 @@ async fn a_pod_certificate_is_issued_once_by_its_signer_to_the_requested_key() {
             "notBefore": now.to_string(), "notAfter": (now + seconds(life_s)).to_string(), "beginRefreshAt": (now + seconds(refresh_s)).to_string()}}),
         )
     };
-    let target = of("podcertificaterequests", "default", "r").subresource("status");
+    let target = of("podcertificaterequests", "d", "r").subresource("status");
     let ann = Caller { user: "ann".into(), ..Caller::default() };
     let refused = world
         .registry
