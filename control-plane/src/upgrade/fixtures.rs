@@ -49,7 +49,10 @@ async fn a_cluster_of_the_version_before_gets_nothing_new_until_it_is_finalized(
         let scope = Scope { resource: served.resource.clone(), namespace: String::new() };
         for item in objects.list(&scope, &ListOptions::default()).await.unwrap().items {
             let object: Value = serde_json::from_slice(&item).unwrap();
-            if revision(&object) > last && !LIVE.contains(&name) {
+            // The leader stores the rights that its own controllers declare, and so the old binary takes them back.
+            let is_grant = served.resource.group == "rbac.authorization.k8s.io"
+                && api::meta::label(&object, "kontiki.dev/plugin").is_some();
+            if revision(&object) > last && !LIVE.contains(&name) && !is_grant {
                 written.push(format!("{name}/{}", api::meta::name(&object)));
             }
         }
