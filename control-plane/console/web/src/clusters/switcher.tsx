@@ -26,7 +26,7 @@ export function Switcher() {
   const own = clusters.value.find(({ isOwn }) => isOwn);
   return (
     <>
-      <button class="scope" onClick={() => setOpen(true)}>
+      <button class="scope cluster" onClick={() => setOpen(true)}>
         {own && <span class="muted">Cluster</span>}
         <span>{own?.name ?? "Clusters"}</span>
         <Icon name="chevron" />
