@@ -32,7 +32,8 @@ pub(super) struct Health {
     records: BTreeMap<String, Record>,
     /// The last time at which the hub had a reason to doubt itself.
     doubted: Instant,
-    /// Since when most members are quiet.
+    /// Since when most members are quiet. It ends only when the hub is sure again, or one member that renews now and then could keep a
+    /// lost one healthy for ever.
     isolated: Option<Instant>,
 }
 
@@ -55,11 +56,15 @@ impl Health {
             }
         }
         let quiet = members.iter().filter(|one| one.is_healthy && is_quiet(&self.records[&one.name])).count();
-        self.isolated = (quiet * 2 > members.len()).then(|| self.isolated.unwrap_or(now));
-        if has_stalled || self.isolated.is_some_and(|since| now - since < HEALTH_HOLD_MAX) {
+        let is_isolated = quiet * 2 > members.len();
+        let is_held = is_isolated && now - *self.isolated.get_or_insert(now) < HEALTH_HOLD_MAX;
+        if has_stalled || is_held {
             self.doubted = now;
         }
         let is_sure = now - self.doubted >= HEALTH_RECOVERY;
+        if is_sure && !is_isolated {
+            self.isolated = None;
+        }
         let verdict = |member: &Observation| {
             let record = &self.records[&member.name];
             match now - record.since < HEALTH_GRACE {
@@ -126,5 +131,20 @@ mod tests {
         assert!(changes(&[("a", 0..0), ("b", 100..300), ("c", 103..315)], true).is_empty());
         let lost = changes(&[("a", 0..0), ("b", 101..500), ("c", 101..500)], true);
         assert_eq!(lost, ["428 b false", "428 c false"]);
+    }
+
+    #[test]
+    fn a_member_that_renews_now_and_then_cannot_keep_a_lost_one_healthy() {
+        let start = Instant::now();
+        let mut health = Health::new("a", start);
+        let is_lost = |second: &u64| {
+            let members = [("a", *second), ("b", second / 12), ("c", 0)].map(|(name, renewal)| Observation {
+                name: name.to_owned(),
+                renewed: Timestamp::from_second(renewal.try_into().unwrap()).ok(),
+                is_healthy: true,
+            });
+            !health.step(&members, start + Duration::from_secs(*second))[2]
+        };
+        assert_eq!((0..1_000_u64).find(is_lost), Some(319));
     }
 }
