@@ -11,6 +11,10 @@ use crate::{
     request::Request,
 };
 
+/// Addresses that no pod has. Whoever claimed them would be sent what the other members mean for their own machine or link, such as
+/// requests for a cloud's instance metadata.
+const RESERVED: [&str; 7] = ["0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/4", "::/8", "fe80::/10", "ff00::/8"];
+
 /// Checks a request against the other members and the addresses of the hub's servers.
 pub(super) fn check(request: &Request, others: &[Cluster], hub: &[IpAddr]) -> Result<(), String> {
     let Request { name, pod_cidrs, service_cidrs, secret } = request;
@@ -34,6 +38,10 @@ pub(super) fn check(request: &Request, others: &[Cluster], hub: &[IpAddr]) -> Re
         pod_cidrs.iter().chain(service_cidrs.iter()).find(|cidr| cidr.prefix_len() < shortest(cidr))
     {
         return Err(format!("the CIDR {wide} is too wide: a member may have a /{} at most", shortest(&wide)));
+    }
+    let mut reserved = RESERVED.iter().filter_map(|range| range.parse::<IpNet>().ok());
+    if let Some(range) = reserved.find(|range| pod_cidrs.iter().any(|own| overlap(own, *range))) {
+        return Err(format!("the pod CIDR overlaps with the reserved range {range}"));
     }
     let advice = |flag: &str| {
         let taken: Vec<IpNet> =
@@ -115,6 +123,8 @@ mod tests {
             ("b", "10.96.0.0/20", "10.97.0.0/16", 1, "with the service CIDR 10.96.0.0/16"),
             ("b", "10.2.0.0/16", "10.255.0.0/20", 1, "another --service-cidr"),
             ("b", "128.0.0.0/2", "10.96.0.0/16", 1, "too wide"),
+            ("b", "169.0.0.0/8", "10.96.0.0/16", 1, "reserved range 169.254.0.0/16"),
+            ("b", "10.2.0.0/16,fe80::/64", "10.96.0.0/16", 1, "reserved range fe80::/10"),
             ("b", "192.168.0.0/16", "10.96.0.0/16", 1, "the hub's address"),
         ] {
             let said = verdict(name, pods, services, members);
