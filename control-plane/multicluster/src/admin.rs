@@ -82,7 +82,7 @@ pub async fn init(client: &Client, name: &str) -> Result<(), Error> {
         }
         install(client, true).await?;
         // The parts then have their rights as a member from the start.
-        manifests::apply(client, &hub::access::of_member(name, &runtime::hub_resources(&crate::parts())))
+        manifests::apply(client, &hub::access::of_member(name, "", &runtime::hub_resources(&crate::parts())))
             .await?;
         membership.create(client).await?;
     }

@@ -7,6 +7,7 @@ use crate::{
     names::{
         CLUSTER_CA, MEMBER, MEMBER_LABEL, MEMBERS_GROUP, NAMESPACE, TOKENS_GROUP, groups_of, namespace_of,
     },
+    request::credential_id,
 };
 
 const RBAC: &str = "rbac.authorization.k8s.io";
@@ -56,8 +57,15 @@ pub(crate) fn of_all(resources: &[HubResource]) -> Vec<Value> {
 }
 
 /// The namespace of one member and what is in it. The binding comes after the quota.
-pub(crate) fn of_member(name: &str, resources: &[HubResource]) -> [Value; 4] {
+///
+/// `token_id` is that of the token that admitted it; the hub has none. The rights are bound to that one credential and not to the name:
+/// a watch that a removed member keeps open must not show the Works of the next member with its name.
+pub(crate) fn of_member(name: &str, token_id: &str, resources: &[HubResource]) -> [Value; 4] {
     let (namespace, [_, group]) = (namespace_of(name), groups_of(name));
+    let (kind, subject) = match token_id {
+        "" => ("Group", group),
+        _ => ("User", format!("system:bootstrap:{}", credential_id(token_id))),
+    };
     let metadata = json!({"namespace": namespace, "name": MEMBER});
     let count = |of: &HubResource| {
         (
@@ -73,7 +81,7 @@ pub(crate) fn of_member(name: &str, resources: &[HubResource]) -> [Value; 4] {
         json!({
             "apiVersion": RBAC_VERSION, "kind": "RoleBinding", "metadata": metadata,
             "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": OWN_ROLE},
-            "subjects": [{"apiGroup": RBAC, "kind": "Group", "name": group}],
+            "subjects": [{"apiGroup": RBAC, "kind": kind, "name": subject}],
         }),
     ]
 }

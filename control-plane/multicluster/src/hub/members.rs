@@ -86,7 +86,7 @@ impl Controller {
             Answer::Admit => {
                 let Request { name, pod_cidrs, service_cidrs, secret } = &request;
                 self.create_profile(name, id, *pod_cidrs, *service_cidrs).await?;
-                manifests::apply(&self.client, &access::of_member(name, &self.resources)).await?;
+                manifests::apply(&self.client, &access::of_member(name, id, &self.resources)).await?;
                 let (groups, description) =
                     (groups_of(name).join(","), format!("member {name} of the cluster set"));
                 let mut credential =
@@ -103,9 +103,7 @@ impl Controller {
 
     async fn decide(&self, id: &str, request: &Request) -> Result<Answer, Error> {
         let profiles = self.client.list::<ClusterProfile>(NAMESPACE, "").await?;
-        let (begun, others): (Vec<_>, Vec<_>) = profiles.iter().partition(|profile| {
-            profile.metadata.annotations.as_ref().and_then(|all| all.get(TOKEN_ID)).is_some_and(|of| of == id)
-        });
+        let (begun, others): (Vec<_>, Vec<_>) = profiles.iter().partition(|profile| token_id(profile) == Some(id));
         if begun.iter().any(|profile| refs::name(*profile) != request.name) {
             return Ok(Answer::Refuse("the token has admitted another cluster".to_owned()));
         }
@@ -184,7 +182,8 @@ impl Controller {
                 return self.clean_up(name).await;
             }
         }
-        manifests::apply(&self.client, &access::of_member(name, &self.resources)).await?;
+        let id = profile.as_ref().and_then(token_id).unwrap_or_default();
+        manifests::apply(&self.client, &access::of_member(name, id, &self.resources)).await?;
         Ok(After::Delay(limits::RESYNC_PERIOD))
     }
 
@@ -201,4 +200,8 @@ impl Controller {
         }
         Ok(After::Change)
     }
+}
+
+fn token_id(profile: &ClusterProfile) -> Option<&str> {
+    profile.metadata.annotations.as_ref()?.get(TOKEN_ID).map(String::as_str)
 }

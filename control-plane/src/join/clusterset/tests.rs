@@ -10,7 +10,7 @@ use client::grpc::{Config, Remote, Token as Bearer};
 use jiff::SignedDuration;
 use k8s_openapi::api::{
     core::v1::{Namespace, Secret},
-    rbac::v1::ClusterRole,
+    rbac::v1::{ClusterRole, RoleBinding},
 };
 use multicluster::{ClusterProperty, admin};
 use serde_json::{Value, json};
@@ -142,6 +142,10 @@ async fn clusters_join_are_refused_leave_and_are_removed() {
     b.join("b", &hub, hub.token().await).await.unwrap();
     let stolen = hub.connect(&b.credential().await);
     call(&stolen, "list", PROFILES, "kontiki-clusterset", Value::Null).await.unwrap();
+    // Open watches are authorized again as the user who began them, so a later member `b` must be another user.
+    let binding: RoleBinding = hub.server.client().get("clusterset-b", "member").await.unwrap();
+    let subjects: Vec<String> = binding.subjects.unwrap().into_iter().map(|subject| subject.name).collect();
+    assert_eq!(subjects, [format!("system:bootstrap:{}", &b.credential().await[..6])]);
     admin::remove(hub.admin.client(), "b").await.unwrap();
     until(async || b.membership().await.is_none()).await;
     let profiles = async || call(&stolen, "list", PROFILES, "kontiki-clusterset", Value::Null).await;
