@@ -118,6 +118,17 @@ fn policies() -> Vec<Value> {
         },
         "validations": [check("false", "a member of the cluster set may not ask for certificates")],
     });
+    // With a member's label and a finalizer, a request would pass for a credential that cannot be revoked.
+    let is_unchanged = ["labels", "annotations", "finalizers", "ownerReferences"].map(|field| {
+        let (new, old) = (format!("object.metadata.{field}"), format!("oldObject.metadata.{field}"));
+        format!("(has({new}) ? has({old}) && {new} == {old} : !has({old}))")
+    });
+    let requests = json!({
+        "matchConstraints": {
+            "resourceRules": [{"apiGroups": [""], "apiVersions": ["*"], "resources": ["secrets"], "operations": ["UPDATE"]}],
+        },
+        "validations": [check(&is_unchanged.join(" && "), "a join token may change only the data of its request")],
+    });
     let is_member = format!(
         "has(request.userInfo.groups) && request.userInfo.groups.exists(g, g in ['{MEMBERS_GROUP}', '{TOKENS_GROUP}'])"
     );
@@ -126,6 +137,7 @@ fn policies() -> Vec<Value> {
         ("MutatingAdmissionPolicy", "kontiki-clusterset-managed-fields", managed_fields),
         ("ValidatingAdmissionPolicy", "kontiki-clusterset-metadata", metadata),
         ("ValidatingAdmissionPolicy", "kontiki-clusterset-certificates", certificates),
+        ("ValidatingAdmissionPolicy", "kontiki-clusterset-join-requests", requests),
     ] {
         spec["matchConditions"] = json!([{"name": "member", "expression": is_member}]);
         let mut binding = json!({"policyName": name});

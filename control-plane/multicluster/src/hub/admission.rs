@@ -13,7 +13,8 @@ use crate::{
 
 /// Addresses that no pod has. Whoever claimed them would be sent what the other members mean for their own machine or link, such as
 /// requests for a cloud's instance metadata.
-const RESERVED: [&str; 7] = ["0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/4", "::/8", "fe80::/10", "ff00::/8"];
+const RESERVED: [&str; 7] =
+    ["0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/4", "::/8", "fe80::/10", "ff00::/8"];
 
 /// Checks a request against the other members and the addresses of the hub's servers.
 pub(super) fn check(request: &Request, others: &[Cluster], hub: &[IpAddr]) -> Result<(), String> {

@@ -103,7 +103,8 @@ impl Controller {
 
     async fn decide(&self, id: &str, request: &Request) -> Result<Answer, Error> {
         let profiles = self.client.list::<ClusterProfile>(NAMESPACE, "").await?;
-        let (begun, others): (Vec<_>, Vec<_>) = profiles.iter().partition(|profile| token_id(profile) == Some(id));
+        let (begun, others): (Vec<_>, Vec<_>) =
+            profiles.iter().partition(|profile| token_id(profile) == Some(id));
         if begun.iter().any(|profile| refs::name(*profile) != request.name) {
             return Ok(Answer::Refuse("the token has admitted another cluster".to_owned()));
         }

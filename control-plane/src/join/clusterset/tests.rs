@@ -100,6 +100,7 @@ async fn call(remote: &Remote, verb: &str, resource: &str, path: &str, body: Val
         "list" => return remote.list(&target.scope, &ListOptions::default()).await.map(|_| Value::Null),
         "get" => remote.get(&target).await,
         "create" => remote.create(&target, body, &options).await,
+        "update" => remote.update(&target, body, &options).await,
         "patch" => remote.patch(&target, PatchType::Merge, body, &options).await,
         "delete" => remote.delete(&target, "{}".into(), &options).await,
         other => panic!("no verb {other}"),
@@ -225,7 +226,17 @@ async fn a_member_that_is_taken_over_gains_nothing() {
 
     // A join token can do no more than ask.
     let guest = hub.connect(&unused.bearer());
-    call(&guest, "get", "/v1/secrets", &request, Value::Null).await.unwrap();
+    let stored = call(&guest, "get", "/v1/secrets", &request, Value::Null).await.unwrap();
+    for (field, value) in [
+        ("labels", json!({"multicluster.kontiki.io/member": "b"})),
+        ("finalizers", json!(["example.com/stay"])),
+        ("ownerReferences", json!([])),
+    ] {
+        let mut changed = stored.clone();
+        changed["metadata"][field] = value;
+        let status = call(&guest, "update", "/v1/secrets", &request, changed).await.unwrap_err();
+        assert!(status.message.contains("only the data"), "{field}: {status}");
+    }
     for (resource, path) in [(PROFILES, "kontiki-clusterset"), (EXPORTS, ""), ("/v1/secrets", "kube-system")]
     {
         assert_eq!(
