@@ -60,6 +60,8 @@ async fn a_cluster_of_the_version_before_gets_nothing_new_until_it_is_finalized(
     // It has the addresses of the servers.
     written.retain(|name| name != "configmaps/cluster-info");
     assert_eq!(written, [""; 0]);
+    // It would keep the database open.
+    drop(objects);
     server.stop().await.unwrap();
 
     let builder = ControlPlane::builder().data_dir(directory.path());
