@@ -284,17 +284,25 @@ impl SpdyStreams {
         while !missing.is_empty() {
             let stream = connection.accept().await?;
             let kind = stream.header("streamtype").unwrap_or_default().to_string();
-            match streams.slot(&kind) {
-                Some(slot) if missing.contains(&kind.as_str()) => {
+            match streams.slot(&kind).zip(position(&missing, &kind)) {
+                Some((slot, index)) => {
                     stream.accept().await;
                     *slot = Some(stream);
-                    missing.retain(|other| *other != kind);
+                    missing.remove(index);
                 }
-                _ => stream.reset().await,
+                None => stream.reset().await,
             }
         }
         Some(streams)
     }
+}
+
+/// Which of the missing streams a new one stands for.
+///
+/// A client-go program that asks for a terminal without `StreamOptions.Tty` opens `stderr` instead of `resize`. That works with a
+/// kubelet, which only counts the streams.
+fn position(missing: &[&str], kind: &str) -> Option<usize> {
+    missing.iter().position(|other| *other == kind || (*other, kind) == ("resize", "stderr"))
 }
 
 /// Serves exec or attach over SPDY.
@@ -399,6 +407,15 @@ mod tests {
         assert_eq!(told(old, outcome(0)), None);
         let text = "command terminated with non-zero exit code: exit status 3";
         assert_eq!(told(old, outcome(3)), Some(Bytes::from_static(text.as_bytes())));
+    }
+
+    #[test]
+    fn a_client_of_a_terminal_may_open_stderr_instead_of_resize() {
+        let missing = |tty| Channels { tty, stdin: false, stdout: true, stderr: false }.spdy_streams();
+        assert_eq!(position(&missing(true), "stderr"), Some(2));
+        assert_eq!(position(&missing(true), "resize"), Some(2));
+        assert_eq!(position(&missing(true), "stdin"), None);
+        assert_eq!(position(&missing(false), "stderr"), None);
     }
 
     #[test]
