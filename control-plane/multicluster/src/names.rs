@@ -23,6 +23,9 @@ pub(crate) const MEMBER_LABEL: &str = "multicluster.kontiki.io/member";
 /// The label by which a member asks, on its Lease, to be removed.
 pub(crate) const LEAVING_LABEL: &str = "multicluster.kontiki.io/leaving";
 
+/// The annotation of a member's namespace at the hub that lists, with commas, the only namespaces from which it may export.
+pub(crate) const EXPORT_NAMESPACES: &str = "multicluster.kontiki.io/export-namespaces";
+
 /// The group of all members at the hub.
 pub(crate) const MEMBERS_GROUP: &str = "system:bootstrappers:kontiki:clusterset:members";
 

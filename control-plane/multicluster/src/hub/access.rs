@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::{
     HubResource, cluster_info,
     names::{
-        CLUSTER_CA, MEMBER, MEMBER_LABEL, MEMBERS_GROUP, NAMESPACE, TOKENS_GROUP, groups_of, namespace_of,
+        CLUSTER_CA, EXPORT_NAMESPACES, GROUP, MEMBER, MEMBER_LABEL, MEMBERS_GROUP, NAMESPACE, TOKENS_GROUP, groups_of, namespace_of,
     },
     request::credential_id,
 };
@@ -111,6 +111,19 @@ fn policies() -> Vec<Value> {
             ),
         ],
     });
+    // An export is called NAMESPACE.NAME. A member cannot write its Namespace, and can always withdraw an export.
+    let annotations = "namespaceObject.metadata.annotations";
+    let is_allowed = format!(
+        "!has({annotations}) || !('{EXPORT_NAMESPACES}' in {annotations}) || \
+         {annotations}['{EXPORT_NAMESPACES}'].split(',').exists(one, object.metadata.name.startsWith(one.trim() + '.'))"
+    );
+    let refusal = format!("the hub does not let this cluster export from this namespace: see {EXPORT_NAMESPACES}");
+    let exports = json!({
+        "matchConstraints": {
+            "resourceRules": [{"apiGroups": [GROUP], "apiVersions": ["*"], "resources": ["exportedservices"], "operations": ["CREATE", "UPDATE"]}],
+        },
+        "validations": [check(&is_allowed, &refusal)],
+    });
     // Guides to TLS bootstrapping let all of `system:bootstrappers` ask for the certificates of nodes.
     let certificates = json!({
         "matchConstraints": {
@@ -136,6 +149,7 @@ fn policies() -> Vec<Value> {
     for (kind, name, mut spec) in [
         ("MutatingAdmissionPolicy", "kontiki-clusterset-managed-fields", managed_fields),
         ("ValidatingAdmissionPolicy", "kontiki-clusterset-metadata", metadata),
+        ("ValidatingAdmissionPolicy", "kontiki-clusterset-exports", exports),
         ("ValidatingAdmissionPolicy", "kontiki-clusterset-certificates", certificates),
         ("ValidatingAdmissionPolicy", "kontiki-clusterset-join-requests", requests),
     ] {

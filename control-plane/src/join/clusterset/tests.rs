@@ -246,3 +246,29 @@ async fn a_member_that_is_taken_over_gains_nothing() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_hub_limits_what_a_member_exports_and_stores() {
+    let (hub, b) = (Cluster::hub().await, Cluster::start("10.202.0.0/16").await);
+    b.join("b", &hub, hub.token().await).await.unwrap();
+    let hostile = hub.connect(&b.credential().await);
+    let export = async |name: &str| {
+        call(&hostile, "create", EXPORTS, "clusterset-b", json!({"metadata": {"name": name}})).await
+    };
+    let is_refused = async |name: &str| {
+        export(name).await.is_err_and(|status| status.message.contains("export from this namespace"))
+    };
+    let allow = async |list: &str| {
+        let patch = json!({"metadata": {"annotations": {"multicluster.kontiki.io/export-namespaces": list}}});
+        hub.server.client().merge::<Namespace>("", "clusterset-b", &patch).await.unwrap();
+    };
+    until(async || export("bank.web").await.is_ok()).await;
+
+    allow("shop, db").await;
+    until(async || is_refused("bank.web").await).await;
+    assert!(is_refused("shopping.web").await && is_refused("bank.shop").await);
+    export("shop.web").await.unwrap();
+    export("db.main").await.unwrap();
+    allow("").await;
+    until(async || is_refused("shop.web").await).await;
+}
