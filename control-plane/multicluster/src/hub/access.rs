@@ -88,26 +88,34 @@ pub(crate) fn of_member(name: &str, token_id: &str, resources: &[HubResource]) -
 
 fn policies() -> Vec<Value> {
     let check = |expression: &str, message: &str| json!({"expression": expression, "message": message, "reason": "Forbidden"});
-    let in_member_namespaces = json!({
-        "namespaceSelector": {"matchExpressions": [{"key": MEMBER_LABEL, "operator": "Exists"}]},
-        "resourceRules": [{"apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"], "operations": ["CREATE", "UPDATE"], "scope": "Namespaced"}],
-    });
-    // No schema bounds them, so a member could fill the hub's store with them.
+    let in_member_namespaces = |resources: &str| {
+        json!({
+            "namespaceSelector": {"matchExpressions": [{"key": MEMBER_LABEL, "operator": "Exists"}]},
+            "resourceRules": [{"apiGroups": ["*"], "apiVersions": ["*"], "resources": [resources], "operations": ["CREATE", "UPDATE"], "scope": "Namespaced"}],
+        })
+    };
+    // No schema bounds them, so a member could fill the hub's store with them. They are the only metadata that a write of a
+    // custom resource's status can set.
     let removal = "has(object.metadata.managedFields) ? [JSONPatch{op: 'remove', path: '/metadata/managedFields'}] : []";
     let managed_fields = json!({
-        "matchConstraints": in_member_namespaces,
+        "matchConstraints": in_member_namespaces("*/*"),
         "reinvocationPolicy": "Never",
         "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": removal}}],
     });
     // A finalizer would keep a removed member's namespace, and an owner reference involves the hub's garbage collector.
     let metadata = json!({
-        "matchConstraints": in_member_namespaces,
+        "matchConstraints": in_member_namespaces("*"),
         "validations": [
             check("!has(object.metadata.finalizers) && !has(object.metadata.ownerReferences)", "a member may set no finalizers or owners"),
             check("!has(object.metadata.labels) || size(object.metadata.labels) <= 16", "a member may set at most 16 labels"),
             check(
                 "!has(object.metadata.annotations) || request.resource.resource == 'leases' && size(object.metadata.annotations) <= 8",
                 "a member may set no annotations",
+            ),
+            // Nothing bounds their length.
+            check(
+                "request.resource.resource != 'leases' || !has(object.spec) || !has(object.spec.holderIdentity) && !has(object.spec.preferredHolder)",
+                "a member may set no holder of its Lease",
             ),
         ],
     });

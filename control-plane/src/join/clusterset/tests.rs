@@ -271,4 +271,21 @@ async fn the_hub_limits_what_a_member_exports_and_stores() {
     export("db.main").await.unwrap();
     allow("").await;
     until(async || is_refused("shop.web").await).await;
+
+    let holder = json!({"spec": {"holderIdentity": "x"}});
+    let status = call(&hostile, "patch", LEASES, "clusterset-b/member", holder).await.unwrap_err();
+    assert!(status.message.contains("no holder"), "{status}");
+
+    // The hub deletes a Work without a Placement, but for the finalizer.
+    let works = GroupVersionResource::new("multicluster.kontiki.io", "v1alpha1", "works");
+    let work = json!({"metadata": {"name": "shop.web", "finalizers": ["example.com/stay"]}, "spec": {}});
+    let (client, target) = (hub.server.client(), Target::new(works, "clusterset-b", ""));
+    client.objects().create(&target, work.to_string().into(), &WriteOptions::default()).await.unwrap();
+    let entry = json!({
+        "manager": "stuffed", "operation": "Update", "apiVersion": "multicluster.kontiki.io/v1alpha1",
+        "fieldsType": "FieldsV1", "fieldsV1": {"f:ballast": {}},
+    });
+    let patch = json!({"metadata": {"managedFields": [entry]}, "status": {"message": "written"}});
+    let stored = call(&hostile, "patch", WORKS, "clusterset-b/shop.web/status", patch).await.unwrap();
+    assert!(stored["status"]["message"] == "written" && !stored.to_string().contains("ballast"), "{stored}");
 }
