@@ -80,6 +80,19 @@ pub(super) fn check(request: &Request, others: &[Cluster], hub: &[IpAddr]) -> Re
     }
 }
 
+/// Checks a request against the addresses of the members' nodes, by member. Third clusters would send what is for those to the new one.
+pub(super) fn check_nodes(request: &Request, nodes: &[(String, IpAddr)]) -> Result<(), String> {
+    let is_claimed =
+        |address: IpAddr| request.pod_cidrs.iter().any(|cidr| cidr.contains(&address.to_canonical()));
+    match nodes.iter().find(|(_, address)| is_claimed(*address)) {
+        Some((member, address)) => Err(format!(
+            "the pod CIDR contains the address {address} of a node of the member {member}. \
+             A cluster's CIDRs cannot be changed: create it again with another --cluster-cidr"
+        )),
+        None => Ok(()),
+    }
+}
+
 fn overlap(one: IpNet, other: IpNet) -> bool {
     one.contains(&other) || other.contains(&one)
 }
@@ -110,6 +123,16 @@ mod tests {
     #[test]
     fn service_cidrs_may_be_equal() {
         assert_eq!(verdict("b", "10.2.0.0/16", "10.96.0.0/16", MEMBERS_MAX - 1), "");
+    }
+
+    #[test]
+    fn a_pod_cidr_may_not_contain_a_node() {
+        let (pod_cidrs, service_cidrs) = ("10.2.0.0/16".parse().unwrap(), "10.96.0.0/16".parse().unwrap());
+        let request = Request { name: "c".to_owned(), pod_cidrs, service_cidrs, secret: String::new() };
+        for (address, is_refused) in [("10.2.0.7", true), ("::ffff:10.2.0.7", true), ("10.3.0.7", false)] {
+            let said = check_nodes(&request, &[("b".to_owned(), address.parse().unwrap())]);
+            assert_eq!(said.is_err_and(|why| why.contains("the member b")), is_refused, "{address}");
+        }
     }
 
     #[test]

@@ -17,7 +17,7 @@ use k8s_openapi::api::{
 use serde_json::json;
 use tracing::info;
 
-use super::{access, admission, label};
+use super::{access, admission, label, nodes};
 use crate::{
     Cluster, ClusterProfile, HubResource,
     cluster_info::ClusterInfo,
@@ -124,6 +124,9 @@ impl Controller {
         }
         if !begun.is_empty() {
             return Ok(Answer::Admit);
+        }
+        if let Err(why) = admission::check_nodes(request, &nodes::addresses(&self.client, &others).await?) {
+            return Ok(Answer::Refuse(why));
         }
         let credential = format!("{SECRET_PREFIX}{}", request::credential_id(id));
         if self.client.find::<Secret>(bootstrap_token::NAMESPACE, &credential).await?.is_some() {

@@ -6,6 +6,7 @@ pub(crate) mod access;
 mod admission;
 mod health;
 mod members;
+mod nodes;
 mod status;
 
 use async_trait::async_trait;
@@ -45,6 +46,7 @@ impl Plugin for Members {
             .read::<Namespace>()
             .write::<Namespace>()
             .read::<Lease>()
+            .read::<crate::network::ClusterNetwork>()
             .allow_named(&apply, "coordination.k8s.io", &["leases"], &[MEMBER])
             .allow_named(&apply, "", &["resourcequotas"], &[MEMBER])
             .allow_named(&apply, rbac, &["rolebindings"], &[MEMBER])
