@@ -8,7 +8,7 @@ use kontiki::{
     multicluster::admin,
 };
 
-use crate::location::Location;
+use crate::{location::Location, logs::harmless};
 
 /// How long the token that `init` prints can be used.
 const TOKEN_TTL: &str = "1h";
@@ -70,7 +70,9 @@ fn parse_ttl(text: &str) -> Result<SignedDuration, String> {
 impl Clusterset {
     pub fn run(self) -> anyhow::Result<()> {
         let (dir, port) = self.location.find()?;
-        program::block_on(async { self.command.run(&Administrator::of(&dir, port)?).await })?
+        let outcome = program::block_on(async { self.command.run(&Administrator::of(&dir, port)?).await })?;
+        // An error may have the words of the hub, which is another cluster.
+        outcome.map_err(|error| anyhow::Error::msg(harmless(&format!("{error:#}"))))
     }
 }
 
@@ -93,7 +95,7 @@ impl Command {
             Self::Leave => {
                 let untold = admin::leave(cluster.client()).await?;
                 println!("this cluster has left the set");
-                if let Some(why) = untold {
+                if let Some(why) = untold.as_deref().map(harmless) {
                     eprintln!(
                         "The hub was not told: {why}. If it still lists this cluster, run `kontiki clusterset remove` there."
                     );
@@ -113,11 +115,12 @@ impl Command {
 
 fn show(status: &admin::Status) {
     let admin::Status { name, hub, is_leaving, hub_failure, members } = status;
+    let hub = harmless(hub);
     println!(
         "This cluster is {name}{}; the hub is {hub}.",
         if *is_leaving { ", and is leaving" } else { "" }
     );
-    if let Some(why) = hub_failure {
+    if let Some(why) = hub_failure.as_deref().map(harmless) {
         println!("The hub cannot be used: {why}. This is what it said last.");
     }
     let width = members.iter().map(|member| member.name.len()).fold(4, usize::max) + 3;

@@ -177,7 +177,7 @@ fn singular(name: &str) -> String {
 }
 
 /// Writes what would command a terminal, or turn the text around, as JSON escapes it: pods and nodes say what they like.
-fn harmless(text: &str) -> String {
+pub fn harmless(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for letter in text.chars() {
         let turns = matches!(letter, '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}');
