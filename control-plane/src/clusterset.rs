@@ -72,12 +72,17 @@ impl multicluster::Server for Server {
     }
 }
 
-/// Shows the plugins that run now at `/healthz/plugins`.
+/// Shows the plugins that run now at `/metrics` and `/healthz/plugins`.
 #[derive(Default)]
 struct Health(Mutex<Monitor>);
 
 impl apiserver::Report for Health {
-    fn metrics(&self, _text: &mut String) {}
+    fn metrics(&self, text: &mut String) {
+        let mut all = String::new();
+        self.0.lock().write_metrics(&mut all);
+        // The server's other plugins have written the families `kontiki_plugin_*`, and a page may have each only once.
+        text.extend(all.split_inclusive('\n').filter(|line| !line.contains("kontiki_plugin_")));
+    }
 
     fn health(&self) -> Vec<(String, Result<(), String>)> {
         self.0.lock().health()

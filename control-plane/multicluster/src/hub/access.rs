@@ -5,7 +5,8 @@ use serde_json::{Value, json};
 use crate::{
     HubResource, cluster_info,
     names::{
-        CLUSTER_CA, EXPORT_NAMESPACES, GROUP, MEMBER, MEMBER_LABEL, MEMBERS_GROUP, NAMESPACE, TOKENS_GROUP, groups_of, namespace_of,
+        CLUSTER_CA, EXPORT_NAMESPACES, GROUP, MEMBER, MEMBER_LABEL, MEMBERS_GROUP, NAMESPACE, TOKENS_GROUP,
+        groups_of, namespace_of,
     },
     request::credential_id,
 };
@@ -125,7 +126,8 @@ fn policies() -> Vec<Value> {
         "!has({annotations}) || !('{EXPORT_NAMESPACES}' in {annotations}) || \
          {annotations}['{EXPORT_NAMESPACES}'].split(',').exists(one, object.metadata.name.startsWith(one.trim() + '.'))"
     );
-    let refusal = format!("the hub does not let this cluster export from this namespace: see {EXPORT_NAMESPACES}");
+    let refusal =
+        format!("the hub does not let this cluster export from this namespace: see {EXPORT_NAMESPACES}");
     let exports = json!({
         "matchConstraints": {
             "resourceRules": [{"apiGroups": [GROUP], "apiVersions": ["*"], "resources": ["exportedservices"], "operations": ["CREATE", "UPDATE"]}],

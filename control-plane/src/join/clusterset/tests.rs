@@ -289,3 +289,14 @@ async fn the_hub_limits_what_a_member_exports_and_stores() {
     let stored = call(&hostile, "patch", WORKS, "clusterset-b/shop.web/status", patch).await.unwrap();
     assert!(stored["status"]["message"] == "written" && !stored.to_string().contains("ballast"), "{stored}");
 }
+
+#[cfg(feature = "kube")]
+#[tokio::test(flavor = "multi_thread")]
+async fn the_metrics_of_the_parts_are_served() {
+    let hub = Cluster::hub().await;
+    let client = hub.server.kube_client();
+    let page =
+        async || client.request_text(http::Request::get("/metrics").body(Vec::new()).unwrap()).await.unwrap();
+    until(async || page().await.contains("clusterset_placement_hub_failovers_total 0")).await;
+    assert_eq!(page().await.matches("# TYPE kontiki_plugin_running ").count(), 1);
+}
