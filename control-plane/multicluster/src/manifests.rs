@@ -44,15 +44,9 @@ async fn apply_one(client: &Client, object: &Value) -> Result<Value, Status> {
     let served = served.ok_or_else(|| Status::unavailable("the kind is not served"))?;
     let resource = GroupVersionResource::new(group, version, &served.resource.resource);
     let target = Target::new(resource, api::meta::namespace(object), api::meta::name(object));
-    let apply = || {
-        let patch = PatchType::Apply { force: true };
-        client.objects().patch(&target, patch, object.to_string().into(), client.write_options())
-    };
-    let mut body = match apply().await {
-        // A command and the servers apply the same objects at the same time.
-        Err(status) if status.is(api::Reason::AlreadyExists) => apply().await?,
-        applied => applied?,
-    };
+    let patch = PatchType::Apply { force: true };
+    let mut body =
+        client.objects().patch(&target, patch, object.to_string().into(), client.write_options()).await?;
     let deadline = tokio::time::Instant::now() + limits::STEP_TIMEOUT;
     loop {
         let stored: Value = serde_json::from_slice(&body).map_err(Status::internal)?;

@@ -111,6 +111,8 @@ pub const NAMESPACE_PODS_CHECKED_MAX: usize = 3_000;
 /// Attempts of a write whose caller gave no resource version, before it answers 409. Upstream's patch has 5;
 /// conflicts here are found without a round trip, so more are affordable.
 pub const WRITE_ATTEMPTS_MAX: usize = 16;
+/// Attempts of an apply or a PUT that may create. A third is needed only if the object is also deleted meanwhile.
+pub const CREATE_ON_UPDATE_ATTEMPTS_MAX: usize = 4;
 /// Leases from which on the heartbeats of nodes are written together. With fewer, a tick would seldom have two.
 pub const HEARTBEAT_LEASES_MIN: usize = 500;
 /// The longest that such a heartbeat waits for others. With 5,000 nodes twenty share a commit.

@@ -24,6 +24,7 @@ use crate::{
     catalog::{Schema, conversion, decode},
     clock,
     contract::{Caller, FieldValidation, PatchBody, WriteOptions, Written},
+    limits,
     tree::{copy, take},
 };
 
@@ -61,20 +62,24 @@ pub(crate) async fn patch(
     }
     let modify = Modify { core, caller, row: &row, target, options, facet };
     let reads_managed_fields = matches!(body, PatchBody::Json(_) | PatchBody::Apply { .. });
-    let written = modify.run_reading(reads_managed_fields, |old| patcher.change(old, &body)).await?;
-    if let Some(written) = written {
-        return Ok(written);
+    for _ in 0..limits::CREATE_ON_UPDATE_ATTEMPTS_MAX {
+        let written = modify.run_reading(reads_managed_fields, |old| patcher.change(old, &body)).await?;
+        if let Some(written) = written {
+            return Ok(written);
+        }
+        let (PatchBody::Apply { object, force }, Facet::Main) = (&body, facet) else {
+            return Err(Status::not_found(&row.group_resource(), &target.name));
+        };
+        let mut object = patcher.applied(None, object, *force)?;
+        decode::check(&patcher.kind, patcher.schema.as_ref(), &mut object, FieldValidation::Ignore)?;
+        decode::to_stored(&row, &mut object);
+        match create_object(core, caller, &row, target, object, Vec::new(), options, true).await {
+            // Somebody was faster, so this is an update of their object.
+            Err(status) if status.is(Reason::AlreadyExists) => {}
+            created => return created,
+        }
     }
-    let PatchBody::Apply { object, force } = &body else {
-        return Err(Status::not_found(&row.group_resource(), &target.name));
-    };
-    if facet != Facet::Main {
-        return Err(Status::not_found(&row.group_resource(), &target.name));
-    }
-    let mut object = patcher.applied(None, object, *force)?;
-    decode::check(&patcher.kind, patcher.schema.as_ref(), &mut object, FieldValidation::Ignore)?;
-    decode::to_stored(&row, &mut object);
-    create_object(core, caller, &row, target, object, Vec::new(), options, true).await
+    Err(Status::modified(&row.group_resource(), &target.name))
 }
 
 /// 422 for a patch that makes something of another type, or with unknown fields. `shown` is the patch or what it made.

@@ -1,6 +1,6 @@
 //! Update: PUT of an object or of a subresource.
 
-use api::{Status, meta, objects::Target, status::Cause};
+use api::{Reason, Status, meta, objects::Target, status::Cause};
 use serde_json::Value;
 
 use super::{
@@ -14,6 +14,7 @@ use super::{
 use crate::{
     catalog::decode,
     contract::{Caller, WriteOptions, Written},
+    limits,
 };
 
 /// See [`crate::Registry::update`].
@@ -48,15 +49,21 @@ pub(crate) async fn update(
         let object = facet.merge(&row, old, body.clone())?;
         Ok(Proposal { object, warnings: warnings.clone(), applied: false })
     };
-    if let Some(written) = modify.run(change).await? {
-        return Ok(written);
+    for _ in 0..limits::CREATE_ON_UPDATE_ATTEMPTS_MAX {
+        if let Some(written) = modify.run(change).await? {
+            return Ok(written);
+        }
+        if facet != Facet::Main || !row.strategy.create_on_update() || !meta::uid(&body).is_empty() {
+            return Err(Status::not_found(&row.group_resource(), &target.name));
+        }
+        if !unconditional {
+            break;
+        }
+        match create_object(core, caller, &row, target, body.clone(), warnings.clone(), options, false).await {
+            // Somebody was faster, so this is an update of their object.
+            Err(status) if status.is(Reason::AlreadyExists) => {}
+            created => return created,
+        }
     }
-    let missing = || Status::not_found(&row.group_resource(), &target.name);
-    if facet != Facet::Main || !row.strategy.create_on_update() || !meta::uid(&body).is_empty() {
-        return Err(missing());
-    }
-    if !unconditional {
-        return Err(Status::modified(&row.group_resource(), &target.name));
-    }
-    create_object(core, caller, &row, target, body, warnings, options, false).await
+    Err(Status::modified(&row.group_resource(), &target.name))
 }

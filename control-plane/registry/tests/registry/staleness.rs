@@ -48,6 +48,8 @@ impl Kv for Link {
         if self.held.borrow().puts && txn.success.iter().any(|op| matches!(op, Op::Put { .. })) {
             return Err(Error::NoSpace("the disk is full".into()));
         }
+        // As over a network, other requests go on meanwhile.
+        tokio::task::yield_now().await;
         self.kv.txn(txn).await
     }
 
@@ -230,4 +232,31 @@ async fn a_store_without_space_still_deletes() {
     assert!(server.patch(&world.caller, &target, patch, &strict).await.is_err_and(|why| why.code == 503));
     server.delete(&world.caller, &target, json!(null), &strict).await.unwrap();
     assert_eq!(server.get(&target, "").await.unwrap_err().code, 404);
+}
+
+#[tokio::test]
+async fn an_apply_or_a_put_that_loses_the_race_to_create_is_an_update() {
+    let world = world().await;
+    let (server, _hold) = second(&world).await;
+    let (server, caller) = (&server, &world.caller);
+
+    let apply = |manager: &'static str| async move {
+        let object =
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {manager: "v"}});
+        let options = registry::WriteOptions { field_manager: manager.into(), ..World::strict() };
+        let patch = PatchBody::Apply { object, force: false };
+        server.patch(caller, &at("configmaps", "a"), patch, &options).await.unwrap().created
+    };
+    let created = tokio::join!(apply("one"), apply("two"));
+    assert_ne!(created.0, created.1);
+    assert_eq!(world.get("configmaps", "a").await.unwrap()["data"], json!({"one": "v", "two": "v"}));
+
+    let put = |writer: &'static str| async move {
+        let object = json!({"metadata": {"name": "e", "labels": {"writer": writer}}});
+        server.update(caller, &at("endpoints", "e"), object, &World::strict()).await.unwrap().created
+    };
+    let created = tokio::join!(put("one"), put("two"));
+    assert_ne!(created.0, created.1);
+    let loser = if created.0 { "two" } else { "one" };
+    assert_eq!(world.get("endpoints", "e").await.unwrap()["metadata"]["labels"]["writer"], loser);
 }
