@@ -49,6 +49,7 @@ mod authn;
 mod authz;
 mod connect;
 mod context;
+mod credentials;
 mod deadline;
 mod dialer;
 mod discovery;

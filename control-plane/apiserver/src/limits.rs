@@ -319,8 +319,8 @@ pub const AGGREGATED_WATCH_LIFETIME: Duration = Duration::from_secs(600);
 /// Bytes of a reflection request, which holds one name.
 pub const GRPC_REFLECTION_BYTES_MAX: usize = 4096;
 
-/// Time between checks that the token of an open gRPC watch is still valid. Unlike a REST watch, it has no timeout.
-pub const GRPC_REAUTHENTICATION_PERIOD: Duration = Duration::from_secs(60);
+/// Time between checks that the token of an open watch is still valid.
+pub const REAUTHENTICATION_PERIOD: Duration = Duration::from_secs(60);
 
 /// Bytes of what an extension server answers to a plugin: the metrics of ten thousand pods.
 pub const EXTENSION_ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;

@@ -17,7 +17,7 @@ use std::{convert::Infallible, sync::Arc};
 
 use api::Status;
 use bytes::Bytes;
-use http::{HeaderMap, Request};
+use http::Request;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use prometheus_client::metrics::gauge::Gauge;
@@ -29,9 +29,10 @@ use tracing::Instrument as _;
 use crate::{
     aggregation::{self, Aggregator, Elsewhere},
     audit,
-    authn::{Authenticator, Identity, Peer, unauthorized},
-    authz::{Authorizer, impersonate},
+    authn::{Authenticator, Identity},
+    authz::Authorizer,
     connect,
+    credentials::Credentials,
     deadline::Timed,
     filters::{self, Filters},
     inflight::{self, Inflight},
@@ -75,30 +76,11 @@ pub struct Sent {
     /// What the request says of itself.
     pub origin: audit::Origin,
     /// Set for a stream that may outlast its token or its right to impersonate.
-    pub credentials: Option<Box<Credentials>>,
+    pub credentials: Option<Arc<Credentials>>,
 }
 
-/// What a stream of watches was authenticated with.
-pub struct Credentials {
-    peer: Peer,
-    headers: HeaderMap,
-}
-
-impl Credentials {
-    /// Keeps them if they must be checked again. A revoked client certificate closes its connection instead.
-    pub fn of(peer: &Peer, request: &Request<Incoming>) -> Option<Box<Self>> {
-        let headers = request.headers();
-        let may_lapse = || {
-            matches!(peer, Peer::Unknown)
-                || headers.contains_key(http::header::AUTHORIZATION)
-                || impersonate::is_asked(headers)
-        };
-        (is_watch(request) && may_lapse())
-            .then(|| Box::new(Self { peer: peer.clone(), headers: headers.clone() }))
-    }
-}
-
-fn is_watch(request: &Request<Incoming>) -> bool {
+/// Whether a call opens a stream of watches.
+pub fn is_watch(request: &Request<Incoming>) -> bool {
     request.uri().path().ends_with("/Watch")
 }
 
@@ -157,17 +139,6 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Checks again that the credentials of a stream name the same user.
-    async fn reauthenticate(&self) -> Result<(), Status> {
-        let Some(credentials) = &self.sent.credentials else { return Ok(()) };
-        let sender =
-            self.handler.authenticator.authenticate(&credentials.peer, None, &credentials.headers).await?;
-        if sender != *self.sent.sender.as_ref().unwrap_or(&self.who) {
-            return Err(unauthorized());
-        }
-        impersonate::apply(&self.handler.authorizer, sender, &credentials.headers).await.map(drop)
-    }
-
     /// Finds the aggregated API server of an action, or makes sure that this one serves it.
     async fn route(&self, what: &Attributes) -> Result<Option<Elsewhere>, Status> {
         if pod_addresses::is_asked(what) {
@@ -213,8 +184,9 @@ impl Call {
         action: impl FnOnce(Option<Elsewhere>) -> F,
     ) -> Result<(T, Option<audit::Open>), Status> {
         let entry = self.begin(what).await;
-        if self.sent.credentials.is_some()
-            && let Err(status) = Box::pin(self.reauthenticate()).await
+        if let Some(credentials) = &self.sent.credentials
+            && let Err(status) =
+                Box::pin(credentials.check(&self.handler.authenticator, &self.handler.authorizer)).await
         {
             return self.ended(entry, what, Err(status));
         }

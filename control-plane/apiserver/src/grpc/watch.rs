@@ -236,8 +236,10 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
     let ((source, slot), record) = call.begin_lasting(&what, watch).await?;
     drop(turn);
     let held = (record.map(Box::new), Counted::new(call.handler.watches.clone()), slot);
-    let lapsed = match call.sent.credentials {
-        Some(_) => credentials_lapsed(Arc::clone(&call)).boxed(),
+    let lapsed = match call.sent.credentials.clone() {
+        Some(credentials) => {
+            credentials.lapsed(call.handler.authenticator.clone(), call.handler.authorizer.clone()).boxed()
+        }
         None => std::future::pending().boxed(),
     };
     let end = async move {
@@ -250,16 +252,6 @@ async fn open(call: Arc<Call>, start: wire::WatchStart, stop: CancellationToken)
         status
     };
     Ok(Open { source, end: end.boxed() })
-}
-
-/// Completes when the token of the stream has expired or was revoked.
-async fn credentials_lapsed(call: Arc<Call>) -> Status {
-    loop {
-        tokio::time::sleep(limits::GRPC_REAUTHENTICATION_PERIOD).await;
-        if let Err(status) = Box::pin(call.reauthenticate()).await {
-            return status;
-        }
-    }
 }
 
 /// Paces a watch of a node that resumes from before this server's start. Others do not wait.

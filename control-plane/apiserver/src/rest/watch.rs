@@ -4,12 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use api::{GroupVersionKind, Status, protobuf};
 use bytes::{BufMut, Bytes, BytesMut};
-use futures::{FutureExt as _, Stream, StreamExt, stream};
+use futures::{FutureExt as _, Stream, StreamExt, future::OptionFuture, stream};
 use http::Request;
 use hyper::body::Incoming;
 use registry::{Event, EventKind, ListOptions, Resource, WatchStream};
 use serde_json::json;
 use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     Handler, cbor,
@@ -22,6 +23,7 @@ use crate::{
     authn::Identity,
     authz::Authorizer,
     context::Context,
+    credentials::Credentials,
     limits,
     reply::{self, BoxError, Response},
     request::Attributes,
@@ -55,11 +57,19 @@ pub async fn watch(
     let events = context.registry.watch(&context.what.scope(), &options).await?;
     let gauge = Counted::new(handler.watches.clone());
     let closing = context.lifecycle.closing.clone();
+    let lapsed = request.extensions().get::<Arc<Credentials>>().cloned().map(|credentials| {
+        // In a task of its own, since the stream is polled only while the client reads: one that had stopped reading
+        // would get all that was queued since it lost its token, while the check is under way.
+        let lapsed = credentials.lapsed(handler.authenticator.clone(), handler.authorizer.clone());
+        AbortOnDropHandle::new(tokio::spawn(lapsed))
+    });
+    // Every end is plain, without an error event: client-go then resumes with its newest token, and does not list again.
     let end = only_when_woken(async move {
         tokio::select! {
             () = tokio::time::sleep(lifetime) => {}
             () = closing.cancelled() => {}
             () = review.refused() => {}
+            Some(_) = OptionFuture::from(lapsed) => {}
         }
         drop((gauge, slot));
     });

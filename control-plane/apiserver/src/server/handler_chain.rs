@@ -32,6 +32,7 @@ use crate::{
     authz::{Authorizer, chain, impersonate},
     connect::node::NodeClient,
     context::Context,
+    credentials::Credentials,
     dialer::{self, Dialer},
     discovery,
     endpoint::{Lasting, Services},
@@ -221,13 +222,14 @@ impl HandlerChain {
             },
         };
         let who = acting.as_ref().unwrap_or(&sender);
+        let is_watch = if is_grpc { grpc::is_watch(&request) } else { what.verb == "watch" };
+        let credentials = if is_watch { Credentials::of(&from.peer, &headers, &sender) } else { None };
         if is_grpc {
             if who.is_anonymous() {
                 return refused(&sender, &unauthorized());
             }
             let who = who.clone();
             let sender = acting.is_some().then_some(sender);
-            let credentials = grpc::Credentials::of(&from.peer, &request);
             return grpc::serve(&self.grpc, who, grpc::Sent { sender, origin, credentials }, request).await;
         }
         if !is_path {
@@ -243,6 +245,9 @@ impl HandlerChain {
             && let Some(credential) = frontend::credential(from, &headers)
         {
             request.extensions_mut().insert(credential);
+        }
+        if let Some(credentials) = credentials {
+            request.extensions_mut().insert(credentials);
         }
         let (mut who, remote) = (who.clone(), from.remote.map(|remote| remote.ip()));
         if what.resource == "certificatesigningrequests" && who.node().is_some() {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use http::Method;
+use http_body_util::BodyExt as _;
 use kontiki_apiserver::{Options, key_service};
 use registry::encryption::{Encryption, new_configuration};
 use serde_json::json;
@@ -56,6 +57,52 @@ async fn the_removal_of_a_node_ends_the_tokens_of_its_pods_and_is_for_administra
     assert_eq!(ann.delete(&format!("{records}/n1")).await.code, 403);
     assert_eq!(admin.delete(&format!("{records}/n1")).await.code, 200);
     wait_for("the token to count again", || async { code().await == 200 }).await;
+}
+
+#[tokio::test]
+async fn a_watch_ends_plainly_when_its_token_no_longer_counts_and_others_go_on() {
+    const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let named =
+        |kind: &str, name: &str| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}});
+    // The right is the group's, so it outlasts the account.
+    let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "bots"},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "Group", "name": "system:serviceaccounts"}]});
+    assert_eq!(
+        admin.post("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding).await.code,
+        201
+    );
+    let code = async |bearer: &str| {
+        cluster.without_certificate().await.with("authorization", bearer).get(SECRETS).await.code
+    };
+    let mut watch_as = async |name: &str| {
+        assert_eq!(admin.post(ACCOUNTS, &named("ServiceAccount", name)).await.code, 201);
+        let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
+        let issued = admin.post(&format!("{ACCOUNTS}/{name}/token"), &request).await.json();
+        let bearer = format!("Bearer {}", issued["status"]["token"].as_str().unwrap());
+        wait_for("the right to watch", || async { code(&bearer).await == 200 }).await;
+        let mut client = cluster.without_certificate().await.with("authorization", &bearer);
+        let path = format!("{SECRETS}?watch=true&timeoutSeconds=3600");
+        let response = client.open(Method::GET, &path, "", "").await;
+        assert_eq!(response.status(), 200);
+        (client, bearer, response.into_body())
+    };
+    let (_first, bearer, ended) = watch_as("gone").await;
+    let (_second, _, mut open) = watch_as("kept").await;
+
+    assert_eq!(admin.delete(&format!("{ACCOUNTS}/gone")).await.code, 200);
+    wait_for("the token to end", || async { code(&bearer).await == 401 }).await;
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(61)).await;
+    tokio::time::resume();
+    let rest = tokio::time::timeout(DEADLINE, ended.collect()).await.expect("the watch ends").unwrap();
+    assert_eq!(rest.to_bytes(), "", "there is no error event");
+
+    assert_eq!(cluster.admin().await.post(SECRETS, &named("Secret", "later")).await.code, 201);
+    let frame = tokio::time::timeout(DEADLINE, open.frame()).await.unwrap().expect("still open").unwrap();
+    assert!(frame.into_data().unwrap().starts_with(br#"{"type":"ADDED""#));
 }
 
 #[tokio::test]

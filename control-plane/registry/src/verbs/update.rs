@@ -59,7 +59,8 @@ pub(crate) async fn update(
         if !unconditional {
             break;
         }
-        match create_object(core, caller, &row, target, body.clone(), warnings.clone(), options, false).await {
+        match create_object(core, caller, &row, target, body.clone(), warnings.clone(), options, false).await
+        {
             // Somebody was faster, so this is an update of their object.
             Err(status) if status.is(Reason::AlreadyExists) => {}
             created => return created,

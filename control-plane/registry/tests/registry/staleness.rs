@@ -241,8 +241,7 @@ async fn an_apply_or_a_put_that_loses_the_race_to_create_is_an_update() {
     let (server, caller) = (&server, &world.caller);
 
     let apply = |manager: &'static str| async move {
-        let object =
-            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {manager: "v"}});
+        let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {manager: "v"}});
         let options = registry::WriteOptions { field_manager: manager.into(), ..World::strict() };
         let patch = PatchBody::Apply { object, force: false };
         server.patch(caller, &at("configmaps", "a"), patch, &options).await.unwrap().created
