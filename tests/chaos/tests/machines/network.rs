@@ -52,14 +52,14 @@ impl Network {
             if delay.is_zero() {
                 network.ip(
                     DESK,
-                    &format!("link add {name} type veth peer name eth0 netns {}", namespace(name)),
+                    &format!("link add name {name} type veth peer name eth0 netns {}", namespace(name)),
                 )?;
             } else {
                 network
                     .cables
                     .push(Cable::new([(&namespace(DESK), name), (&namespace(name), "eth0")], delay)?);
             }
-            network.ip(DESK, &format!("link set {name} master switch up"))?;
+            network.ip(DESK, &format!("link set dev {name} master switch up"))?;
             network.ip(name, &format!("addr add 192.0.2.{host}/24 dev eth0"))?;
             network.ip(name, "link set eth0 up")?;
             network.ip(name, "route add default via 192.0.2.250")?;
@@ -80,7 +80,7 @@ impl Network {
 
     /// Pulls the cable of a machine, or plugs it in again.
     pub fn plug(&self, machine: &str, is_in: bool) -> anyhow::Result<()> {
-        self.ip(DESK, &format!("link set {machine} {}", if is_in { "up" } else { "down" })).map(drop)
+        self.ip(DESK, &format!("link set dev {machine} {}", if is_in { "up" } else { "down" })).map(drop)
     }
 
     /// A file or directory of the test; that with the name of a machine is its data directory.
