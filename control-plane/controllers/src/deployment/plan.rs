@@ -255,3 +255,31 @@ impl<'a> Draft<'a> {
         Plan { actions, status, recheck }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_share_of_the_hub_is_at_most_what_the_spec_asks_for() {
+        // The annotation, `spec.replicas`, and the size of the new ReplicaSet.
+        let rows = [("2", 6, 2), ("0", 6, 0), ("7", 6, 6), ("1000", 0, 0), ("-1", 6, 6), ("many", 6, 6)];
+        for (share, replicas, expected) in rows {
+            let labels = json!({"app": "web"});
+            let deployment: Deployment = serde_json::from_value(json!({
+                "metadata": {"namespace": "ns", "name": "web", "uid": "1",
+                    "annotations": {client::placement::LOCAL_REPLICAS: share}},
+                "spec": {"replicas": replicas, "selector": {"matchLabels": labels},
+                    "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}},
+                    "template": {"metadata": {"labels": labels}}},
+            }))
+            .unwrap();
+            let (sets, running, now) = (Vec::new(), Vec::new(), Timestamp::UNIX_EPOCH);
+            let actions = plan(Observed { deployment: &deployment, sets, running, now }).actions;
+            let Some(Action::Create(set)) = actions.first() else { panic!("{share}: {actions:?}") };
+            assert_eq!(rolling::size(set), expected, "{share} of {replicas}");
+        }
+    }
+}
