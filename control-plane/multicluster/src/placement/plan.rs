@@ -29,6 +29,13 @@ pub(super) struct Cluster {
     pub(super) work: Option<Arc<Work>>,
 }
 
+impl Cluster {
+    /// What it has been sent.
+    fn manifests(&self) -> &[Manifest] {
+        self.work.as_ref().map_or(&[][..], |work| &work.spec.manifests[..])
+    }
+}
+
 /// The objects of a Placement as they are at the hub.
 #[derive(Default)]
 pub(super) struct Sources {
@@ -154,8 +161,11 @@ impl Observed<'_> {
         let local = Counts::local(object, &self.sources.sets);
         let mut overridden =
             self.clusters.iter().filter_map(|one| manifest::render(source, &spec.overrides, &one.name).ok());
-        let has_volumes =
-            manifest::has_volumes(object) || overridden.any(|one| manifest::has_volumes(&one.object));
+        // A member keeps what it has when its override fails.
+        let mut sent = self.clusters.iter().flat_map(Cluster::manifests);
+        let has_volumes = manifest::has_volumes(object)
+            || overridden.any(|one| manifest::has_volumes(&one.object))
+            || sent.any(|one| one.of == source.of && one.name() == name && manifest::has_volumes(&one.object));
         let mut previous = match status.workloads.iter().find(|one| one.name == name) {
             Some(known) => known.shares.clone(),
             None => {
@@ -189,19 +199,28 @@ impl Observed<'_> {
         deployments: &BTreeMap<String, Placed>,
         problems: &mut Vec<String>,
     ) -> WorkSpec {
-        let old = cluster.work.as_ref().map_or(&[][..], |work| &work.spec.manifests[..]);
+        let old = cluster.manifests();
         let mut manifests: Vec<Manifest> =
             old.iter().filter(|one| self.sources.unread.contains(&one.of)).cloned().collect();
+        let size = |one: &Manifest| json!(one).to_string().len();
+        let mut bytes: usize = manifests.iter().map(size).sum();
         for source in &self.sources.objects {
-            match manifest::render(source, &self.placement.spec.overrides, &cluster.name) {
-                Ok(rendered) => manifests.push(rendered),
-                Err(why) => {
-                    problems.push(why);
-                    manifests.extend(old.iter().find(|one| one.id() == source.id()).cloned());
-                }
+            // One large override can apply to every object, so the rest is not even rendered.
+            if bytes > limits::WORK_BYTES_MAX {
+                break;
             }
+            let kept = || old.iter().find(|one| one.id() == source.id()).cloned();
+            // Admission has not checked that the author of this spec may write a Deployment that it no longer names.
+            let next = if source.of.is_deployments() && self.sources.deselected.contains(source.name()) {
+                kept()
+            } else {
+                let rendered = manifest::render(source, &self.placement.spec.overrides, &cluster.name);
+                rendered.map_err(|why| problems.push(why)).ok().or_else(kept)
+            };
+            bytes += next.as_ref().map_or(0, size);
+            manifests.extend(next);
         }
-        if json!(manifests).to_string().len() > limits::WORK_BYTES_MAX {
+        if bytes > limits::WORK_BYTES_MAX {
             problems.push(format!(
                 "the objects have more than {} bytes; use several Placements",
                 limits::WORK_BYTES_MAX
@@ -327,7 +346,12 @@ mod tests {
 
     /// The plan after a first one whose Works all members have applied. The hub is a.
     fn replan(changes: Value, sources: &Sources, lost: &str) -> Plan {
-        let mut placement = json!({"metadata": {}, "spec": {"strategy": "Divide",
+        replan_after(&json!([]), changes, sources, lost)
+    }
+
+    /// The same, when the first plan had these overrides.
+    fn replan_after(overrides: &Value, changes: Value, sources: &Sources, lost: &str) -> Plan {
+        let mut placement = json!({"metadata": {}, "spec": {"strategy": "Divide", "overrides": overrides,
             "failover": {"afterSeconds": 0, "returnAfterSeconds": 0}}});
         let cluster =
             |name: &str| Cluster { name: name.to_owned(), labels: None, is_healthy: true, work: None };
@@ -385,5 +409,30 @@ mod tests {
             json!({"spec": {"overrides": [{"cluster": "c", "resource": "deployments", "patch": patch}]}});
         assert_eq!(replan(changes, &sources(), "c").deployments["web"].shares["b"], 2);
         assert_eq!(replan(json!({}), &sources(), "c").deployments["web"].shares["b"], 3);
+        let failing = json!({"spec": {"overrides": [override_for_c("/absent/field", &json!(1))]}});
+        let later = replan_after(&json!([override_for_c("/spec/template", &template)]), failing, &sources(), "c");
+        assert_eq!(later.deployments["web"].shares["b"], 2);
+    }
+
+    fn override_for_c(path: &str, value: &Value) -> Value {
+        json!({"cluster": "c", "resource": "deployments", "patch": [{"op": "add", "path": path, "value": value}]})
+    }
+
+    #[test]
+    fn a_placement_cannot_change_or_send_a_deployment_that_it_does_not_select() {
+        let settled = replan(json!({}), &sources(), "").works;
+        let changes = json!({"spec": {"overrides": [override_for_c("/spec/template", &json!({}))]}});
+        let mut given_back = sources();
+        assert_ne!(replan(changes.clone(), &given_back, "").works["c"], settled["c"]);
+        given_back.deselected.insert("web".to_owned());
+        assert_eq!(replan(changes, &given_back, "").works["c"], settled["c"]);
+
+        // Whoever may write the status can name any Deployment in it.
+        let mut forged = sources();
+        forged.objects[0].object["metadata"]["name"] = json!("other");
+        forged.deselected.insert("other".to_owned());
+        let status = json!({"status": {"workloads": [{"name": "other", "shares": {"c": 1}}]}});
+        let sent: Vec<String> = replan(status, &forged, "").works["c"].manifests.iter().map(Manifest::id).collect();
+        assert_eq!(sent, ["services/web"]);
     }
 }
