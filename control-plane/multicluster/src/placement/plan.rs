@@ -165,7 +165,8 @@ impl Observed<'_> {
         let mut sent = self.clusters.iter().flat_map(Cluster::manifests);
         let has_volumes = manifest::has_volumes(object)
             || overridden.any(|one| manifest::has_volumes(&one.object))
-            || sent.any(|one| one.of == source.of && one.name() == name && manifest::has_volumes(&one.object));
+            || sent
+                .any(|one| one.of == source.of && one.name() == name && manifest::has_volumes(&one.object));
         let mut previous = match status.workloads.iter().find(|one| one.name == name) {
             Some(known) => known.shares.clone(),
             None => {
@@ -410,7 +411,8 @@ mod tests {
         assert_eq!(replan(changes, &sources(), "c").deployments["web"].shares["b"], 2);
         assert_eq!(replan(json!({}), &sources(), "c").deployments["web"].shares["b"], 3);
         let failing = json!({"spec": {"overrides": [override_for_c("/absent/field", &json!(1))]}});
-        let later = replan_after(&json!([override_for_c("/spec/template", &template)]), failing, &sources(), "c");
+        let later =
+            replan_after(&json!([override_for_c("/spec/template", &template)]), failing, &sources(), "c");
         assert_eq!(later.deployments["web"].shares["b"], 2);
     }
 
@@ -432,7 +434,8 @@ mod tests {
         forged.objects[0].object["metadata"]["name"] = json!("other");
         forged.deselected.insert("other".to_owned());
         let status = json!({"status": {"workloads": [{"name": "other", "shares": {"c": 1}}]}});
-        let sent: Vec<String> = replan(status, &forged, "").works["c"].manifests.iter().map(Manifest::id).collect();
+        let sent: Vec<String> =
+            replan(status, &forged, "").works["c"].manifests.iter().map(Manifest::id).collect();
         assert_eq!(sent, ["services/web"]);
     }
 }
