@@ -26,9 +26,9 @@ const ERRORS_SECONDS_MAX: f64 = 10.0;
 /// Longer than it takes to give a cluster up and to fail over.
 const QUIET: Duration = Duration::from_secs(35);
 /// Prints a line for each request: its start and its end in seconds, and the pod that answered, or `error`.
-const CLIENT: &str = r#"trap exit TERM; while sleep 0.2; do
+const CLIENT: &str = r#"exec 2>/dev/null; trap exit TERM; while sleep 0.2; do
     read begin _ </proc/uptime
-    pod=$(timeout 1 wget -qO- http://web.shop.svc.clusterset.local/ 2>/dev/null | sed -n 's/^hostname: //p')
+    pod=$(timeout 1 wget -qO- http://web.shop.svc.clusterset.local/ | sed -n 's/^hostname: //p')
     read end _ </proc/uptime
     echo "$begin $end ${pod:-error}"
 done"#;
