@@ -8,7 +8,7 @@
 //! The leader records once a second which revision is the newest (less often with a very long window), see
 //! [`times`](crate::mvcc::times). These records are replicated, so each member can answer for any time within the
 //! window. The state "at a time" is the one at that time or up to a second before. If the clock of the leader jumps
-//! ahead by more than the window, history is removed too early; nothing else depends on clocks.
+//! by more than the window, ahead or back, history is removed too early; nothing else depends on clocks.
 
 mod error;
 mod past;
