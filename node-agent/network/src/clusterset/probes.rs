@@ -51,6 +51,8 @@ struct Target {
     pod_cidrs: Vec<IpNet>,
     /// Probes since the last answer.
     unanswered: u32,
+    /// The latest run of probes that were all answered.
+    answered_in_a_row: u32,
     /// The round of the last probe.
     probed: u64,
     is_unreachable: bool,
@@ -155,7 +157,8 @@ impl Targets {
         self.round += 1;
         let mut order: Vec<_> = self.nodes.iter_mut().collect();
         for (_, target) in &mut order {
-            target.is_unreachable = target.unanswered >= limits::PROBES_MISSED_MAX;
+            let is_doubted = target.is_unreachable && target.answered_in_a_row < limits::PROBES_ANSWERED_MIN;
+            target.is_unreachable = is_doubted || target.unanswered >= limits::PROBES_MISSED_MAX;
         }
         order.sort_by_key(|(_, target)| (target.unanswered == 0 || target.is_unreachable, target.probed));
         order.truncate(limits::PROBES_PER_ROUND_MAX);
@@ -167,7 +170,12 @@ impl Targets {
 
     fn answered(&mut self, address: IpAddr) {
         if let Some(target) = self.nodes.get_mut(&address) {
-            target.unanswered = 0;
+            target.answered_in_a_row = match std::mem::take(&mut target.unanswered) {
+                // Probes that have waited in a queue are answered together, and count as one.
+                0 => target.answered_in_a_row,
+                1 => target.answered_in_a_row.saturating_add(1),
+                _ => 1,
+            };
         }
     }
 
@@ -230,14 +238,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_out_after_four_missed_probes_and_back_after_one_answer() {
+    fn a_node_is_out_after_four_missed_probes_and_back_after_three_answers_in_a_row() {
         // More nodes than probes in a round do not delay the verdict once a probe is missed.
         let mut many = targets(4 * limits::PROBES_PER_ROUND_MAX);
         assert_eq!([false; 5].map(|is_back| round(&mut many, is_back)), [false, false, false, false, true]);
         let mut few = targets(3);
-        let answers = [false, false, false, true, false, false, false, false, false, true, true];
-        let expect = [false, false, false, false, false, false, false, false, true, true, false];
-        assert_eq!(answers.map(|is_back| round(&mut few, is_back)), expect);
+        let verdict = |answer| if round(&mut few, answer == '+') { 'x' } else { '.' };
+        assert_eq!("---+-----++-++++".chars().map(verdict).collect::<String>(), "........xxxxxxx.");
     }
 
     #[test]
