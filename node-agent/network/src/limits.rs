@@ -86,6 +86,7 @@ pub const PROBES_MISSED_MAX: u32 = 4;
 
 /// Answers in a row after which such a node is used again. A path that returns can fail once more at once, as when WireGuard's
 /// handshakes from both ends cross.
+#[cfg(feature = "proxy")]
 pub const PROBES_ANSWERED_MIN: u32 = 3;
 /// Probes in one round; their answers fit into a socket's default buffer. More remote nodes take turns.
 #[cfg(feature = "proxy")]
