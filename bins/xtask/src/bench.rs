@@ -22,7 +22,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     if options.name == "scheduler" {
         packages.extend(["--package", "kontiki-scheduler-bin"]);
     }
-    if options.name == "console" {
+    if ["console", "overhead"].contains(&options.name.as_str()) {
         anyhow::ensure!(crate::console::build()?, "the pages of the console cannot be built");
     }
     let profile = ["--profile", if options.dist { "dist" } else { "release" }];

@@ -40,6 +40,8 @@ pub struct Options {
 
 /// What is switched off for the comparison.
 const PARTS: &str = "history,monitoring,console,kept-logs";
+/// The store's window. It is shorter than the pause after the writes, so that their compaction is measured too.
+const WINDOW: &str = "15s";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Clients that write at once.
 const CLIENTS: usize = 32;
@@ -170,7 +172,8 @@ impl Subject {
     async fn start(kontiki: &Path, more: &[&str]) -> anyhow::Result<Self> {
         let cluster = Cluster::new(kontiki, false)?;
         let agents = if process::is_root() { "1" } else { "0" };
-        cluster.up(&[&["--servers", "1", "--agents", agents, "--isolated"][..], more].concat()).await?;
+        let flags = ["--servers", "1", "--agents", agents, "--isolated", "--history-window", WINDOW];
+        cluster.up(&[&flags[..], more].concat()).await?;
         let connection = Connection::open(&cluster.first_server().await?).await?;
         cluster::wait_for_default_account(&connection).await?;
         let status = cluster.status().await?;
@@ -183,14 +186,20 @@ impl Subject {
         self.pids.iter().map(|pid| Ok(process::memory(*pid)?.resident as f64 / 1e6)).sum()
     }
 
-    /// Creates ConfigMaps of a kilobyte.
+    /// Writes ConfigMaps of a kilobyte. Every second write replaces one of the burst before, so that there are old values to keep.
     async fn write(&self, clients: usize, count: u64) -> anyhow::Result<Load> {
         let first = self.written.replace(self.written.get() + count);
-        let create = |_, number: u64| async move {
-            let metadata = json!({"name": format!("map-{}", first + number)});
-            let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"text": "x".repeat(1000)}});
-            self.connection.json(Method::POST, MAPS, Bytes::from(map.to_string())).await.map(drop)
+        let write = |_, number: u64| async move {
+            let replaces = first > 0 && !number.is_multiple_of(2);
+            let name = format!("map-{}", if replaces { first + number - count - 1 } else { first + number });
+            let (method, path, text) = if replaces {
+                (Method::PUT, format!("{MAPS}/{name}"), "y")
+            } else {
+                (Method::POST, MAPS.to_owned(), "x")
+            };
+            let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"text": text.repeat(1000)}});
+            self.connection.json(method, &path, Bytes::from(map.to_string())).await.map(drop)
         };
-        load::run(&self.pids, clients, Until::Count(count), create).await
+        load::run(&self.pids, clients, Until::Count(count), write).await
     }
 }
