@@ -69,9 +69,12 @@ impl Access {
         typed::decode(&answer.map_err(|status| failed("patch", target, status))?)
     }
 
-    pub(super) async fn delete(&self, target: &Target, uid: &str) -> Result<(), Error> {
-        let deletion =
-            Deletion { propagation: Some(typed::Propagation::Background), ..Deletion::of_uid(uid) };
+    pub(super) async fn delete(&self, target: &Target, uid: &str, version: Option<&str>) -> Result<(), Error> {
+        let deletion = Deletion {
+            propagation: Some(typed::Propagation::Background),
+            resource_version: version.map(str::to_owned),
+            ..Deletion::of_uid(uid)
+        };
         match self.0.objects().delete(target, deletion.body(), self.0.write_options()).await {
             Err(status) if !status.is(Reason::NotFound) => Err(failed("delete", target, status)),
             _ => Ok(()),

@@ -123,14 +123,17 @@ impl Reconcile for Controller {
             return Ok(After::Delay(limits::RESYNC_PERIOD));
         }
         let Some(mut placement) = self.api.find::<Placement>(&target(kinds::placements(), key)).await? else {
-            // Somebody has removed the finalizer, or a Work was created too late for the last pass to see it.
+            // Its Works outlive it until their members have emptied them. Somebody may also have removed the finalizer.
             if self.placements.get(key).is_none() {
                 for name in self.claimed(key) {
                     release(&self.api, &ObjectKey::new(&key.namespace, &name)).await?;
                 }
+                // One member must not hold up the others.
+                let mut outcome = Ok(());
                 for cluster in &clusters {
-                    self.write_work(key, cluster, None).await?;
+                    outcome = outcome.and(self.write_work(key, cluster, None).await);
                 }
+                outcome?;
             }
             return Ok(After::Change);
         };
@@ -384,12 +387,18 @@ impl Controller {
         let (namespace, name) =
             (names::namespace_of(&cluster.name), kinds::work_name(&key.namespace, &key.name));
         let target = Target::new(kinds::works(), &namespace, &name);
+        // An empty Work is the order to delete, and waits for a member that is out of reach.
+        let empty = WorkSpec::default();
         match (&cluster.work, wanted) {
             (None, None) => Ok(()),
-            (Some(work), None) => self.api.delete(&target, work.metadata.uid.as_deref().unwrap_or("")).await,
-            (Some(work), Some(spec)) if work.spec == *spec => Ok(()),
+            (Some(work), None) if work.spec == empty && report::is_carried_out(work) => {
+                let ObjectMeta { uid, resource_version, .. } = &work.metadata;
+                self.api.delete(&target, uid.as_deref().unwrap_or(""), resource_version.as_deref()).await
+            }
+            (Some(work), _) if work.spec == *wanted.unwrap_or(&empty) => Ok(()),
             // Without a resource version, so that a member cannot keep it from succeeding by writing its status.
-            (Some(_), Some(spec)) => {
+            (Some(_), _) => {
+                let spec = wanted.unwrap_or(&empty);
                 let patch = json!([{"op": "replace", "path": "/spec", "value": spec}]);
                 self.api.patch(&target, PatchType::Json, &patch).await.map(drop)
             }

@@ -10,6 +10,8 @@ pub(super) const OBJECTS_MAX: usize = 200;
 pub(super) const WORK_BYTES_MAX: usize = 1 << 20;
 /// Resources that a member remembers for one namespace, and lists in each pass.
 pub(super) const RESOURCES_MAX: usize = 64;
+/// Placements that one object records. They are 4 KiB of an annotation at most.
+pub(super) const HOLDERS_MAX: usize = 64;
 /// Characters of a message, also of one that a member wrote.
 pub(super) const MESSAGE_CHARS_MAX: usize = 512;
 /// How long changes are collected before a pass. It also bounds the work that a member's status updates can cause.

@@ -29,6 +29,7 @@ use serde_json::{Value, json};
 use super::{
     RESERVED_PREFIXES,
     access::{self, Access, Triggers},
+    holders::{self, HOLDERS, Orders},
     kinds::{self, Manifest, Resource, Work},
     limits, manifest, report,
 };
@@ -42,7 +43,7 @@ const PLACED: &str = "multicluster.kontiki.io/placed";
 const MANAGER: &str = "kontiki-placement";
 /// With the value `refuse`, this label of a namespace keeps the hub out of it.
 const POLICY: &str = "multicluster.kontiki.io/placement";
-/// The annotation of a namespace that lists the resources to prune, since a Work may be deleted while the member is down.
+/// The annotation of a namespace that lists the resources to prune, since a Work may be emptied while the member is down.
 const INVENTORY: &str = "multicluster.kontiki.io/placed-resources";
 
 /// Objects by [`Manifest::id`].
@@ -108,7 +109,7 @@ pub(super) async fn release_all(api: &Access) -> Result<(), Error> {
     for namespace in api.list::<Value>(&kinds::namespaces(), "", "").await? {
         let (name, resources) = (meta::name(&namespace), inventory(&namespace));
         for (resource, object) in placed(api, &discovery, name, &resources).await?.into_values() {
-            let patch = json!({"metadata": {"labels": {PLACED: null}}});
+            let patch = json!({"metadata": {"labels": {PLACED: null}, "annotations": {HOLDERS: null}}});
             api.patch(&Target::new(resource, name, meta::name(&object)), PatchType::Merge, &patch).await?;
         }
         set_inventory(api, &namespace, &BTreeSet::new()).await?;
@@ -156,7 +157,10 @@ impl Controller {
         let level =
             works.iter().map(|work| work.spec.pod_security.as_str()).max_by_key(|level| strictness(level));
         if let Some(why) = refusal(name, found.as_ref(), level.unwrap_or("")) {
-            return Ok(works.iter().map(|work| status(work, Some(&why), &Objects::new())).collect());
+            // An empty Work is carried out where nothing was placed.
+            let has_objects = found.as_ref().is_some_and(|one| !inventory(one).is_empty());
+            let problem = |work: &Work| (has_objects || !work.spec.manifests.is_empty()).then_some(why.as_str());
+            return Ok(works.iter().map(|work| status(work, problem(work), &Objects::new())).collect());
         }
         let namespace = match found {
             Some(namespace) => namespace,
@@ -176,6 +180,7 @@ impl Controller {
             wanted.union(&inventory(&namespace)).take(limits::RESOURCES_MAX).cloned().collect();
         let namespace = set_inventory(&self.api, &namespace, &resources).await?;
         let mut objects = placed(&self.api, &discovery, name, &resources).await?;
+        let orders = Orders::of(works);
         let mut first: BTreeMap<String, (&Manifest, Option<String>)> = BTreeMap::new();
         let (mut statuses, mut applied) = (Vec::new(), BTreeSet::new());
         for work in works {
@@ -192,7 +197,7 @@ impl Controller {
                         let why = if is_unchanged {
                             None
                         } else {
-                            self.apply(&discovery, name, one, &mut objects).await.err()
+                            self.apply(&discovery, name, one, &orders, &mut objects).await.err()
                         };
                         applied.extend(
                             objects
@@ -211,17 +216,23 @@ impl Controller {
         if !applied.is_empty() {
             self.applied.lock().insert(name.to_owned(), applied);
         }
-        objects.retain(|id, (resource, _)| {
-            !first.contains_key(id) && resource.resource != "persistentvolumeclaims"
-        });
-        match self.prune(name, objects).await {
-            Ok(()) => drop(
-                set_inventory(&self.api, &namespace, &wanted.intersection(&resources).cloned().collect())
-                    .await?,
-            ),
+        objects.retain(|_, (resource, _)| resource.resource != "persistentvolumeclaims");
+        match self.prune(name, &orders, &mut objects).await {
+            Ok(()) => {
+                let left = objects.keys().filter_map(|id| id.split_once('/')).map(|(of, _)| Resource::parse(of));
+                let in_use = wanted.intersection(&resources).cloned().chain(left).collect();
+                set_inventory(&self.api, &namespace, &in_use).await?;
+            }
             Err(error) => {
-                tracing::debug!(namespace = name, error = chain(&error), "cannot prune yet");
+                let why = chain(&error);
+                tracing::debug!(namespace = name, error = why.as_str(), "cannot prune yet");
                 self.queue.add_after(name.to_owned(), limits::RETRY_PERIOD);
+                // Without a message the hub would delete an empty Work, and the order with it.
+                for (work, said) in works.iter().zip(&mut statuses) {
+                    if work.spec.manifests.is_empty() {
+                        *said = status(work, Some(&why), &objects);
+                    }
+                }
             }
         }
         Ok(statuses)
@@ -232,6 +243,7 @@ impl Controller {
         discovery: &Discovery,
         namespace: &str,
         manifest: &Manifest,
+        orders: &Orders,
         objects: &mut Objects,
     ) -> Result<(), String> {
         let mut resource = access::resolve(discovery, &manifest.of)?;
@@ -248,6 +260,8 @@ impl Controller {
             }
             object["metadata"]["uid"] = json!(meta::uid(found));
         }
+        let recorded = found.as_ref().map_or("", holders::recorded);
+        object["metadata"]["annotations"][HOLDERS] = json!(orders.holders(&manifest.id(), recorded));
         // Without force at first: somebody may have made an object of this name since it was looked for.
         let written = self.api.patch(&target, PatchType::Apply { force: found.is_some() }, &object).await;
         objects.insert(manifest.id(), (resource, written.map_err(|error| chain(&error))?));
@@ -257,9 +271,19 @@ impl Controller {
         Ok(())
     }
 
-    /// Asks the hub again first: a cache may be behind, and a member that is being removed loses its Works but keeps its objects.
-    async fn prune(&self, namespace: &str, mut objects: Objects) -> Result<(), Error> {
-        if objects.is_empty() {
+    /// Records who holds each object now, and deletes those that the last holder has let go. `objects` keeps the others.
+    ///
+    /// Asks the hub again first: a cache may be behind, and a member that is being removed keeps its objects.
+    async fn prune(&self, namespace: &str, orders: &Orders, objects: &mut Objects) -> Result<(), Error> {
+        let mut changes = Vec::new();
+        for (id, (resource, object)) in objects.iter() {
+            let next = orders.holders(id, holders::recorded(object));
+            if next != holders::recorded(object) {
+                let target = Target::new(resource.clone(), namespace, meta::name(object));
+                changes.push((id.clone(), target, meta::uid(object).to_owned(), next));
+            }
+        }
+        if changes.is_empty() {
             return Ok(());
         }
         let works: Vec<Work> = in_time(self.hub.list(&kinds::works(), &self.member.namespace, "")).await?;
@@ -267,21 +291,23 @@ impl Controller {
         if in_time(self.hub.find::<Value>(&profile)).await?.is_none_or(|one| meta::is_terminating(&one)) {
             return Err(Error::internal("prune", namespace, "this cluster is no member"));
         }
-        let wanted =
-            works.iter().filter(|work| work.placement().0 == namespace).flat_map(|work| &work.spec.manifests);
-        let kept = wanted.filter_map(|one| objects.remove(&one.id())).count();
-        for (id, (resource, object)) in objects {
-            self.api
-                .delete(&Target::new(resource, namespace, meta::name(&object)), meta::uid(&object))
-                .await?;
-            self.pruned.inc();
-            tracing::info!(namespace, object = id, "deleted an object that the hub took away");
+        let works: Vec<Arc<Work>> =
+            works.into_iter().filter(|work| work.placement().0 == namespace).map(Arc::new).collect();
+        if Orders::of(&works) != *orders {
+            return Err(Error::internal("prune", namespace, "the cache of Works is behind"));
         }
-        if kept > 0 {
-            Err(Error::internal("prune", namespace, "the cache of Works is behind"))
-        } else {
-            Ok(())
+        for (id, target, uid, next) in changes {
+            if next.is_empty() {
+                self.api.delete(&target, &uid, None).await?;
+                objects.remove(&id);
+                self.pruned.inc();
+                tracing::info!(namespace, object = id, "deleted an object that the hub took away");
+            } else {
+                let patch = json!({"metadata": {"uid": uid, "annotations": {HOLDERS: next}}});
+                self.api.patch(&target, PatchType::Merge, &patch).await?;
+            }
         }
+        Ok(())
     }
 }
 
@@ -383,8 +409,9 @@ mod tests {
     use super::*;
     use crate::Clusters;
 
-    /// The objects that a member still has after a while, when the hub has no Work for it.
-    async fn left_without_works(is_member: bool, is_in_reach: bool) -> Vec<String> {
+    /// The objects that a member still has after a while, when the hub has an empty Work for each of these Placements.
+    /// Then the Placements whose Works the hub may delete.
+    async fn left(emptied: &[&str], is_member: bool, is_in_reach: bool) -> String {
         let (local, remote) = (fake::Objects::new(), fake::Objects::new());
         remote.refuse_watches(!is_in_reach);
         let shutdown = CancellationToken::new();
@@ -392,35 +419,37 @@ mod tests {
         let (api, hub) = (Access(context.client.clone()), Access(Client::new(Arc::new(remote.clone()))));
         let create = async |api: &Access, resource, namespace: &str, metadata: Value| {
             let target = Target::new(resource, namespace, metadata["name"].as_str().unwrap());
-            api.create(&target, &json!({"metadata": metadata})).await.unwrap();
+            api.create(&target, &json!({"metadata": metadata, "spec": {}})).await.unwrap();
         };
         let core = |resource| GroupVersionResource::new("", "v1", resource);
         let namespace =
             json!({"name": "shop", "annotations": {INVENTORY: "configmaps,persistentvolumeclaims"}});
         create(&api, kinds::namespaces(), "", namespace).await;
         let (label, manager) = (json!({PLACED: "true"}), json!([{"manager": MANAGER}]));
-        for (resource, metadata) in [
+        for (resource, mut metadata) in [
             ("configmaps", json!({"name": "copied", "labels": label})),
             ("configmaps", json!({"name": "kept", "managedFields": manager})),
             ("configmaps", json!({"name": "placed", "labels": label, "managedFields": manager})),
+            ("configmaps", json!({"name": "shared", "labels": label, "managedFields": manager})),
             ("persistentvolumeclaims", json!({"name": "claim", "labels": label, "managedFields": manager})),
         ] {
+            metadata["annotations"] = json!({HOLDERS: if metadata["name"] == "shared" { "db,web" } else { "web" }});
             create(&api, core(resource), "shop", metadata).await;
         }
         if is_member {
             create(&hub, resource_of::<ClusterProfile>(), names::NAMESPACE, json!({"name": "b"})).await;
         }
-        if !is_in_reach {
-            // The fake then fails to list Works.
-            create(&hub, kinds::works(), "clusterset-b", json!({"name": "other.web"})).await;
-            remote.fail_conversion(&kinds::works(), true);
+        for name in emptied {
+            create(&hub, kinds::works(), "clusterset-b", json!({"name": kinds::work_name("shop", name)})).await;
         }
+        // The fake then fails to list Works.
+        remote.fail_conversion(&kinds::works(), !is_in_reach);
         let member = Member {
             name: "b".to_owned(),
             namespace: names::namespace_of("b"),
             is_hub: false,
             hub: hub.0.clone(),
-            hub_informers: Informers::new(Arc::new(remote), shutdown.clone()),
+            hub_informers: Informers::new(Arc::new(remote.clone()), shutdown.clone()),
             clusters: Clusters::new(&context.informers),
         };
         context.spawn(start(context.clone(), member));
@@ -431,18 +460,22 @@ mod tests {
             left.extend(objects.iter().map(|object| meta::name(object).to_owned()));
         }
         shutdown.cancel();
-        left
+        remote.fail_conversion(&kinds::works(), false);
+        let works: Vec<Work> = hub.list(&kinds::works(), "clusterset-b", "").await.unwrap();
+        let done = works.iter().filter(|work| report::is_carried_out(work));
+        left.extend(done.map(|work| format!("({})", work.placement().1)));
+        left.join(" ")
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_member_deletes_only_what_it_made_and_only_when_its_hub_says_so() {
-        assert_eq!(left_without_works(true, true).await, ["copied", "kept", "claim"]);
-        for (is_member, is_in_reach) in [(false, true), (true, false)] {
-            assert_eq!(
-                left_without_works(is_member, is_in_reach).await,
-                ["copied", "kept", "placed", "claim"]
-            );
-        }
+        let all = "copied kept placed shared claim";
+        assert_eq!(left(&["db", "web"], true, true).await, "copied kept claim (db) (web)");
+        assert_eq!(left(&["web"], true, true).await, "copied kept shared claim (web)");
+        assert_eq!(left(&["other"], true, true).await, format!("{all} (other)"));
+        assert_eq!(left(&[], true, true).await, all);
+        assert_eq!(left(&["web"], false, true).await, all);
+        assert_eq!(left(&["web"], true, false).await, all);
     }
 
     #[test]

@@ -13,11 +13,13 @@
 //! 4. Fail-over never changes the shares of a Deployment with volumes.
 //! 5. The hub remembers nothing but the status of the Placement, and writes that before it acts on it.
 //! 6. A member changes and deletes only objects that it has made, and never deletes a claim or a namespace.
+//! 7. A missing Work orders nothing. The hub empties a Work, and deletes it when the member has carried that out.
 //!
 //! | file | knows |
 //! |---|---|
 //! | `shares` | division and the timers of fail-over |
 //! | `manifest` | what of an object is sent, and overrides |
+//! | `holders` | which Placements keep an object in a member |
 //! | `report` | what members say, and the sum |
 //! | `plan` | the Works and the status of one Placement |
 //! | `hub`, `member` | the reads and writes |
@@ -25,6 +27,7 @@
 
 mod access;
 mod admission;
+mod holders;
 mod hub;
 mod kinds;
 mod limits;

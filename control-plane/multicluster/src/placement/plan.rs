@@ -54,7 +54,7 @@ pub(super) struct Sources {
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) status: Status,
-    /// By cluster. The Works of the other clusters are deleted.
+    /// By cluster. The Works of the other clusters are emptied, and then deleted.
     pub(super) works: BTreeMap<String, WorkSpec>,
     /// By name. The other Deployments of the sources are given back to the hub.
     pub(super) deployments: BTreeMap<String, Placed>,
@@ -92,8 +92,15 @@ impl Observed<'_> {
         for cluster in self.clusters.iter().filter(|one| one.name != self.hub) {
             let is_selected = plan.status.clusters.iter().any(|one| one.name == cluster.name);
             if is_selected || plan.deployments.values().any(|one| one.shares.contains_key(&cluster.name)) {
+                let before = problems.len();
                 let work = self.work(cluster, &plan.deployments, &mut problems);
-                plan.works.insert(cluster.name.clone(), work);
+                // A Work that has vanished cannot say what the member must keep, so it returns only when it can be made whole.
+                let Sources { unread, deselected, .. } = self.sources;
+                let is_whole = problems.len() == before && unread.is_empty() && deselected.is_empty();
+                let is_new = self.placement.status.clusters.iter().all(|one| one.name != cluster.name);
+                if cluster.work.is_some() || is_whole || (is_new && is_selected) {
+                    plan.works.insert(cluster.name.clone(), work);
+                }
             }
         }
         for source in deployments() {
@@ -400,6 +407,23 @@ mod tests {
             assert_eq!(reasons.join(" "), expected);
             assert_eq!(plan.works["c"], settled["c"], "{expected}");
         }
+    }
+
+    #[test]
+    fn a_work_that_has_vanished_returns_only_whole() {
+        let is_written = |status: Value, sources: &Sources| {
+            let placement = json!({"metadata": {}, "spec": {}, "status": status});
+            let placement = &serde_json::from_value(placement).unwrap();
+            let clusters = &[Cluster { name: "b".to_owned(), labels: None, is_healthy: true, work: None }];
+            let plan = Observed { placement, hub: "a", clusters, sources, now: Timestamp::UNIX_EPOCH }.plan();
+            plan.works.contains_key("b")
+        };
+        let known = json!({"clusters": [{"name": "b", "state": "Healthy"}]});
+        let mut unread = sources();
+        unread.unread.extend(unread.objects.pop().map(|one| one.of));
+        assert!(is_written(known.clone(), &sources()));
+        assert!(!is_written(known, &unread));
+        assert!(is_written(json!({}), &unread));
     }
 
     #[test]

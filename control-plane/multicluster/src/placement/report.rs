@@ -86,6 +86,11 @@ pub(super) fn is_current(work: &Work) -> bool {
     work.status["observedGeneration"].as_i64() == work.metadata.generation
 }
 
+/// Whether the member has done all that the present spec of the Work asks for.
+pub(super) fn is_carried_out(work: &Work) -> bool {
+    is_current(work) && work.status["message"] == ""
+}
+
 /// Text that is safe to store and to print on a terminal.
 pub(super) fn printable(text: &str) -> String {
     text.chars().filter(|one| !one.is_control()).take(limits::MESSAGE_CHARS_MAX).collect()

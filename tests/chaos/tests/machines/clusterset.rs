@@ -25,6 +25,8 @@ const FAILOVER_MAX: Duration = Duration::from_secs(60);
 const ERRORS_SECONDS_MAX: f64 = 10.0;
 /// Longer than it takes to give a cluster up and to fail over.
 const QUIET: Duration = Duration::from_secs(35);
+/// Much longer than a member takes to act on a change of its Works.
+const WITHOUT_WORK: Duration = Duration::from_secs(5);
 /// Prints a line for each request: its start and its end in seconds, and the pod that answered, or `error`.
 const CLIENT: &str = r#"exec 2>/dev/null; trap exit TERM; while sleep 0.2; do
     read begin _ </proc/uptime
@@ -48,7 +50,7 @@ fn an_application_outlives_a_cluster_and_the_hub() -> anyhow::Result<()> {
     }
     let network = Network::with_delay(&CLUSTERS, DELAY)?;
     let story =
-        [clusters_join, a_service_answers_from_all, a_cluster_is_cut_off_and_returns, the_hub_is_killed];
+        [clusters_join, a_service_answers_from_all, a_cluster_is_cut_off_and_returns, the_hub_is_killed, only_an_order_deletes];
     story.into_iter().try_for_each(|step| step(&network)).inspect_err(|_| network.show_logs())?;
     ensure!(network.cables.iter().all(|cable| cable.greetings() == 0), "answers crossed in clear text");
     Ok(())
@@ -138,6 +140,44 @@ fn the_hub_is_killed(network: &Network) -> anyhow::Result<()> {
     nothing_changes().context("after the hub has returned")?;
     ensure!(ready_pods(network, "a")? == of_hub, "the hub's own pods have changed");
     Ok(())
+}
+
+fn only_an_order_deletes(network: &Network) -> anyhow::Result<()> {
+    let state = || -> anyhow::Result<_> {
+        let objects = "get deployment/web service/web -o jsonpath={.items[*].metadata.uid}";
+        Ok((ready_pods(network, "b")?, kubectl(network, "b", objects)?))
+    };
+    let before = state()?;
+    // The hub writes a Work again at once, unless its quota forbids that.
+    let quota = "-n clusterset-b create quota no-works --hard count/works.multicluster.kontiki.io=0";
+    kubectl(network, "a", quota)?;
+    wait_for("the quota is in force", || {
+        let used = kubectl(network, "a", "-n clusterset-b get quota no-works -o jsonpath={.status.used}")?;
+        used.contains("works").then_some(()).context(used)
+    })?;
+    kubectl(network, "a", "-n clusterset-b delete work shop.web")?;
+    std::thread::sleep(WITHOUT_WORK);
+    let works = kubectl(network, "a", "-n clusterset-b get works -o name")?;
+    ensure!(!works.contains("shop.web"), "the Work has returned too early to show anything");
+    kubectl(network, "a", "-n clusterset-b delete quota no-works")?;
+    wait_for("b has applied the new Work", || {
+        let work = "-n clusterset-b get work shop.web -o jsonpath={.status.deployments[0].readyReplicas}";
+        let ready = kubectl(network, "a", work)?;
+        (ready == "2").then_some(()).context(ready)
+    })?;
+    let after = state()?;
+    ensure!(after == before, "without its Work, {before:?} became {after:?}");
+
+    kubectl(network, "a", "delete placement web --wait=false")?;
+    wait_for_shares(network, &[("a", 6), ("b", 0), ("c", 0)])?;
+    wait_for("the Placement, its Works and its objects are gone", || {
+        let placed = "get deployments,services,serviceexports -l multicluster.kontiki.io/placed -o json";
+        for (cluster, list) in [("a", "get placements,works -A -o json"), ("b", placed), ("c", placed)] {
+            let left: Value = serde_json::from_str(&kubectl(network, cluster, list)?)?;
+            ensure!(left["items"] == json!([]), "{cluster} has {left}");
+        }
+        Ok(())
+    })
 }
 
 fn kubectl(network: &Network, cluster: &str, arguments: &str) -> anyhow::Result<String> {

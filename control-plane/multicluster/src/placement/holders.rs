@@ -1,0 +1,84 @@
+//! Which Placements hold an object in a member. Pure.
+//!
+//! The object records them. Only a Work that exists and does not name the object takes a Placement off that record, so a Work that has
+//! vanished orders nothing.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use serde_json::Value;
+
+use super::{kinds::Work, limits};
+
+/// The annotation of a placed object with the names of its Placements.
+pub(super) const HOLDERS: &str = "multicluster.kontiki.io/placements";
+
+/// What the Works of one namespace ask for.
+#[derive(Default, PartialEq)]
+pub(super) struct Orders {
+    /// The Placements that have a Work.
+    present: BTreeSet<String>,
+    /// By the id of an object, those that name it.
+    naming: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl Orders {
+    pub(super) fn of(works: &[Arc<Work>]) -> Self {
+        let mut orders = Self::default();
+        for work in works {
+            let name = work.placement().1;
+            orders.present.insert(name.to_owned());
+            for one in &work.spec.manifests {
+                orders.naming.entry(one.id()).or_default().insert(name.to_owned());
+            }
+        }
+        orders
+    }
+
+    /// The next value of the annotation, given the present one.
+    pub(super) fn holders(&self, id: &str, recorded: &str) -> String {
+        let naming = self.naming.get(id).into_iter().flatten().map(String::as_str);
+        let vanished = recorded.split_terminator(',').filter(|name| !self.present.contains(*name));
+        let all: BTreeSet<&str> = naming.chain(vanished).take(limits::HOLDERS_MAX).collect();
+        Vec::from_iter(all).join(",")
+    }
+}
+
+/// The present value of the annotation.
+pub(super) fn recorded(object: &Value) -> &str {
+    api::meta::annotation(object, HOLDERS).unwrap_or("")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_its_own_work_takes_a_placement_off_an_object() {
+        // Recorded, the Works that name the object, the other Works, expected.
+        let rows = [
+            ("", "web", "", "web"),
+            ("web", "", "", "web"),
+            ("web", "", "db", "web"),
+            ("web", "", "web", ""),
+            ("web", "db", "", "db,web"),
+            ("db,web", "db", "web", "db"),
+            ("db,web", "", "web", "db"),
+            ("db,web", "", "db web", ""),
+        ];
+        let work = |name: &str, manifests: Value| -> Arc<Work> {
+            let work = json!({"metadata": {"name": format!("shop.{name}")}, "spec": {"manifests": manifests}});
+            Arc::new(serde_json::from_value(work).unwrap())
+        };
+        let named = json!([{"resource": "secrets", "object": {"metadata": {"name": "key"}}}]);
+        for (before, naming, others, expected) in rows {
+            let mut works: Vec<_> = naming.split_whitespace().map(|name| work(name, named.clone())).collect();
+            works.extend(others.split_whitespace().map(|name| work(name, json!([]))));
+            assert_eq!(Orders::of(&works).holders("secrets/key", before), expected, "{before} {naming} {others}");
+        }
+    }
+}
