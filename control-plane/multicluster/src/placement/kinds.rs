@@ -135,6 +135,8 @@ pub(super) struct Work {
 pub(super) struct WorkSpec {
     /// The Pod Security level that the namespace enforces at the hub, or empty.
     pub(super) pod_security: String,
+    /// Whether others run the member's share. Its end makes a new generation, which only a member that is really back can report.
+    pub(super) failed_over: bool,
     pub(super) manifests: Vec<Manifest>,
 }
 

@@ -90,10 +90,12 @@ impl Observed<'_> {
             );
         }
         for cluster in self.clusters.iter().filter(|one| one.name != self.hub) {
-            let is_selected = plan.status.clusters.iter().any(|one| one.name == cluster.name);
+            let state = plan.status.clusters.iter().find(|one| one.name == cluster.name).map(|one| one.state);
+            let is_selected = state.is_some();
             if is_selected || plan.deployments.values().any(|one| one.shares.contains_key(&cluster.name)) {
                 let before = problems.len();
-                let work = self.work(cluster, &plan.deployments, &mut problems);
+                let mut work = self.work(cluster, &plan.deployments, &mut problems);
+                work.failed_over = state.is_some_and(shares::is_replaced);
                 // A Work that has vanished cannot say what the member must keep, so it returns only when it can be made whole.
                 let Sources { unread, deselected, .. } = self.sources;
                 let is_whole = problems.len() == before && unread.is_empty() && deselected.is_empty();
@@ -185,9 +187,9 @@ impl Observed<'_> {
         previous.retain(|name, _| self.clusters.iter().any(|one| one.name == *name));
         let mut available = Shares::from([(self.hub.to_owned(), local.available)]);
         for cluster in self.clusters.iter().filter(|one| one.is_healthy) {
-            if let Some((work, share)) =
-                cluster.work.as_ref().filter(|work| report::is_current(work)).zip(previous.get(&cluster.name))
-            {
+            // The timer of a return also ends while the hub is down or cut off, so only a report from after its end counts.
+            let work = cluster.work.as_ref().filter(|work| report::is_current(work) && !work.spec.failed_over);
+            if let Some((work, share)) = work.zip(previous.get(&cluster.name)) {
                 available.insert(cluster.name.clone(), Counts::reported(work, name, *share).available);
             }
         }
@@ -247,7 +249,7 @@ impl Observed<'_> {
         });
         // Pods start after what they need.
         manifests.sort_by_key(|one| (one.of.group == "apps", one.id()));
-        WorkSpec { pod_security: self.sources.pod_security.clone(), manifests }
+        WorkSpec { pod_security: self.sources.pod_security.clone(), failed_over: false, manifests }
     }
 
     /// The replicas of all clusters in reach. They count as updated when the member has applied what is planned now.
@@ -405,7 +407,33 @@ mod tests {
             let plan = replan(changes, &sources, lost);
             let reasons: Vec<&str> = plan.status.conditions.iter().map(|one| one.reason.as_str()).collect();
             assert_eq!(reasons.join(" "), expected);
-            assert_eq!(plan.works["c"], settled["c"], "{expected}");
+            let unchanged = WorkSpec { failed_over: lost == "c", ..settled["c"].clone() };
+            assert_eq!(plan.works["c"], unchanged, "{expected}");
+        }
+    }
+
+    #[test]
+    fn a_share_returns_only_on_a_report_from_after_the_quiet_time() {
+        // The state of c, whether its Work says that it is failed over, the generation that it has reported, the next share of b.
+        for (state, failed_over, observed, expected) in
+            [("Returning", true, 2, 4), ("Healthy", true, 2, 4), ("Healthy", false, 1, 4), ("Healthy", false, 2, 2)]
+        {
+            let placement = json!({"metadata": {},
+                "spec": {"strategy": "Divide", "failover": {"afterSeconds": 10, "returnAfterSeconds": 300}},
+                "status": {"clusters": [{"name": "c", "state": state, "since": "1970-01-01T00:00:00Z"}],
+                    "workloads": [{"name": "web", "shares": {"b": 4, "c": 2}}]}});
+            let work = json!({"metadata": {"generation": 2}, "spec": {"failedOver": failed_over},
+                "status": {"observedGeneration": observed,
+                    "deployments": [{"name": "web", "replicas": 2, "readyReplicas": 2, "availableReplicas": 2}]}});
+            let cluster = |name: &str| Cluster { name: name.to_owned(), labels: None, is_healthy: true, work: None };
+            let mut clusters = ["b", "c"].map(cluster);
+            clusters[1].work = Some(Arc::new(serde_json::from_value(work).unwrap()));
+            let objects = vec![source("deployments.apps", json!({"replicas": 4}))];
+            let sources = &Sources { objects, ..Sources::default() };
+            let (placement, now) = (&serde_json::from_value(placement).unwrap(), Timestamp::from_second(999).unwrap());
+            let plan = Observed { placement, hub: "a", clusters: &clusters, sources, now }.plan();
+            assert_eq!(plan.deployments["web"].shares["b"], expected, "{state} {failed_over} {observed}");
+            assert!(!plan.works["c"].failed_over);
         }
     }
 

@@ -27,6 +27,9 @@ spec:
               podSecurity:
                 description: The Pod Security level that the namespace enforces at the hub.
                 type: string
+              failedOver:
+                description: Whether other clusters run the share of this member.
+                type: boolean
               manifests:
                 type: array
                 items:
