@@ -12,6 +12,7 @@ use client::{
     informer::{Change, PartialObject, Selection},
     typed::{self, Deletion},
 };
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -51,6 +52,26 @@ impl Access {
         let (items, _) =
             listed.map_err(|status| failed("list", &Target::new(resource.clone(), namespace, ""), status))?;
         items.iter().map(|body| typed::decode(body)).collect()
+    }
+
+    /// Fails as soon as more than `max` objects match, without reading the rest.
+    pub(super) async fn list_at_most(&self, scope: &Scope, labels: &str, max: usize) -> Result<Vec<Value>, Error> {
+        let limit = u32::try_from(max + 1).unwrap_or(u32::MAX);
+        let mut options = ListOptions { label_selector: labels.to_owned(), limit, ..ListOptions::default() };
+        let target = Target::new(scope.resource.clone(), &scope.namespace, "");
+        let mut items = Vec::new();
+        loop {
+            let listed = self.0.objects().list(scope, &options).await;
+            let page = listed.map_err(|status| failed("list", &target, status))?;
+            items.extend(page.items);
+            if items.len() > max {
+                return Err(failed("list", &target, Status::bad_request("the selectors match too many objects")));
+            }
+            if page.continue_token.is_empty() {
+                return items.iter().map(|body| typed::decode(body)).collect();
+            }
+            options.continue_token = page.continue_token;
+        }
     }
 
     pub(super) async fn create(&self, target: &Target, object: &Value) -> Result<Value, Error> {
@@ -117,8 +138,51 @@ pub(super) fn resolve(discovery: &Discovery, of: &Resource) -> Result<GroupVersi
     }
 }
 
+/// A selector as `kubectl -l` takes it.
+pub(super) fn selector_text(selector: &LabelSelector) -> String {
+    let labels = selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}={value}"));
+    let expressions = selector.match_expressions.iter().flatten().map(|one| {
+        let (key, values) = (&one.key, one.values.as_deref().unwrap_or_default().join(","));
+        match one.operator.as_str() {
+            "In" => format!("{key} in ({values})"),
+            "NotIn" => format!("{key} notin ({values})"),
+            "DoesNotExist" => format!("!{key}"),
+            _ => key.clone(),
+        }
+    });
+    labels.chain(expressions).collect::<Vec<_>>().join(",")
+}
+
 fn failed(doing: &'static str, target: &Target, source: Status) -> Error {
     let what =
         format!("{} {}/{}", target.scope.resource.group_resource(), target.scope.namespace, target.name);
     Error::Api { doing, what, source: Box::new(source) }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_server_is_sent_the_whole_selector() {
+        let selector = json!({"matchLabels": {"a": "1"}, "matchExpressions": [
+            {"key": "b", "operator": "In", "values": ["1", "2"]}, {"key": "c", "operator": "NotIn", "values": ["3"]},
+            {"key": "d", "operator": "Exists"}, {"key": "e", "operator": "DoesNotExist"}]});
+        assert_eq!(selector_text(&serde_json::from_value(selector).unwrap()), "a=1,b in (1,2),c notin (3),d,!e");
+    }
+
+    #[tokio::test]
+    async fn only_matches_count_towards_the_bound_of_a_list() {
+        let api = Access(Client::new(std::sync::Arc::new(client::fake::Objects::new())));
+        let resource = GroupVersionResource::new("", "v1", "configmaps");
+        for (name, app) in [("a", "web"), ("b", "web"), ("c", "db")] {
+            let object = json!({"metadata": {"name": name, "labels": {"app": app}}});
+            api.create(&Target::new(resource.clone(), "shop", name), &object).await.unwrap();
+        }
+        let scope = Scope { resource, namespace: "shop".to_owned() };
+        assert_eq!(api.list_at_most(&scope, "app=web", 2).await.unwrap().len(), 2);
+        assert!(api.list_at_most(&scope, "", 2).await.is_err());
+    }
 }

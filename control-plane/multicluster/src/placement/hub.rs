@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use api::{
     GroupVersionResource, meta,
-    objects::{PatchType, Target},
+    objects::{PatchType, Scope, Target},
 };
 use async_trait::async_trait;
 use client::{
@@ -233,12 +233,18 @@ impl Controller {
     ) -> Result<Vec<Value>, Error> {
         let names: BTreeSet<&str> = selectors.iter().filter_map(|one| one.name.as_deref()).collect();
         let mut objects: Vec<Value> = Vec::new();
-        if selectors.iter().any(|one| one.name.is_none()) {
-            objects = self.api.list(resource, namespace, "").await?;
-        } else {
-            for name in &names {
-                objects
-                    .extend(self.api.find::<Value>(&Target::new(resource.clone(), namespace, name)).await?);
+        let scope = Scope { resource: resource.clone(), namespace: namespace.to_owned() };
+        let by_labels: BTreeSet<String> =
+            selectors.iter().filter_map(|one| one.selector.as_ref()).map(access::selector_text).collect();
+        for labels in &by_labels {
+            let room = limits::MATCHES_MAX.saturating_sub(objects.len());
+            objects.extend(self.api.list_at_most(&scope, labels, room).await?);
+            objects.sort_by(|a, b| meta::name(a).cmp(meta::name(b)));
+            objects.dedup_by(|a, b| meta::name(a) == meta::name(b));
+        }
+        for name in &names {
+            if objects.iter().all(|one| meta::name(one) != *name) {
+                objects.extend(self.api.find::<Value>(&Target::new(resource.clone(), namespace, name)).await?);
             }
         }
         objects.retain(|object| {
@@ -293,11 +299,9 @@ impl Controller {
         });
         let resource = GroupVersionResource::new("apps", "v1", "replicasets");
         for deployment in sources.objects.iter().filter(|one| one.of == of) {
-            let labels =
-                deployment.object["spec"]["selector"]["matchLabels"].as_object().into_iter().flatten();
-            let labels: Vec<String> =
-                labels.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or(""))).collect();
-            let mut sets: Vec<Value> = self.api.list(&resource, &key.namespace, &labels.join(",")).await?;
+            let selector = serde_json::from_value(deployment.object["spec"]["selector"].clone());
+            let labels = access::selector_text(&selector.unwrap_or_default());
+            let mut sets: Vec<Value> = self.api.list(&resource, &key.namespace, &labels).await?;
             sets.retain(|set| sources.sets.iter().all(|known| meta::uid(known) != meta::uid(set)));
             sources.sets.extend(sets);
         }

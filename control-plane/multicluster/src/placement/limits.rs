@@ -6,6 +6,8 @@ use std::time::Duration;
 pub(super) const SELECTORS_MAX: usize = 24;
 /// Objects that one Placement copies: an application, not a namespace full of them.
 pub(super) const OBJECTS_MAX: usize = 200;
+/// Objects of one resource that the hub reads for a Placement's selectors, with those that controllers have made.
+pub(super) const MATCHES_MAX: usize = 2 * OBJECTS_MAX;
 /// Bytes of JSON in one Work, which the store must hold as one value.
 pub(super) const WORK_BYTES_MAX: usize = 1 << 20;
 /// Resources that a member remembers for one namespace, and lists in each pass.
