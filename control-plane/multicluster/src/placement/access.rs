@@ -55,7 +55,12 @@ impl Access {
     }
 
     /// Fails as soon as more than `max` objects match, without reading the rest.
-    pub(super) async fn list_at_most(&self, scope: &Scope, labels: &str, max: usize) -> Result<Vec<Value>, Error> {
+    pub(super) async fn list_at_most(
+        &self,
+        scope: &Scope,
+        labels: &str,
+        max: usize,
+    ) -> Result<Vec<Value>, Error> {
         let limit = u32::try_from(max + 1).unwrap_or(u32::MAX);
         let mut options = ListOptions { label_selector: labels.to_owned(), limit, ..ListOptions::default() };
         let target = Target::new(scope.resource.clone(), &scope.namespace, "");
@@ -65,7 +70,11 @@ impl Access {
             let page = listed.map_err(|status| failed("list", &target, status))?;
             items.extend(page.items);
             if items.len() > max {
-                return Err(failed("list", &target, Status::bad_request("the selectors match too many objects")));
+                return Err(failed(
+                    "list",
+                    &target,
+                    Status::bad_request("the selectors match too many objects"),
+                ));
             }
             if page.continue_token.is_empty() {
                 return items.iter().map(|body| typed::decode(body)).collect();
@@ -90,7 +99,12 @@ impl Access {
         typed::decode(&answer.map_err(|status| failed("patch", target, status))?)
     }
 
-    pub(super) async fn delete(&self, target: &Target, uid: &str, version: Option<&str>) -> Result<(), Error> {
+    pub(super) async fn delete(
+        &self,
+        target: &Target,
+        uid: &str,
+        version: Option<&str>,
+    ) -> Result<(), Error> {
         let deletion = Deletion {
             propagation: Some(typed::Propagation::Background),
             resource_version: version.map(str::to_owned),
@@ -170,7 +184,10 @@ mod tests {
         let selector = json!({"matchLabels": {"a": "1"}, "matchExpressions": [
             {"key": "b", "operator": "In", "values": ["1", "2"]}, {"key": "c", "operator": "NotIn", "values": ["3"]},
             {"key": "d", "operator": "Exists"}, {"key": "e", "operator": "DoesNotExist"}]});
-        assert_eq!(selector_text(&serde_json::from_value(selector).unwrap()), "a=1,b in (1,2),c notin (3),d,!e");
+        assert_eq!(
+            selector_text(&serde_json::from_value(selector).unwrap()),
+            "a=1,b in (1,2),c notin (3),d,!e"
+        );
     }
 
     #[tokio::test]

@@ -71,14 +71,19 @@ mod tests {
             ("db,web", "", "db web", ""),
         ];
         let work = |name: &str, manifests: Value| -> Arc<Work> {
-            let work = json!({"metadata": {"name": format!("shop.{name}")}, "spec": {"manifests": manifests}});
+            let work =
+                json!({"metadata": {"name": format!("shop.{name}")}, "spec": {"manifests": manifests}});
             Arc::new(serde_json::from_value(work).unwrap())
         };
         let named = json!([{"resource": "secrets", "object": {"metadata": {"name": "key"}}}]);
         for (before, naming, others, expected) in rows {
             let mut works: Vec<_> = naming.split_whitespace().map(|name| work(name, named.clone())).collect();
             works.extend(others.split_whitespace().map(|name| work(name, json!([]))));
-            assert_eq!(Orders::of(&works).holders("secrets/key", before), expected, "{before} {naming} {others}");
+            assert_eq!(
+                Orders::of(&works).holders("secrets/key", before),
+                expected,
+                "{before} {naming} {others}"
+            );
         }
     }
 }

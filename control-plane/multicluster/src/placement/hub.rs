@@ -244,7 +244,8 @@ impl Controller {
         }
         for name in &names {
             if objects.iter().all(|one| meta::name(one) != *name) {
-                objects.extend(self.api.find::<Value>(&Target::new(resource.clone(), namespace, name)).await?);
+                objects
+                    .extend(self.api.find::<Value>(&Target::new(resource.clone(), namespace, name)).await?);
             }
         }
         objects.retain(|object| {

@@ -159,7 +159,8 @@ impl Controller {
         if let Some(why) = refusal(name, found.as_ref(), level.unwrap_or("")) {
             // An empty Work is carried out where nothing was placed.
             let has_objects = found.as_ref().is_some_and(|one| !inventory(one).is_empty());
-            let problem = |work: &Work| (has_objects || !work.spec.manifests.is_empty()).then_some(why.as_str());
+            let problem =
+                |work: &Work| (has_objects || !work.spec.manifests.is_empty()).then_some(why.as_str());
             return Ok(works.iter().map(|work| status(work, problem(work), &Objects::new())).collect());
         }
         let namespace = match found {
@@ -219,7 +220,8 @@ impl Controller {
         objects.retain(|_, (resource, _)| resource.resource != "persistentvolumeclaims");
         match self.prune(name, &orders, &mut objects).await {
             Ok(()) => {
-                let left = objects.keys().filter_map(|id| id.split_once('/')).map(|(of, _)| Resource::parse(of));
+                let left =
+                    objects.keys().filter_map(|id| id.split_once('/')).map(|(of, _)| Resource::parse(of));
                 let in_use = wanted.intersection(&resources).cloned().chain(left).collect();
                 set_inventory(&self.api, &namespace, &in_use).await?;
             }
@@ -433,14 +435,16 @@ mod tests {
             ("configmaps", json!({"name": "shared", "labels": label, "managedFields": manager})),
             ("persistentvolumeclaims", json!({"name": "claim", "labels": label, "managedFields": manager})),
         ] {
-            metadata["annotations"] = json!({HOLDERS: if metadata["name"] == "shared" { "db,web" } else { "web" }});
+            metadata["annotations"] =
+                json!({HOLDERS: if metadata["name"] == "shared" { "db,web" } else { "web" }});
             create(&api, core(resource), "shop", metadata).await;
         }
         if is_member {
             create(&hub, resource_of::<ClusterProfile>(), names::NAMESPACE, json!({"name": "b"})).await;
         }
         for name in emptied {
-            create(&hub, kinds::works(), "clusterset-b", json!({"name": kinds::work_name("shop", name)})).await;
+            create(&hub, kinds::works(), "clusterset-b", json!({"name": kinds::work_name("shop", name)}))
+                .await;
         }
         // The fake then fails to list Works.
         remote.fail_conversion(&kinds::works(), !is_in_reach);

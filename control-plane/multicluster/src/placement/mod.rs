@@ -12,7 +12,7 @@
 //! 3. No timer of fail-over runs while more than half of the set is out of reach.
 //! 4. Fail-over never changes the shares of a Deployment with volumes.
 //! 5. The hub remembers nothing but the status of the Placement, and writes that before it acts on it.
-//! 6. A member changes and deletes only objects that it has made, and never deletes a claim or a namespace.
+//! 6. A member changes and deletes only objects that it has made, and never a claim or a namespace. A StatefulSet's own policy may delete its claims.
 //! 7. A missing Work orders nothing. The hub empties a Work, and deletes it when the member has carried that out.
 //!
 //! | file | knows |

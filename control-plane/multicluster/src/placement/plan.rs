@@ -188,7 +188,8 @@ impl Observed<'_> {
         let mut available = Shares::from([(self.hub.to_owned(), local.available)]);
         for cluster in self.clusters.iter().filter(|one| one.is_healthy) {
             // The timer of a return also ends while the hub is down or cut off, so only a report from after its end counts.
-            let work = cluster.work.as_ref().filter(|work| report::is_current(work) && !work.spec.failed_over);
+            let work =
+                cluster.work.as_ref().filter(|work| report::is_current(work) && !work.spec.failed_over);
             if let Some((work, share)) = work.zip(previous.get(&cluster.name)) {
                 available.insert(cluster.name.clone(), Counts::reported(work, name, *share).available);
             }
@@ -415,9 +416,12 @@ mod tests {
     #[test]
     fn a_share_returns_only_on_a_report_from_after_the_quiet_time() {
         // The state of c, whether its Work says that it is failed over, the generation that it has reported, the next share of b.
-        for (state, failed_over, observed, expected) in
-            [("Returning", true, 2, 4), ("Healthy", true, 2, 4), ("Healthy", false, 1, 4), ("Healthy", false, 2, 2)]
-        {
+        for (state, failed_over, observed, expected) in [
+            ("Returning", true, 2, 4),
+            ("Healthy", true, 2, 4),
+            ("Healthy", false, 1, 4),
+            ("Healthy", false, 2, 2),
+        ] {
             let placement = json!({"metadata": {},
                 "spec": {"strategy": "Divide", "failover": {"afterSeconds": 10, "returnAfterSeconds": 300}},
                 "status": {"clusters": [{"name": "c", "state": state, "since": "1970-01-01T00:00:00Z"}],
@@ -425,12 +429,14 @@ mod tests {
             let work = json!({"metadata": {"generation": 2}, "spec": {"failedOver": failed_over},
                 "status": {"observedGeneration": observed,
                     "deployments": [{"name": "web", "replicas": 2, "readyReplicas": 2, "availableReplicas": 2}]}});
-            let cluster = |name: &str| Cluster { name: name.to_owned(), labels: None, is_healthy: true, work: None };
+            let cluster =
+                |name: &str| Cluster { name: name.to_owned(), labels: None, is_healthy: true, work: None };
             let mut clusters = ["b", "c"].map(cluster);
             clusters[1].work = Some(Arc::new(serde_json::from_value(work).unwrap()));
             let objects = vec![source("deployments.apps", json!({"replicas": 4}))];
             let sources = &Sources { objects, ..Sources::default() };
-            let (placement, now) = (&serde_json::from_value(placement).unwrap(), Timestamp::from_second(999).unwrap());
+            let (placement, now) =
+                (&serde_json::from_value(placement).unwrap(), Timestamp::from_second(999).unwrap());
             let plan = Observed { placement, hub: "a", clusters: &clusters, sources, now }.plan();
             assert_eq!(plan.deployments["web"].shares["b"], expected, "{state} {failed_over} {observed}");
             assert!(!plan.works["c"].failed_over);

@@ -49,8 +49,13 @@ fn an_application_outlives_a_cluster_and_the_hub() -> anyhow::Result<()> {
         return Ok(());
     }
     let network = Network::with_delay(&CLUSTERS, DELAY)?;
-    let story =
-        [clusters_join, a_service_answers_from_all, a_cluster_is_cut_off_and_returns, the_hub_is_killed, only_an_order_deletes];
+    let story = [
+        clusters_join,
+        a_service_answers_from_all,
+        a_cluster_is_cut_off_and_returns,
+        the_hub_is_killed,
+        only_an_order_deletes,
+    ];
     story.into_iter().try_for_each(|step| step(&network)).inspect_err(|_| network.show_logs())?;
     ensure!(network.cables.iter().all(|cable| cable.greetings() == 0), "answers crossed in clear text");
     Ok(())
