@@ -20,7 +20,6 @@ use crate::{
 const CLUSTERS: [(&str, u8); 3] = [("a", 1), ("b", 2), ("c", 3)];
 /// A round trip passes four cables.
 const DELAY: Duration = Duration::from_millis(10);
-const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/clusterset.yaml");
 const FAILOVER_MAX: Duration = Duration::from_secs(60);
 const ERRORS_SECONDS_MAX: f64 = 10.0;
 /// Longer than it takes to give a cluster up and to fail over.
@@ -79,7 +78,9 @@ fn clusters_join(network: &Network) -> anyhow::Result<()> {
 }
 
 fn a_service_answers_from_all(network: &Network) -> anyhow::Result<()> {
-    wait_for("the example is applied", || kubectl(network, "a", &format!("apply -f {EXAMPLE}")))?;
+    let package = std::env::var("CARGO_MANIFEST_DIR").context("cargo runs the test")?;
+    let apply = format!("apply -f {package}/../../examples/clusterset.yaml");
+    wait_for("the example is applied", || kubectl(network, "a", &apply))?;
     wait_for_shares(network, &[("a", 2), ("b", 2), ("c", 2)])?;
     wait_for("the hub shows the sum", || {
         let ready = kubectl(network, "a", "get deployment web -o jsonpath={.status.readyReplicas}")?;
