@@ -54,6 +54,9 @@ pub struct Up {
     /// Built-in components to switch off in the servers and nodes that this starts, as for `kontiki server`
     #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "ephemeral")]
     disable: Vec<Component>,
+    /// Time for which the store keeps every revision, as for `kontiki server` [default: 10m]
+    #[arg(long, value_name = "DURATION", conflicts_with = "ephemeral")]
+    history_window: Option<String>,
     /// For the data of an older binary: time for which that binary can take it back, as for `kontiki server` [default: 24h]
     #[arg(long, value_name = "DURATION", conflicts_with = "ephemeral")]
     upgrade_delay: Option<String>,
@@ -90,6 +93,7 @@ impl Up {
             images: self.images,
             private_registry: self.private_registry,
             disable: self.disable,
+            history_window: self.history_window,
             upgrade_delay: self.upgrade_delay,
             program: std::env::current_exe()?,
         };

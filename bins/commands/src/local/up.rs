@@ -53,6 +53,8 @@ pub struct Request {
     pub private_registry: Option<PathBuf>,
     /// What is switched off in the processes that are started.
     pub disable: Vec<kontiki::Component>,
+    /// The `history_window` of the servers that are started.
+    pub history_window: Option<String>,
     /// The `upgrade_delay` of the servers that are started.
     pub upgrade_delay: Option<String>,
     /// The binary that runs servers and agents: `kontiki` itself.
@@ -352,6 +354,7 @@ fn start_server(
     options.service_cidr = cluster.service_cidr;
     options.domain = cluster.domain.clone();
     options.disable.clone_from(&request.disable);
+    options.history_window.clone_from(&request.history_window);
     options.upgrade_delay.clone_from(&request.upgrade_delay);
     let config = write_config(&dir, &options)?;
     let pid = process::start(&request.program, &["server".into(), "--config".into(), config], &dir)?;
