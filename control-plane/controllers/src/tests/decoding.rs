@@ -104,7 +104,7 @@ fn what_the_schema_accepts_decodes_for_every_kind() {
         autoscaling::v1: HorizontalPodAutoscaler Scale;
         autoscaling::v2: HorizontalPodAutoscaler;
         batch::v1: CronJob Job;
-        certificates::v1: CertificateSigningRequest;
+        certificates::v1: CertificateSigningRequest ClusterTrustBundle PodCertificateRequest;
         coordination::v1: Lease;
         core::v1: Binding ComponentStatus ConfigMap Endpoints Event LimitRange Namespace Node
             PersistentVolume PersistentVolumeClaim Pod PodTemplate ReplicationController ResourceQuota
@@ -116,10 +116,11 @@ fn what_the_schema_accepts_decodes_for_every_kind() {
         node::v1: RuntimeClass;
         policy::v1: Eviction PodDisruptionBudget;
         rbac::v1: ClusterRole ClusterRoleBinding Role RoleBinding;
-        resource::v1: DeviceClass ResourceClaim ResourceClaimTemplate ResourceSlice;
+        resource::v1: DeviceClass DeviceTaintRule ResourceClaim ResourceClaimTemplate ResourceSlice;
         scheduling::v1: PriorityClass;
         storage::v1: CSIDriver CSINode CSIStorageCapacity StorageClass VolumeAttachment
             VolumeAttributesClass;
+        storagemigration::v1: StorageVersionMigration;
     };
     tried.extend([
         decodes::<CustomResourceDefinition>(),
