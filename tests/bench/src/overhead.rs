@@ -40,8 +40,10 @@ pub struct Options {
 
 /// What is switched off for the comparison.
 const PARTS: &str = "history,monitoring,console,kept-logs";
-/// The store's window. It is shorter than the pause after the writes, so that their compaction is measured too.
-const WINDOW: &str = "15s";
+/// The shortest window that the store takes.
+const WINDOW: &str = "1m";
+/// The pause after the writes. It is longer than the window, so that their compaction is measured too.
+const AFTERMATH: Duration = Duration::from_secs(75);
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Clients that write at once.
 const CLIENTS: usize = 32;
@@ -122,7 +124,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     }
     // What is done about a write after it was answered counts, too.
     let before = cpu_s(&both)?;
-    tokio::time::sleep(settle).await;
+    tokio::time::sleep(if options.quick { settle } else { AFTERMATH }).await;
     let later = cpu_s_since(&both, before)?.map(|used| used / rounds as f64);
     for round in &used {
         for at in [0, 1] {
