@@ -36,7 +36,7 @@ const LONE_LIFETIME_S: u64 = 50;
 const PROBE: Duration = Duration::from_secs(1);
 
 /// The annotation of the leader's Lease with its [`lags`], as JSON. The other servers cannot know them.
-const LAGS: &str = "kontiki.dev/lags";
+const LAGS: &str = "kontiki.io/lags";
 
 /// One server's part in this.
 pub(crate) struct Presence {
@@ -69,7 +69,7 @@ impl Presence {
             registry,
             name: options.name.clone(),
             address,
-            annotations: json!({"kontiki.dev/address": address.to_string(), CERTIFIED_ADDRESSES: certified.join(",")}),
+            annotations: json!({"kontiki.io/address": address.to_string(), CERTIFIED_ADDRESSES: certified.join(",")}),
             settings: Settings::new(options, ca, address),
             connect,
             rotating_ca: None,
@@ -252,7 +252,7 @@ impl Renewals {
             let rounds =
                 before.get(name).filter(|(last, _)| last == renewed).map_or(0, |(_, rounds)| rounds + 1);
             self.0.insert(name.to_owned(), (renewed.clone(), rounds));
-            let address = api::meta::annotation(lease, "kontiki.dev/address")?.parse().ok()?;
+            let address = api::meta::annotation(lease, "kontiki.io/address")?.parse().ok()?;
             (rounds < lease["spec"]["leaseDurationSeconds"].as_u64()?).then_some(address)
         };
         leases.iter().filter_map(address_if_live).collect()
@@ -268,7 +268,7 @@ mod tests {
         let mut renewals = Renewals::default();
         let mut is_live = |renewed: &str| {
             let lease = json!({
-                "metadata": {"name": "a", "annotations": {"kontiki.dev/address": "127.0.0.1:6443"}},
+                "metadata": {"name": "a", "annotations": {"kontiki.io/address": "127.0.0.1:6443"}},
                 "spec": {"renewTime": renewed, "leaseDurationSeconds": LIFETIME_S},
             });
             !renewals.observe(&[lease, json!({})]).is_empty()

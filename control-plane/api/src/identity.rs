@@ -10,19 +10,19 @@ pub const NODES: &str = "system:nodes";
 /// Group of the plugins that a supervisor runs. It has no rights, but the API server counts it as part of the control plane.
 pub const PLUGINS: &str = "system:kontiki:plugins";
 /// Annotation by which a node, or an administrator, asks that the node be removed from the cluster.
-pub const LEAVING: &str = "kontiki.dev/leaving";
+pub const LEAVING: &str = "kontiki.io/leaving";
 /// Namespace in which a ConfigMap with the name of a node records that it has left.
 pub const LEFT_NAMESPACE: &str = "kube-node-lease";
 /// Annotation of a Node: the public key of the machine that joined under this name.
-pub const JOIN_KEY: &str = "kontiki.dev/join-key";
+pub const JOIN_KEY: &str = "kontiki.io/join-key";
 /// Annotation of a Node that only reserves a name: its machine has a certificate and has not registered yet.
-pub const RESERVED: &str = "kontiki.dev/reserved";
+pub const RESERVED: &str = "kontiki.io/reserved";
 /// Annotation of a Node, or of a server's Lease: the addresses in its serving certificates, separated by commas.
-pub const CERTIFIED_ADDRESSES: &str = "kontiki.dev/certified-addresses";
+pub const CERTIFIED_ADDRESSES: &str = "kontiki.io/certified-addresses";
 /// Key in `spec.extra` of a node's CertificateSigningRequest: the address from which the API server got the request.
-pub const SOURCE_ADDRESS: &str = "kontiki.dev/source-address";
+pub const SOURCE_ADDRESS: &str = "kontiki.io/source-address";
 /// Annotation of a TokenRequest that asks for the token of a Secret of the type [`TOKEN_SECRET_TYPE`].
-pub const LEGACY_TOKEN: &str = "kontiki.dev/legacy-token";
+pub const LEGACY_TOKEN: &str = "kontiki.io/legacy-token";
 /// Type of the Secrets that hold a token of a service account.
 pub const TOKEN_SECRET_TYPE: &str = "kubernetes.io/service-account-token";
 /// Annotation of such a Secret: the name of the account.

@@ -5,11 +5,11 @@ use std::{fmt, net::SocketAddr};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 /// On a node's Lease, written by the controller: the nodes that it probes, as `name=address:port` with commas between them.
-pub const ASSIGNED: &str = "kontiki.dev/neighbors";
+pub const ASSIGNED: &str = "kontiki.io/neighbors";
 /// On a node's Lease, written by the node: the names of those that have stopped answering. A node without it takes no part.
-pub const UNREACHABLE: &str = "kontiki.dev/unreachable";
+pub const UNREACHABLE: &str = "kontiki.io/unreachable";
 /// On a Node, written by the controller. The node renews its Lease at once when the value changes.
-pub const HEARTBEAT_REQUESTED: &str = "kontiki.dev/heartbeat-requested";
+pub const HEARTBEAT_REQUESTED: &str = "kontiki.io/heartbeat-requested";
 /// Nodes that each node probes. With four, a dead node nearly always has two live observers when a tenth of all are lost.
 pub const COUNT: usize = 4;
 

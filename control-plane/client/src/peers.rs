@@ -24,7 +24,7 @@ pub const ADDRESSES_ONLY: &str = "!watch.kontiki.io/addresses-only";
 /// The same, and also when it becomes ready or unready.
 pub const ADDRESSES_AND_READINESS_ONLY: &str = "!watch.kontiki.io/addresses-and-readiness-only";
 /// On a Node, written by its agent: its public key for WireGuard, in base64.
-pub const WIREGUARD_PUBLIC_KEY: &str = "kontiki.dev/wireguard-public-key";
+pub const WIREGUARD_PUBLIC_KEY: &str = "kontiki.io/wireguard-public-key";
 
 /// All real nodes, each with its labels, addresses, pod CIDRs, WireGuard key and agent's port. Cheap to clone.
 #[derive(Clone)]

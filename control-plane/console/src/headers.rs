@@ -9,7 +9,7 @@ use crate::sessions::Secrets;
 const COOKIE: &str = "__Host-kontiki";
 const SESSION: &str = "x-kontiki-session";
 /// Before the token in the sub-protocols of a WebSocket, which can have no header of its own.
-const SESSION_PROTOCOL: &str = "session.kontiki.dev.";
+const SESSION_PROTOCOL: &str = "session.kontiki.io.";
 
 /// The content security policy of the pages.
 const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
@@ -211,7 +211,7 @@ mod tests {
                 ("authorization", "Bearer b"),
                 ("x-forwarded-for", "10.0.0.1"),
                 ("upgrade", "websocket"),
-                ("sec-websocket-protocol", "v5.channel.k8s.io, session.kontiki.dev.o.t"),
+                ("sec-websocket-protocol", "v5.channel.k8s.io, session.kontiki.io.o.t"),
             ],
         );
         let Secrets { token, cookie } = secrets(sent.headers()).unwrap();

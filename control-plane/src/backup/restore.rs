@@ -284,11 +284,11 @@ pub(crate) async fn clean_up(data_dir: &Path, registry: &Registry) {
         }
         presence::forget_all(registry).await?;
         if from == FROM_BACKUP {
-            let upgrades = GroupVersionResource::new("kontiki.dev", "v1", "upgrades");
+            let upgrades = GroupVersionResource::new("kontiki.io", "v1", "upgrades");
             let crds = GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
             delete_object(registry, Target::new(upgrades, "", "cluster")).await?;
             // The definition too, because its resource may not be served yet. The next upgrade creates it again.
-            delete_object(registry, Target::new(crds, "", "upgrades.kontiki.dev")).await?;
+            delete_object(registry, Target::new(crds, "", "upgrades.kontiki.io")).await?;
         }
         fs::remove_file(&marker).map_err(Status::internal)
     };

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 /// Where the ConfigMap is.
 pub(crate) const NAMESPACE: &str = "kube-system";
 /// Annotation of a Node: the generation that the node uses.
-pub(crate) const CONFIRMED: &str = "kontiki.dev/ca-generation";
+pub(crate) const CONFIRMED: &str = "kontiki.io/ca-generation";
 /// Time for new tunnels to open, and for requests in the old ones to end. Once all nodes have confirmed, servers close the old ones.
 #[cfg(feature = "node")]
 const DRAIN: std::time::Duration = std::time::Duration::from_secs(5);

@@ -42,7 +42,7 @@ impl Cluster {
         let published = live_addresses(cluster_info);
         let is_live = |name: &str| {
             let lease = leases.iter().find(|lease| api::meta::name(lease) == format!("kontiki-{name}"));
-            let address = lease.and_then(|lease| api::meta::annotation(lease, "kontiki.dev/address"));
+            let address = lease.and_then(|lease| api::meta::annotation(lease, "kontiki.io/address"));
             address.is_some_and(|address| published.iter().any(|live| live == address))
         };
         let servers = members.servers.iter().filter(|member| !member.name.is_empty()).map(|member| {

@@ -51,7 +51,7 @@ async fn a_cluster_of_the_version_before_gets_nothing_new_until_it_is_finalized(
             let object: Value = serde_json::from_slice(&item).unwrap();
             // The leader stores the rights that its own controllers declare, and so the old binary takes them back.
             let is_grant = served.resource.group == "rbac.authorization.k8s.io"
-                && api::meta::label(&object, "kontiki.dev/plugin").is_some();
+                && api::meta::label(&object, "kontiki.io/plugin").is_some();
             if revision(&object) > last && !LIVE.contains(&name) && !is_grant {
                 written.push(format!("{name}/{}", api::meta::name(&object)));
             }

@@ -1,4 +1,4 @@
-//! The object `upgrades.kontiki.dev/cluster`, and what a machine is told of it.
+//! The object `upgrades.kontiki.io/cluster`, and what a machine is told of it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +9,7 @@ use api::{GroupVersionResource, objects};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-pub(super) const GROUP: &str = "kontiki.dev";
+pub(super) const GROUP: &str = "kontiki.io";
 pub(super) const RESOURCE: &str = "upgrades";
 pub(super) const NAME: &str = "cluster";
 
@@ -197,9 +197,9 @@ pub enum Target {
 
 impl Upgrade {
     /// The path of its collection in the REST API.
-    pub const COLLECTION: &str = "/apis/kontiki.dev/v1/upgrades";
+    pub const COLLECTION: &str = "/apis/kontiki.io/v1/upgrades";
     /// Its own path.
-    pub const PATH: &str = "/apis/kontiki.dev/v1/upgrades/cluster";
+    pub const PATH: &str = "/apis/kontiki.io/v1/upgrades/cluster";
 
     /// The CustomResourceDefinition. It keeps unknown fields, which a later version may write.
     pub fn definition() -> Value {

@@ -131,7 +131,7 @@ impl Sender {
 
     /// The same session as a WebSocket has it.
     fn websocket(&self) -> anyhow::Result<Self> {
-        let protocols = format!("watch, session.kontiki.dev.{}", self.headers["x-kontiki-session"].to_str()?);
+        let protocols = format!("watch, session.kontiki.io.{}", self.headers["x-kontiki-session"].to_str()?);
         self.without("x-kontiki-session")
             .with("connection", "Upgrade")?
             .with("upgrade", "websocket")?

@@ -18,7 +18,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use crate::limits;
 
 /// `IDENTITY@ADDRESS`. It names the holder, because other candidates, such as kube-scheduler, leave annotations as they find them.
-const HOLDER_ADDRESS: &str = "kontiki.dev/holder-address";
+const HOLDER_ADDRESS: &str = "kontiki.io/holder-address";
 
 /// Opens a TCP connection and closes it again.
 pub type Connect = Arc<dyn Fn(SocketAddr) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;

@@ -24,9 +24,9 @@ use crate::{Client, backoff::Backoff, limits, typed::list_all};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 /// Label of the roles and bindings. Its value names the plugin, or its group.
-const OWNER: &str = "kontiki.dev/plugin";
+const OWNER: &str = "kontiki.io/plugin";
 /// Label of a ClusterRole that is bound in one namespace only. Its value is that namespace.
-const BOUND_IN: &str = "kontiki.dev/bound-in";
+const BOUND_IN: &str = "kontiki.io/bound-in";
 
 /// Rights for one identity.
 pub(super) struct Grant {

@@ -233,7 +233,7 @@ async fn only_a_leader_takes_rights_away_and_unchanged_ones_are_not_written() {
 #[tokio::test]
 async fn the_administrator_of_a_namespace_gains_nothing_by_taking_the_name_of_a_grant() {
     let client = Client::new(Arc::new(fake::Objects::new()));
-    let metadata = json!({"name": "r:ns", "namespace": "ns", "labels": {"kontiki.dev/plugin": "p"}});
+    let metadata = json!({"name": "r:ns", "namespace": "ns", "labels": {"kontiki.io/plugin": "p"}});
     let binding = json!({"metadata": metadata, "subjects": [{"kind": "User", "name": "eve"}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "r:ns"}});
     client.create(&serde_json::from_value::<Role>(json!({"metadata": metadata})).unwrap()).await.unwrap();

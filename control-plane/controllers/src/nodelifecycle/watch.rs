@@ -20,7 +20,7 @@ use super::{
 use crate::limits;
 
 /// The Lease that the controller renews among those of the nodes, to learn whether they could.
-const CANARY: &str = "node-lifecycle-controller.kontiki.dev";
+const CANARY: &str = "node-lifecycle-controller.kontiki.io";
 
 /// The newest verdicts, by node.
 pub(super) type Verdicts = Arc<Mutex<BTreeMap<String, Verdict>>>;

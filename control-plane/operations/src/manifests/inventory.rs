@@ -16,7 +16,7 @@ use super::plan::{Entry, Inventory, Key};
 
 const NAMESPACE: &str = "kube-system";
 const PREFIX: &str = "kontiki-manifests-";
-const LABEL: &str = "kontiki.dev/manifests";
+const LABEL: &str = "kontiki.io/manifests";
 const DATA: &str = "inventory";
 
 /// The inventories of all servers, by the server's name. One that cannot be read is an error: it may list anything.

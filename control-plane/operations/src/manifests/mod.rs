@@ -29,7 +29,7 @@ use self::{
 /// The field manager of what is applied.
 const FIELD_MANAGER: &str = "kontiki-manifests";
 /// An object with this annotation set to `false` is never deleted.
-const PRUNE: &str = "kontiki.dev/prune";
+const PRUNE: &str = "kontiki.io/prune";
 
 /// The plugin. It runs in every server that has it, with the rights of an administrator.
 #[derive(Clone, Debug)]

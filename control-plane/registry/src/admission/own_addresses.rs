@@ -139,7 +139,7 @@ async fn servers(request: &Request<'_>) -> Result<Vec<(IpAddr, u64)>, Status> {
     let leases = request.list_cached("coordination.k8s.io", "leases", "kube-system");
     let leases = leases.iter().map(|lease| lease.tree()).collect::<Result<Vec<_>, _>>()?;
     let certified =
-        leases.iter().filter_map(|lease| api::meta::annotation(lease, "kontiki.dev/certified-addresses"));
+        leases.iter().filter_map(|lease| api::meta::annotation(lease, "kontiki.io/certified-addresses"));
     let ips = ips.chain(certified.flat_map(|all| all.split(',')).filter_map(|ip| ip.parse().ok()));
     let ports: Vec<u64> = items(slice.get("ports")).filter_map(|port| port.get("port")?.as_u64()).collect();
     Ok(ips.flat_map(|ip| ports.iter().map(move |port| (ip, *port))).collect())

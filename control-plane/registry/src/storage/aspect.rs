@@ -65,7 +65,7 @@ struct Metadata {
 #[derive(Default, Deserialize, PartialEq)]
 #[serde(default)]
 struct Annotations {
-    #[serde(rename = "kontiki.dev/wireguard-public-key")]
+    #[serde(rename = "kontiki.io/wireguard-public-key")]
     wireguard_public_key: Value,
 }
 

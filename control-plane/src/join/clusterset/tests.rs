@@ -137,7 +137,7 @@ async fn clusters_join_are_refused_leave_and_are_removed() {
     until(async || hub.members().await == ["a"]).await;
     assert!(b.server.client().list::<ClusterProperty>("", "").await.unwrap().is_empty());
     let roles =
-        async || b.server.client().list::<ClusterRole>("", "kontiki.dev/plugin=clusterset").await.unwrap();
+        async || b.server.client().list::<ClusterRole>("", "kontiki.io/plugin=clusterset").await.unwrap();
     until(async || roles().await.is_empty()).await;
 
     b.join("b", &hub, hub.token().await).await.unwrap();

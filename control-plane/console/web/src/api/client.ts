@@ -98,7 +98,7 @@ export async function* lines(path: string, options?: Options): AsyncGenerator<st
 
 /** A WebSocket of the API, such as `exec`. Browsers set no headers on it, so the credential is a subprotocol. */
 export function socket(pathAndQuery: string, protocols: string[]): WebSocket {
-  const credential = `session.kontiki.dev.${token.peek()}`;
+  const credential = `session.kontiki.io.${token.peek()}`;
   const opened = new WebSocket(location.origin.replace(/^http/, "ws") + pathAndQuery, [
     ...protocols,
     credential,
