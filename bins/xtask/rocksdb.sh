@@ -2,7 +2,7 @@
 #
 # RocksDB takes longer to compile than all the rest. Where micromamba is installed, the same version comes ready made from conda-forge. It is kept
 # outside the home directory because some of our processes run as another user. Root loads it, so a directory of somebody else is never used.
-rocksdb=/var/tmp/kontiki-rocksdb-11.8.1
+rocksdb=/opt/kontiki-rocksdb-11.8.1
 is_ours() { [ -O "$rocksdb" ] && [ ! -L "$rocksdb" ]; }
 # What an interrupted installation left.
 if is_ours && [ ! -e "$rocksdb/lib/librocksdb.so" ]; then rm -rf "$rocksdb"; fi

@@ -197,7 +197,7 @@ chapter_node_tests() {
 
 chapter_emulated_node() {
 	boot
-	on v1 "cp /host$KONTIKI /usr/bin/kontiki; for rocksdb in /host/var/tmp/kontiki-rocksdb-*; do ln -sf \$rocksdb /var/tmp; done"
+	on v1 "cp /host$KONTIKI /usr/bin/kontiki; for rocksdb in /host/opt/kontiki-rocksdb-*; do ln -sf \$rocksdb /opt; done"
 	on v1 'fallocate --length 2G /swap; chmod 600 /swap; mkswap --quiet /swap; swapon /swap; sysctl --quiet vm.nr_hugepages=8
 		echo "{\"memorySwap\": {\"swapBehavior\": \"LimitedSwap\"}}" >/etc/agent.json'
 	join v1 '--agent-config /etc/agent.json'

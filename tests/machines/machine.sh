@@ -255,7 +255,7 @@ cmd_boot() {
 		while umount --lazy "host$directory" 2>/dev/null; do :; done
 	done
 	# Binaries that `make` built find RocksDB there.
-	for directory in /var/tmp/kontiki-rocksdb-*; do
+	for directory in /opt/kontiki-rocksdb-*; do
 		[ ! -d "$directory" ] || mount --mkdir --bind -o ro "$directory" ".$directory"
 	done
 	mount -t proc proc proc
