@@ -8,6 +8,13 @@ fn has_tests(source: &Source) -> bool {
     source.code().any(|(_, line)| line == "#[test]" || line.starts_with("#[tokio::test"))
 }
 
+/// Whether a file's documentation has a block of Rust code.
+fn has_doctests(source: &Source) -> bool {
+    let lines = source.text.lines().map(str::trim);
+    let fences = lines.filter_map(|line| line.strip_prefix("/// ```").or(line.strip_prefix("//! ```")));
+    fences.step_by(2).any(|language| matches!(language, "" | "rust" | "no_run" | "compile_fail"))
+}
+
 /// Whether the file is where a library or a program begins; its path begins below `src/`.
 fn is_root(path: &str) -> bool {
     matches!(path, "lib.rs" | "main.rs") || path.strip_prefix("bin/").is_some_and(|rest| !rest.contains('/'))
@@ -36,7 +43,10 @@ fn faults(manifest: &Value, files: &[(&str, &Source)]) -> Vec<String> {
             _ => None,
         }
     };
-    roots.filter_map(fault).collect()
+    let runs_doctests = manifest.get("lib").and_then(|lib| lib.get("doctest")?.as_bool()).unwrap_or(true);
+    let hidden = files.iter().filter(|(_, source)| !runs_doctests && has_doctests(source));
+    let hidden = hidden.map(|(_, source)| format!("{}: `doctest = false` hides its examples", source.path));
+    roots.filter_map(fault).chain(hidden).collect()
 }
 
 #[test]
@@ -67,4 +77,7 @@ fn hidden_and_missing_tests_are_found() {
     assert_eq!(count(quiet, &[("lib.rs", &none), ("main.rs", &none)]), 0);
     assert_eq!(count(quiet, &[("lib.rs", &none), ("main.rs", &none), ("part.rs", &tests)]), 1);
     assert_eq!(count(quiet, &[("main.rs", &none), ("part.rs", &tests)]), 1);
+    let no_doctests = "[lib]\ntest = false\ndoctest = false";
+    assert_eq!(count(no_doctests, &[("lib.rs", &source("//! ```\n//! ```"))]), 1);
+    assert_eq!(count(no_doctests, &[("lib.rs", &source("//! ```text\n//! ```"))]), 0);
 }
