@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Parser;
-use commands::program;
+use host::program;
 use kontiki::{ControlPlane, Options};
 
 /// Runs the Kubernetes API server over an external store, the setting `etcdServers`.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Parser;
-use commands::program;
+use host::program;
 use kontiki::roles;
 
 /// Runs the controllers, as kube-controller-manager does.

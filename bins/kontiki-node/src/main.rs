@@ -3,7 +3,7 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Parser;
-use commands::program;
+use host::program;
 use kontiki::agent::{self, Agent, Options};
 
 /// Runs the pods of one node.

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use commands::program;
+use host::program;
 use kontiki::{
     Cidrs, CloudProvider, Component,
     agent::{self, Options},

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand};
-use commands::program;
+use host::program;
 use kontiki::backup::{self, Key, Location, Options};
 
 /// Make, list and verify the backups of a server.

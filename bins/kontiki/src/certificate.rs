@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use commands::program;
+use host::program;
 use kontiki::join::revocation::{Revocations, Revoked};
 
 use crate::location::Location;

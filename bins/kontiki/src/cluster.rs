@@ -8,8 +8,8 @@ use std::{
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use clap::Args;
-use commands::config;
 use futures::{StreamExt as _, stream::BoxStream};
+use host::config;
 use http::{Method, Request, header};
 use http_body_util::{BodyExt as _, Limited};
 use kube::{

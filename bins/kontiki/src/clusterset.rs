@@ -1,7 +1,7 @@
 //! `kontiki clusterset`
 
 use clap::{Args, Subcommand};
-use commands::program;
+use host::program;
 use jiff::SignedDuration;
 use kontiki::{
     join::{Invitation, clusterset::Administrator},

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Command, Subcommand};
-use commands::config::{self, Flags, Role};
+use host::config::{self, Flags, Role};
 use kontiki::join::Token;
 
 use crate::{agent::Agent, server::Server};

@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::Context as _;
 use clap::Args;
-use commands::program;
+use host::program;
 use http::{Method, Uri, uri::Authority};
 use kontiki::console::Files;
 use serde::Deserialize;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use commands::{doctor, install};
+use host::{doctor, install};
 
 /// Find out what is wrong with this server or node, and how to mend it.
 ///

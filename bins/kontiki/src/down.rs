@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use commands::{local, program};
+use host::{local, program};
 
 /// Stop a cluster that `up` started, and remove its containers, networks and mounts.
 ///

@@ -1,7 +1,7 @@
 //! `kontiki encryption`
 
 use clap::{Args, Subcommand};
-use commands::{local::encryption, program};
+use host::{local::encryption, program};
 
 use crate::location::Location;
 

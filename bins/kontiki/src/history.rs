@@ -4,7 +4,7 @@ use ::history::wire::{self, Action, Fields, Object, Report, Verb};
 use anyhow::{Context as _, bail, ensure};
 use apiserver::endpoint::Query;
 use clap::Args;
-use commands::program;
+use host::program;
 use http::Method;
 use serde::de::DeserializeOwned;
 use serde_json::Value;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Subcommand;
-use commands::{
+use host::{
     config::{Config, LOCAL_DIR, Role, means_local_cluster},
     local::images::{self, Nodes},
     program, service,

@@ -1,7 +1,7 @@
 //! `kontiki install` and `kontiki uninstall`
 
 use clap::Args;
-use commands::{
+use host::{
     config::{self, Config, Role},
     install::{self, Consent},
     program,

@@ -1,7 +1,7 @@
 //! The flags with which servers and agents join a cluster.
 
 use clap::Args;
-pub use commands::config::{AGENT_DIR, SERVER_DIR};
+pub use host::config::{AGENT_DIR, SERVER_DIR};
 use kontiki::{Builder, join::Invitation};
 
 #[derive(Args)]

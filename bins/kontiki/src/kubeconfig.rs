@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
-use commands::{
+use host::{
     config,
     local::state::{Layout, write_private},
     program,

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use clap::Args;
-use commands::{
+use host::{
     config::{self, Config, Role},
     install, program,
 };

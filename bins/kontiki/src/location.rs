@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use commands::config;
+use host::config;
 
 #[derive(Args, Clone)]
 pub struct Location {

@@ -9,8 +9,8 @@ use anyhow::{Context as _, bail, ensure};
 use api::log_search::{Item, Line};
 use apiserver::endpoint::Query;
 use clap::{Args, ValueEnum};
-use commands::program;
 use futures::StreamExt as _;
+use host::program;
 
 use crate::cluster::Cluster;
 

@@ -104,7 +104,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    if let Some(code) = kontiki::agent::run_subprocess(commands::program::start_log) {
+    if let Some(code) = kontiki::agent::run_subprocess(host::program::start_log) {
         return code;
     }
     let outcome = match run::supervised_role() {

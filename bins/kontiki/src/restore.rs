@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use clap::Args;
-use commands::{
+use host::{
     config::{Config, Role},
     install, program, restore,
 };

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use clap::{Args, Subcommand};
-use commands::{
+use host::{
     program,
     rotate::{self, Key, Request},
 };

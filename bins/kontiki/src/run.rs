@@ -1,7 +1,7 @@
 //! `kontiki run`, and the entry of its children.
 
 use clap::{Args, Parser as _};
-use commands::{
+use host::{
     config::Role,
     install, program,
     service::{self, Hook, Lock},
@@ -20,11 +20,11 @@ impl Run {
         install::require_root()?;
         program::start_log();
         let renew: Hook = Box::new(|supervisor, _| install::renew_kubeconfig(supervisor.config().clone()));
-        let upgrade: Hook = Box::new(|supervisor, _| commands::upgrade::participate(supervisor));
+        let upgrade: Hook = Box::new(|supervisor, _| host::upgrade::participate(supervisor));
         let hooks = vec![renew, upgrade];
         program::block_on(async move {
             let stop = program::until_asked_to_stop()?;
-            Ok(service::run(commands::upgrade::binary_to_start, hooks, stop).await?)
+            Ok(service::run(host::upgrade::binary_to_start, hooks, stop).await?)
         })?
     }
 }

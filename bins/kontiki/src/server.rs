@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use commands::{disk_reserve, program};
+use host::{disk_reserve, program};
 use kontiki::{Cidrs, CloudProvider, Component, ControlPlane, Options, Peer};
 
 use crate::join::{Join, SERVER_DIR};
@@ -243,7 +243,7 @@ impl Server {
         let mut backups = self.backups.options();
         let mut options = self.options()?;
         options.upgrades = crate::run::supervised_role().is_some();
-        backups.configuration.push(options.data_dir.join(commands::restore::CONFIG_COPY));
+        backups.configuration.push(options.data_dir.join(host::restore::CONFIG_COPY));
         builder = builder.backups(backups);
         let data_dir = options.data_dir.clone();
         disk_reserve::release_if_full(&data_dir);

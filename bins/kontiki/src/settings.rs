@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
-use commands::config::{Config, Role};
+use host::config::{Config, Role};
 use serde_json::Value;
 
 /// The keys that say what a machine is, which the help shows first.

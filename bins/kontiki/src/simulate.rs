@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use commands::{program, simulated};
+use host::{program, simulated};
 
 /// Add simulated nodes to a cluster, and run them in the foreground.
 ///

@@ -1,7 +1,7 @@
 //! `kontiki status`
 
 use clap::{Args, ValueEnum};
-use commands::{
+use host::{
     local, program,
     status::{self, State},
 };

@@ -1,7 +1,7 @@
 //! `kontiki store`
 
 use clap::Args;
-use commands::program;
+use host::program;
 
 /// Run only the replicated key-value store, with the etcd v3 API.
 ///
@@ -26,7 +26,7 @@ impl Store {
 /// `kontiki kv`, `lease`, `member`, `endpoint` and `snapshot`
 pub fn ask(ask: store_ctl::Command) -> anyhow::Result<()> {
     if let Some(file) = ask.local_snapshot()
-        && let Ok((dir, _)) = commands::config::find_server(None, None)
+        && let Ok((dir, _)) = host::config::find_server(None, None)
         && kontiki::backup::is_served(&dir)
     {
         let revision = program::block_on(kontiki::backup::save_snapshot(&dir, file))??.revision;
@@ -37,6 +37,6 @@ pub fn ask(ask: store_ctl::Command) -> anyhow::Result<()> {
         );
         return Ok(());
     }
-    commands::service::aim_at_installed_store()?;
+    host::service::aim_at_installed_store()?;
     program::block_on(async move { Ok(store_ctl::run(ask, &mut std::io::stdout()).await?) })?
 }

@@ -1,7 +1,7 @@
 //! `kontiki token`
 
 use clap::{Args, Subcommand};
-use commands::program;
+use host::program;
 use kontiki::join::tokens::{Listed, Role, SignedDuration, Timestamp, Tokens};
 
 use crate::location::Location;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::Args;
-use commands::{ephemeral, local, program};
+use host::{ephemeral, local, program};
 use kontiki::{Cidrs, Component, ControlPlane, testing::Cluster};
 
 /// In the sources; who installed the binary does not have it.

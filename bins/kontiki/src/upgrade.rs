@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::bail;
 use clap::{ArgGroup, Args};
-use commands::{
+use host::{
     program,
     upgrade::{Administrator, Proposal},
 };

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use api::quantity::Quantity;
 use clap::{Args, Subcommand, ValueEnum};
-use commands::program;
+use host::program;
 use http::Method;
 use serde_json::{Value, json};
 

@@ -71,7 +71,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = process::kontiki()?;
     machine::introduce("scale", &kontiki, false)?;
     // Each node has a connection, and the processes that we start inherit the limit.
-    commands::program::raise_file_limit();
+    host::program::raise_file_limit();
     let mut programs = vec![(Program::Kontiki { path: kontiki, with_plugins: true }, u16::MAX)];
     programs.extend(options.peer()?.map(|peer| (peer, options.peer_nodes_max)));
     let (mut clusters, mut failure) = (options.earlier_results()?, Ok(()));

@@ -1,4 +1,4 @@
-//! What Kontiki's binaries share, and an embedder does not need.
+//! What changes a machine, and the process setup that all binaries share.
 //!
 //! ```text
 //!   program       configuration files, the log, the runtime and signals    (every binary)
