@@ -42,7 +42,7 @@ test: deps peers ## Install what is missing and run every test
 test-machines: build peers ## Try Debian's kernel (in qemu), firewalls, a balancer and a registry
 	@$(ROCKSDB) binaries=$$(cargo test --release --no-run --message-format json-render-diagnostics \
 		-p kontiki-runtime -p kontiki-network -p kontiki-node-agent | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p') && \
-		$(SUDO) env CARGO_TARGET_DIR="$(TARGET)" KONTIKI="$(KONTIKI)" KONTIKI_PEERS="$(KONTIKI_PEERS)" tests/machines/emulated.sh $$binaries
+		$(SUDO) env CARGO_TARGET_DIR="$(TARGET)" KONTIKI="$(KONTIKI)" KONTIKI_PEERS="$(KONTIKI_PEERS)" tests/e2e/machines/emulated.sh $$binaries
 
 soak: deps peers ## Go on testing with other seeds and faults for an hour, or MINUTES=N
 	@$(ROCKSDB) cargo xtask soak $(if $(MINUTES),--minutes $(MINUTES))

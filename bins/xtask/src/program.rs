@@ -14,7 +14,7 @@ pub struct Options {
 pub struct Program {
     /// Its package.
     package: &'static str,
-    /// Its name.
+    /// Its name, and its subcommand if it has one.
     name: &'static str,
     /// Packages whose programs it starts.
     starts: &'static [&'static str],
@@ -22,12 +22,11 @@ pub struct Program {
 
 /// Random faults in real processes of a store.
 pub const FAULTS: Program =
-    Program { package: "faults-tests", name: "kontiki-faults", starts: &["kontiki-store-bin"] };
+    Program { package: "e2e", name: "kontiki-stress faults", starts: &["kontiki-store-bin"] };
 /// Random faults in a whole cluster of real processes.
-pub const CHAOS: Program =
-    Program { package: "chaos-tests", name: "kontiki-chaos", starts: &["kontiki-cli"] };
+pub const CHAOS: Program = Program { package: "e2e", name: "kontiki-stress chaos", starts: &["kontiki-cli"] };
 /// The same random calls to our store and to etcd.
-pub const ETCD: Program = Program { package: "etcd-tests", name: "kontiki-etcd", starts: &[] };
+pub const ETCD: Program = Program { package: "e2e", name: "kontiki-stress etcd", starts: &[] };
 /// Clusters in one process, one seed each.
 pub const SIMULATE: Program = Program { package: "simulation-tests", name: "kontiki-simulate", starts: &[] };
 /// The same with servers, nodes and workloads.
@@ -55,6 +54,7 @@ pub fn run(program: &Program, arguments: &[&str]) -> anyhow::Result<()> {
     let mut build = vec!["build", "--release", "--bins", "--package", program.package];
     build.extend(program.starts.iter().flat_map(|package| ["--package", package]));
     cargo(&build)?;
-    let package = ["--package", program.package, "--bin", program.name, "--"];
-    cargo(&[&["run", "--release", "--quiet"], &package[..], arguments].concat())
+    let name: Vec<&str> = program.name.split(' ').collect();
+    let package = ["--package", program.package, "--bin", name[0], "--"];
+    cargo(&[&["run", "--release", "--quiet"], &package[..], &name[1..], arguments].concat())
 }

@@ -81,7 +81,7 @@ const PARTS: &[Part] = &[
         name: "faults that make test leaves out",
         minutes: 4,
         lacks: || (!is_root()).then_some("root"),
-        run: |seed| tests(seed, &["--package", "faults-tests", "--run-ignored", "only"]),
+        run: |seed| tests(seed, &["--package", "e2e", "--run-ignored", "only"]),
     },
 ];
 

@@ -78,7 +78,7 @@ const STEPS: &[Step] = &[
 ];
 
 /// What switches on the tests with the etcd-client crate, which is compiled with `protoc`.
-const WITH_PROTOC: [&str; 2] = ["--features", "etcd-tests/etcd-client"];
+const WITH_PROTOC: [&str; 2] = ["--features", "e2e/etcd-client"];
 
 const fn step(name: &'static str, command: &'static str) -> Step {
     Step { name, check: Check::Cargo(command) }
@@ -204,7 +204,7 @@ fn documentation() -> anyhow::Result<bool> {
     passes_with(&[("RUSTDOCFLAGS", "-D warnings")], &arguments(command)?)
 }
 
-/// Whether a browser gets through the story of `tests/console`, and the pages pass their own checks.
+/// Whether a browser gets through the story of `tests/e2e/console`, and the pages pass their own checks.
 fn console() -> anyhow::Result<bool> {
     const WHAT: &str = "the console in a browser";
     if !is_root() {
@@ -217,7 +217,7 @@ fn console() -> anyhow::Result<bool> {
     let xtask = std::env::current_exe()?;
     let target = xtask.ancestors().nth(2).context("xtask is in TARGET/PROFILE")?;
     let root = std::path::Path::new(&sources).join("../..");
-    let mut story = Command::new(root.join("tests/console/run.sh"));
+    let mut story = Command::new(root.join("tests/e2e/console/run.sh"));
     // The paths of the cluster's sockets must be short.
     let work = std::env::temp_dir().join(format!("kontiki-story-{}", std::process::id()));
     let passed =

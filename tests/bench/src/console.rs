@@ -43,7 +43,7 @@ pub struct Options {
     /// Pods in the cluster [default: 150000; 300 with --quick]
     #[arg(long, value_parser = clap::value_parser!(u32).range(2..))]
     pods: Option<u32>,
-    /// The browser's half [default: tests/console/measure.mjs of the sources]
+    /// The browser's half [default: tests/e2e/console/measure.mjs of the sources]
     #[arg(long, value_name = "FILE")]
     script: Option<PathBuf>,
     /// Take seconds, not minutes; the figures mean little
@@ -57,7 +57,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     machine::introduce("console", &kontiki, false)?;
     let chromium = process::find("chromium").context("chromium is not on PATH")?;
     let own =
-        std::env::var_os("CARGO_MANIFEST_DIR").map(|own| Path::new(&own).join("../console/measure.mjs"));
+        std::env::var_os("CARGO_MANIFEST_DIR").map(|own| Path::new(&own).join("../e2e/console/measure.mjs"));
     let script = options.script.or(own).context("--script says where measure.mjs is")?;
     let pods = options.pods.unwrap_or(if options.quick { 300 } else { 150_000 });
 

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use api::Status;
 use api::objects::Objects;
+use harness::workloads::{Finding, Monitor, RunningPod};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,6 @@ use simulator::trace::Trace;
 use simulator::{HostId, World};
 use store::engine::Engine;
 use tokio::sync::oneshot;
-use workloads::{Finding, Monitor, RunningPod};
 
 use crate::faults::Repair;
 use crate::limits::{CA_BYTES, CALL_MS, CONTAINERS_MS, FLUSH_MS, NODES, SAMPLE_MS};

@@ -6,7 +6,7 @@
 //!
 //!  hosts server-N: kontiki::ControlPlane (store, registry, API server, scheduler, controllers) on a simulated disk
 //!  hosts node-N:   the agent on a simulated machine, with the client that real nodes use
-//!  host clients:   the workloads, and the invariants on API objects (tests/workloads)
+//!  host clients:   the workloads, and the invariants on API objects (tests/harness/src/workloads)
 //! ```
 //!
 //! Replaced are disks, the storage engine, connections, TLS (the address of a host says who it is), clocks and randomness.

@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::time::Duration;
 
+use harness::workloads::Run;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 use simulator::HostId;
 use simulator::coverage::Coverage;
-use workloads::Run;
 
 use crate::cluster::{Cluster, Failure};
 use crate::limits::{
@@ -80,10 +80,10 @@ fn play(cluster: &mut Cluster, seed: u64, plan: &Plan) -> Result<(), Failure> {
         plan.scenario.into_iter().partition(|one| *one == Scenario::ManyTerms);
     early.into_iter().try_for_each(|scenario| cluster.play(scenario))?;
 
-    let options = workloads::Options {
+    let options = harness::workloads::Options {
         patience: Duration::from_millis(PATIENCE_MS),
         pause: Duration::from_millis(WORKLOAD_PAUSE_MS),
-        ..workloads::Options::new(seed)
+        ..harness::workloads::Options::new(seed)
     };
     let run = cluster.wait(
         "starting the workloads",

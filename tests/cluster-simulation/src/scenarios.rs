@@ -161,7 +161,7 @@ impl Cluster {
     fn nodes_with_endpoints(&mut self) -> Result<Vec<usize>, Failure> {
         let slices = self.list(GroupVersionResource::new("discovery.k8s.io", "v1", "endpointslices"))?;
         let is_steady = |slice: &&Value| {
-            slice["metadata"]["labels"]["kubernetes.io/service-name"] == workloads::SERVICES[0]
+            slice["metadata"]["labels"]["kubernetes.io/service-name"] == harness::workloads::SERVICES[0]
         };
         let endpoints =
             slices.iter().filter(is_steady).filter_map(|slice| slice["endpoints"].as_array()).flatten();

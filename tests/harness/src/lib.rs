@@ -3,6 +3,10 @@
 //! A test that needs what the machine lacks (root, kubectl) is skipped with a line that says so; see [`missing`].
 //! Waiting is always for a condition, with a deadline.
 
+pub mod check;
+pub mod store_load;
+pub mod workloads;
+
 use std::{
     path::{Path, PathBuf},
     process::{Command, Output, Stdio},

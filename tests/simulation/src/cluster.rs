@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use faults_tests::workload::Record;
 use futures::FutureExt;
+use harness::store_load::workload::Record;
 use parking_lot::Mutex;
 use raft::disk::Crash;
 use rand::rngs::StdRng;
@@ -111,7 +111,8 @@ impl Cluster {
             timers_percent: plan.timers_percent.clone(),
             programs: plan.programs,
         };
-        let watches = faults_tests::watcher::plans().into_iter().map(|plan| (plan, Default::default()));
+        let watches =
+            harness::store_load::watcher::plans().into_iter().map(|plan| (plan, Default::default()));
         let skipped = chance.random_range(0..4);
         let desk = Arc::new(Desk {
             ledger: ledger.clone(),

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use check::log::Change;
-use faults_tests::limits::KEYS;
-use faults_tests::workload::{key_number, value_number};
+use harness::check::log::Change;
+use harness::store_load::limits::KEYS;
+use harness::store_load::workload::{key_number, value_number};
 use parking_lot::{Mutex, MutexGuard};
 use raft::{LogIndex, ObservedEntry, ObservedVote, Observer};
 use store_client::ChangeKind;

@@ -5,12 +5,12 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use check::kv::{Action, Answer, Call, Cell};
-use check::linear::Timed;
-use check::watch::Kinds;
-use faults_tests::limits::{CALL, KEYS};
-use faults_tests::watcher::{self, Plan, Told};
-use faults_tests::workload::{self, Client, PREFIX, Reads, Record, value_number};
+use harness::check::kv::{Action, Answer, Call, Cell};
+use harness::check::linear::Timed;
+use harness::check::watch::Kinds;
+use harness::store_load::limits::{CALL, KEYS};
+use harness::store_load::watcher::{self, Plan, Told};
+use harness::store_load::workload::{self, Client, PREFIX, Reads, Record, value_number};
 use parking_lot::Mutex;
 use proto::etcd::etcdserverpb as pb;
 use proto::etcd::etcdserverpb::cluster_client::ClusterClient;

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use check::log::{Change, ChangeLog};
+use harness::check::log::{Change, ChangeLog};
 
 use super::revisions::Revisions;
 

@@ -3,10 +3,10 @@
 //! The log of changes settles what has no answer: a write happened if its value is in the log. A deletion in the log that
 //! nobody was told of was made by the end of a lease, or by one of the calls without an answer.
 
-use check::kv::{self, Action, Answer, Call, Store};
-use check::linear::{self, Timed, Verdict};
-use check::log::ChangeLog;
-use faults_tests::limits::KEYS;
+use harness::check::kv::{self, Action, Answer, Call, Store};
+use harness::check::linear::{self, Timed, Verdict};
+use harness::check::log::ChangeLog;
+use harness::store_load::limits::KEYS;
 
 use super::revisions::Revisions;
 use crate::limits::{LESSEES, STEPS};
@@ -67,7 +67,7 @@ fn unexplained(
     Ok(found)
 }
 
-fn wanted(action: &Action, change: &check::log::Change) -> bool {
+fn wanted(action: &Action, change: &harness::check::log::Change) -> bool {
     match *action {
         Action::Put { key, value } | Action::Swap { key, value, .. } => {
             key == change.key && change.value == Some(value)

@@ -1,9 +1,9 @@
 //! A read of many keys is one moment: the state at the revision it names. By agreement, no older than any change acknowledged
 //! before it was asked for.
 
-use check::kv::{Answer, Call, Cell};
-use check::linear::Timed;
-use check::log::ChangeLog;
+use harness::check::kv::{Answer, Call, Cell};
+use harness::check::linear::Timed;
+use harness::check::log::ChangeLog;
 
 /// What a read of all keys saw.
 #[derive(Clone, Debug)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use check::log::{Change, ChangeLog};
+use harness::check::log::{Change, ChangeLog};
 
 /// The changes, as the members told them, each with the time it was told first.
 #[derive(Default)]

@@ -1,9 +1,9 @@
 //! Watches tell everything once, in order, or say what is gone (S3).
 
-use check::log::ChangeLog;
-use check::watch::{self, Fault};
-use faults_tests::limits::KEYS;
-use faults_tests::watcher::{Plan, Told};
+use harness::check::log::ChangeLog;
+use harness::check::watch::{self, Fault};
+use harness::store_load::limits::KEYS;
+use harness::store_load::watcher::{Plan, Told};
 
 /// Checks a watch; `Ok(false)` when it has not reached the head yet.
 pub fn check(plan: Plan, told: &Told, log: &ChangeLog, complete: bool) -> Result<bool, String> {

@@ -153,7 +153,7 @@ const RULES: &[Rule] = &[
 const RULES_OF_TESTS: &[Rule] = &[
     Rule {
         tokens: &["eprintln!(\"skipped", "eprintln!(\"SKIPPED"],
-        allowed: &["tests/support/src/machine.rs"],
+        allowed: &["tests/harness/support/src/machine.rs"],
         reason: "a test is skipped with test_support::skip, which fails in CI",
     },
     Rule {

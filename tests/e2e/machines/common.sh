@@ -1,0 +1,96 @@
+# Sourced by life.sh and emulated.sh: a group of machines that ends with the script, the book's commands, and waiting.
+# The script defines `on MACHINE COMMAND`, which runs a line of shell there as root, and `machines`, which lists those that run.
+# It may define `describe`, which prints more about a failure.
+set -Eeuo pipefail
+shopt -s inherit_errexit nullglob
+here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
+machine=$here/machine.sh
+KONTIKI=$(realpath -e "${KONTIKI:?name the binary to test}")
+kubectl=$(realpath -e "$(PATH=${KONTIKI_PEERS:-}:$PATH type -P kubectl)")
+export KONTIKI_PEERS=${kubectl%/*}
+# How long a condition may take to come true, in seconds.
+patience=${PATIENCE:-120}
+
+say() { TZ=UTC printf '[%(%T)T %3d s] %s\n' -1 $SECONDS "$*" >&2; }
+
+fail() {
+	say "FAILED: $*"
+	exit 1
+}
+
+# WHAT COMMAND...: repeats the command until it succeeds.
+await() {
+	local what=$1 began=$SECONDS output last=''
+	shift
+	until output=$("$@" 2>&1); do
+		((SECONDS < began + patience)) || fail "timed out waiting until $what: $output"
+		last=${output##*$'\n'}
+		sleep 0.5
+	done
+	((SECONDS < began + 10)) || say "it took $((SECONDS - began)) s until $what${last:+; before: $last}"
+}
+
+# WHAT EXPECTED COMMAND...: the command must print that.
+expect() {
+	local output
+	output=$("${@:3}") || fail "$1: ${*:3} has failed"
+	[ "$output" = "$2" ] || fail "$1: expected \"$2\", found \"$output\""
+}
+
+# PATTERN COMMAND...: whether the command prints something that matches, whether it succeeds or not.
+prints() {
+	local output
+	output=$("${@:2}" 2>&1) || true
+	echo "$output"
+	grep -qE -- "$1" <<<"$output"
+}
+
+# The commands in the book's blocks of shell, one in each line, without prompts and comments.
+book_commands() {
+	awk '/^ *```/ { inside = /```(sh|console)/; next } inside' "$here"/../../../docs/*.md |
+		sed -E -e :a -e '/\\$/ { N; s/\\\n//; ba }' -e 's/^ *(\$ )?//; s/ +#.*//; s/ +/ /g'
+}
+
+# MACHINE COMMAND VALUE...: types a command of the book, as a user who is not root. Each % stands for one word that is an example in the book,
+# and is replaced with the next value. If the book has no such command, the script goes on and fails at its end.
+book() {
+	local name=$1 template=$2 command
+	shift 2
+	grep -xE -- "${template//%/[^ ]+}" <(book_commands) >/dev/null || echo "$template" >>"$MACHINES/not-in-book"
+	# shellcheck disable=SC2059
+	printf -v command "${template//%/%s}" "$@"
+	say "$name\$ $(sed -E 's/--token [^ ]+/--token .../' <<<"$command")"
+	on "$name" "cd ~operator && runuser -u operator -- bash -euo pipefail -c $(printf %q "$command")"
+}
+
+# SECONDS: starts the group.
+begin() {
+	export MACHINES=${MACHINES:-$(mktemp --dry-run /var/tmp/kontiki-machines-XXXXXX)}
+	"$machine" up "$1" $$
+	trap 'say "line $LINENO of ${BASH_SOURCE[0]##*/} failed: $BASH_COMMAND"' ERR
+	trap 'fail "it was terminated"' TERM
+	trap end EXIT
+}
+
+end() {
+	local status=$? name
+	trap - ERR
+	if [ $status != 0 ]; then
+		for name in $(machines); do
+			echo "---- the journal of $name"
+			on "$name" 'journalctl --no-pager --output cat --unit "kontiki*"' |
+				grep -vE 'left-over process|unclean termination|remains running|still trying resource=[a-z]*\.gateway' | tail -n 150 || true
+		done
+		if declare -F describe >/dev/null; then describe || true; fi
+	fi
+	if [ -e "$MACHINES/not-in-book" ]; then
+		say "FAILED: the book lacks these commands:"$'\n'"$(sort -u "$MACHINES/not-in-book")"
+		status=1
+	fi
+	if [ $status != 0 ] && [ -n "${KEEP:-}" ]; then
+		say "the machines stay until you press Ctrl-C: MACHINES=$MACHINES $machine run NAME bash"
+		tail --pid "$(<"$MACHINES/pid")" -f /dev/null
+	fi
+	"$machine" down
+	exit $status
+}

@@ -1,0 +1,274 @@
+#!/usr/bin/env bash
+# The life of a cluster, on machines with systemd and with the commands of the book. It needs root.
+#
+#   KONTIKI=target/release/kontiki [CHAPTERS="upgrade rotation"] [KEEP=1] tests/e2e/machines/life.sh
+#
+# s1, s2 and s3 are servers and nodes, n1 and n2 are nodes, and n2 is behind NAT. workloads.yaml runs on them, with clients that never pause.
+# After each chapter no request has failed, no acknowledged row is lost, no container has restarted, and each server reaches n2.
+# Installation always comes first. KEEP leaves the machines running after a failure.
+. "$(dirname "$0")/common.sh"
+. "$here/doctor.sh"
+
+chapters=${CHAPTERS-upgrade crashing_upgrade rollback rotation address_change restore doctor uninstall}
+servers=(s1 s2 s3)
+# The destroyed machine that ran a client. Its pod stays in the API for a minute after its Node, as upstream.
+lost=none
+s3_endpoint=http://192.168.50.1:8333
+
+on() { "$machine" run "$1" timeout $((4 * patience)) bash -euo pipefail -c "$2"; }
+machines() { for name in "$MACHINES"/*/pid; do basename "${name%/pid}"; done; }
+address() { cat "$MACHINES/$1/address"; }
+
+# kubectl on the first server, or on $server, with the kubeconfig that `install` gave to the user.
+k() { "$machine" run "${server:-${servers[0]}}" setpriv --reuid operator env HOME=/home/operator kubectl --request-timeout 20s "$@"; }
+
+# NAME ADDRESS: a machine to which the operator has downloaded the binary. Once installed, the copy in /usr/local/bin comes first in PATH.
+new_machine() {
+	"$machine" start "$1" "$2"
+	on "$1" "ln -s /host$KONTIKI ~operator/kontiki; ln -s /host$KONTIKI /usr/bin/kontiki"
+	footprint "$1" >"$MACHINES/$1/footprint"
+}
+
+give_s3_credentials() {
+	on "$1" 'install -D -m 600 /shared/s3-credentials /etc/kontiki/s3-credentials'
+}
+
+start_s3() {
+	# In memory, because it stops taking writes when its disk is nearly full.
+	"$machine" lan mount --mkdir -t tmpfs tmpfs "$MACHINES/s3-data"
+	printf 'aws_access_key_id = kontiki\naws_secret_access_key = secret\n' >"$MACHINES/shared/s3-credentials"
+	echo '{"identities": [{"name": "k", "credentials": [{"accessKey": "kontiki", "secretKey": "secret"}], "actions": ["Admin"]}]}' \
+		>"$MACHINES/s3.json"
+	PATH=$KONTIKI_PEERS:$PATH "$machine" lan setsid --fork weed server -dir="$MACHINES/s3-data" -ip=127.0.0.1 -ip.bind=0.0.0.0 \
+		-master.volumeSizeLimitMB=64 -volume.max=64 -master.telemetry=false -s3 -s3.port=8333 -s3.config="$MACHINES/s3.json" \
+		</dev/null >"$MACHINES/s3.log" 2>&1
+	await "S3 has a bucket" on s1 "curl -sSf --aws-sigv4 aws:amz:us-east-1:s3 -u kontiki:secret -X PUT $s3_endpoint/backups"
+}
+
+# ---- What must hold after every chapter
+
+# The workloads' containers, as the API knows them.
+containers() {
+	k get pods --field-selector "spec.nodeName!=$lost" --output 'go-template={{range .items}}{{.spec.nodeName}} {{.metadata.name}}{{range .status.containerStatuses}} {{.containerID}} {{.restartCount}} {{.ready}}{{end}}
+{{end}}' | sort
+}
+
+# The processes that serve, as the machines know them: the API could be wrong.
+processes() {
+	local name
+	for name in n1 n2; do
+		on $name "ps -eo pid,ppid,args" |
+			awk -v name=$name '{ program[$1] = $3 } $3 ~ /^(redis-server|httpd|socat)$/ && program[$2] != $3 { print name, $1, $3 }'
+	done
+}
+
+nodes_are_ready() {
+	local name
+	for name in "${servers[@]}" n1 n2; do echo "$name True $(address "$name")"; done | sort | diff - <(
+		k get nodes --output 'jsonpath={range .items[*]}{.metadata.name} {.status.conditions[?(@.type=="Ready")].status} {.status.addresses[?(@.type=="InternalIP")].address}{"\n"}{end}')
+}
+
+# SERVER
+reaches_n2() {
+	local server=$1
+	prints 'denied behind NAT' k create configmap probe --dry-run=server &&
+		prints '^listening' k logs deployment/webhook &&
+		prints '^executed' k exec deployment/webhook -- echo executed
+}
+
+has_no_pods() { expect "the pods of $1" '' k get pods --field-selector "spec.nodeName=$1" --output name; }
+
+acknowledged_rows() { cat "$MACHINES"/shared/rows.* | sort; }
+fetch_rows() { k exec deployment/database -- redis-cli lrange rows 0 -1 | sort >"$MACHINES/stored-rows"; }
+no_request_has_failed() { expect "failed requests" '' cat "$MACHINES"/shared/failed.{n1,s3}; }
+
+# CLIENT COUNT
+has_more_rows() { (($(wc -l <"$MACHINES/shared/rows.$1") > $2)); }
+
+check_invariants() {
+	local name acknowledged
+	await "all nodes are ready at their addresses" nodes_are_ready
+	for name in "${servers[@]}"; do await "$name reaches n2" reaches_n2 "$name"; done
+	# A request that hangs is only counted when it has timed out, so each client must get through a whole round.
+	for name in $(machines | grep -xE 'n1|s3'); do
+		await "the client on $name writes" has_more_rows "$name" $(($(wc -l <"$MACHINES/shared/rows.$name") + 1))
+	done
+	no_request_has_failed
+	acknowledged=$(acknowledged_rows)
+	await "the database can be read" fetch_rows
+	expect "lost rows" '' comm -23 <(echo "$acknowledged") "$MACHINES/stored-rows"
+	expect "containers" "$(<"$MACHINES/containers")" containers
+	expect "processes" "$(<"$MACHINES/processes")" processes
+	say "$(wc -l <<<"$acknowledged") rows, none lost; no request failed, no container restarted"
+}
+
+# FILE: the server and the agent of every machine run this binary. The path is that on the machines.
+expect_binary() {
+	local name role
+	for name in $(machines); do
+		for role in agent $([[ $name != s* ]] || echo server); do
+			on "$name" "cmp /proc/\$(pgrep --oldest -f '^[^ ]+ $role --supervised')/exe $1" || fail "the $role of $name does not run $1"
+		done
+	done
+}
+
+# ---- Chapters
+
+chapter_install() {
+	local name token server_token
+	for name in 1 2 3; do new_machine s$name 192.168.50.1$name; done
+	new_machine n1 192.168.50.21
+	new_machine n2 192.168.60.22
+	book s1 'sudo kontiki install'
+	server_token=$(book s1 'sudo kontiki token create --server')
+	for name in s2 s3; do book $name 'sudo kontiki install --join % --token % --server' "$(address s1)" "$server_token"; done
+	token=$(book s1 'sudo kontiki token create')
+	for name in n1 n2; do book $name 'sudo kontiki install --join % --token %' "$(address s1)" "$token"; done
+	nodes_are_ready || fail "install has returned before the nodes are ready"
+	book s1 'sudo kontiki config check'
+
+	on s1 'cd /shared && openssl req -quiet -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=webhook -addext subjectAltName=DNS:webhook.default.svc \
+		-addext basicConstraints=CA:FALSE -keyout webhook.key -out webhook.crt && chmod a+r webhook.key'
+	k create secret tls webhook --cert /shared/webhook.crt --key /shared/webhook.key
+	sed "s/CA_BUNDLE/$(base64 -w0 "$MACHINES/shared/webhook.crt")/" "$here/workloads.yaml" | k apply --filename - >/dev/null
+	for name in deployment/{database,site,webhook} daemonset/client; do k rollout status $name --timeout "${patience}s" >/dev/null; done
+	containers >"$MACHINES/containers"
+	processes >"$MACHINES/processes"
+	(($(wc -l <"$MACHINES/processes") == 4)) || fail "some of the processes that serve were not found: $(processes)"
+	installed=/host$KONTIKI
+}
+
+# VERSION: prints the path of a binary that works like the one under test and has another checksum.
+release() {
+	cat "$KONTIKI" - <<<"$1" >"$MACHINES/shared/kontiki-$1"
+	chmod 755 "$MACHINES/shared/kontiki-$1"
+	echo "/shared/kontiki-$1"
+}
+
+expect_phase() {
+	prints "^Phase: $1\$" book s2 'sudo kontiki upgrade --status' || fail "the upgrade is not $1"
+}
+
+chapter_upgrade() {
+	local new
+	new=$(release 2)
+	book s1 'sudo kontiki upgrade % --dry-run' "$new"
+	expect_binary "$installed"
+	book s1 'sudo kontiki upgrade %' "$new"
+	installed=$new
+	expect_binary "$installed"
+	book s1 'sudo kontiki upgrade --finalize'
+	expect_phase Finalized
+	on n2 "cmp $new /usr/local/bin/kontiki"
+}
+
+chapter_crashing_upgrade() {
+	printf '#!/bin/sh\ncase $1 in version | config) exec /host%s "$@" ;; esac\ntouch /shared/crashed\nexit 1\n' "$KONTIKI" >"$MACHINES/shared/kontiki-bad"
+	chmod 755 "$MACHINES/shared/kontiki-bad"
+	if book s1 'sudo kontiki upgrade %' /shared/kontiki-bad; then fail "an upgrade to a binary that crashes has succeeded"; fi
+	[ -e "$MACHINES/shared/crashed" ] || fail "the binary was never started"
+	expect_phase RolledBack
+	expect_binary "$installed"
+}
+
+chapter_rollback() {
+	local new
+	new=$(release 3)
+	book s1 'sudo kontiki upgrade %' "$new"
+	expect_binary "$new"
+	book s3 'sudo kontiki upgrade --rollback'
+	expect_phase RolledBack
+	expect_binary "$installed"
+}
+
+chapter_rotation() {
+	local name old='kubectl --kubeconfig /shared/old-kubeconfig --insecure-skip-tls-verify get nodes'
+	on s1 "cp /etc/kontiki/kubeconfig /shared/old-kubeconfig && $old >/dev/null"
+	book s1 'sudo kontiki rotate ca --dry-run'
+	book s1 'sudo kontiki rotate ca'
+	for name in "${servers[@]}"; do
+		# kubectl may see the closed connection before it sees the reason.
+		await "$name refuses a certificate of the old CA" prints 'logged in|Unauthorized|tls:' on "$name" "! $old || echo accepted >/shared/old-ca"
+		[ ! -e "$MACHINES/shared/old-ca" ] || fail "$name still accepts a certificate of the old CA"
+	done
+}
+
+# A server and the node behind NAT get other addresses, as from DHCP. Nobody types anything.
+chapter_address_change() {
+	"$machine" address s2 192.168.50.32
+	"$machine" address n2 192.168.60.32
+	await "all nodes are ready at their addresses" nodes_are_ready
+	server=s2 await "s2 is back in the store" k label --overwrite namespace default moved=s2
+	# Without s1 the store needs the vote of s2.
+	"$machine" cut s1
+	server=s2 await "s2 and s3 are a majority" k label --overwrite namespace default without=s1
+	"$machine" start s1
+}
+
+chapter_restore() {
+	local name flags="--backup-s3-endpoint % --backup-s3-credentials-file %" values=("$s3_endpoint" /etc/kontiki/s3-credentials)
+	start_s3
+	give_s3_credentials s1
+	book s1 "sudo kontiki install --backup-location % $flags" s3://backups/kontiki "${values[@]}"
+	book s1 'sudo kontiki backup key > %' /shared/backup.key
+	k create configmap before-backup
+	book s1 'sudo kontiki backup now'
+
+	# s3 goes first. Its link goes down before its client ends, and only in that moment may a request of that client fail.
+	no_request_has_failed
+	"$machine" destroy s3
+	: >"$MACHINES/shared/failed.s3"
+	for name in s2 s1; do "$machine" destroy $name; done
+	lost=s3
+	sed -i '/^s3 /d' "$MACHINES/containers"
+	new_machine s4 192.168.50.14
+	servers=(s4)
+	give_s3_credentials s4
+	book s4 "sudo ./kontiki restore % --key-file % $flags" s3://backups/kontiki /shared/backup.key "${values[@]}"
+	for name in n1 n2; do book $name 'sudo kontiki install --join %' "$(address s4)"; done
+	k get configmap before-backup
+	book s4 'kubectl delete node % % %' s1 s2 s3
+}
+
+# What Kontiki could leave on a machine. The machine's address may change.
+footprint() {
+	on "$1" 'find /etc /opt /root /run /usr/local /var /home /sys/fs/cgroup -ignore_readdir_race \( -ipath "*kontiki*" -o -ipath "*kube*" -o -path "/var/log/pods" -o -path /var/log/containers -o -path "*cni*" \) -prune -print | sort
+		ps -eo comm | grep -vxE "bash|timeout|ps|grep|sort|\(sd-pam\)|systemd.*" | sort
+		findmnt --raw --noheadings --output TARGET | grep -v ^/run/
+		ip -brief link; ip -4 route show table all; ip rule; ip netns; nft list tables; systemctl list-units --all --no-legend "kontiki*"' |
+		grep -vxE '/home/operator/.kube|/usr/local/bin/kubectl' | sed "s/\b$(address "$1")\b/ADDRESS/g"
+}
+
+chapter_uninstall() {
+	local name
+	await "the pod of the destroyed machine is gone" has_no_pods $lost
+	prints 'holds local persistent volumes' book n1 'sudo kontiki uninstall' || fail "uninstall does not protect the database's volume"
+	check_invariants
+	book n1 'sudo kontiki uninstall --delete-volumes'
+	for name in n2 "${servers[@]:1}"; do book "$name" 'sudo kontiki uninstall'; done
+	await "only the last server's Node is left" expect "the Nodes" "node/${servers[0]}" k get nodes --output name
+	# If there were other servers, this write needs them to have left the store too.
+	k create configmap after-uninstall
+	book "${servers[0]}" 'sudo kontiki uninstall --delete-cluster'
+	for name in $(machines); do
+		footprint "$name" | diff "$MACHINES/$name/footprint" - || fail "uninstall has left this on $name"
+	done
+}
+
+# What a failure prints after the journals.
+describe() {
+	local file
+	k get nodes,pods --all-namespaces --output wide && k get events --all-namespaces | tail -n 30
+	for file in "$MACHINES"/{log,s3.log,*/log} "$MACHINES"/shared/failed.*; do [ ! -s "$file" ] || tail --verbose --lines 15 "$file"; done
+	uptime
+}
+
+begin 3600
+for chapter in install $chapters; do
+	say "==== $chapter"
+	began=$SECONDS
+	"chapter_$chapter"
+	[ "$chapter" = uninstall ] || check_invariants
+	say "==== $chapter has passed in $((SECONDS - began)) s"
+done
+say "passed: install $chapters"

@@ -1,0 +1,96 @@
+//! What a server writes down: the audit log, which nobody may forge, and its files, which give no Secret away.
+
+use std::{
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, ensure};
+use harness::{Cluster, wait_for};
+use serde_json::Value;
+
+use crate::api::requests::{Body, Server};
+
+/// All files below a directory, without those of images and containers: they belong to whoever made them.
+pub fn files(below: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(below).with_context(|| below.display().to_string())? {
+        let entry = entry?;
+        let is_foreign = ["rootfs", "layers", "pods", "images"].iter().any(|name| entry.file_name() == *name);
+        match entry.file_type()?.is_dir() {
+            true if is_foreign => {}
+            true => found.extend(files(&entry.path())?),
+            false => found.push(entry.path()),
+        }
+    }
+    Ok(found)
+}
+
+/// The audit log of the first server.
+pub fn audit_log(cluster: &Cluster) -> anyhow::Result<PathBuf> {
+    let mut all = files(&cluster.data_dir().join("servers"))?;
+    all.retain(|path| path.ends_with("audit/audit.log"));
+    all.into_iter().min().context("there is no audit log")
+}
+
+/// A name with a line break in it, and one that speaks to a terminal. Every line stays one record.
+pub fn nobody_writes_between_the_records(cluster: &Cluster) -> anyhow::Result<()> {
+    let server = Server::of(cluster)?;
+    let forged = "%0A%7B%22kind%22:%22Event%22,%22user%22:%7B%22username%22:%22root%22%7D%7D";
+    let refused = server.stranger().with("authorization", "Bearer wrong");
+    refused.get(&format!("/api/v1/namespaces/default/pods/forged{forged}"))?;
+    refused.get("/api/v1/namespaces/default/pods/red%1b%5b31m%c2%9b31m")?;
+    let admin = server.user("admin", &["system:masters"])?;
+    admin.ask("DELETE /api/v1/namespaces/default/pods/after-the-forged", &Body::None)?;
+    let path = audit_log(cluster)?;
+    wait_for("the records are written", || {
+        let text = std::fs::read_to_string(&path)?;
+        let is_odd = |c: char| c.is_control() && c != '\n';
+        ensure!(!text.contains(is_odd), "a record speaks to terminals");
+        let records: Vec<Value> = text.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+        let about = |part: &str| {
+            let mut found = records
+                .iter()
+                .filter(|record| record["requestURI"].as_str().is_some_and(|uri| uri.contains(part)));
+            found.next().cloned().with_context(|| format!("no record of {part}"))
+        };
+        ensure!(about("after-the-forged")?["user"]["username"] == "admin");
+        ensure!(about("pods/forged")?["responseStatus"]["code"] == 401);
+        ensure!(about("pods/red")?["responseStatus"]["code"] == 401);
+        ensure!(records.iter().all(|record| record["auditID"].is_string()), "a line is no record of ours");
+        Ok(())
+    })
+}
+
+/// What a Secret holds is in no file as it is, and keys are for their owner only.
+pub fn files_give_no_secret_away(cluster: &Cluster) -> anyhow::Result<()> {
+    let (plain, encoded) = ("never-in-a-file-9f3a7c", "bmV2ZXItaW4tYS1maWxlLTlmM2E3Y");
+    cluster.kubectl(&["create", "secret", "generic", "at-rest", &format!("--from-literal=k={plain}")])?;
+    // The same in a ConfigMap is found: whoever looks, looks in the right place.
+    cluster.kubectl(&["create", "configmap", "at-rest", "--from-literal=k=always-in-a-file-1d5b"])?;
+    let holds = |path: &Path, text: &str| {
+        let bytes = std::fs::read(path).unwrap_or_default();
+        bytes.windows(text.len()).any(|window| window == text.as_bytes())
+    };
+    let data = cluster.data_dir();
+    wait_for("what is written is in the files", || {
+        let found = files(&data)?.iter().any(|path| holds(path, "always-in-a-file-1d5b"));
+        ensure!(found, "nothing");
+        Ok(())
+    })?;
+    for path in files(&data)? {
+        ensure!(!holds(&path, plain) && !holds(&path, encoded), "{} has the secret", path.display());
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let is_closed = [".key", ".sock", "config.json"].iter().any(|end| name.ends_with(end))
+            || name.contains("kubeconfig");
+        let metadata = std::fs::metadata(&path)?;
+        let mode = metadata.permissions().mode() & 0o777;
+        ensure!(!is_closed || mode & 0o077 == 0, "{} has mode {mode:o}", path.display());
+    }
+    let metadata = std::fs::metadata(&data)?;
+    ensure!(
+        metadata.permissions().mode() & 0o777 == 0o700
+            && metadata.uid() == rustix::process::getuid().as_raw()
+    );
+    Ok(())
+}

@@ -1,0 +1,233 @@
+//! `kontiki history`, `diff`, `undelete` and `rollback` on a cluster with a real node.
+
+use std::process::Command;
+
+use anyhow::{Context as _, ensure};
+use harness::{Cluster, Need, Shared, missing, share, wait_for};
+use serde_json::Value;
+
+const DATABASE: &str = include_str!("../../../../examples/database.yaml");
+
+const WIDGETS: &str = "
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: widgets.example.com}
+spec:
+  group: example.com
+  scope: Namespaced
+  names: {plural: widgets, kind: Widget}
+  versions:
+  - {name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}
+";
+
+const TESTS: [Shared<'static, Cluster>; 5] = [
+    ("a change is named and taken back", a_change_is_named_and_taken_back),
+    ("rights are the caller's", the_past_is_read_and_restored_with_the_callers_rights),
+    ("a definition returns", a_definition_returns_with_its_objects_and_their_dependents),
+    ("a Service returns", a_service_returns_although_its_address_is_taken),
+    ("a namespace returns", a_namespace_returns_with_its_data),
+];
+
+#[test]
+fn what_was_changed_or_deleted_comes_back() -> anyhow::Result<()> {
+    if missing(&[Need::Root, Need::Kubectl]) {
+        return Ok(());
+    }
+    share(&Cluster::up(1, 1)?, &TESTS)
+}
+
+#[test]
+fn a_closed_pipe_is_no_panic() -> anyhow::Result<()> {
+    for (line, code) in [("version", 0), ("completion bash", 0), ("history --kubeconfig /nowhere", 1)] {
+        let (reader, writer) = std::io::pipe()?;
+        drop(reader);
+        let mut command = Command::new(harness::kontiki()?);
+        let status = command.args(line.split(' ')).stdout(writer.try_clone()?).stderr(writer).status()?;
+        ensure!(status.code() == Some(code), "kontiki {line}: {status}");
+    }
+    Ok(())
+}
+
+fn kontiki(cluster: &Cluster, line: &str) -> anyhow::Result<String> {
+    let mut command = Command::new(harness::kontiki()?);
+    let output =
+        command.args(line.split(' ')).env("KUBECONFIG", cluster.data_dir().join("kubeconfig")).output()?;
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    ensure!(output.status.success(), "kontiki {line}: {text}{}", String::from_utf8_lossy(&output.stderr));
+    Ok(text)
+}
+
+fn kubectl(cluster: &Cluster, line: &str) -> anyhow::Result<String> {
+    cluster.kubectl(&line.split(' ').collect::<Vec<_>>())
+}
+
+fn get(cluster: &Cluster, line: &str) -> anyhow::Result<Value> {
+    cluster.get(&line.split(' ').collect::<Vec<_>>())
+}
+
+fn a_change_is_named_and_taken_back(cluster: &Cluster) -> anyhow::Result<()> {
+    kubectl(cluster, "create namespace shop")?;
+    kubectl(cluster, "-n shop create rolebinding alice --clusterrole=edit --user=alice")?;
+    kubectl(cluster, "-n shop create deployment web --image=web:1 --replicas=0")?;
+    let good = get(cluster, "-n shop deployment web")?;
+    let good = good["metadata"]["resourceVersion"].as_str().context("no resource version")?;
+    wait_for("alice may edit", || kubectl(cluster, "-n shop --as=alice set image deployment/web web=web:2"))?;
+    kubectl(cluster, "-n shop create configmap later")?;
+
+    let change = r#"spec.template.spec.containers[web].image: "web:1" -> "web:2""#;
+    let history = kontiki(cluster, "history deployment/web -n shop")?;
+    ensure!(
+        history.lines().nth(1).is_some_and(|line| line.contains("alice")) && history.contains(change),
+        "{history}"
+    );
+    let diff = kontiki(cluster, &format!("diff --from {good} -n shop"))?;
+    ensure!(diff.contains(change) && diff.contains("created configmap/later"), "{diff}");
+    ensure!(!diff.contains("status") && !diff.contains("replicaset"), "{diff}");
+    let diff = kontiki(cluster, "diff --from -1d -n shop")?;
+    ensure!(diff.contains("past begins at") && diff.contains("created deployment/web"), "{diff}");
+
+    let image = || kubectl(cluster, "-n shop get deployment web -o jsonpath={..image}");
+    let plan = kontiki(cluster, "rollback deployment/web -n shop --dry-run")?;
+    ensure!(plan.contains("would update") && image()? == "web:2", "{plan}");
+    let seen = plan.split_whitespace().last().context("a dry run names a revision")?;
+    let rollback = format!("rollback deployment/web -n shop --to {good} --unchanged-since {seen}");
+    kubectl(cluster, "-n shop set image deployment/web web=web:3")?;
+    ensure!(kontiki(cluster, &rollback).is_err_and(|why| why.to_string().contains("was changed after")));
+    ensure!(image()? == "web:3");
+    // That changes the resource version and the status, and the content is as the dry run saw it.
+    kontiki(cluster, "rollback deployment/web -n shop")?;
+    ensure!(image()? == "web:2");
+    kontiki(cluster, &rollback)?;
+    ensure!(image()? == "web:1");
+    kontiki(cluster, &format!("rollback namespace/shop --to {good} --prune --dry-run"))?;
+    kontiki(cluster, &format!("rollback namespace/shop --to {good}"))?;
+    kubectl(cluster, "-n shop get configmap later")?;
+    kontiki(cluster, &format!("rollback namespace/shop --to {good} --prune"))?;
+    ensure!(kubectl(cluster, "-n shop get configmap later").is_err());
+    Ok(())
+}
+
+fn the_past_is_read_and_restored_with_the_callers_rights(cluster: &Cluster) -> anyhow::Result<()> {
+    kubectl(cluster, "create namespace vault")?;
+    kubectl(cluster, "-n vault create rolebinding ed --clusterrole=edit --user=ed")?;
+    kubectl(cluster, "-n vault create rolebinding vi --clusterrole=view --user=vi")?;
+    kubectl(cluster, "-n vault create configmap plain")?;
+    kubectl(cluster, "-n vault create secret generic key --from-literal=word=old")?;
+    kubectl(cluster, r#"-n vault patch secret key -p {"stringData":{"word":"new"}}"#)?;
+    kubectl(cluster, "-n vault delete configmap plain")?;
+    wait_for("the viewer may list", || kubectl(cluster, "-n vault --as=vi get configmaps"))?;
+    // `old` in base64.
+    let old = "b2xk";
+
+    let history = |user: &str, more: &str| {
+        kubectl(cluster, &format!("--as={user} get --raw /kontiki/v1/history?namespace=vault{more}"))
+    };
+    let of_editor = history("ed", "&resource=secrets&name=key")?;
+    ensure!(of_editor.contains("data.word") && !of_editor.contains(old), "{of_editor}");
+    let of_viewer = history("vi", "")?;
+    ensure!(of_viewer.contains("plain") && !of_viewer.contains("Secret"), "{of_viewer}");
+    ensure!(history("stranger", "")?.contains(r#""items":[]"#));
+    ensure!(history("vi", "&resource=secrets").is_err());
+
+    let post = |user: &str, path: &str| {
+        cluster.kubectl_with(
+            &["--as", user, "create", "--raw", &format!("/kontiki/v1/{path}&namespace=vault"), "-f", "-"],
+            "",
+        )
+    };
+    let (undelete, purge) = ("undelete?resource=configmaps&name=plain", "purge?resource=secrets&name=key");
+    for (user, path) in [("vi", undelete), ("ed", "rollback?resource=secrets&name=key"), ("ed", purge)] {
+        let answer = post(user, path);
+        ensure!(
+            answer.as_ref().is_err_and(|why| why.to_string().contains("Forbidden")),
+            "{user} {path}: {answer:?}"
+        );
+    }
+    post("ed", undelete)?;
+    kubectl(cluster, "-n vault get configmap plain")?;
+
+    ensure!(!kontiki(cluster, "history -n vault")?.contains(old));
+    ensure!(kontiki(cluster, "history secret/key -n vault")?.contains(old));
+    kontiki(cluster, "history secret/key -n vault --purge")?;
+    ensure!(!kontiki(cluster, "history secret/key -n vault")?.contains(old));
+    Ok(())
+}
+
+fn a_definition_returns_with_its_objects_and_their_dependents(cluster: &Cluster) -> anyhow::Result<()> {
+    let create = |text: &str| cluster.kubectl_with(&["create", "-f", "-"], text);
+    create(WIDGETS)?;
+    wait_for("widgets are served", || {
+        create("kind: Widget\napiVersion: example.com/v1\nmetadata: {name: one}\nsize: 3")
+    })?;
+    let uid = &get(cluster, "widget one")?["metadata"]["uid"];
+    create(&format!(
+        "kind: Secret\napiVersion: v1\nmetadata:\n  name: of-widget\n  ownerReferences: [{{apiVersion: example.com/v1, kind: Widget, name: one, uid: {uid}, controller: true}}]"
+    ))?;
+    kubectl(cluster, "delete crd widgets.example.com")?;
+    // The garbage collector may not have heard of widgets yet.
+    kubectl(cluster, "delete secret of-widget --ignore-not-found")?;
+
+    kontiki(cluster, "undelete crd/widgets.example.com")?;
+    let (widget, secret) = (get(cluster, "widgets.example.com one")?, get(cluster, "secret of-widget")?);
+    ensure!(widget["size"] == 3 && widget["metadata"]["uid"] != *uid, "{widget}");
+    ensure!(secret["metadata"]["ownerReferences"][0]["uid"] == widget["metadata"]["uid"], "{secret}");
+    Ok(())
+}
+
+fn a_service_returns_although_its_address_is_taken(cluster: &Cluster) -> anyhow::Result<()> {
+    kubectl(cluster, "create service nodeport front --tcp=80")?;
+    let old = get(cluster, "service front")?["spec"].clone();
+    let address = old["clusterIP"].as_str().context("no address")?;
+    kubectl(cluster, "delete service front")?;
+    kubectl(cluster, &format!("create service clusterip other --tcp=80 --clusterip={address}"))?;
+    let report = kontiki(cluster, "undelete service/front")?;
+    ensure!(report.contains("no longer free"), "{report}");
+    let new = get(cluster, "service front")?["spec"].clone();
+    ensure!(new["clusterIP"] != address && new["ports"] == old["ports"], "{new}");
+    Ok(())
+}
+
+fn a_namespace_returns_with_its_data(cluster: &Cluster) -> anyhow::Result<()> {
+    kubectl(cluster, "create namespace db")?;
+    cluster.kubectl_with(&["-n", "db", "apply", "-f", "-"], DATABASE)?;
+    let exec = |command: &str| cluster.kubectl(&["-n", "db", "exec", "log-0", "--", "sh", "-c", command]);
+    wait_for("the database takes a row", || exec("echo precious > /data/rows"))?;
+    kubectl(cluster, "delete namespace db")?;
+
+    let plan = kontiki(cluster, "undelete namespace/db --dry-run")?;
+    ensure!(
+        plan.contains("would create persistentvolumeclaim/data-log-0") && !plan.contains("pod/"),
+        "{plan}"
+    );
+    ensure!(kubectl(cluster, "get namespace db").is_err());
+    kontiki(cluster, "undelete namespace/db")?;
+    ensure!(wait_for("the database runs again", || exec("cat /data/rows || true"))?.contains("precious"));
+    let again = kontiki(cluster, "undelete namespace/db")?;
+    ensure!(!again.contains("created"), "{again}");
+
+    // Another tenant gets the name, but neither the past nor the data.
+    let set = get(cluster, "-n db statefulset log")?;
+    let then = set["metadata"]["resourceVersion"].as_str().context("no resource version")?;
+    kubectl(cluster, "delete namespace db")?;
+    kubectl(cluster, "create namespace db")?;
+    kubectl(cluster, "-n db create rolebinding next --clusterrole=admin --user=next")?;
+    wait_for("the next tenant may list", || kubectl(cluster, "-n db --as=next get pvc"))?;
+    let undelete = "/kontiki/v1/undelete?resource=pvc&namespace=db&name=data-log-0";
+    for (more, expect) in [(String::new(), "no deletion"), (format!("&to={then}"), "cluster-wide rights")] {
+        let path = format!("{undelete}{more}");
+        let answer = cluster.kubectl_with(&["--as=next", "create", "--raw", &path, "-f", "-"], "");
+        ensure!(answer.as_ref().is_err_and(|why| why.to_string().contains(expect)), "{answer:?}");
+    }
+    for path in [
+        format!("at/{then}/api/v1/namespaces/db/persistentvolumeclaims"),
+        format!("table?version=v1&resource=persistentvolumeclaims&namespace=db&at={then}"),
+        format!("search?q=data-log&at={then}"),
+        "history?namespace=db".to_owned(),
+    ] {
+        let read = |user: &str| kubectl(cluster, &format!("{user}get --raw /kontiki/v1/{path}"));
+        ensure!(read("")?.contains("data-log-0"), "{path}");
+        let said = read("--as=next ").unwrap_or_else(|why| why.to_string());
+        ensure!(!said.contains("data-log-0"), "{path}: {said}");
+    }
+    Ok(())
+}

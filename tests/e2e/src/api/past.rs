@@ -1,0 +1,140 @@
+//! The cluster as it was, through kubectl and with the rights of today.
+
+use std::process::Command;
+
+use anyhow::{Context as _, ensure};
+use harness::{Cluster, Shared, wait_for};
+use serde_json::json;
+
+use crate::api::requests::{Body, Server, attempts};
+
+/// What needs no nodes.
+pub const ON_SERVERS: [Shared<'static, Cluster>; 2] = [
+    ("kubectl reads the past", kubectl_reads_what_is_gone),
+    ("past Secrets", past_secrets_take_a_right_of_their_own_and_can_be_purged),
+];
+
+const RAFTS: &str = "
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: rafts.past.example.com}
+spec:
+  group: past.example.com
+  scope: Namespaced
+  names: {plural: rafts, kind: Raft}
+  versions:
+  - name: v1
+    served: true
+    storage: true
+    additionalPrinterColumns: [{name: Wood, type: string, jsonPath: .wood}]
+    schema: {openAPIV3Schema: {type: object, properties: {wood: {type: string, description: What floats.}}}}
+";
+
+/// The newest revision.
+fn revision(cluster: &Cluster) -> anyhow::Result<String> {
+    let list = Server::of(cluster)?.user("admin", &["system:masters"])?.get("/api/v1/namespaces")?.json();
+    Ok(list["metadata"]["resourceVersion"].as_str().context("a list has a resource version")?.to_owned())
+}
+
+/// Runs kubectl with what `kontiki kubeconfig --at` prints. For a revision that reads a kubeconfig, and else the cluster's keys.
+fn kubectl_at(cluster: &Cluster, moment: &str, arguments: &str) -> anyhow::Result<String> {
+    let mut command = Command::new(harness::kontiki()?);
+    command.args(["kubeconfig", "--at", moment]);
+    match moment.parse::<u64>() {
+        Ok(_) => command.env("KUBECONFIG", cluster.data_dir().join("kubeconfig")),
+        Err(_) => command.arg("--data-dir").arg(cluster.data_dir()),
+    };
+    let made = command.output()?;
+    ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(file.path(), &made.stdout)?;
+    let config: serde_json::Value = serde_json::from_slice(&made.stdout)?;
+    let context = config["current-context"].as_str().context("a kubeconfig has a context")?;
+    let path = file.path().to_string_lossy();
+    let all: Vec<&str> =
+        ["--kubeconfig", &*path, "-n", "then"].into_iter().chain(arguments.split(' ')).collect();
+    cluster.kubectl_at(context, &all, None)
+}
+
+fn kubectl_reads_what_is_gone(cluster: &Cluster) -> anyhow::Result<()> {
+    cluster.kubectl(&["create", "namespace", "then"])?;
+    cluster.kubectl(&["-n", "then", "create", "deployment", "web", "--image=old"])?;
+    cluster.kubectl_with(&["apply", "-f", "-"], RAFTS)?;
+    let raft = "{apiVersion: past.example.com/v1, kind: Raft, metadata: {name: a}, wood: balsa}";
+    wait_for("a raft is made", || {
+        cluster.kubectl_with(&["-n", "then", "apply", "-f", "-"], &format!("---\n{raft}"))
+    })?;
+    let (by_revision, by_time) = (revision(cluster)?, jiff::Timestamp::now().to_string());
+    cluster.kubectl(&["-n", "then", "set", "image", "deployment/web", "*=new"])?;
+    cluster.kubectl(&["delete", "crd", "rafts.past.example.com"])?;
+
+    for moment in [&by_revision, &by_time] {
+        for (arguments, expect) in [
+            ("get deployments -o wide -l app=web", " old "),
+            ("describe deployment web", "old"),
+            ("get rafts", "balsa"),
+            ("explain rafts.wood", "What floats."),
+            ("auth can-i list pods", "yes"),
+        ] {
+            let said = kubectl_at(cluster, moment, arguments)?;
+            ensure!(said.contains(expect), "{arguments} at {moment} says no {expect:?}:\n{said}");
+        }
+    }
+    for (moment, arguments, expect) in
+        [(by_revision.as_str(), "delete deployment web", "read-only"), ("-2d", "get pods", "the oldest")]
+    {
+        let said = kubectl_at(cluster, moment, arguments);
+        ensure!(said.as_ref().is_err_and(|why| why.to_string().contains(expect)), "{arguments}: {said:?}");
+    }
+    Ok(())
+}
+
+fn past_secrets_take_a_right_of_their_own_and_can_be_purged(cluster: &Cluster) -> anyhow::Result<()> {
+    let kubectl = |arguments: &str| cluster.kubectl(&arguments.split(' ').collect::<Vec<_>>());
+    kubectl("create namespace vault")?;
+    kubectl("-n vault create secret generic key --from-literal=k=leaked")?;
+    kubectl("-n vault create secret generic other --from-literal=k=kept")?;
+    let then = format!("/kontiki/v1/at/{}/api/v1/namespaces/vault", revision(cluster)?);
+    kubectl(r#"-n vault patch secret key -p {"stringData":{"k":"new"}}"#)?;
+    // Made after that moment: the rights of today count.
+    kubectl("-n vault create rolebinding edith --clusterrole=admin --user=edith")?;
+    kubectl("-n vault create role today --verb=get,list,watch --resource=configmaps")?;
+    kubectl("-n vault create rolebinding tom --role=today --user=tom")?;
+
+    let server = Server::of(cluster)?;
+    let (admin, edith, tom) =
+        (server.user("admin", &["system:masters"])?, server.user("edith", &[])?, server.user("tom", &[])?);
+    let get = |rest: &str| format!("GET {then}/{rest}");
+    edith.wait_for(&format!("{then}/configmaps"), 200)?;
+    tom.wait_for("/api/v1/namespaces/vault/configmaps", 200)?;
+    attempts(&tom, &[("without the verb", get("configmaps"), Body::None, 403)])?;
+    let purge = "POST /kontiki/v1/purge?resource=secrets&namespace=vault&name=key";
+    attempts(
+        &edith,
+        &[
+            ("a Secret today", "GET /api/v1/namespaces/vault/secrets/key".to_owned(), Body::None, 200),
+            ("a past Secret", get("secrets/key"), Body::None, 403),
+            ("past Secrets", get("secrets"), Body::None, 403),
+            ("a watch of them", get("secrets?watch=1"), Body::None, 403),
+            ("a purge", purge.to_owned(), Body::None, 403),
+        ],
+    )?;
+    let object = || Body::Object(json!({"metadata": {"name": "a"}}));
+    attempts(
+        &admin,
+        &[
+            ("a write", format!("POST {then}/configmaps"), object(), 405),
+            ("a connection", get("pods/a/exec?command=sh"), Body::None, 405),
+            ("no moment", "GET /kontiki/v1/at/yesterday/api/v1/pods".to_owned(), Body::None, 400),
+        ],
+    )?;
+
+    let read = admin.get(&format!("{then}/secrets/key"))?;
+    ensure!(read.json()["data"]["k"] == "bGVha2Vk", "{read:?}");
+    attempts(
+        &admin,
+        &[("a purge", purge.to_owned(), Body::None, 200), ("after it", get("secrets/key"), Body::None, 410)],
+    )?;
+    ensure!(admin.get(&format!("{then}/secrets"))?.names() == ["other"]);
+    Ok(())
+}

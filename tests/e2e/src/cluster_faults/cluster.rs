@@ -1,0 +1,313 @@
+//! The processes of a cluster that `kontiki up` made, and what can be done to them from outside.
+
+use std::{
+    fs,
+    net::Ipv4Addr,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::{Context, ensure};
+use api::objects::Objects;
+use base64::{Engine, engine::general_purpose::STANDARD};
+use client::grpc::{ClientTls, Remote};
+use harness::workloads::RunningPod;
+use rustix::process::{Pid, Signal, kill_process};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::cluster_faults::{limits, say};
+
+/// Each server runs under a group of its own, by which nftables tells its packets from the others'.
+const FIRST_GROUP: u32 = 61_001;
+
+/// What we read of `cluster.json`.
+#[derive(Clone, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Plan {
+    id: String,
+    service_cidr: String,
+    pub servers: Vec<Member>,
+    pub agents: Vec<Member>,
+}
+
+/// A server or an agent.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Member {
+    pub name: String,
+    api_port: u16,
+    peer_port: u16,
+    /// An agent's network namespace.
+    pub namespace: String,
+    cable: String,
+    /// Its directory.
+    #[serde(skip)]
+    pub home: PathBuf,
+    /// A server's group.
+    #[serde(skip)]
+    group: Option<u32>,
+}
+
+/// Runs until it is dropped.
+pub struct Cluster {
+    kontiki: PathBuf,
+    pub dir: PathBuf,
+    pub plan: Plan,
+    pub keeps_logs: bool,
+}
+
+impl Cluster {
+    pub fn up(kontiki: PathBuf, parent: &Path) -> anyhow::Result<Self> {
+        run("ip link set lo up")?;
+        let dir =
+            tempfile::Builder::new().prefix("kontiki-chaos-").tempdir_in(parent)?.keep().canonicalize()?;
+        say(format_args!("starting {} in {}", kontiki.display(), dir.display()));
+        let mut cluster = Self { kontiki, dir, plan: Plan::default(), keeps_logs: true };
+        fs::write(cluster.dir.join("disk.c"), include_str!("../shim.c"))?;
+        output(
+            Command::new("cc")
+                .args("-shared -fPIC -O1 -o disk.so disk.c -ldl".split(' '))
+                .current_dir(&cluster.dir),
+        )?;
+        cluster.kontiki("image build-hello hello.tar")?;
+        cluster.kontiki("up --data-dir data --servers 3 --agents 3 --image hello.tar")?;
+        let data = cluster.dir.join("data");
+        cluster.plan = serde_json::from_slice(&fs::read(data.join("cluster.json"))?)?;
+        for (server, group) in cluster.plan.servers.iter_mut().zip(FIRST_GROUP..) {
+            (server.home, server.group) = (data.join("servers").join(&server.name), Some(group));
+        }
+        for agent in &mut cluster.plan.agents {
+            agent.home = data.join("agents").join(&agent.name);
+        }
+        // They start again under their groups, and with the library that slows their disks.
+        for server in &cluster.plan.servers {
+            server.kill()?;
+            cluster.start(server)?;
+        }
+        Ok(cluster)
+    }
+
+    pub fn members(&self) -> impl Iterator<Item = &Member> {
+        self.plan.servers.iter().chain(&self.plan.agents)
+    }
+
+    /// An administrator's client for each server.
+    pub fn clients(&self) -> anyhow::Result<Vec<Arc<dyn Objects>>> {
+        let config: Value = serde_json::from_slice(&fs::read(self.dir.join("data/kubeconfig"))?)?;
+        let pem = |value: &Value| STANDARD.decode(value.as_str().unwrap_or_default());
+        let user = &config["users"][0]["user"];
+        let tls = ClientTls {
+            ca: pem(&config["clusters"][0]["cluster"]["certificate-authority-data"])?,
+            cert: pem(&user["client-certificate-data"])?,
+            key: pem(&user["client-key-data"])?,
+        };
+        let connect = |server: &Member| -> anyhow::Result<Arc<dyn Objects>> {
+            Ok(Arc::new(Remote::connect(&[format!("https://127.0.0.1:{}", server.api_port)], &tls)?))
+        };
+        self.plan.servers.iter().map(connect).collect()
+    }
+
+    pub fn dns_address(&self) -> anyhow::Result<Ipv4Addr> {
+        let network: Ipv4Addr = self.plan.service_cidr.split('/').next().unwrap_or_default().parse()?;
+        Ok((u32::from(network) + 10).into())
+    }
+
+    /// The position of the server that leads the store.
+    pub fn leader(&self) -> Option<usize> {
+        let status: Value =
+            serde_json::from_str(&self.kontiki("status --data-dir data -o json").ok()?).ok()?;
+        status["servers"].as_array()?.iter().position(|server| server["leader"] == true)
+    }
+
+    pub fn start(&self, member: &Member) -> anyhow::Result<()> {
+        let log = fs::File::options().append(true).open(member.home.join("log"))?;
+        // tokio reaps the process when it ends.
+        let mut command = tokio::process::Command::new(&self.kontiki);
+        command
+            .arg(if member.is_server() { "server" } else { "agent" })
+            .arg("--config")
+            .arg(member.home.join("config.json"));
+        command.current_dir(&member.home).env("MALLOC_ARENA_MAX", "2").process_group(0);
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        if let Some(group) = member.group {
+            command
+                .gid(group)
+                .env("LD_PRELOAD", self.dir.join("disk.so"))
+                .env("FAULTS_DISK", member.home.join("disk"));
+        }
+        let pid = command.spawn()?.id().context("it has ended at once")?;
+        Ok(fs::write(member.home.join("pid"), pid.to_string())?)
+    }
+
+    /// Drops the packets between a server and its peers, and with `from_all` those of its clients, too.
+    pub fn cut_server(&self, server: &Member, from_all: bool) -> anyhow::Result<()> {
+        let (group, Member { name, peer_port, api_port, .. }) = (server.group.unwrap_or_default(), server);
+        let peers: Vec<String> = self.plan.servers.iter().map(|peer| peer.peer_port.to_string()).collect();
+        let (outgoing, ports) = match from_all {
+            true => (String::new(), format!("{peer_port}, {api_port}")),
+            false => (format!("tcp dport {{ {} }}", peers.join(", ")), peer_port.to_string()),
+        };
+        let rules = format!(
+            "meta skgid {group} {outgoing} drop; tcp dport {{ {ports} }} drop; tcp sport {{ {ports} }} drop"
+        );
+        let chain = format!("chain out {{ type filter hook output priority 0; {rules}; }}");
+        output(Command::new("nft").arg(format!("table ip {name} {{ {chain}; }}"))).map(drop)
+    }
+
+    pub fn cut_node(&self, agent: &Member) -> anyhow::Result<()> {
+        run(&format!("ip link set {} nomaster", agent.cable)).map(drop)
+    }
+
+    /// Ends a cut.
+    pub fn reconnect(&self, member: &Member) -> anyhow::Result<()> {
+        let command = match member.is_server() {
+            true => format!("nft delete table ip {}", member.name),
+            false => format!("ip link set {} master kontiki-{}", member.cable, self.plan.id),
+        };
+        run(&command).map(drop)
+    }
+
+    /// Kills the agent and all else on its node. The mounts and links stay, which a real loss of power would take.
+    pub fn kill_node(&self, agent: &Member) -> anyhow::Result<()> {
+        agent.kill()?;
+        let groups = self.plan.cgroups(agent).into_iter().flat_map(|root| below(&root));
+        let in_groups = groups.flat_map(|group| processes_of(&group));
+        for pid in agent.processes().into_iter().chain(in_groups) {
+            // It may have ended with its parent.
+            let _ = kill_process(pid, Signal::KILL);
+        }
+        Ok(())
+    }
+
+    fn kontiki(&self, arguments: &str) -> anyhow::Result<String> {
+        output(Command::new(&self.kontiki).args(arguments.split(' ')).current_dir(&self.dir))
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for member in self.members() {
+            // An interrupted run may leave it stopped, or dead.
+            let _ = member.signal(Signal::CONT);
+            if self.keeps_logs {
+                let log = member.log();
+                let mut last: Vec<&str> = log.lines().rev().take(limits::LOG_LINES_SHOWN).collect();
+                last.reverse();
+                println!("--- {}\n{}", member.name, last.join("\n"));
+            }
+        }
+        if let Err(error) = self.kontiki("down --data-dir data") {
+            say(format_args!("cannot take the cluster down: {error:#}"));
+        } else if !self.keeps_logs && fs::remove_dir_all(&self.dir).is_ok() {
+            return;
+        }
+        say(format_args!("the logs and the data are kept in {}", self.dir.display()));
+    }
+}
+
+impl Plan {
+    /// A node's control group in each hierarchy.
+    pub fn cgroups(&self, agent: &Member) -> Vec<PathBuf> {
+        let (root, name) = (Path::new("/sys/fs/cgroup"), format!("kontiki-{}-{}", self.id, agent.name));
+        let hierarchies = entries(root).into_iter().chain([root.to_owned()]);
+        hierarchies.map(|hierarchy| hierarchy.join(&name)).filter(|group| group.is_dir()).collect()
+    }
+
+    /// The pods that have a process on a node, as the kernel says.
+    pub fn running(&self, agent: &Member) -> Vec<RunningPod> {
+        let groups: Vec<PathBuf> =
+            self.cgroups(agent).iter().map(|root| root.join("pods/kubepods/besteffort")).collect();
+        let running = |logs: PathBuf| {
+            let name = logs.file_name()?.to_str()?;
+            let [namespace, name, uid] = name.split('_').collect::<Vec<_>>()[..] else { return None };
+            let mut containers = groups.iter().flat_map(|group| entries(&group.join(format!("pod{uid}"))));
+            let runs = containers.any(|container| container.is_dir() && !processes_of(&container).is_empty());
+            runs.then(|| RunningPod { namespace: namespace.into(), name: name.into(), uid: uid.into() })
+        };
+        entries(&agent.home.join("data/agent/logs/pods")).into_iter().filter_map(running).collect()
+    }
+}
+
+impl Member {
+    pub fn is_server(&self) -> bool {
+        self.group.is_some()
+    }
+
+    /// Its process, if that runs.
+    pub fn pid(&self) -> Option<Pid> {
+        let pid = Pid::from_raw(fs::read_to_string(self.home.join("pid")).ok()?.trim().parse().ok()?)?;
+        self.owns(pid).then_some(pid)
+    }
+
+    /// All processes whose command lines name its directory: for an agent, also the shims and the DNS server.
+    pub fn processes(&self) -> Vec<Pid> {
+        let pid = |path: PathBuf| Pid::from_raw(path.file_name()?.to_str()?.parse().ok()?);
+        entries(Path::new("/proc")).into_iter().filter_map(pid).filter(|pid| self.owns(*pid)).collect()
+    }
+
+    pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+        Ok(kill_process(self.pid().with_context(|| format!("{} does not run", self.name))?, signal)?)
+    }
+
+    /// Returns when its ports and file locks are free.
+    pub fn kill(&self) -> anyhow::Result<()> {
+        let Some(pid) = self.pid() else { return Ok(()) };
+        kill_process(pid, Signal::KILL)?;
+        while entries(Path::new(&format!("/proc/{}/task", pid.as_raw_nonzero()))).len() > 1 || self.owns(pid)
+        {
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        Ok(())
+    }
+
+    /// Makes each sync of a server take so much longer.
+    pub fn slow_disk(&self, delay_ms: u64) -> anyhow::Result<()> {
+        Ok(fs::write(self.home.join("disk"), format!("slow {delay_ms}"))?)
+    }
+
+    pub fn log(&self) -> String {
+        String::from_utf8_lossy(&fs::read(self.home.join("log")).unwrap_or_default()).into_owned()
+    }
+
+    fn owns(&self, pid: Pid) -> bool {
+        let mut arguments = command_line(pid).into_iter();
+        arguments.next().is_some_and(|program| program.contains("kontiki") || program.ends_with("/exe"))
+            && arguments.any(|argument| Path::new(&argument).starts_with(&self.home))
+    }
+}
+
+pub fn command_line(pid: Pid) -> Vec<String> {
+    let text = fs::read_to_string(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).unwrap_or_default();
+    text.split_terminator('\0').map(str::to_owned).collect()
+}
+
+/// What a directory holds; nothing if it is gone.
+pub fn entries(dir: &Path) -> Vec<PathBuf> {
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+}
+
+/// A directory and all directories below it.
+pub fn below(dir: &Path) -> Vec<PathBuf> {
+    let children = entries(dir).into_iter().filter(|path| path.is_dir());
+    children.flat_map(|child| below(&child)).chain([dir.to_owned()]).collect()
+}
+
+fn processes_of(cgroup: &Path) -> Vec<Pid> {
+    let text = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
+    text.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?)).collect()
+}
+
+/// Runs a command whose words have no spaces.
+pub fn run(command: &str) -> anyhow::Result<String> {
+    let mut words = command.split(' ');
+    output(Command::new(words.next().unwrap_or_default()).args(words))
+}
+
+fn output(command: &mut Command) -> anyhow::Result<String> {
+    let output = command.stdin(Stdio::null()).output().with_context(|| format!("running {command:?}"))?;
+    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}

@@ -1,0 +1,160 @@
+//! Requests from each node to the Services and to DNS. One that fails is a finding, unless a fault excuses it.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, Read, Write},
+    net::{Ipv4Addr, TcpStream, UdpSocket},
+    os::fd::AsFd,
+    sync::{Arc, Weak},
+    time::{Duration, Instant},
+};
+
+use harness::workloads::{Monitor, NAMESPACE, SERVICES};
+use parking_lot::Mutex;
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
+use crate::cluster_faults::{
+    cluster::{Member, run},
+    limits,
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Request {
+    /// To the Service whose pods stay.
+    Steady,
+    /// To the Service whose pods are replaced all the time.
+    Rolled,
+    /// For the name of the first.
+    Dns,
+}
+
+impl Request {
+    pub const ALL: [Self; 3] = [Self::Steady, Self::Rolled, Self::Dns];
+}
+
+/// Where each kind of request goes.
+#[derive(Clone, Copy)]
+pub struct Addresses {
+    pub steady: Ipv4Addr,
+    pub rolled: Ipv4Addr,
+    pub dns: Ipv4Addr,
+}
+
+/// Until when requests of each kind may fail.
+type Excuses = Mutex<BTreeMap<Request, Instant>>;
+
+/// Sends requests until it is dropped.
+pub struct Traffic {
+    excuses: Arc<Excuses>,
+}
+
+impl Traffic {
+    pub fn start(agents: &[Member], addresses: Addresses, monitor: &Monitor) -> anyhow::Result<Self> {
+        let traffic = Self { excuses: Arc::default() };
+        // The pods have only just become ready.
+        traffic.excuse(&Request::ALL, limits::AFTERMATH / 3);
+        for agent in agents {
+            for request in Request::ALL {
+                let namespace = File::open(format!("/run/netns/{}", agent.namespace))?;
+                let (node, excuses, monitor) =
+                    (agent.name.clone(), Arc::downgrade(&traffic.excuses), monitor.clone());
+                std::thread::spawn(move || {
+                    match move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)) {
+                        Ok(()) => repeat(&node, request, addresses, &excuses, &monitor),
+                        Err(why) => {
+                            monitor.report("traffic", format!("cannot enter the network of {node}: {why}"))
+                        }
+                    }
+                });
+            }
+        }
+        Ok(traffic)
+    }
+
+    /// Such requests may fail if they begin within this time from now, or are under way.
+    pub fn excuse(&self, requests: &[Request], duration: Duration) {
+        self.excuses.lock().extend(requests.iter().map(|request| (*request, Instant::now() + duration)));
+    }
+}
+
+fn repeat(node: &str, request: Request, addresses: Addresses, excuses: &Weak<Excuses>, monitor: &Monitor) {
+    let mut has_reported = false;
+    loop {
+        let begin = Instant::now();
+        let answer = match request {
+            Request::Steady => get(addresses.steady),
+            Request::Rolled => get(addresses.rolled),
+            Request::Dns => resolve(addresses),
+        };
+        let Some(excused_until) = excuses.upgrade().map(|all| all.lock().get(&request).copied()) else {
+            return;
+        };
+        match answer {
+            Ok(()) => {
+                has_reported = false;
+                monitor.count("requests answered");
+            }
+            Err(_) if excused_until.is_some_and(|until| begin < until) => {
+                monitor.count("requests failed in faults")
+            }
+            Err(why) => {
+                monitor.count("requests failed without excuse");
+                if !std::mem::replace(&mut has_reported, true) {
+                    let why = format!("{why}\n{}", describe_routing(request, addresses));
+                    monitor.report(
+                        "traffic",
+                        format!("{request:?} from {node} failed after {:?}: {why}", begin.elapsed()),
+                    );
+                }
+            }
+        }
+        std::thread::sleep(limits::REQUEST_PAUSE);
+    }
+}
+
+/// The endpoints that this thread's node has for a Service, and the connections to it that were never answered. A new connection from
+/// the same port goes to the same endpoint as one of those.
+fn describe_routing(request: Request, addresses: Addresses) -> String {
+    let service = match request {
+        Request::Steady => addresses.steady,
+        Request::Rolled => addresses.rolled,
+        Request::Dns => addresses.dns,
+    };
+    let (service, rules) = (format!("{service} "), run("nft list ruleset").unwrap_or_default());
+    let connections = std::fs::read_to_string("/proc/thread-self/net/nf_conntrack").unwrap_or_default();
+    let lines = rules.lines().chain(connections.lines().filter(|line| line.contains("UNREPLIED")));
+    lines
+        .filter(|line| line.contains(&service))
+        .take(limits::LOG_LINES_SHOWN * 2)
+        .collect::<Vec<_>>()
+        .join("\n")
+}
+
+fn get(service: Ipv4Addr) -> io::Result<()> {
+    let mut stream = TcpStream::connect_timeout(&(service, 80).into(), limits::REQUEST_TIMEOUT)?;
+    stream.set_read_timeout(Some(limits::REQUEST_TIMEOUT))?;
+    stream.write_all(b"GET /hostname HTTP/1.0\r\n\r\n")?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    if answer.contains(" 200 ") { Ok(()) } else { Err(io::Error::other(format!("the answer is {answer:?}"))) }
+}
+
+fn resolve(addresses: Addresses) -> io::Result<()> {
+    // The header of a query with one question, the name, and then type A in class IN.
+    let mut query = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+    for label in [SERVICES[0], NAMESPACE, "svc", "cluster", "local", ""] {
+        query.push(label.len() as u8);
+        query.extend(label.bytes());
+    }
+    query.extend([0, 1, 0, 1]);
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    socket.set_read_timeout(Some(limits::REQUEST_TIMEOUT))?;
+    socket.connect((addresses.dns, 53))?;
+    socket.send(&query)?;
+    let mut buffer = [0; 512];
+    let length = socket.recv(&mut buffer)?;
+    let answer = &buffer[..length];
+    let has_address = answer.windows(4).any(|four| four == addresses.steady.octets());
+    if has_address { Ok(()) } else { Err(io::Error::other(format!("the answer is {answer:02x?}"))) }
+}

@@ -1,0 +1,111 @@
+//! What pods notice when the agent of their node restarts, and when the node is gone.
+
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, ensure};
+use harness::wait_for;
+
+use crate::hosts::network::{Network, look_up, processes_named};
+
+const NAME: &str = "outage.default.svc.cluster.local";
+/// Longer than the neighbors and the controller together take to give a dead node up.
+const AGENT_AWAY: Duration = Duration::from_secs(9);
+
+pub fn an_agent_is_killed_and_no_query_fails(network: &mut Network) -> anyhow::Result<()> {
+    wait_for("the pod has a label", || network.kubectl("label --overwrite pod before app=outage"))?;
+    wait_for("the Service is made", || network.kubectl("create service clusterip outage --tcp 80"))?;
+    wait_for_endpoint(network, "true")?;
+    wait_for("the Service has a name", || look_up("n1", NAME))?;
+    ["n2", "n3"].into_iter().try_for_each(|observer| wait_until_probing(network, observer))?;
+    let ready_since =
+        |network: &Network| wait_for("the node is read", || ready(network, "lastTransitionTime"));
+    let before = ready_since(network)?;
+    while_looking_up(|| {
+        let (old, killed) = (processes_named("n1", "kontiki-dns")?, Instant::now());
+        network.kill("n1")?;
+        wait_for("the agent was away long enough", || {
+            (killed.elapsed() > AGENT_AWAY).then_some(()).context("not yet")
+        })?;
+        start_agent(network)?;
+        wait_for_dns_processes("a new process has taken over", |new| new.len() == 1 && new != old)
+    })?;
+    ensure!(ready_since(network)? == before, "the node was given up while its pods served");
+    Ok(())
+}
+
+pub fn a_node_is_unplugged_and_leaves_the_endpoints(network: &mut Network) -> anyhow::Result<()> {
+    wait_for("the pod is reached again", || network.kubectl("logs before"))?;
+    network.plug("n1", false)?;
+    let unplugged = Instant::now();
+    wait_for_endpoint(network, "false")?;
+    eprintln!("the endpoint went {:?} after its node", unplugged.elapsed());
+    let reason = wait_for("the node is read", || ready(network, "reason"))?;
+    ensure!(reason == "NodeUnreachable", "the node was found by its Lease only: {reason}");
+    // An agent that cannot reach the API must not replace what its predecessor knew.
+    while_looking_up(|| {
+        network.kill("n1")?;
+        start_agent(network)?;
+        wait_for_dns_processes("a new process waits", |all| all.len() == 2)?;
+        (0..20).try_for_each(|_| look_up("n1", NAME))?;
+        network.plug("n1", true)?;
+        wait_for_dns_processes("it has taken over", |all| all.len() == 1)
+    })?;
+    wait_for_endpoint(network, "true")
+}
+
+fn start_agent(network: &mut Network) -> anyhow::Result<()> {
+    network.start("n1", &format!("agent --config {}", network.path("n1.json").display()))
+}
+
+fn ready(network: &Network, field: &str) -> anyhow::Result<String> {
+    network.kubectl(&format!("get node n1 -o jsonpath={{.status.conditions[?(@.type==\"Ready\")].{field}}}"))
+}
+
+/// Fails if one of the queries fails that are asked on n1 meanwhile.
+fn while_looking_up(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let asking = scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                look_up("n1", NAME)?;
+            }
+            look_up("n1", NAME)
+        });
+        let worked = work();
+        is_done.store(true, Ordering::Relaxed);
+        worked.and(asking.join().ok().context("the queries panicked")?)
+    })
+}
+
+fn wait_for_dns_processes(what: &str, holds: impl Fn(&[String]) -> bool) -> anyhow::Result<()> {
+    wait_for(what, || {
+        let found = processes_named("n1", "kontiki-dns")?;
+        ensure!(holds(&found), "{found:?}");
+        Ok(())
+    })
+}
+
+fn wait_for_endpoint(network: &Network, is_ready: &str) -> anyhow::Result<()> {
+    wait_for(&format!("the readiness of the endpoint is {is_ready}"), || {
+        let found = network.kubectl(
+            "get endpointslices -l kubernetes.io/service-name=outage -o jsonpath={.items[*].endpoints[*].conditions.ready}",
+        )?;
+        ensure!(found == is_ready, "{found}");
+        Ok(())
+    })
+}
+
+/// A node learns of its neighbors when it next renews its Lease.
+fn wait_until_probing(network: &Network, observer: &str) -> anyhow::Result<()> {
+    let lease = |path: &str| {
+        network.kubectl(&format!("get lease -n kube-node-lease {observer} -o jsonpath={{{path}}}"))
+    };
+    let renewed = wait_for("n1 is assigned to its neighbor", || {
+        ensure!(lease(".metadata.annotations")?.contains("n1="), "not yet");
+        lease(".spec.renewTime")
+    })?;
+    wait_for("the neighbor knows", || (lease(".spec.renewTime")? != renewed).then_some(()).context("not yet"))
+}

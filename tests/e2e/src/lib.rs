@@ -1,0 +1,25 @@
+//! End-to-end tests: real processes, real clients and real faults, in one test binary with a module for each area.
+//!
+//! The public modules also make up `kontiki-stress`, which runs them with random seeds for as long as it is asked to.
+//! `.config/nextest.toml` assigns each test to a tier.
+
+pub mod cluster_faults;
+pub mod etcd;
+pub mod store_faults;
+
+#[cfg(test)]
+mod api;
+#[cfg(test)]
+mod console;
+#[cfg(test)]
+mod examples;
+#[cfg(test)]
+mod failover;
+#[cfg(test)]
+mod full_disk;
+#[cfg(test)]
+mod hosts;
+#[cfg(test)]
+mod refusals;
+#[cfg(test)]
+mod scripts;

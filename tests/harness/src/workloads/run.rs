@@ -1,0 +1,233 @@
+//! A run: starts the watches and the workloads, and ends them.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use api::objects::Objects;
+use futures::{FutureExt, future::BoxFuture};
+use rand::{Rng, SeedableRng, rngs::StdRng};
+use tokio::task::JoinSet;
+
+use crate::workloads::{
+    Finding, Monitor, follow,
+    invariants::liveness,
+    limits,
+    manifests::{CONFIG_MAP, LEASE, NAMESPACE, NODE, POD, SERVICE, SLICE},
+    work::{apps, ledger, ownership, races, stage},
+    worker::{Cluster, Worker},
+};
+
+/// How hard the workloads work, and how patient they are.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Decides all that the workloads choose.
+    pub seed: u64,
+    /// The mean pause between two steps of a workload. Half of it doubles the load.
+    pub pause: Duration,
+    /// After this time a call is given up, and its outcome is unknown.
+    pub call_timeout: Duration,
+    /// How long the set-up, the convergence and the tear-down may each take, and how much time without faults any step may.
+    pub patience: Duration,
+    /// How long pods stay on a node that is tainted as lost.
+    pub toleration_s: u32,
+    /// What only real containers need.
+    pub containers: Option<Containers>,
+}
+
+/// Pods behind the [`SERVICES`](crate::workloads::SERVICES) get a readiness probe and a `preStop` hook, and all pods a token.
+#[derive(Clone, Copy, Debug)]
+pub struct Containers {
+    /// How long a deleted pod goes on serving, so that the proxies can take it out first.
+    pub drain_s: u32,
+}
+
+impl Options {
+    /// The defaults, which suit a simulation.
+    pub fn new(seed: u64) -> Self {
+        Self {
+            seed,
+            pause: Duration::from_secs(4),
+            call_timeout: Duration::from_secs(5),
+            patience: Duration::from_secs(600),
+            toleration_s: 20,
+            containers: None,
+        }
+    }
+}
+
+/// What a run has found and done.
+#[derive(Clone, Debug)]
+pub struct Outcome {
+    /// Oldest first.
+    pub findings: Vec<Finding>,
+    /// How often things happened.
+    pub counts: BTreeMap<&'static str, u64>,
+    /// A hash of the watch events and their times. Equal runs have equal digests.
+    pub digest: u64,
+}
+
+/// Workloads at work. Dropping it stops them and leaves their objects.
+pub struct Run {
+    cluster: Arc<Cluster>,
+    seeds: StdRng,
+    workloads: JoinSet<()>,
+    watches: JoinSet<()>,
+    ledger_watches: JoinSet<()>,
+}
+
+impl Run {
+    /// Sets the workloads up on a healthy cluster, waits until their pods are ready, and leaves them working. Each client is an
+    /// administrator's and talks to one server only.
+    pub fn start(
+        servers: Vec<Arc<dyn Objects>>,
+        options: Options,
+    ) -> BoxFuture<'static, Result<Self, Finding>> {
+        async move {
+            let seeds = StdRng::seed_from_u64(options.seed);
+            let cluster =
+                Cluster { servers, options, monitor: Monitor::new(), is_stopping: AtomicBool::new(false) };
+            let (workloads, watches, ledger_watches) = (JoinSet::new(), JoinSet::new(), JoinSet::new());
+            let mut run = Self { cluster: Arc::new(cluster), seeds, workloads, watches, ledger_watches };
+            run.watch();
+            let worker = run.worker("the set-up");
+            let set_up = async {
+                stage::create(&worker).await;
+                stage::converge(&worker).await;
+            };
+            within_patience(&worker, "set-up", set_up.boxed()).await?;
+            run.work();
+            Ok(run)
+        }
+        .boxed()
+    }
+
+    /// The monitor of this run.
+    pub fn monitor(&self) -> Monitor {
+        self.cluster.monitor.clone()
+    }
+
+    /// Lets the workloads end their rounds, waits until the cluster has converged, and deletes the namespaces. All faults must have
+    /// ended, and each node must be back or deleted.
+    pub fn finish(mut self) -> BoxFuture<'static, Outcome> {
+        async move {
+            self.cluster.is_stopping.store(true, Ordering::Relaxed);
+            let worker = self.worker("the end");
+            let converge = async {
+                while let Some(ended) = self.workloads.join_next().await {
+                    ended.expect("workloads do not panic");
+                }
+                stage::converge(&worker).await;
+            };
+            let mut verdict = within_patience(&worker, "convergence", converge.boxed()).await;
+            // The history knows one change for each revision, which a deletion of many objects need not keep to.
+            self.ledger_watches.abort_all();
+            if verdict.is_ok() {
+                verdict = within_patience(&worker, "tear-down", stage::tear_down(&worker).boxed()).await;
+            }
+            read_terms(&worker).await;
+            let mut state = worker.monitor().state();
+            state.findings.extend(verdict.err());
+            Outcome { findings: state.findings.clone(), counts: state.counts.clone(), digest: state.digest() }
+        }
+        .boxed()
+    }
+
+    fn worker(&mut self, name: &'static str) -> Worker {
+        Worker::new(name, &self.cluster, self.seeds.random())
+    }
+
+    fn watch(&mut self) {
+        for (kind, namespace) in [(POD, ""), (NODE, ""), (SERVICE, ""), (CONFIG_MAP, NAMESPACE)] {
+            let worker = self.worker(kind.plural);
+            self.watches.spawn(follow::resource(worker, kind, namespace));
+        }
+        let (clock, terms) = (self.worker("the clock"), self.worker("the terms"));
+        self.watches.spawn(tick(clock));
+        self.watches.spawn(async move {
+            loop {
+                read_terms(&terms).await;
+                tokio::time::sleep(limits::TERMS_PERIOD).await;
+            }
+        });
+    }
+
+    fn work(&mut self) {
+        for server in 0..self.cluster.servers.len() {
+            let (watcher, writer) =
+                (self.worker("a watch of the ledger"), self.worker("a writer of the ledger"));
+            self.ledger_watches.spawn(follow::ledger(watcher, server));
+            self.workloads.spawn(ledger::writer(writer, server));
+        }
+        self.spawn("the fence", ledger::fence);
+        self.spawn("the rollout", apps::rollouts);
+        self.spawn("the StatefulSet", apps::stateful_set);
+        self.spawn("the Job", apps::jobs);
+        self.spawn("the owner", ownership::owners);
+        self.spawn("the namespace", ownership::namespaces);
+        self.spawn("the quota", races::quota);
+        self.spawn("the eviction", races::evictions);
+        self.spawn("the Service", races::services);
+    }
+
+    fn spawn<F: Future<Output = ()> + Send + 'static>(
+        &mut self,
+        name: &'static str,
+        workload: fn(Worker) -> F,
+    ) {
+        let worker = self.worker(name);
+        self.workloads.spawn(workload(worker));
+    }
+}
+
+/// Fails with all that is still waited for.
+async fn within_patience(
+    worker: &Worker,
+    check: &'static str,
+    work: BoxFuture<'_, ()>,
+) -> Result<(), Finding> {
+    tokio::time::timeout(worker.options().patience, work).await.map_err(|_| {
+        let state = worker.monitor().state();
+        Finding {
+            check,
+            at: state.now,
+            detail: state.waiting.values().cloned().collect::<Vec<_>>().join("\n"),
+        }
+    })
+}
+
+async fn read_terms(worker: &Worker) {
+    if let Ok(leases) = worker.select(LEASE, "kube-system", "").await {
+        let terms = leases.into_iter().map(|lease| (lease.metadata.name, lease.spec.lease_transitions));
+        worker.monitor().state().terms = terms.collect();
+    }
+}
+
+async fn tick(worker: Worker) {
+    loop {
+        tokio::time::sleep(limits::TICK).await;
+        let overdue = {
+            let mut state = worker.monitor().state();
+            state.tick();
+            let mut dead = state.dead_nodes.iter();
+            let overdue = dead.find(|(_, since)| **since + limits::DEAD_ENDPOINTS_MAX < state.now);
+            overdue.map(|(node, since)| (node.clone(), *since))
+        };
+        // A consistent list, because a watch may be late.
+        if let Some((node, since)) = overdue
+            && let Ok(slices) = worker.select(SLICE, NAMESPACE, "").await
+        {
+            let mut state = worker.monitor().state();
+            if state.dead_nodes.get(&node) == Some(&since) {
+                state.dead_nodes.remove(&node);
+                state.count("dead nodes checked");
+                state.judge("dead-endpoints", liveness::judge_dead_node(&node, &slices));
+            }
+        }
+    }
+}

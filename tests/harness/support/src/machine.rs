@@ -1,0 +1,51 @@
+//! What a test needs of the machine, and what happens when that is missing.
+
+use std::path::PathBuf;
+
+/// What may be missing in CI, and why. Tools do not belong here: `make test` installs them.
+const MAY_BE_MISSING_IN_CI: &[(&str, &str)] = &[
+    ("IPv6", "the kernel may be built or started without it"),
+    ("loop devices", "the kernel may be built without them"),
+    ("cgroup v2", "a machine with cgroup v1 need not mount it"),
+    ("the cpu cgroup controller", "a container's host need not delegate it"),
+    ("the memory cgroup controller", "a container's host need not delegate it"),
+    ("two exclusive CPUs", "a runner may have one CPU, or a share of its host's"),
+    ("project quotas", "they need a file system that was made and mounted for them"),
+];
+
+/// Reports that the test is skipped because the machine lacks `what`. The caller returns afterwards.
+///
+/// # Panics
+///
+/// With `CI=true`, unless `what` is on the short list in this file: a green run must mean that the tests ran.
+#[track_caller]
+pub fn skip(what: &str) {
+    let in_ci = std::env::var_os("CI").is_some_and(|value| value == "true");
+    assert!(
+        may_skip(what, in_ci),
+        "the machine lacks {what}, and with CI=true the test is not skipped: see tests/harness/support/src/machine.rs"
+    );
+    eprintln!("skipped: the machine lacks {what}");
+}
+
+fn may_skip(what: &str, in_ci: bool) -> bool {
+    !in_ci || MAY_BE_MISSING_IN_CI.iter().any(|(listed, _)| *listed == what)
+}
+
+/// Finds a binary in `PATH`, or else in `KONTIKI_PEERS`, where `make test` unpacks test tools.
+pub fn program(name: &str) -> Option<PathBuf> {
+    let mut lists = ["PATH", "KONTIKI_PEERS"].into_iter().filter_map(std::env::var_os);
+    lists.find_map(|list| std::env::split_paths(&list).map(|at| at.join(name)).find(|path| path.is_file()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ci_skips_only_what_is_listed() {
+        assert!(may_skip("etcdctl", false));
+        assert!(!may_skip("etcdctl", true));
+        assert!(may_skip("project quotas", true));
+    }
+}
