@@ -5,8 +5,6 @@
 //! | 0 | u8, version of the record format: 2 |
 //! | 1.. | bincode, standard layout: little endian; integers, lengths and variant numbers take as many bytes as they need |
 //!
-//! Version 1 had integers of fixed width (bincode's legacy layout). It is still read.
-//!
 //! Byte strings are borrowed from the encoded bytes, never copied; callers turn them into slices of the buffer that
 //! they came in. A record that contains records of its own kind wraps them in [`Nested`]: decoding is recursive, and a
 //! peer must not choose how deep.
@@ -22,9 +20,6 @@ use crate::limits::RECORD_BYTES_MAX;
 
 /// Version of the record format that this code writes.
 const FORMAT: u8 = 2;
-
-/// The version before that, which is still read.
-const FORMAT_OF_FIXED_WIDTH: u8 = 1;
 
 /// Why a record could not be written or read.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -84,23 +79,14 @@ pub fn decode<'a, T: BorrowDecode<'a, Nesting>>(bytes: &'a [u8]) -> Result<T, Er
     if bytes.len() > RECORD_BYTES_MAX {
         return Err(Error::TooLarge);
     }
-    let read = match bytes.split_first() {
-        Some((&FORMAT, record)) => read(record, config::standard().with_limit::<CLAIM_BYTES_MAX>()),
-        Some((&FORMAT_OF_FIXED_WIDTH, record)) => {
-            read(record, config::legacy().with_limit::<CLAIM_BYTES_MAX>())
-        }
-        _ => return Err(Error::Malformed(format!("it begins with {:?}", bytes.first()))),
+    let Some((&FORMAT, record)) = bytes.split_first() else {
+        return Err(Error::Malformed(format!("it begins with {:?}", bytes.first())));
     };
+    let settings = config::standard().with_limit::<CLAIM_BYTES_MAX>();
+    let read = bincode::borrow_decode_from_slice_with_context(record, settings, Nesting(TXN_DEPTH_MAX));
     let (record, length) = read.map_err(|error| Error::Malformed(error.to_string()))?;
     if length + 1 != bytes.len() {
         return Err(Error::Malformed(format!("{} bytes too many", bytes.len() - length - 1)));
     }
     Ok(record)
-}
-
-fn read<'a, T: BorrowDecode<'a, Nesting>>(
-    record: &'a [u8],
-    settings: impl config::Config,
-) -> Result<(T, usize), DecodeError> {
-    bincode::borrow_decode_from_slice_with_context(record, settings, Nesting(TXN_DEPTH_MAX))
 }

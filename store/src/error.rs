@@ -25,6 +25,9 @@ pub enum Error {
         /// What is wrong.
         detail: String,
     },
+    /// The data directory was written by an incompatible version.
+    #[error(transparent)]
+    Format(#[from] crate::UnsupportedFormat),
     /// What the member had written is not what is there.
     #[error(
         "this member was found damaged ({detail}): remove it from the cluster and add it anew with an empty directory, or restore a backup"

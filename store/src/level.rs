@@ -10,8 +10,8 @@
 //! | level | what is used from there on |
 //! |---|---|
 //! | 1 | everything that is not named below |
-//! | 2 | the state says at which level it is; a transaction changes, and looks at, a bounded number of keys and bytes, and a lease with more of them ends in parts |
-//! | 3 | the change log has authors; groups of keys have floors of their own, by rules of retention; the servers above the store serve the API of Kubernetes 1.37 |
+//! | 2 | the servers above the store serve the API of Kubernetes 1.36; tests use it as the previous version |
+//! | 3 | they serve the API of Kubernetes 1.37 |
 //!
 //! A new kind of command, table or record needs a new row here, and a check of
 //! [`Machine::level`](crate::machine::Machine::level) before it is used. This module only decides when to raise the
@@ -27,10 +27,8 @@ use tokio::time::Instant;
 pub struct Level(pub u32);
 
 impl Level {
-    /// The level of a new cluster, and of members that are so old that they do not know of levels.
+    /// The level of a new cluster.
     pub const FIRST: Self = Self(1);
-    /// From here on authors are recorded, and rules of retention apply.
-    pub const RETENTION: Self = Self(3);
     /// The highest level that this program knows.
     pub const KNOWN: Self = Self(3);
 }

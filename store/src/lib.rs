@@ -114,6 +114,7 @@ pub mod watch;
 mod x509;
 
 pub use auth::jwt::Settings as JwtSettings;
+pub use data_dir::{UnsupportedFormat, check_format};
 pub use error::Error;
 pub use member::{Handle, Seams, Sizes};
 pub use options::{AllowedClients, ClusterState, Options, Tls, TlsFiles, TlsVersion, TlsVersions, TokenKind};

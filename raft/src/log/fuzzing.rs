@@ -59,16 +59,12 @@ fn sealed(mut bytes: &[u8]) -> Vec<u8> {
             chain = truncation.chain;
         }
         let entries = match kind {
-            Kind::Entry => entry(body).map(|entry| vec![entry]),
             Kind::Entries => entries(body),
             _ => None,
         };
-        layout::write_record(&mut out, stamp, kind, |out| match (&entries, kind) {
-            (None, _) => out.extend(body),
-            (Some(entries), Kind::Entry) => {
-                entries.iter().for_each(|entry| chain = layout::seal(entry, chain, out));
-            }
-            (Some(entries), _) => {
+        layout::write_record(&mut out, stamp, kind, |out| match &entries {
+            None => out.extend(body),
+            Some(entries) => {
                 entries.iter().for_each(|entry| chain = layout::seal_beside(entry, chain, out));
             }
         });
@@ -101,7 +97,7 @@ pub(crate) fn segment_seeds() -> Vec<Vec<u8>> {
         let payload = Payload::Command(Bytes::from_static(b"command"));
         codec::encode(&Entry { id: LogId { term: 1, index }, payload }.as_record())
     };
-    let entry = |index| (Kind::Entry, bytes_of(index));
+    let entry = |index| (Kind::Entries, with_length(&bytes_of(index)));
     let entries = |indexes: std::ops::Range<u64>| {
         (Kind::Entries, indexes.flat_map(|index| with_length(&bytes_of(index))).collect())
     };

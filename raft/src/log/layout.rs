@@ -24,12 +24,11 @@
 //! | kind | body |
 //! |---|---|
 //! | 1 head | [`Head`], the first record of each segment: what the segments before it amount to |
-//! | 2 entry | a sealed entry; no longer written |
+//! | 2 entries | sealed entries, one after the other; before each its length (4 bytes) |
 //! | 3 vote | [`Vote`](crate::record::Vote) |
 //! | 4 truncation | [`Truncation`]: entries after this one are void |
 //! | 5 purge | [`LogId`](crate::record::LogId): entries up to this one are void |
 //! | 6 committed | [`LogId`](crate::record::LogId) known to be committed, at least |
-//! | 7 entries | sealed entries, one after the other; before each its length (4 bytes) |
 //!
 //! A sealed entry:
 //!
@@ -73,25 +72,16 @@ const LENGTH_BYTES: usize = 4;
 #[repr(u32)]
 pub(super) enum Kind {
     Head = 1,
-    Entry = 2,
+    Entries = 2,
     Vote = 3,
     Truncation = 4,
     Purge = 5,
     Committed = 6,
-    Entries = 7,
 }
 
 impl Kind {
     pub(super) fn from_number(number: u32) -> Option<Self> {
-        let all = [
-            Self::Head,
-            Self::Entry,
-            Self::Vote,
-            Self::Truncation,
-            Self::Purge,
-            Self::Committed,
-            Self::Entries,
-        ];
+        let all = [Self::Head, Self::Entries, Self::Vote, Self::Truncation, Self::Purge, Self::Committed];
         all.into_iter().find(|kind| *kind as u32 == number)
     }
 }
@@ -255,15 +245,14 @@ impl Sealed {
 /// The entries of a record, opened one after the other. Records of other kinds have none.
 pub(super) fn entries(kind: Kind, body: Bytes) -> impl Iterator<Item = Result<Sealed, String>> {
     let mut rest = match kind {
-        Kind::Entry | Kind::Entries => body,
+        Kind::Entries => body,
         Kind::Head | Kind::Vote | Kind::Truncation | Kind::Purge | Kind::Committed => Bytes::new(),
     };
     std::iter::from_fn(move || {
         if rest.is_empty() {
             return None;
         }
-        let next = if kind == Kind::Entry { Ok(std::mem::take(&mut rest)) } else { split_first(&mut rest) };
-        Some(next.and_then(|sealed| open(&sealed)))
+        Some(split_first(&mut rest).and_then(|sealed| open(&sealed)))
     })
 }
 
@@ -327,11 +316,11 @@ mod tests {
     #[test]
     fn a_record_is_valid_in_its_own_segment_and_unchanged() {
         let mut bytes = Vec::new();
-        write_record(&mut bytes, STAMP, Kind::Entry, |body| {
+        write_record(&mut bytes, STAMP, Kind::Entries, |body| {
             seal(&entry(7), 99, body);
         });
         let header = read(3, &bytes).unwrap();
-        assert_eq!((header.sequence, header.durable, header.epoch, header.kind), (9, 8, 2, Kind::Entry));
+        assert_eq!((header.sequence, header.durable, header.epoch, header.kind), (9, 8, 2, Kind::Entries));
         assert!(read(4, &bytes).is_none(), "as if recycled");
         for bit in 0..(HEADER_BYTES + header.length as usize) * 8 {
             let mut damaged = bytes.clone();
@@ -365,8 +354,6 @@ mod tests {
         assert!(found[0].follows(99) && found[1].follows(chain));
         assert_eq!(found.into_iter().map(|sealed| sealed.entry).collect::<Vec<_>>(), [entry(7), entry(8)]);
 
-        let former = read(Kind::Entry, &body[LENGTH_BYTES..first]);
-        assert_eq!(former.into_iter().next().unwrap().unwrap().entry, entry(7));
         assert!(read(Kind::Vote, &body).is_empty());
         for end in first + 1..body.len() {
             let cut = read(Kind::Entries, &body[..end]);

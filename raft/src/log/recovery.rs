@@ -51,7 +51,6 @@ pub(super) fn open(directory: &LogDirectory, owner: Owner, cache_bytes: usize) -
         detail: format!("is another process using it? {error}"),
     })?;
     let names = directory.disk.list(&directory.path).map_err(unusable)?;
-    refuse_former_format(directory, &names)?;
     let mut superblock = open_superblock(directory, owner, &names)?;
     let mut replay = Replay::new(cache_bytes, superblock.epoch());
     let active = replay.read_all(directory, segments(directory, &names)?)?;
@@ -72,18 +71,6 @@ pub(super) fn open(directory: &LogDirectory, owner: Owner, cache_bytes: usize) -
     let directory = directory.clone();
     let journal = Journal::new(directory, Arc::clone(&index), superblock, active, next_record, head, spares);
     Ok(Opened { journal: journal.map_err(reading)?, index, memory, incarnation, lock })
-}
-
-fn refuse_former_format(directory: &LogDirectory, names: &[String]) -> Result<(), Error> {
-    match names.iter().any(|name| name == "db") {
-        false => Ok(()),
-        true => Err(Error::Directory {
-            path: directory.path.clone(),
-            detail: "it holds a log in the format of an earlier version, which this one does not read; remove this \
-                     member and add a new one, or restore a snapshot into an empty directory"
-                .into(),
-        }),
-    }
 }
 
 fn open_superblock(directory: &LogDirectory, owner: Owner, names: &[String]) -> Result<Superblock, Error> {
@@ -228,7 +215,7 @@ impl Replay {
     fn apply(&mut self, record: Record) -> Result<(), Error> {
         match record.kind {
             Kind::Head => self.head(decode(&record)?),
-            Kind::Entry | Kind::Entries => self.entries(record),
+            Kind::Entries => self.entries(record),
             Kind::Vote => {
                 self.memory.vote = Some(decode::<Vote>(&record)?);
                 Ok(())

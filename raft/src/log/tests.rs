@@ -375,14 +375,6 @@ async fn two_cannot_use_one_log() {
 }
 
 #[tokio::test]
-async fn the_former_format_is_refused_with_advice() {
-    let directory = tempfile::tempdir().unwrap();
-    fs::create_dir_all(directory.path().join("db")).unwrap();
-    let error = open_at(directory.path(), CACHE_BYTES).err().unwrap().to_string();
-    assert!(error.contains("earlier version") && error.contains("restore"), "{error}");
-}
-
-#[tokio::test]
 async fn a_missing_mark_is_refused() {
     let scene = scene(CACHE_BYTES);
     scene.vote(1).await;

@@ -69,7 +69,7 @@ pub(crate) fn attach_incarnations(
     }
 }
 
-/// The incarnation of whoever calls or answers. Earlier versions send none.
+/// The incarnation of the sender of a call or an answer, if it is attached.
 pub(crate) fn incarnation(metadata: &MetadataMap) -> Option<u64> {
     number(metadata, INCARNATION).ok()
 }

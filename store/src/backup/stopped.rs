@@ -19,6 +19,7 @@ use crate::private_files;
 /// Makes the image, by way of a scratch directory on a disk with room for the state.
 pub async fn image(data_dir: &Path, image: &Path, scratch: &Path) -> Result<Header, Error> {
     let refuse = |error: &dyn std::fmt::Display| Error::Refused(error.to_string());
+    data_dir::check_format(data_dir).map_err(|error| refuse(&error))?;
     let record = identity::read(data_dir).map_err(Error::file("look into", data_dir))?;
     let record = record.ok_or_else(|| refuse(&format!("{} is no member's", data_dir.display())))?;
     let _lock = data_dir::lock(data_dir).map_err(|error| refuse(&error))?;

@@ -64,6 +64,7 @@ pub fn of_error(error: &Error) -> Option<String> {
         | Error::Listen { .. }
         | Error::Tls { .. }
         | Error::Join { .. }
+        | Error::Format(_)
         | Error::Removed
         | Error::Task { .. } => None,
     }

@@ -29,6 +29,7 @@ pub struct Identity {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Record {
+    format: u8,
     id: MemberId,
     cluster_id: u64,
     /// The token of the cluster that the member belongs to.
@@ -54,7 +55,8 @@ pub fn read(directory: &Path) -> io::Result<Option<Record>> {
 /// Writes `member.json`. It is replaced as a whole, so a crash leaves the old one or the new one.
 pub fn write(directory: &Path, identity: Identity, cluster_token: &str) -> io::Result<()> {
     let Identity { id, cluster_id } = identity;
-    let record = Record { id, cluster_id, cluster_token: cluster_token.to_owned() };
+    let record =
+        Record { format: crate::mvcc::meta::FORMAT, id, cluster_id, cluster_token: cluster_token.to_owned() };
     let path = directory.join(FILE);
     let draft = path.with_extension("new");
     let mut file = private_files::create_file(&draft)?;

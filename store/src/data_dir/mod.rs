@@ -3,7 +3,7 @@
 //! | name | holds |
 //! |---|---|
 //! | `lock` | nothing; the process that uses the directory holds a lock on it |
-//! | `member.json` | the ids of the member and of its cluster, see [`identity`] |
+//! | `member.json` | the format of the directory, and the ids of the member and of its cluster, see [`identity`] |
 //! | `raft/` | the Raft log, the vote and the snapshots; in etcd this is `member/wal` |
 //! | `state/` | the database with keys, leases and users; in etcd this is `member/snap/db` |
 //! | `others.json` | the peer URLs of the other members, see [`known_peers`] |
@@ -13,6 +13,7 @@
 //! This module reads and writes files. It must not know how a member talks to others.
 
 pub mod damage;
+mod format;
 pub mod identity;
 pub mod known_peers;
 pub mod set_aside;
@@ -22,6 +23,7 @@ use std::io;
 use std::path::Path;
 
 use crate::{Error, private_files};
+pub use format::{UnsupportedFormat, check_format};
 pub use identity::Identity;
 
 /// The folder of the Raft log.
@@ -39,6 +41,7 @@ const FOLDERS_OF_ETCD: [&str; 2] = ["member/snap", "member/wal"];
 /// open.
 pub fn open(directory: &Path) -> Result<File, Error> {
     refuse_data_of_etcd(directory)?;
+    check_format(directory)?;
     let lock = lock(directory)?;
     let refuse =
         |error: io::Error| Error::Directory { path: directory.to_owned(), detail: error.to_string() };

@@ -57,7 +57,7 @@ pub enum Command {
     },
     /// Raise the cluster to a level. Without effect if it is there or higher.
     RaiseLevel(Level),
-    /// Run a transaction, and record who makes its changes. From [`Level::RETENTION`] on.
+    /// Run a transaction, and record who makes its changes.
     TxnBy(Txn, Author),
 }
 
@@ -194,9 +194,7 @@ enum CommandRecord<'a> {
         by_hand: bool,
         on: bool,
     },
-    /// Level 2.
     Rise(u32),
-    /// Level 3.
     TxnBy {
         record: TxnRecord<'a>,
         unix_us: u64,
@@ -389,8 +387,6 @@ mod tests {
         assert_eq!(format!("{:?}", Command::decode(&bytes).unwrap()), format!("{by_ann:?}"));
         let renew = Command::LeaseRenew(vec![LeaseId(7)]);
         assert_eq!(renew.encode().unwrap().as_ref(), b"\x02\x04\x01\x0e");
-        let former = Bytes::from_static(b"\x01\x04\0\0\0\x01\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0");
-        assert_eq!(format!("{:?}", Command::decode(&former).unwrap()), format!("{renew:?}"));
     }
 
     #[test]

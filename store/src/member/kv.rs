@@ -17,7 +17,6 @@ use super::proposals::unexpected;
 use crate::auth::Caller;
 use crate::auth::authorization::Rights;
 use crate::engine::Blocking;
-use crate::level::Level;
 use crate::machine::{command::Command, response::Response};
 use crate::metrics::request_context::hold;
 use crate::mvcc::txn::is_read_only;
@@ -51,7 +50,7 @@ impl Kv for Handle {
 
     async fn txn_by(&self, txn: Txn, author: Author) -> Result<TxnResult, Error> {
         validate::author(&author)?;
-        self.run_txn(txn, (self.level() >= Level::RETENTION).then_some(author)).await
+        self.run_txn(txn, Some(author)).await
     }
 
     fn past(&self) -> Option<&dyn Past> {

@@ -13,7 +13,7 @@
 //!
 //! | record of the change log | |
 //! |---|---|
-//! | with an author: u8 | 6; from level 3 on |
+//! | with an author: u8 | 6 |
 //! | with an author: varint | microseconds since 1970 UTC |
 //! | with an author: varint, as long | bytes of the name, name |
 //! | kind u8 | 3 put, 4 deleted, 5 put and then deleted by the same transaction |

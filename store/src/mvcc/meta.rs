@@ -6,7 +6,7 @@
 //! | `now` | current revision u64 LE, compacted revision u64 LE |
 //! | `position` | opaque record of Raft: how far the log has been applied |
 //! | `scrubbed` | u64 LE: up to which compacted revision this member has [removed](super::gc) what nobody can read; the highest of the floors |
-//! | `floors` | the same by group of keys, where they differ, from level 3 on. For each: varint revision, varint bytes of the prefix, prefix |
+//! | `floors` | the same by group of keys, where they differ. For each: varint revision, varint bytes of the prefix, prefix |
 //! | `begins` | i64 LE: the first revision of a state that was restored from a copy without history; missing where all history was there |
 //! | `level` | u32 LE: the [level](crate::level) of the cluster; missing at the first one |
 
@@ -17,9 +17,8 @@ use super::{Error, layout};
 use crate::engine::{Batch, Reader};
 use crate::level::Level;
 
-/// Version of the layout that this code reads and writes. In version 1, records of the change log did not name the
-/// version before.
-pub const FORMAT: u8 = 2;
+/// Version of the layout that this code reads and writes. `member.json` and images record it too.
+pub const FORMAT: u8 = 3;
 
 const NAME_FORMAT: &[u8] = b"format";
 const NAME_REVISIONS: &[u8] = b"now";

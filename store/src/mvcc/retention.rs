@@ -8,9 +8,6 @@
 //! Each group of keys has a floor. It rises when the rule of the group says that changes are too old, or when all groups
 //! together exceed the budget and this one is the largest. To know their sizes, the collector counts each change once it
 //! is compacted, and commands pay nothing for it. Only the floors are stored: a member that starts counts again.
-//!
-//! Rules apply from [`Level::RETENTION`] on. An earlier program knows one floor. It would remove a deletion without the
-//! versions that were kept before it, and so bring a deleted key back.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +18,6 @@ use super::gc::{self, Step, Sweep};
 use super::layout::{self, Logged, Version};
 use super::{Error, entry::Entry, meta, times};
 use crate::engine::{Batch, Engine, Reader};
-use crate::level::Level;
 use crate::limits::{GC_WRITES_PER_BATCH, RETENTION_GROUPS_MAX, RETENTION_PREFIX_BYTES_MAX};
 
 /// What may be removed now.
@@ -103,8 +99,7 @@ impl Collector {
         readers: &dyn Readers,
     ) -> Result<Step, Error> {
         let reader = engine.reader();
-        let has_rules =
-            !plan.retention.rules.is_empty() && meta::read_level(reader.as_ref())? >= Level::RETENTION;
+        let has_rules = !plan.retention.rules.is_empty();
         let without_rules = Plan { least: plan.least, ..Plan::uniform(plan.until) };
         let plan = if has_rules { plan } else { &without_rules };
         plan.retention.rules.iter().for_each(|rule| self.floors.split(rule.prefix.as_bytes()));

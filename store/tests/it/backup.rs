@@ -251,7 +251,7 @@ async fn three_members_restored_from_one_image_are_one_cluster_and_others_are_no
     let joining = scratch.path().join("d");
     std::fs::create_dir(&joining).unwrap();
     let identity = serde_json::json!({
-        "id": id.0, "cluster_id": restored[0].cluster_id, "cluster_token": "kontiki"
+        "format": FORMAT, "id": id.0, "cluster_id": restored[0].cluster_id, "cluster_token": "kontiki"
     });
     std::fs::write(joining.join("member.json"), identity.to_string()).unwrap();
     let options = Options {

@@ -11,19 +11,17 @@ use rand::{Rng, SeedableRng};
 use store::auth::Caller;
 use store::backup::restore::{self, Moment};
 use store::engine::{Engine, memory::MemoryEngine, rocks::RocksEngine};
-use store::level::Level;
 use store::machine::{GcStep, command::Command};
 use store::mvcc::retention::Plan;
 use store::mvcc::{Failure, layout};
-use store::{Handle, Options, Seams, Server};
+use store::{Handle, Options, Server};
 use store_client::memory::MemoryKv;
 use store_client::past::{Author, Changes, Past, Record, Retention, Rule};
 use store_client::testing::{DEADLINE, list, put};
 use store_client::{Error, KeyRange, Kv, Op, Range, Revision, Txn};
 
-use crate::cluster::wait_for;
 use crate::local::Local;
-use crate::single::{quick, restart_with};
+use crate::single::quick;
 
 const KEYS: [&str; 8] = ["a", "a/1", "a/x/1", "a/x/2", "a/y/1", "b/1", "b/x/1", "c"];
 const PREFIXES: [&str; 6] = ["", "a", "a/", "a/x/", "b/", "c"];
@@ -38,12 +36,6 @@ fn plan(local: &Local, retention: &Retention) -> Plan {
     let newest = local.machine.revisions().current;
     let ago = retention.rules.iter().map(|rule| (rule.seconds, (newest - rule.seconds as i64).max(0)));
     Plan { retention: retention.clone(), revisions_ago: ago.collect(), ..Plan::uniform(i64::MAX) }
-}
-
-fn retaining(engine: Arc<dyn Engine>) -> Local {
-    let local = Local::new(engine);
-    local.run(Command::RaiseLevel(Level::RETENTION)).unwrap();
-    local
 }
 
 fn of(success: Vec<Op>) -> Txn {
@@ -152,7 +144,7 @@ async fn run_against_the_model(seed: u64) {
     let mut chance = StdRng::seed_from_u64(seed);
     let scratch = tempfile::tempdir().unwrap();
     let (engine, model) = (Arc::new(MemoryEngine::new()), MemoryKv::new());
-    let (mut local, twin) = (retaining(engine.clone()), retaining(Arc::new(MemoryEngine::new())));
+    let (mut local, twin) = (Local::new(engine.clone()), Local::new(Arc::new(MemoryEngine::new())));
     let mut retention = random_retention(&mut chance);
     for round in 0..12_u64 {
         for number in 0..chance.random_range(1..12) {
@@ -226,7 +218,7 @@ async fn what_is_kept_agrees_with_the_model_through_crashes_images_and_changed_r
 #[test]
 fn a_flood_shortens_the_past_of_its_own_group() {
     let engine = Arc::new(MemoryEngine::new());
-    let mut local = retaining(engine.clone());
+    let mut local = Local::new(engine.clone());
     let retention = Retention { bytes_max: 200_000, group_depth: 2, ..retention(&[("r/", 1_000_000)]) };
     for round in 0..4 {
         for _ in 0..10 {
@@ -253,7 +245,7 @@ fn a_flood_shortens_the_past_of_its_own_group() {
 
 #[test]
 fn a_page_of_changes_ends_where_the_log_has_much_of_other_keys() {
-    let local = retaining(Arc::new(MemoryEngine::new()));
+    let local = Local::new(Arc::new(MemoryEngine::new()));
     let rare = write(&local, "rare", "");
     let long = "k".repeat(60_000);
     for _ in 0..500 {
@@ -271,7 +263,7 @@ fn a_page_of_changes_ends_where_the_log_has_much_of_other_keys() {
 
 #[test]
 fn a_time_finds_its_revision_between_the_notes_of_the_leader() {
-    let local = retaining(Arc::new(MemoryEngine::new()));
+    let local = Local::new(Arc::new(MemoryEngine::new()));
     let mut times = BTreeMap::new();
     for second in 100..110 {
         for micros in [100, 200, 500_000] {
@@ -301,7 +293,7 @@ fn a_time_finds_its_revision_between_the_notes_of_the_leader() {
 fn a_purge_erases_the_old_values_of_one_key_once_it_is_compacted() {
     let scratch = tempfile::tempdir().unwrap();
     let engine = Arc::new(RocksEngine::open(scratch.path()).unwrap());
-    let local = retaining(engine.clone());
+    let local = Local::new(engine.clone());
     let retention = Retention { purge_prefix: Some("purged:".to_owned()), ..retention(&[("", 1000)]) };
     let written = [("s", 5000), ("s2", 3), ("s", 4), ("s2", 5), ("s", 6), ("purged:s", 0), ("s", 7)];
     let revisions = written.map(|(key, bytes)| write(&local, key, vec![7; bytes]));
@@ -329,21 +321,6 @@ fn a_purge_erases_the_old_values_of_one_key_once_it_is_compacted() {
     assert_eq!(entries(engine.as_ref(), layout::VERSIONS), 3);
 }
 
-#[test]
-fn below_their_level_rules_keep_nothing() {
-    let local = Local::new(Arc::new(MemoryEngine::new()));
-    local.run(Command::RaiseLevel(Level(Level::RETENTION.0 - 1))).unwrap();
-    let retention = retention(&[("a", 1000)]);
-    write(&local, "a", "1");
-    let newest = write(&local, "a", "2");
-    collect(&local, &retention);
-    assert_eq!(floor(&local, "a"), newest);
-    local.run(Command::RaiseLevel(Level::RETENTION)).unwrap();
-    let later = write(&local, "a", "3");
-    collect(&local, &retention);
-    assert_eq!((floor(&local, "a"), floor(&local, "b")), (newest, later));
-}
-
 async fn put_by_ann(kv: &Handle, key: &'static str, value: &'static str) -> Revision {
     let author = Author { unix_us: 1, name: "ann".into() };
     kv.txn_by(of(vec![Op::put(key, value)]), author).await.unwrap().revision
@@ -356,22 +333,12 @@ async fn authors(kv: &Handle, key: &'static str) -> Vec<Option<Bytes>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn below_their_level_authors_are_not_recorded() {
-    let seams = Seams { level: Some(Level(Level::RETENTION.0 - 1)), ..Seams::default() };
-    let server = restart_with(quick(Options::in_memory()), seams).await;
-    put_by_ann(&server.handle(), "k", "1").await;
-    assert_eq!(authors(&server.handle(), "k").await, [None]);
-    server.stop().await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_keeps_a_prefix_beyond_its_window_and_a_restore_goes_to_the_highest_floor() {
     let scratch = tempfile::tempdir().unwrap();
     let history_retention = retention(&[("kept/", 3600)]);
     let options = quick(Options::single(scratch.path().join("old")));
     let server = Server::start(Options { history_window_s: 1, history_retention, ..options }).await.unwrap();
     let kv = server.handle();
-    wait_for("the level", || (kv.level() >= Level::RETENTION).then_some(())).await;
     put(&kv, "brief", "1").await;
     let old = put_by_ann(&kv, "kept/k", "1").await;
     put_by_ann(&kv, "kept/k", "2").await;

@@ -165,11 +165,28 @@ async fn the_data_of_etcd_is_refused_and_stays_as_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_in_another_format_is_refused_and_left_untouched() {
+    let scratch = tempfile::tempdir().unwrap();
+    let options = Options { replace_damaged: true, ..quick(Options::single(scratch.path())) };
+    Server::start(options.clone()).await.unwrap().stop().await.unwrap();
+    for (member, found, age) in [
+        (r#"{"id": 1, "cluster_id": 2, "cluster_token": ""}"#, 0, "an older version"),
+        (r#"{"format": 200, "unknown": true}"#, 200, "a newer version"),
+    ] {
+        std::fs::write(scratch.path().join("member.json"), member).unwrap();
+        let before = test_support::directory_state(scratch.path());
+        let refused = Server::start(options.clone()).await.unwrap_err();
+        assert!(matches!(&refused, Error::Format(error) if error.found == found), "{refused:?}");
+        assert!(refused.to_string().contains(age), "{refused}");
+        assert_eq!(test_support::directory_state(scratch.path()), before);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nobody_else_reads_what_a_member_keeps() {
     let scratch = tempfile::tempdir().unwrap();
     let mode = |path: &Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     let (made, given) = (scratch.path().join("made"), scratch.path().join("given"));
-    // As an earlier version made them.
     std::fs::create_dir_all(given.join("state")).unwrap();
     std::fs::set_permissions(&given, Permissions::from_mode(0o755)).unwrap();
     for (directory, expected) in [(made, 0o700), (given, 0o755)] {

@@ -70,8 +70,8 @@ pub fn command_seeds() -> Vec<Vec<u8>> {
 fn deep() -> Vec<u8> {
     const DEPTH: usize = 10_000;
     // No comparison; one operation, which is a transaction.
-    let level = [&0_u64.to_le_bytes()[..], &1_u64.to_le_bytes(), &3_u32.to_le_bytes()].concat();
-    [&b"\x01\0\0\0\0"[..], &level.repeat(DEPTH), &[0; 24], &vec![0; 8 * DEPTH]].concat()
+    let level = [0_u8, 1, 3];
+    [&b"\x02\0"[..], &level.repeat(DEPTH), &[0; 3], &vec![0; DEPTH]].concat()
 }
 
 /// A command of each kind.

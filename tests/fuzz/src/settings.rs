@@ -31,6 +31,6 @@ client-transport-security:
   client-cert-auth: true
 log-outputs: [stderr]
 ";
-    let identity = r#"{"id": 1, "cluster_id": 2, "cluster_token": "kontiki"}"#;
+    let identity = r#"{"format": 3, "id": 1, "cluster_id": 2, "cluster_token": "kontiki"}"#;
     vec![[&[0], flags.as_bytes()].concat(), [&[1], identity.as_bytes()].concat()]
 }

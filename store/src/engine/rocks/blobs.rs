@@ -9,7 +9,6 @@
 //! |---|---|---|
 //! | default | that of the version | its value, if that is short |
 //! | | the same | for a long value: `fe`, length of the blob u32 LE, CRC-32C of the whole value u32 LE, its first [`FRONT_BYTES`] |
-//! | | the same | as the first version of this program wrote it: `ff`, length of the blob u32 LE, first [`FRONT_BYTES`] of the value |
 //! | `apart` | the version's sequence (the inverted end of its key), the rest of its key | the blob: what follows the first [`FRONT_BYTES`] |
 //!
 //! Both entries are written, flushed and deleted together, and read as of the same moment. The CRC says whether both
@@ -26,8 +25,6 @@ pub(super) const FAMILY: &str = "apart";
 /// First byte of a record that refers to a blob. A short value that begins with this byte is stored as such a record,
 /// too, with an empty blob.
 const BLOB_MARK: u8 = 0xfe;
-/// The same without a CRC.
-const BLOB_MARK_WITHOUT_CRC: u8 = 0xff;
 const NUMBER_BYTES: usize = size_of::<u32>();
 /// Bytes of such a record before the front of the value.
 pub(super) const REFERENCE_BYTES: usize = 1 + 2 * NUMBER_BYTES;
@@ -59,7 +56,7 @@ pub(super) enum Stored<'a> {
 impl<'a> Stored<'a> {
     pub(super) fn of(key: &[u8], value: &'a [u8]) -> Self {
         let long = value.len() >= ENGINE_BLOB_BYTES_MIN;
-        let marked = matches!(value.first(), Some(&(BLOB_MARK | BLOB_MARK_WITHOUT_CRC)));
+        let marked = value.first() == Some(&BLOB_MARK);
         if !is_version(key) || !(long || marked) {
             return Self::Whole(value);
         }
@@ -84,20 +81,10 @@ pub(super) struct Found<'a> {
 impl<'a> Found<'a> {
     pub(super) fn of(key: &[u8], stored: &'a [u8]) -> Self {
         let whole = Self { front: stored, blob_len: 0, crc: None };
-        let has_crc = match stored.first() {
-            Some(&BLOB_MARK) => true,
-            Some(&BLOB_MARK_WITHOUT_CRC) => false,
-            Some(_) | None => return whole,
-        };
-        let Some((length, mut front)) = number(&stored[1..]).filter(|_| is_version(key)) else {
-            return whole;
-        };
-        let mut crc = None;
-        if has_crc {
-            let Some((found, behind)) = number(front) else { return whole };
-            (crc, front) = (Some(found), behind);
-        }
-        Self { front, blob_len: usize::try_from(length).expect("usize has 32 bits or more"), crc }
+        let reference = stored.strip_prefix(&[BLOB_MARK]).filter(|_| is_version(key));
+        let Some((length, rest)) = reference.and_then(number) else { return whole };
+        let Some((crc, front)) = number(rest) else { return whole };
+        Self { front, blob_len: usize::try_from(length).expect("usize has 32 bits or more"), crc: Some(crc) }
     }
 
     /// The value, from a byte on that is within its front, given the blob.
@@ -149,7 +136,7 @@ mod tests {
     #[test]
     fn values_come_back_whole_whatever_they_begin_with() {
         let lengths = [0, 1, FRONT_BYTES, ENGINE_BLOB_BYTES_MIN - 1, ENGINE_BLOB_BYTES_MIN, 5000];
-        let firsts = [1, BLOB_MARK, BLOB_MARK_WITHOUT_CRC];
+        let firsts = [1, BLOB_MARK, 0xff];
         for (length, first) in lengths.into_iter().flat_map(|length| firsts.map(|first| (length, first))) {
             let mut value = vec![7; length];
             value.iter_mut().take(1).for_each(|byte| *byte = first);
@@ -171,15 +158,6 @@ mod tests {
                 assert_eq!(found.crc, Some(crc32c::crc32c(&value)));
             }
         }
-    }
-
-    #[test]
-    fn a_reference_without_a_crc_is_read() {
-        let (front, rest) = ([7; FRONT_BYTES], [7; 1000]);
-        let reference = [&[BLOB_MARK_WITHOUT_CRC], &1000_u32.to_le_bytes()[..], &front].concat();
-        let found = Found::of(&version(9), &reference);
-        assert_eq!(found, Found { front: &front, blob_len: 1000, crc: None });
-        assert_eq!(found.join(0, &rest).unwrap(), [7; FRONT_BYTES + 1000].as_slice());
     }
 
     #[test]

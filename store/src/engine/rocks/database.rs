@@ -55,7 +55,6 @@ impl Database {
         let tables = tables_bytes(path).map_err(|source| Error::new("look into its database", source))?;
         // Where there are tables, RocksDB must find its database: creating one would lose them.
         of_keys.create_if_missing(tables.is_none());
-        // Earlier versions of this program had no family of blobs.
         of_keys.create_missing_column_families(true);
         let tables = tables.unwrap_or(0);
         let mut compactions = compaction::load(path);

@@ -198,7 +198,7 @@ fn remove_leftovers(directory: &Path, current: &str) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use rocksdb::{Cache, DBCompressionType, WaitForCompactOptions, WriteOptions};
+    use rocksdb::WaitForCompactOptions;
 
     use super::super::FRONT_BYTES;
     use super::*;
@@ -244,24 +244,6 @@ mod tests {
             fs::write(database.join(compaction::FILE), nonsense).unwrap();
             assert_eq!(deleted(&RocksEngine::open(directory.path()).unwrap()), 0, "{nonsense}");
         }
-    }
-
-    #[test]
-    fn tables_of_earlier_versions_are_read() {
-        let directory = tempfile::tempdir().unwrap();
-        let mut earlier = options::of_keys(&Cache::new_lru_cache(1 << 20)).unwrap();
-        earlier.create_if_missing(true);
-        earlier.set_compression_type(DBCompressionType::Zstd);
-        let value = [7; 4096];
-        {
-            let db = DB::open(&earlier, directory.path().join("db-0")).unwrap();
-            let mut unlogged = WriteOptions::default();
-            unlogged.disable_wal(true);
-            db.put_opt("key", value, &unlogged).unwrap();
-            db.flush().unwrap();
-        }
-        let engine = RocksEngine::open(directory.path()).unwrap();
-        assert_eq!(engine.reader().get(b"key").unwrap().as_deref(), Some(&value[..]));
     }
 
     #[test]

@@ -7,7 +7,6 @@ use async_recursion::async_recursion as boxed;
 use futures::future::join_all;
 use proto::store::LevelRequest;
 use tokio::time::{Duration, Instant, interval, timeout};
-use tonic::Code;
 
 use super::super::Handle;
 use crate::Error;
@@ -71,9 +70,6 @@ async fn known_levels(member: &Handle) -> Vec<Option<Level>> {
 async fn ask(member: &Handle, url: &str) -> Option<Level> {
     let mut other = member.peers().members_client(url, LEVEL_CHECK_TIMEOUT).ok()?;
     let answer = other.level(LevelRequest { cluster_id: member.cluster_id() });
-    match timeout(LEVEL_CHECK_TIMEOUT, answer).await.ok()? {
-        Ok(answer) => Some(Level(answer.into_inner().known)),
-        Err(status) if status.code() == Code::Unimplemented => Some(Level::FIRST),
-        Err(_silent) => None,
-    }
+    let answer = timeout(LEVEL_CHECK_TIMEOUT, answer).await.ok()?.ok()?;
+    Some(Level(answer.into_inner().known))
 }

@@ -29,12 +29,9 @@ impl WriteTxn<'_> {
     /// Deletes the keys attached to a lease, as many as one command may, and then the lease. Returns whether the lease
     /// is deleted, or another command has to go on.
     pub fn end_lease(&mut self, id: LeaseId) -> Result<bool, Error> {
-        let (keys_max, bytes_max) = match self.has_limits()? {
-            true => (CHANGES_PER_TXN_MAX.saturating_sub(self.changes.len()), DELETED_KEY_BYTES_PER_TXN_MAX),
-            false => (usize::MAX, usize::MAX),
-        };
-        let (keys, is_all) =
-            self.first_attached(id, keys_max, bytes_max.saturating_sub(self.usage.deleted))?;
+        let keys_max = CHANGES_PER_TXN_MAX.saturating_sub(self.changes.len());
+        let bytes_max = DELETED_KEY_BYTES_PER_TXN_MAX.saturating_sub(self.usage.deleted);
+        let (keys, is_all) = self.first_attached(id, keys_max, bytes_max)?;
         self.usage.deleted += keys.iter().map(Bytes::len).sum::<usize>();
         for key in keys {
             // The same command may have deleted it before.

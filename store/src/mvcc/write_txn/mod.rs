@@ -235,12 +235,6 @@ impl<'a> WriteTxn<'a> {
     fn level(&self) -> Result<Level, Error> {
         self.raised_level.map_or_else(|| meta::read_level(self.reader), Ok)
     }
-
-    /// Whether commands have the limits that came with level 2. Earlier programs do not know them, and all members must
-    /// answer alike.
-    fn has_limits(&self) -> Result<bool, Error> {
-        Ok(self.level()? >= Level(2))
-    }
 }
 
 #[cfg(test)]
@@ -264,18 +258,11 @@ mod tests {
         drop(batch);
         let reader = engine.reader();
         let everything = KeyRange::From(Bytes::new());
-        let found = |level| {
-            let mut write_txn = WriteTxn::new(reader.as_ref(), Revisions { current: 2, compacted: 0 });
-            write_txn.raise_level(level).unwrap();
-            write_txn.keys_to_delete(&everything, false).map(|found| found.len()).map_err(|failure| {
-                match failure {
-                    Failure::Refused(refusal) => refusal.to_string(),
-                    Failure::Fatal(error) => panic!("{error}"),
-                }
-            })
+        let mut write_txn = WriteTxn::new(reader.as_ref(), Revisions { current: 2, compacted: 0 });
+        let Err(Failure::Refused(refusal)) = write_txn.keys_to_delete(&everything, false) else {
+            panic!("the deletion was not refused")
         };
-        assert!(found(Level(2)).unwrap_err().contains("more than 500000 keys"));
-        assert_eq!(found(Level(1)), Ok(CHANGES_PER_TXN_MAX + 1), "as earlier programs have it");
+        assert!(refusal.to_string().contains("more than 500000 keys"));
     }
 
     #[test]
@@ -294,18 +281,13 @@ mod tests {
         engine.write(&batch).unwrap();
         drop(batch);
         let reader = engine.reader();
-        let at = |level| {
-            let mut write_txn = WriteTxn::new(reader.as_ref(), Revisions { current: 2, compacted: 0 });
-            write_txn.raise_level(level).unwrap();
-            write_txn
-        };
+        let begin = || WriteTxn::new(reader.as_ref(), Revisions { current: 2, compacted: 0 });
         let everything = KeyRange::From(Bytes::new());
         assert!(matches!(
-            at(Level(2)).keys_to_delete(&everything, false),
+            begin().keys_to_delete(&everything, false),
             Err(Failure::Refused(Refusal::TooLarge(_)))
         ));
-        assert_eq!(at(Level(1)).keys_to_delete(&everything, false).unwrap().len(), usize::from(KEYS));
-        let mut write_txn = at(Level(2));
+        let mut write_txn = begin();
         assert!(!write_txn.end_lease(LeaseId(7)).unwrap());
         let left = write_txn.attached(LeaseId(7)).unwrap().len();
         assert!((1..100).contains(&left), "{left}");
@@ -325,13 +307,9 @@ mod tests {
         engine.write(&batch).unwrap();
         drop(batch);
         let reader = engine.reader();
-        let ended = |level| {
-            let mut write_txn = WriteTxn::new(reader.as_ref(), Revisions { current: 2, compacted: 0 });
-            write_txn.raise_level(level).unwrap();
-            (write_txn.end_lease(LeaseId(7)).unwrap(), write_txn.attached(LeaseId(7)).unwrap().len())
-        };
-        assert_eq!(ended(Level(2)), (false, 1));
-        assert_eq!(ended(Level(1)), (true, 0), "as earlier programs have it");
+        let mut write_txn = WriteTxn::new(reader.as_ref(), Revisions { current: 2, compacted: 0 });
+        assert!(!write_txn.end_lease(LeaseId(7)).unwrap());
+        assert_eq!(write_txn.attached(LeaseId(7)).unwrap().len(), 1);
     }
 
     #[test]
@@ -345,9 +323,8 @@ mod tests {
         engine.write(&batch).unwrap();
         let reader = engine.reader();
         let count = Op::Range(Range { count_only: true, ..Range::new(KeyRange::From(Bytes::new())) });
-        let fits = |level, compares, counts| {
+        let fits = |compares, counts| {
             let mut write_txn = WriteTxn::new(reader.as_ref(), Revisions { current: 2, compacted: 0 });
-            write_txn.raise_level(level).unwrap();
             let compare = Compare {
                 keys: KeyRange::From(Bytes::new()),
                 target: Target::Version(1),
@@ -364,8 +341,8 @@ mod tests {
                 Err(other) => panic!("{other:?}"),
             }
         };
-        assert!(fits(Level(2), 0, 4) && fits(Level(2), 2, 2) && fits(Level(1), 1, 4));
-        assert!(!fits(Level(2), 0, 5) && !fits(Level(2), 3, 2) && !fits(Level(2), 5, 0));
+        assert!(fits(0, 4) && fits(2, 2));
+        assert!(!fits(0, 5) && !fits(3, 2) && !fits(5, 0));
     }
 
     #[test]
@@ -392,7 +369,6 @@ mod tests {
             Op::Put { key, value, lease: LeaseId(0), prev_kv: false, ignore_value: true, ignore_lease: false }
         };
         let answered = |mut write_txn: WriteTxn<'_>, ops| {
-            write_txn.raise_level(Level(2)).unwrap();
             let txn = Txn { success: ops, ..Txn::default() };
             match write_txn.command(|write_txn| write_txn.txn(&txn)) {
                 Ok(_) => true,

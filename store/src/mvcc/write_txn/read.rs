@@ -50,7 +50,7 @@ impl WriteTxn<'_> {
         let at = if range.revision.0 > 0 { range.revision.0 } else { newest };
         let usage = &self.usage;
         let bytes_max = usage.read_bytes_max.min(usage.answer_bytes_max.saturating_sub(usage.answered));
-        let keys_max = self.examinable()?;
+        let keys_max = self.examinable();
         let unlimited = Reservation::unlimited();
         let memory = (usage.reservation.unwrap_or(&unlimited), usage.answered);
         let limits = scan::Limits { bytes_max, memory, keys_max };
@@ -71,16 +71,11 @@ impl WriteTxn<'_> {
             current.iter().filter(|_| answered).try_for_each(|current| self.count_answered(&current.kv))?;
             return Ok(current.into_iter().collect());
         }
-        let (mut found, mut bytes, mut has_limits) = (Vec::new(), self.usage.answered, None);
+        let (mut found, mut bytes) = (Vec::new(), self.usage.answered);
         let (mut too_many, bytes_max, mut deleted) = (false, self.usage.answer_bytes_max, self.usage.deleted);
         scan::visit(self.reader, &self.overlay, keys, self.read_revision(), &mut |written| {
             let is_much = deleted > DELETED_KEY_BYTES_PER_TXN_MAX;
-            if is_much || self.changes.len() + found.len() >= CHANGES_PER_TXN_MAX {
-                too_many = match has_limits {
-                    Some(has_limits) => has_limits,
-                    None => *has_limits.insert(self.has_limits()?),
-                };
-            }
+            too_many = is_much || self.changes.len() + found.len() >= CHANGES_PER_TXN_MAX;
             if too_many || bytes > bytes_max {
                 return Ok(ControlFlow::Break(()));
             }
@@ -110,7 +105,7 @@ impl WriteTxn<'_> {
             let current = self.current(key, value)?;
             return Ok(compare.holds(current.iter().map(|current| &current.kv)));
         }
-        let (mut all, mut examined, keys_max) = (None, 0, self.examinable()?);
+        let (mut all, mut examined, keys_max) = (None, 0, self.examinable());
         scan::visit(self.reader, &self.overlay, &compare.keys, self.read_revision(), &mut |written| {
             let current = Current::of(written, written.key(), value)?;
             let holds = compare.holds([&current.kv]);

@@ -8,9 +8,9 @@ use store_client::{Error as Refusal, KeyValue};
 
 use super::WriteTxn;
 use crate::limits::{KEYS_EXAMINED_PER_TXN_MAX, RECORD_BYTES_MAX, TXN_READ_BYTES_MAX};
+use crate::mvcc::Failure;
 use crate::mvcc::error::answer_too_large;
 use crate::mvcc::response_memory::Reservation;
-use crate::mvcc::{Error, Failure};
 
 /// What the command that runs has used of its limits.
 pub(super) struct Usage<'a> {
@@ -77,16 +77,16 @@ impl WriteTxn<'_> {
     /// Counts a value that is written again because it is to stay.
     pub fn count_rewritten(&mut self, value: &Bytes) -> Result<(), Failure> {
         self.usage.rewritten += value.len();
-        match self.usage.rewritten > RECORD_BYTES_MAX && self.has_limits()? {
+        match self.usage.rewritten > RECORD_BYTES_MAX {
             true => Err(answer_too_large(RECORD_BYTES_MAX).into()),
             false => Ok(()),
         }
     }
 
     /// How many more keys of ranges the command may examine.
-    pub(super) fn examinable(&self) -> Result<i64, Error> {
-        let is_bounded = self.usage.is_examination_bounded && self.has_limits()?;
-        Ok(if is_bounded { KEYS_EXAMINED_PER_TXN_MAX - self.usage.examined } else { i64::MAX })
+    pub(super) fn examinable(&self) -> i64 {
+        let is_bounded = self.usage.is_examination_bounded;
+        if is_bounded { KEYS_EXAMINED_PER_TXN_MAX - self.usage.examined } else { i64::MAX }
     }
 }
 

@@ -1,0 +1,43 @@
+//! Refuses a data directory in another format, before anything in it is written.
+
+use std::path::{Path, PathBuf};
+
+use serde::Deserialize;
+
+use super::identity;
+use crate::mvcc::meta::FORMAT;
+
+/// A data directory is in a format that this version does not read. The directory has not been modified.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{} was written by {} version of Kontiki (data format {found}; this version reads format {supported}) and was left \
+     untouched: run the version that wrote it, or start with an empty data directory",
+    path.display(),
+    if found < supported { "an older" } else { "a newer" }
+)]
+pub struct UnsupportedFormat {
+    /// The data directory.
+    pub path: PathBuf,
+    /// The format of the directory; 0 if it records none.
+    pub found: u8,
+    /// The format that this version reads and writes.
+    pub supported: u8,
+}
+
+/// Checks the format of a member's data directory without writing to it. An unused directory passes, and so does an
+/// unreadable one, which [`Server::start`](crate::Server::start) reports with the cause.
+pub fn check_format(directory: &Path) -> Result<(), UnsupportedFormat> {
+    /// The only field of `member.json` that all formats share.
+    #[derive(Deserialize)]
+    struct Marker {
+        #[serde(default)]
+        format: u8,
+    }
+    let content = std::fs::read(directory.join(identity::FILE)).unwrap_or_default();
+    match serde_json::from_slice(&content) {
+        Ok(Marker { format: FORMAT }) | Err(_) => Ok(()),
+        Ok(Marker { format }) => {
+            Err(UnsupportedFormat { path: directory.to_owned(), found: format, supported: FORMAT })
+        }
+    }
+}
