@@ -164,7 +164,7 @@ impl Pki {
         dir.join("store-ca.crt")
     }
 
-    /// Where it is said what is encrypted in the store. Clusters from before that have no such file.
+    /// Where it is said what is encrypted in the store.
     pub fn encryption_path(dir: &Path) -> PathBuf {
         dir.join("encryption.yaml")
     }

@@ -101,7 +101,7 @@ impl RemoteNodes {
 
     /// Follows the list of remote nodes. Never ends. What an earlier agent left goes on working until the list is known.
     pub(crate) async fn run(&self, client: &Client, informers: &Informers) {
-        // Servers of an earlier version do not let nodes read the list, and nobody else is to wait for it.
+        // Separate, so that other informers do not wait for these to sync.
         let informers = informers.separate();
         let by_name = |name: &str| Selection::of_fields(&format!("metadata.name={name}"));
         let list = Selection { namespace: remote_nodes::NAMESPACE.into(), ..by_name(remote_nodes::NAME) };

@@ -104,7 +104,6 @@ pub(crate) fn encryption(plan: &Plan) -> Result<Encryption, Error> {
         Some(path) => Encryption::open(path, connect)?,
         // Nothing is at rest.
         None if plan.in_memory && options.pki_dir.is_none() => Encryption::default(),
-        // A cluster from before encryption has none, until somebody makes it.
-        None => Encryption::open_later(&Pki::encryption_path(&options.authorities()), connect)?,
+        None => Encryption::open(&Pki::encryption_path(&options.authorities()), connect)?,
     })
 }

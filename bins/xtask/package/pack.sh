@@ -56,7 +56,7 @@ debian_package() {
     mv "$package/usr/share/zsh/site-functions" "$package/usr/share/zsh/vendor-completions"
     sed -i 's|/usr/local/bin/|/usr/bin/|' "$package"/usr/lib/systemd/system/*.service
     install -m 644 "$here/debian/copyright" "$package/usr/share/doc/kontiki"
-    install -m 755 "$here"/debian/preinst "$here"/debian/postinst "$here"/debian/prerm "$here"/debian/postrm "$package/DEBIAN"
+    install -m 755 "$here"/debian/postinst "$here"/debian/prerm "$here"/debian/postrm "$package/DEBIAN"
     (cd "$package" && find usr -type f | sort | xargs md5sum >DEBIAN/md5sums)
 
     # Which libraries, and how new they must be, is read from the programs. The tool wants to see a source package.

@@ -264,5 +264,5 @@ pub const PAST_LOG_READS_MAX: usize = 50;
 pub const PAST_VIEWS_MAX: usize = 4;
 /// How long one is remembered that nobody uses.
 pub const PAST_VIEW_IDLE_MAX: Duration = Duration::from_secs(60);
-/// Time between two looks for catalogs of the past that nobody uses, and for keys that an older version has left.
+/// Time between two looks for catalogs of the past that nobody uses.
 pub const PAST_UPKEEP_INTERVAL: Duration = Duration::from_secs(30);

@@ -118,7 +118,7 @@ impl Upkeep {
             namespace: namespace.to_owned(),
             ..Selection::of_fields(&format!("metadata.name={name}"))
         };
-        // Servers of earlier versions do not let nodes read it, and nothing else must wait for that.
+        // Separate, so that other informers do not wait for this one to sync.
         let config_maps = informers.separate().select::<ConfigMap>(selection);
         let mut changes = config_maps.changes();
         loop {

@@ -9,7 +9,7 @@ use api::Status;
 use apiserver::pki::{self, Authority, blocks};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use registry::encryption::{KeyChange, new_configuration, with_keys_changed};
+use registry::encryption::{KeyChange, with_keys_changed};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
@@ -69,11 +69,6 @@ pub(super) fn phases(key: Key, dir: &Path) -> Result<Vec<Phase>, Status> {
 
 /// The configuration with a new key that only decrypts, and with that key encrypting.
 fn encryption(current: &str) -> Result<(String, String), Status> {
-    if current.is_empty() {
-        // A cluster from before encryption writes plain values until all servers have the key.
-        let used = new_configuration();
-        return Ok((used.replacen("providers:\n", "providers:\n  - identity: {}\n", 1), used));
-    }
     let refused = |why| Status::bad_request(format!("encryption.yaml cannot be rotated: {why}"));
     let added = with_keys_changed(current, KeyChange::Add).map_err(refused)?;
     let used = with_keys_changed(&added, KeyChange::Use).map_err(refused)?;
@@ -231,16 +226,10 @@ mod tests {
 
     #[test]
     fn a_rotation_whose_key_would_not_encrypt_is_refused() {
-        let (identity_first, usual) = encryption("").unwrap();
+        let usual = registry::encryption::new_configuration();
+        let identity_first = usual.replacen("providers:\n", "providers:\n  - identity: {}\n", 1);
         encryption(&usual).unwrap();
         encryption(&identity_first).unwrap_err();
         encryption(&usual.replace("name: key-", "name: key-9")).unwrap_err();
-    }
-
-    #[test]
-    fn a_cluster_from_before_encryption_gets_the_key_before_it_uses_it() {
-        let (added, used) = encryption("").unwrap();
-        assert!(added.find("identity") < added.find("aesgcm") && used.find("aesgcm") < used.find("identity"));
-        with_keys_changed(&added, KeyChange::Use).unwrap();
     }
 }

@@ -19,9 +19,6 @@ mod connection;
 mod controller;
 pub(crate) mod emulation;
 mod endpoint;
-#[cfg(test)]
-#[cfg(feature = "rocksdb")]
-mod fixtures;
 mod object;
 mod plan;
 

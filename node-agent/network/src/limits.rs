@@ -64,7 +64,7 @@ pub const AFFINITY_ELEMENTS: usize = 32;
 /// Endpoints of one port that get connections. There are two chains for each number of endpoints.
 #[cfg(feature = "proxy")]
 pub const PORT_ENDPOINTS_MAX: usize = 4096;
-/// How long the first rules wait for the table of claims, which servers of an earlier version do not let nodes read.
+/// How long the first rules wait for the table of claims.
 #[cfg(feature = "proxy")]
 pub const CLAIMS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time between looks at the ports on which host processes listen, and at Services that nft refused.

@@ -32,15 +32,6 @@ impl Grant {
         )
     }
 
-    /// Adds what agents of earlier versions did not write down: init containers have what they want.
-    pub fn complete(&mut self, pod: &Pod) {
-        for container in spec::init(pod) {
-            self.0
-                .entry(container.name.clone())
-                .or_insert_with(|| container.resources.clone().unwrap_or_default());
-        }
-    }
-
     /// The pod as it is to run: with what it was given in the place of what it wants.
     pub fn apply(&self, pod: &Arc<Pod>) -> Arc<Pod> {
         if *self == Self::wanted(pod) {

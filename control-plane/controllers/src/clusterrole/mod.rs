@@ -19,9 +19,6 @@ use serde_json::json;
 
 use crate::{Options, catalog::READ};
 
-/// Label of the roles that the server begins with.
-const DEFAULTS: &str = "kubernetes.io/bootstrapping";
-
 struct Controller {
     client: Client,
     roles: Informer<ClusterRole>,
@@ -79,11 +76,6 @@ impl Reconcile for Controller {
         let Some(role) = self.roles.get(key).filter(|role| collects(role)) else {
             return Ok(After::Change);
         };
-        // Earlier versions kept the rules in `admin`, `edit` and `view` themselves. They stay until the role that has them now exists.
-        let is_default = role.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(DEFAULTS));
-        if is_default && self.roles.find("", &format!("system:aggregate-to-{}", key.name)).is_none() {
-            return Ok(After::Change);
-        }
         let rules = collected(&role, &self.roles.list());
         if role.rules.as_deref().unwrap_or(&[]) != rules {
             self.client.merge_seen(&*role, json!({"rules": rules})).await?;

@@ -184,10 +184,7 @@ impl Reconcile for Controller {
                 Answer::Addresses(addresses) => addresses,
             };
         let is_announced = is_of_pool && !addresses.is_empty();
-        if addresses == plan::given(&service)
-            && is_announced == plan::is_announced(&service)
-            && !plan::has_old_annotation(&service)
-        {
+        if addresses == plan::given(&service) && is_announced == plan::is_announced(&service) {
             return Ok(After::Change);
         }
         let patch = status(&service, &addresses, is_announced);
@@ -197,12 +194,6 @@ impl Reconcile for Controller {
             .await?;
         if is_announced {
             *given_at = refs::revision(&written.metadata);
-        }
-        // A write of the status cannot remove the last annotation.
-        if plan::has_old_annotation(&written) {
-            self.client
-                .merge_seen(&written, json!({"metadata": {"annotations": {plan::OLD_ANNOTATION: null}}}))
-                .await?;
         }
         if !addresses.is_empty() {
             self.recorder.normal(&*service, "EnsuredLoadBalancer", "Ensured load balancer".to_owned());

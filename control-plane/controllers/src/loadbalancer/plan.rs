@@ -20,9 +20,6 @@ const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers"
 /// The condition of a Service that has the addresses of the nodes from us.
 pub(super) const AT_NODES: &str = "kontiki.io/NodeAddresses";
 
-/// What earlier versions wrote instead of that condition. It is removed where it is found.
-pub(super) const OLD_ANNOTATION: &str = "kontiki.io/node-addresses";
-
 /// The condition that tells the nodes to announce the addresses of a Service. It is in the status, which the Service's
 /// owner cannot write: otherwise anybody could have an address of the network taken over.
 pub(super) const ANNOUNCED: &str = "kontiki.io/Announced";
@@ -132,7 +129,7 @@ pub(super) fn is_of_another(service: &Service) -> bool {
     let given = given(service);
     let mut conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let is_ours = conditions.any(|one| one.type_ == AT_NODES && one.message == at_nodes_message(&given));
-    !given.is_empty() && !is_announced(service) && !is_ours && !has_old_annotation(service)
+    !given.is_empty() && !is_announced(service) && !is_ours
 }
 
 /// The message of [`AT_NODES`]. Another balancer leaves the condition in place, so a checksum tells whose the addresses are.
@@ -140,10 +137,6 @@ pub(super) fn at_nodes_message(addresses: &[String]) -> String {
     let sum = digest(&SHA256, addresses.join(",").as_bytes());
     let sum: String = sum.as_ref().iter().take(4).map(|byte| format!("{byte:02x}")).collect();
     format!("the nodes answer at their own addresses (checksum {sum})")
-}
-
-pub(super) fn has_old_annotation(service: &Service) -> bool {
-    service.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(OLD_ANNOTATION))
 }
 
 /// Sorts the oldest first.

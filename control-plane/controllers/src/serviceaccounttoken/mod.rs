@@ -145,7 +145,7 @@ impl Controller {
             .create(&target, typed::encode(&request)?, self.client.write_options())
             .await;
         let answer: Value = typed::decode(&answer.map_err(|why| failed(why.message))?)?;
-        // A server of an earlier version does not know the annotation, and gives a token that expires.
+        // An API server that does not know the annotation issues a token that expires.
         let token =
             answer["status"]["token"].as_str().filter(|_| answer["status"]["expirationTimestamp"].is_null());
         token.map(str::to_owned).ok_or_else(|| failed("the server issues no tokens for Secrets".to_owned()))

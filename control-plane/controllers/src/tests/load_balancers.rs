@@ -63,14 +63,6 @@ async fn an_older_service_gets_a_port_only_when_the_first_lets_it_go() {
     served(&["b"]).await;
     cluster.client.delete::<Service>("ns", "b", &Deletion::default()).await.unwrap();
     served(&["a"]).await;
-
-    let earlier = json!({"metadata": {"annotations": {"kontiki.io/node-addresses": "10.0.0.1"}}});
-    cluster.client.merge::<Service>("ns", "a", &earlier).await.unwrap();
-    let is_gone = async |c: &Cluster| {
-        let annotations = c.client.get::<Service>("ns", "a").await.unwrap().metadata.annotations;
-        annotations.unwrap_or_default().is_empty().then_some(())
-    };
-    cluster.wait("the annotation of earlier versions to go", is_gone).await;
 }
 
 /// Waits until a part of a status has a value.

@@ -47,7 +47,6 @@ pub async fn ensure(registry: &Registry) -> Result<(), Status> {
         create_first(registry, "networking.k8s.io", "ingressclasses", objects::ingress_class()).await?;
     }
     publish_versions(registry).await?;
-    remove_retired(registry).await?;
     registry.repair_claims().await
 }
 
@@ -100,18 +99,6 @@ pub async fn restore_api_services(registry: &Registry, group: &str) -> Result<()
     let mut services = api_services::all(&registry.catalog());
     services.retain(|service| service["spec"]["group"] == group);
     create_all(registry, services).await
-}
-
-async fn remove_retired(registry: &Registry) -> Result<(), Status> {
-    let bindings = GroupVersionResource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings");
-    if registry.cached(&bindings).is_some_and(|cached| cached.get("", roles::RETIRED_BINDING).is_none()) {
-        return Ok(());
-    }
-    let target = Target::new(bindings, "", roles::RETIRED_BINDING);
-    match registry.delete(&Caller::server(), &target, Value::Null, &write_options()).await {
-        Err(status) if !status.is(Reason::NotFound) => Err(status),
-        Ok(_) | Err(_) => Ok(()),
-    }
 }
 
 fn target_of(registry: &Registry, object: &Value) -> Result<Target, Status> {

@@ -24,10 +24,6 @@ const RBAC: &str = "rbac.authorization.k8s.io";
 /// With the value `false`, an administrator keeps a default role or binding as it is.
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
-/// A binding of earlier versions, which gave every certificate of the group `system:nodes` the rights of all nodes together. What a node
-/// may do is decided by its name alone, in the node authorizer.
-pub(super) const RETIRED_BINDING: &str = "kontiki:nodes";
-
 /// Every role and binding of a version.
 pub(super) fn all(apis: Apis, version: KubernetesVersion) -> Vec<Value> {
     let roles = TABLE.split("\nrole ").skip(1).filter_map(|text| at(version, text)).map(|text| read(&text));

@@ -10,7 +10,6 @@
 
 mod changes;
 mod layout;
-mod leftovers;
 mod moment;
 pub(crate) mod objects;
 mod options;
@@ -20,7 +19,7 @@ mod timeline;
 
 use std::sync::Arc;
 
-use api::{GroupResource, KubernetesVersion, Reason, Status, objects::Scope};
+use api::{GroupResource, Reason, Status, objects::Scope};
 use async_recursion::async_recursion as boxed;
 use tokio::time::Instant;
 
@@ -131,21 +130,13 @@ impl Registry {
         purge::secret(&self.core, namespace, name).await
     }
 
-    /// Forgets catalogs of the past that nobody uses, and removes the archive of an older version once the upgrade is finalized. It never
-    /// returns. Any number of servers may run it.
+    /// Periodically drops unused catalogs of the past. Never returns.
     #[boxed]
     pub async fn tidy_past(&self) {
-        let mut is_removed = false;
         loop {
             tokio::time::sleep(limits::PAST_UPKEEP_INTERVAL).await;
             if let Ok(mut views) = self.core.past.views.try_lock() {
                 views.retain(|(_, used)| used.elapsed() < limits::PAST_VIEW_IDLE_MAX);
-            }
-            if !is_removed && self.catalog().version() >= KubernetesVersion::V1_37 {
-                match leftovers::remove(&self.core).await {
-                    Ok(()) => is_removed = true,
-                    Err(why) => tracing::debug!(%why, "the archive of an older version is not removed yet"),
-                }
             }
         }
     }

@@ -9,7 +9,6 @@ use store_client::{Compare, KeyRange, KeyValue, Op, Revision, Txn, past::Changes
 
 use super::{
     layout::{self, OBJECTS, PURGED},
-    leftovers,
     read::{self, Found},
     timeline,
 };
@@ -24,10 +23,6 @@ pub(super) async fn secret(core: &Core, namespace: &str, name: &str) -> Result<u
         return Err(Status::bad_request("a purge needs the namespace and the name of a Secret"));
     }
     let is_counted = timeline::source(core)?.is_some();
-    if leftovers::has_archive(core).await? {
-        let why = "the archive of the older version still has the values: finalize the upgrade, and ask again a minute later";
-        return Err(Status::failure(Reason::Conflict, why));
-    }
     let key = format!("{OBJECTS}{SECRETS}{namespace}/{name}");
     let mark = format!("{PURGED}{key}");
     // Read first and compared below, so that a slow purge cannot lower the mark of a later one.
@@ -78,20 +73,18 @@ pub(super) async fn hide(core: &Core, found: &mut [Found]) -> Result<(), Status>
         return Ok(());
     }
     let (start, end) = (first.name.clone(), layout::after(&last.name));
-    // In this order, because the old marks are moved to the new place meanwhile.
-    for prefix in [leftovers::PURGED.to_owned(), format!("{PURGED}{OBJECTS}")] {
-        let mut rest = Some(layout::interval(format!("{prefix}{start}"), format!("{prefix}{end}")));
-        while let Some(keys) = rest {
-            let (marks, next) = read::page(core, keys, 0, limits::RANGE_CHUNK).await?;
-            let kept: HashMap<&[u8], i64> =
-                marks.iter().map(|mark| (&mark.key[prefix.len()..], kept_from(mark))).collect();
-            for one in &mut *found {
-                if kept.get(one.name.as_bytes()).is_some_and(|kept| one.revision < *kept) {
-                    one.value = Err(WHY.to_owned());
-                }
+    let prefix = format!("{PURGED}{OBJECTS}");
+    let mut rest = Some(layout::interval(format!("{prefix}{start}"), format!("{prefix}{end}")));
+    while let Some(keys) = rest {
+        let (marks, next) = read::page(core, keys, 0, limits::RANGE_CHUNK).await?;
+        let kept: HashMap<&[u8], i64> =
+            marks.iter().map(|mark| (&mark.key[prefix.len()..], kept_from(mark))).collect();
+        for one in &mut *found {
+            if kept.get(one.name.as_bytes()).is_some_and(|kept| one.revision < *kept) {
+                one.value = Err(WHY.to_owned());
             }
-            rest = next;
         }
+        rest = next;
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use registry::{
     past::{Action, Change, Changes, Moment},
 };
 use serde_json::{Value, json};
-use store_client::{KeyRange, Kv as _, Op, Range, Txn};
+use store_client::{KeyRange, Kv as _, Range};
 
 use crate::{
     custom::{boat, boats, definitions},
@@ -221,28 +221,6 @@ async fn every_step_of_a_burst_is_listed_and_written_once() {
     assert_eq!(changes.iter().filter(|change| change.name == "a").count(), 201);
     assert_eq!(world.kv.revision().0, before + 200);
     assert!(world.other_keys().await.is_empty());
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_archive_of_an_older_version_is_removed_and_its_purges_stay() {
-    let world = world().await;
-    world.create("secrets", json!({"metadata": {"name": "s"}, "data": {"k": "b2xk"}})).await.unwrap();
-    let leaked = world.now();
-    world.set("secrets", "s", "bmV3").await;
-    let kept = world.kv.revision().0.to_string();
-    let old = ["state", "log/1", "objects/core/secrets/d/s\0", "purged/core/secrets/d/s", "somebody-else"];
-    let keys = old.iter().map(|key| format!("/archive/{key}")).chain(["/history/author".to_owned()]);
-    let success = keys.map(|key| Op::put(key, kept.clone())).collect();
-    world.kv.txn(Txn { success, ..Txn::default() }).await.unwrap();
-    assert!(world.registry.purge_secret("d", "s").await.unwrap_err().is(Reason::Conflict));
-    assert!(world.value_at(leaked, "secrets", "s").await.unwrap_err().is(Reason::Gone));
-    let a_minute = std::time::Duration::from_secs(60);
-    assert!(tokio::time::timeout(a_minute, world.registry.tidy_past()).await.is_err());
-    assert_eq!(
-        world.other_keys().await,
-        ["/archive/somebody-else", "/history/purged/registry/core/secrets/d/s"]
-    );
-    assert!(world.value_at(leaked, "secrets", "s").await.unwrap_err().is(Reason::Gone));
 }
 
 #[tokio::test]

@@ -1,19 +1,16 @@
 //! What a machine must have before anything is installed on it.
 
 use std::{
-    fs,
     net::{Ipv4Addr, SocketAddr, TcpListener},
     path::Path,
 };
 
-use super::{Error, systemctl};
+use super::Error;
 use crate::{
-    config::{Config, Role, SERVER_DIR},
-    service::{self, STORE_ADDRESS, failed},
+    config::{Config, Role},
+    service::{self, STORE_ADDRESS},
 };
 
-/// The services of earlier versions.
-const OLD_UNITS: [&str; 2] = ["kontiki-server", "kontiki-agent"];
 /// Where systemd looks for binaries, which is not where the user's shell does.
 pub(crate) const SERVICE_PATH: [&str; 6] =
     ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
@@ -39,7 +36,6 @@ pub fn check(config: &Config) -> Result<(), Error> {
                 .to_owned(),
         ));
     }
-    refuse_old_units()?;
     let mut faults = Vec::new();
     if config.has(Role::Agent) {
         for (binary, package) in NODE_BINARIES {
@@ -89,35 +85,4 @@ fn listeners(config: &Config, role: Role) -> Vec<(SocketAddr, &'static str)> {
         .chain(store.map(|address| (address, "the etcd API (--listen-etcd)")))
         .collect(),
     }
-}
-
-fn refuse_old_units() -> Result<(), Error> {
-    let is_used =
-        |unit: &&str| ["is-enabled", "is-active"].iter().any(|verb| systemctl(&[*verb, *unit]).is_ok());
-    let used: Vec<&str> = OLD_UNITS.into_iter().filter(is_used).collect();
-    if used.is_empty() {
-        return Ok(());
-    }
-    let flags = if used.contains(&OLD_UNITS[0]) { "--server " } else { "" };
-    let no_node = if used.contains(&OLD_UNITS[1]) { "" } else { "--no-node " };
-    Err(Error::Refused(format!(
-        "this machine runs the services of an earlier version. To move it, with its data and without stopping a container:\n  \
-         systemctl disable --now {}\n  kontiki install {flags}{no_node}FLAGS\nFLAGS are those in /etc/default/{}.",
-        used.join(" "),
-        used[0]
-    )))
-}
-
-/// The earlier unit had systemd keep the server's data behind a link, in a directory that only root can enter.
-pub(super) fn move_private_directory() -> Result<(), Error> {
-    let (private, public) = (Path::new("/var/lib/private/kontiki"), Path::new(SERVER_DIR));
-    let is_linked =
-        public.is_symlink() && kontiki::files::resolve(public) == kontiki::files::resolve(private);
-    if is_linked {
-        fs::remove_file(public).map_err(failed("remove the link", public))?;
-    }
-    if private.exists() && !public.exists() {
-        fs::rename(private, public).map_err(failed("move", private))?;
-    }
-    Ok(())
 }

@@ -169,7 +169,6 @@ pub fn write(settings: &Config) -> Result<Config, Error> {
     if !is_running() || !Path::new(BINARY).exists() {
         place_binary(Path::new("/proc/self/exe"))?;
     }
-    machine::move_private_directory()?;
     // The server's user reads the files there that the configuration names.
     for dir in [config::DIR, UNIT_DIR].into_iter().filter(|dir| !Path::new(dir).exists()) {
         make_public_dir(Path::new(dir))?;

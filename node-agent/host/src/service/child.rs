@@ -197,7 +197,7 @@ fn prepare_agent(config: &mut Config) -> Result<(), Error> {
     }
     let has_joined = dir.join("joined.json").exists();
     if has_joined {
-        // It has a name, which may not be the server's if the machine had two services before.
+        // The node keeps the name with which it joined.
         config.remove("name");
     }
     let issued = fs::metadata(dir.join("pki/client.crt")).and_then(|file| file.modified());

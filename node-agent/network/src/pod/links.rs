@@ -45,8 +45,7 @@ pub fn mac_address(name: &str) -> [u8; 6] {
     [0x02, a, b, c, d, e]
 }
 
-/// Lets the node forward, and routes to these pods as far as they have a veth. Pods that an earlier version has put on a bridge
-/// are taken off it while they run.
+/// Lets the node forward, and routes to these pods as far as they have a veth.
 pub async fn route_all(
     options: &Options,
     cidrs: &[IpNet],
@@ -68,7 +67,7 @@ pub async fn route_all(
                 tracing::warn!(sandbox = id, ?error, "a pod could not be routed to");
             }
         }
-        delete_with(&handle, &options.name).await
+        Ok(())
     })
     .await
 }
@@ -93,9 +92,8 @@ async fn route(
         host,
         &[("accept_ra", "0"), ("accept_redirects", "0"), ("accept_dad", "0"), ("disable_ipv6", disabled)],
     )?;
-    // The MAC address is the one that the bridge had, which its pods remember as their gateway's.
+    // A fixed MAC address keeps the pod's neighbor entry for its gateway valid.
     let change = LinkUnspec::new_with_index(index)
-        .nocontroller()
         .link_group(options.interface_group())
         .address(mac_address(&options.name).to_vec())
         .up();
@@ -129,11 +127,6 @@ fn set_ipv6(interface: &str, settings: &[(&str, &str)]) -> Result<()> {
 
 fn set(name: &str, value: &str) -> Result<()> {
     forwarding::set(name, value).map_err(Error::file("setting", Path::new("/proc/sys/net").join(name)))
-}
-
-/// Takes away the bridge of an earlier version.
-pub async fn remove_bridge(options: &Options) -> Result<()> {
-    delete(options.name.clone()).await
 }
 
 /// Makes a veth pair between node and pod and gives the pod its addresses. Anything left of an earlier try is replaced.

@@ -395,7 +395,7 @@ impl PodNetwork {
         routes::set(nobody, Vec::new(), Encapsulation::Never).await?;
         routes::refuse_unused(Vec::new(), self.options.interface_group()).await?;
         self.table.change(&nft::removal(&self.options)).await?;
-        links::remove_bridge(&self.options).await
+        Ok(())
     }
 
     fn ipam(&self) -> Ipam {

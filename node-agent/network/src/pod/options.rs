@@ -17,7 +17,7 @@ const INTERFACE_NAME_BYTES_MAX: usize = 15;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Options {
-    /// Tells this network from others on the machine. Earlier versions had a bridge of this name.
+    /// Tells this network from others on the machine.
     pub name: String,
     /// Pod CIDRs of this node, if they are known already; else [`super::PodNetwork::set_pod_cidrs`].
     #[serde(default)]

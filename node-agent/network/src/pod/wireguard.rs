@@ -180,10 +180,6 @@ fn parse(dump: &str, now_s: u64) -> Current {
 pub async fn ensure(base: &'static str, pod_cidrs: Vec<IpNet>, link_mtu: Option<u32>) -> Result<u32> {
     thread::run(None, move |handle| async move {
         let name = device_name(base);
-        if name != base {
-            // The device of an earlier version would hold the port.
-            links::delete_with(&handle, base).await?;
-        }
         if links::find(&handle, &name).await?.is_none()
             && let Err(refusal) = handle.link().add(LinkWireguard::new(&name).build()).execute().await
             && let Err(why) = start_in_user_space(&name).await

@@ -55,26 +55,6 @@ fn a_pod_sends_only_with_its_own_addresses() {
 }
 
 #[test]
-fn pods_on_the_bridge_of_an_earlier_version_are_moved_while_they_run() {
-    let Some((_router, [one, two, _three])) = cluster("kontiki-upgrade") else { return };
-    for command in [
-        "link add kt-test up type bridge",
-        "address flush dev kvpod",
-        "route flush dev kvpod",
-        "-6 route flush dev kvpod",
-        "link set kvpod master kt-test group 0",
-        "address add 10.244.1.1/24 dev kt-test",
-        "address add fd01:0:0:1::1/64 dev kt-test nodad",
-    ] {
-        ip(&one.namespace, command);
-    }
-    inside(&one.namespace, || block_on(one.network.prepare())).unwrap();
-    assert!(!ip(&one.namespace, "link").contains("kt-test"));
-    assert!(!ip(&one.namespace, "link show kvpod").contains("group default"));
-    FAMILIES.into_iter().for_each(|family| check_pods_talk(&two, &one, family));
-}
-
-#[test]
 fn rules_and_routes_that_another_program_deletes_are_put_back() {
     let Some((_router, [one, _two, _three])) = cluster("kontiki-restore") else { return };
     let objects = Arc::new(fake::Objects::new());

@@ -174,12 +174,6 @@ impl Runtime {
         };
         let mut document = request.specification()?;
         cdi::inject(&mut document, &config, &self.options.cdi_spec_dirs)?;
-        let needs_version_1 = !document["linux"]["seccomp"].is_null() || !images.is_empty();
-        let needs_version = if selinux.is_some() { 2 } else { u32::from(needs_version_1) };
-        if sandbox.shim_version() < needs_version {
-            let why = "the pod was begun by an earlier version that lacks something of seccomp profiles, images as volumes and SELinux labels; delete it to have it made anew";
-            return Err(Error::State(why.into()));
-        }
         file_label.map_or(Ok(()), |label| relabel_mounts(&config, sandbox, label))?;
         files::write_json(&directory.join("config.json"), &document)?;
         let log_directory = &sandbox.config.log_directory;

@@ -112,11 +112,6 @@ impl Sandbox {
         })
     }
 
-    /// What its shim can do, see [`crate::shim::protocol::VERSION`].
-    pub fn shim_version(&self) -> u32 {
-        self.description.lock().as_ref().map_or(0, |description| description.version)
-    }
-
     fn pause_pid(&self) -> Result<i32> {
         let pid = self.description.lock().as_ref().and_then(|description| description.pause_pid);
         pid.ok_or_else(|| Error::Invalid("the pod does not share its process namespace".into()))

@@ -20,7 +20,6 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use rustix::process::{Pid, PidfdFlags};
 use rustix::thread::ThreadNameSpaceType;
 use serde::{Deserialize, Serialize};
 
@@ -47,9 +46,6 @@ pub struct Entry {
     /// The users of the pod, if they are not the host's.
     #[serde(default)]
     pub users: Option<Users>,
-    /// First process of the container. Only shims of earlier versions say it like this; they live as long as their pods.
-    #[serde(default, skip_serializing)]
-    container_pid: Option<i32>,
 }
 
 impl Entry {
@@ -60,7 +56,7 @@ impl Entry {
         filter: Option<Filter>,
         users: Option<Users>,
     ) -> Self {
-        Self { cgroup, terminal: None, process, filter, users, container_pid: None }
+        Self { cgroup, terminal: None, process, filter, users }
     }
 }
 
@@ -147,8 +143,8 @@ impl Drop for Helper {
 }
 
 /// The helper: everything between its start and its end.
-pub fn main(document: &str, answer: &str, container: Option<&str>) -> Result<()> {
-    let (mut answer, container) = (take_descriptor(answer)?, container.map(take_descriptor).transpose()?);
+pub fn main(document: &str, answer: &str, container: &str) -> Result<()> {
+    let (mut answer, container) = (take_descriptor(answer)?, take_descriptor(container)?);
     let text = match enter(Path::new(document), container) {
         Ok(pid) => format!("pid {pid}"),
         Err(error) => error.chain().to_string(),
@@ -166,15 +162,8 @@ fn take_descriptor(number: &str) -> Result<File> {
     Ok(File::from(descriptor))
 }
 
-fn enter(document: &Path, container: Option<File>) -> Result<u32> {
+fn enter(document: &Path, container: File) -> Result<u32> {
     let entry: Entry = files::read_json(document)?;
-    let container = match (container, entry.container_pid.and_then(Pid::from_raw)) {
-        (Some(container), _) => container,
-        (None, Some(pid)) => rustix::process::pidfd_open(pid, PidfdFlags::empty())
-            .map_err(Error::system("finding the container"))?
-            .into(),
-        (None, None) => return Err(Error::Invalid("no container to enter".into())),
-    };
     let process: Process = serde_json::from_value(entry.process).map_err(Error::parse("process document"))?;
     process.transition()?.map_or(Ok(()), |transition| transition.request())?;
     // The host's files are out of reach once the mounts are the container's.

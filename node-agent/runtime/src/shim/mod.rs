@@ -60,14 +60,11 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let outcome = match words[..] {
         [template::ARGUMENT, padding] => run_forked(padding),
-        // A runtime of an earlier version asks for this when the binary was replaced under it.
-        ["run", config] => Layout::detect().and_then(|cgroups| run(Path::new(config), cgroups)),
         ["pause-in-new-namespace", procfs, ref command @ ..] => pause::launch(procfs, command),
         ["pause", procfs] => pause::run(procfs),
         ["show-proc", pid, target] => procfs::main(pid, target),
         ["make-namespaces"] => namespaces::main(),
-        ["enter", document, answer] => enter::main(document, answer, None),
-        ["enter", document, answer, container] => enter::main(document, answer, Some(container)),
+        ["enter", document, answer, container] => enter::main(document, answer, container),
         _ => Err(Error::Invalid("the shim is started by the runtime, not by people".into())),
     };
     match outcome {

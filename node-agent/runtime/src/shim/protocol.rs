@@ -170,10 +170,7 @@ pub enum Reply {
 }
 
 /// What shims can do, as a number that grows: they live as long as their pods, so older ones are still there after an upgrade.
-///
-/// 0: what shims could do before there was this number. 1: limits of system calls, images as volumes. Pods with user namespaces began with shims that
-/// knew them, so these need no number. 2: SELinux labels.
-pub const VERSION: u32 = 2;
+pub const VERSION: u32 = 1;
 
 /// A shim and its containers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -183,7 +180,6 @@ pub struct Description {
     /// First process of the shared process namespace.
     pub pause_pid: Option<i32>,
     /// What it can do, see [`VERSION`].
-    #[serde(default)]
     pub version: u32,
     /// Its containers.
     pub containers: Vec<State>,
@@ -217,7 +213,7 @@ pub struct State {
     pub exit_code: i32,
     /// The kernel ended one of its processes for lack of memory.
     pub oom_killed: bool,
-    /// Why its program could not be run. Shims of earlier versions do not say.
+    /// Why its program could not be run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_error: Option<String>,
 }

@@ -30,7 +30,6 @@ impl Worker {
                 pod_limits_due: false,
             }
         });
-        self.record.grant.complete(&self.pod);
         self.memory.resize.pod_level = self.record.applied.get(POD_LEVEL).cloned();
         self.memory.resize.pod_limits_due = self.record.pod_limits_due;
         self.pod = self.as_given();

@@ -121,23 +121,9 @@ impl Encryption {
         let invalid = |why| Error::Invalid { path: path.to_owned(), why };
         let configuration = Configuration::parse(&text).map_err(invalid)?;
         let ring = Ring::new(&configuration, &*connect, &Ring::default()).map_err(invalid)?;
-        Ok(Self::with(path, connect, text, ring))
-    }
-
-    /// The same of a file that need not be there. Until it appears, nothing is encrypted.
-    pub fn open_later(path: &Path, connect: Box<Connect>) -> Result<Self, Error> {
-        match read(path) {
-            Err(Error::Read { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {
-                Ok(Self::with(path, connect, text_of(path), Ring::default()))
-            }
-            _ => Self::open(path, connect),
-        }
-    }
-
-    fn with(path: &Path, connect: Box<Connect>, text: String, ring: Ring) -> Self {
         let file = Mutex::new(File { text, ..File::default() });
         let path = Some(path.to_owned());
-        Self(Arc::new(Shared { path, connect, ring: ArcSwap::from_pointee(ring), file }))
+        Ok(Self(Arc::new(Shared { path, connect, ring: ArcSwap::from_pointee(ring), file })))
     }
 
     /// The key services that are asked, and what is wrong with each.
