@@ -27,6 +27,9 @@ pub use crate::{agent_options::Options, subprocess::run_subprocess};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
+    /// The data directory was written by an incompatible version.
+    #[error(transparent)]
+    Format(#[from] crate::data_format::UnsupportedFormat),
     /// Options that cannot be meant.
     #[error("{0}")]
     Options(String),
@@ -85,6 +88,7 @@ impl Agent {
     pub async fn start(options: Options) -> Result<Self, Error> {
         crate::install_crypto();
         let options = options.settled()?;
+        crate::data_format::claim_for_node(&options.data_dir)?;
         let lock = upkeep::lock(&options)?;
         let objects: Arc<Remote> = Arc::new(Remote::connect(&options.servers, &options.tls()?)?);
         let stop = CancellationToken::new();

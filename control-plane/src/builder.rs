@@ -221,7 +221,11 @@ impl Builder {
     async fn spawn_with(mut self, peer_listener: Option<TcpListener>) -> Result<ControlPlane, Error> {
         crate::install_crypto();
         let in_memory = matches!(self.storage, Some(Storage::Memory));
-        let options = self.join_cluster(self.settled_options()?, in_memory).await?;
+        let options = self.settled_options()?;
+        if !in_memory {
+            crate::data_format::check_server(&options.data_dir)?;
+        }
+        let options = self.join_cluster(options, in_memory).await?;
         options.validate()?;
         let crds: Result<Vec<Value>, String> = std::mem::take(&mut self.crds).into_iter().collect();
         let crds = crds.map_err(|why| Error::Options(format!("a CRD cannot be serialized: {why}")))?;

@@ -8,6 +8,9 @@ use crate::pki;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
+    /// The data directory was written by an incompatible version.
+    #[error(transparent)]
+    Format(#[from] crate::data_format::UnsupportedFormat),
     /// Options that cannot be meant.
     #[error("{0}")]
     Options(String),

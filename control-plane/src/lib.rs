@@ -62,6 +62,7 @@ mod clusterset;
 mod component;
 mod control_plane;
 mod crds;
+pub mod data_format;
 #[cfg(feature = "node")]
 mod dns_process;
 mod error;

@@ -144,6 +144,7 @@ impl Agent {
         if clean_up {
             return Ok(program::block_on(agent::clean_up(options))??);
         }
+        kontiki::data_format::check_node(&options.data_dir)?;
         program::block_on(async move {
             let options = node::prepare(options, invitation).await.context("the node cannot join")?;
             let stop = program::until_asked_to_stop()?;

@@ -246,6 +246,7 @@ impl Server {
         backups.configuration.push(options.data_dir.join(host::restore::CONFIG_COPY));
         builder = builder.backups(backups);
         let data_dir = options.data_dir.clone();
+        kontiki::data_format::check_server(&data_dir)?;
         disk_reserve::release_if_full(&data_dir);
         program::block_on(async move {
             let stop = program::until_asked_to_stop()?;

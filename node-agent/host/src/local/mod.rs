@@ -43,6 +43,9 @@ pub use up::{Request, Started, up};
 /// Why a local cluster could not be started, stopped or looked at.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// The data directory was written by an incompatible version.
+    #[error(transparent)]
+    Format(#[from] kontiki::data_format::UnsupportedFormat),
     /// A file of the cluster could not be read or written.
     #[error("cannot {action} {path}", path = path.display())]
     File {

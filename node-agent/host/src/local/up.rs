@@ -156,7 +156,9 @@ async fn reuse(
 ) -> Result<Cluster, Error> {
     let before = layout.read()?;
     for server in &before.servers {
-        disk_reserve::release_if_full(&layout.server(&server.name).join("data"));
+        let data_dir = layout.server(&server.name).join("data");
+        kontiki::data_format::check_server(&data_dir)?;
+        disk_reserve::release_if_full(&data_dir);
     }
     let mut cluster = brought_up_to_date(&before, request, progress)?;
     let differs = |asked: Option<u16>, has: usize| asked.is_some_and(|asked| usize::from(asked) != has);

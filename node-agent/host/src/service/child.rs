@@ -50,6 +50,7 @@ pub fn prepare_child(role: Role, flags: &Flags) -> Result<Vec<String>, Error> {
 
 fn prepare_server(config: &mut Config) -> Result<(), Error> {
     let dir = config.data_dir(Role::Server);
+    kontiki::data_format::check_server(&dir)?;
     claim(&dir)?;
     // For backups: the server cannot read the file itself.
     let mut copy = config.clone();

@@ -53,6 +53,9 @@ pub type Hook = Box<dyn FnOnce(Supervisor, CancellationToken) -> BoxFuture<'stat
 /// Why the service or one of its children cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// The data directory was written by an incompatible version.
+    #[error(transparent)]
+    Format(#[from] kontiki::data_format::UnsupportedFormat),
     /// The configuration.
     #[error(transparent)]
     Config(#[from] config::Error),

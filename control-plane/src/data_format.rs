@@ -1,0 +1,156 @@
+//! Refuses data directories that an incompatible version has written.
+//!
+//! Servers and agents check their directory when they start. Call these functions before writing anything else to one.
+
+use std::path::Path;
+
+pub use store::UnsupportedFormat;
+
+/// The format of a node's state: the records of the agent and the runtime, and the protocol of running shims.
+const NODE_FORMAT: u8 = 1;
+/// Holds that number in decimal.
+const NODE_MARKER: &str = "agent/format";
+
+/// Checks the data directory of a server without writing to it. Its format is that of its store.
+pub fn check_server(data_dir: &Path) -> Result<(), UnsupportedFormat> {
+    store::check_format(&data_dir.join("store"))
+        .map_err(|error| UnsupportedFormat { path: data_dir.to_owned(), ..error })
+}
+
+/// Checks the data directory of a node without writing to it.
+pub fn check_node(data_dir: &Path) -> Result<(), UnsupportedFormat> {
+    let found = match std::fs::read_to_string(data_dir.join(NODE_MARKER)) {
+        Ok(text) => text.trim().parse().unwrap_or(0),
+        // An agent creates this directory at its first start, after the marker.
+        Err(error)
+            if error.kind() == std::io::ErrorKind::NotFound && data_dir.join("agent/pods").exists() =>
+        {
+            0
+        }
+        Err(_) => return Ok(()),
+    };
+    match found {
+        NODE_FORMAT => Ok(()),
+        _ => Err(UnsupportedFormat { path: data_dir.to_owned(), found, supported: NODE_FORMAT }),
+    }
+}
+
+/// Checks the data directory of a node, and marks a new one. A restart writes nothing, so it works on a full disk.
+#[cfg(feature = "node")]
+pub(crate) fn claim_for_node(data_dir: &Path) -> Result<(), crate::agent::Error> {
+    check_node(data_dir)?;
+    let path = data_dir.join(NODE_MARKER);
+    let failed = |source| crate::agent::Error::File { path: path.clone(), source };
+    match std::fs::read(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            std::fs::create_dir_all(data_dir.join("agent")).map_err(failed)?;
+            crate::files::write_private(&path, format!("{NODE_FORMAT}\n").as_bytes())
+                .map_err(|error| failed(error.source))
+        }
+        read => read.map(drop).map_err(failed),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, time::Duration};
+
+    use api::{
+        GroupVersionResource,
+        objects::{ListOptions, Objects as _, Scope, Target},
+    };
+    use store::level::Level;
+    use test_support::directory_state;
+
+    use super::*;
+    use crate::{ControlPlane, Error, agent};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_server_refuses_an_older_directory_and_leaves_it_untouched() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path();
+        crate::pki::Pki::open(&path.join("pki")).unwrap();
+        fs::create_dir(path.join("store")).unwrap();
+        fs::write(
+            path.join("store/member.json"),
+            r#"{"id": 1, "cluster_id": 2, "cluster_token": "kontiki"}"#,
+        )
+        .unwrap();
+        let before = directory_state(path);
+        let refused = ControlPlane::builder().data_dir(path).start().await.err();
+        assert!(matches!(&refused, Some(Error::Format(error)) if error.path == path), "{refused:?}");
+        assert_eq!(directory_state(path), before);
+    }
+
+    #[tokio::test]
+    async fn an_agent_refuses_an_older_directory_and_leaves_it_untouched() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path();
+        claim_for_node(path).unwrap();
+        fs::create_dir(path.join("agent/pods")).unwrap();
+        check_node(path).unwrap();
+
+        fs::remove_file(path.join(NODE_MARKER)).unwrap();
+        let before = directory_state(path);
+        let (name, servers) = ("n".to_owned(), vec!["https://127.0.0.1:1".to_owned()]);
+        let mut options = agent::Options { name, servers, data_dir: path.to_owned(), ..Default::default() };
+        options.use_pki_dir(&path.join("pki"));
+        let refused = agent::Agent::start(options).await.err();
+        assert!(matches!(refused, Some(agent::Error::Format(_))), "{refused:?}");
+        assert_eq!(directory_state(path), before);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_cluster_of_the_previous_version_gets_nothing_new_until_it_is_finalized() {
+        let directory = tempfile::tempdir().unwrap();
+        crate::pki::Pki::open(&directory.path().join("pki")).unwrap();
+        let previous = Level(Level::KNOWN.0 - 1);
+        let options = store::Options::single(directory.path().join("store"));
+        let seams = store::Seams { level: Some(previous), ..Default::default() };
+        let member = store::Server::start_with(options, store::Listeners::default(), seams).await.unwrap();
+        wait_for(async || member.handle().level() == previous).await;
+        member.stop().await.unwrap();
+
+        let services = GroupVersionResource::new("apiregistration.k8s.io", "v1", "apiservices");
+        let new_service = Target::new(services, "", "v1.storagemigration.k8s.io");
+        let builder = ControlPlane::builder().data_dir(directory.path());
+        let server = builder.clone().start().await.unwrap();
+        assert!(!serves_new_kinds(&server).await);
+        assert_eq!(server.objects().get(&new_service).await.unwrap_err().code, 404);
+        server.stop().await.unwrap();
+
+        let server =
+            builder.configure(|options| options.upgrade_delay = Some("0s".into())).start().await.unwrap();
+        wait_for(async || server.objects().get(&new_service).await.is_ok()).await;
+        assert!(serves_new_kinds(&server).await);
+        server.stop().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_new_cluster_that_is_restarted_at_once_keeps_its_version() {
+        let directory = tempfile::tempdir().unwrap();
+        for _ in 0..2 {
+            let server = ControlPlane::builder().data_dir(directory.path()).start().await.unwrap();
+            assert!(serves_new_kinds(&server).await);
+            server.stop().await.unwrap();
+        }
+    }
+
+    async fn serves_new_kinds(server: &ControlPlane) -> bool {
+        let resource = GroupVersionResource::new("certificates.k8s.io", "v1", "clustertrustbundles");
+        server
+            .objects()
+            .list(&Scope { resource, namespace: String::new() }, &ListOptions::default())
+            .await
+            .is_ok()
+    }
+
+    async fn wait_for(condition: impl AsyncFn() -> bool) {
+        let poll = async {
+            while !condition().await {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), poll).await.unwrap();
+    }
+}
