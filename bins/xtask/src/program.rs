@@ -31,7 +31,7 @@ pub const ETCD: Program = Program { package: "e2e", name: "kontiki-stress etcd",
 pub const SIMULATE: Program = Program { package: "simulation-tests", name: "kontiki-simulate", starts: &[] };
 /// The same with servers, nodes and workloads.
 pub const SIMULATE_CLUSTER: Program =
-    Program { package: "cluster-simulation", name: "kontiki-simulate-cluster", starts: &[] };
+    Program { package: "simulation-tests", name: "kontiki-simulate-cluster", starts: &[] };
 
 impl Options {
     /// Runs the simulation of the whole cluster if the first argument is `cluster`, and otherwise that of the store.

@@ -1,47 +1,34 @@
-//! Whole clusters of the store in one process, on one thread, from one seed.
+//! Two seeded simulations, of the [`store`](mod@crate::store) and of a whole cluster (`src/bin/cluster`), and the parts that they are made of.
+//!
+//! Each has its own binary, because each replaces the C library's clocks and randomness in its own way. For the same reason this library
+//! must not name `mad_turmoil`, which would link its replacements into both.
 //!
 //! ```text
-//!  seed ──► plan: how many members, which faults when
-//!             │
-//!             ▼
-//!  run: turmoil steps every host by a millisecond ──► strike, mend, restart
-//!    hosts m1..m7: Server on SimDisk, MemoryEngine, simulated connections ──► observer ─┐
-//!    host clients: puts, swaps, deletes, ranges, leases, watches, compactions, orders ──┤
-//!                                                                                      ▼
-//!                                         ledger: trace, coverage, invariants (one file each)
+//!  World::step ──► one millisecond ──► each host that has input, or has not run for a while
+//!                                        process: a tokio runtime with paused time, on the caller's thread
+//!                                        network: connections in memory, over links that delay or hold packets
 //! ```
 //!
-//! The product runs as it is: the gRPC of members and clients, openraft, the log, the state machine, the watches. Replaced are the
-//! disk of the log, the engine below the state, connections, threads that may block, clocks and randomness (the crate `mad-turmoil`
-//! stands in for the system's). So the same seed gives the same run: the same trace, hashed, which a test compares.
+//! The simulation of the store uses [`trace`] and [`coverage`], and runs on turmoil. That of the whole cluster runs on a [`World`], because
+//! it needs three things that turmoil lacks: a process that is really stopped, timers included; a wall clock for each host; and minutes in
+//! which idle hosts cost next to nothing.
 //!
-//! A failing seed names the command that replays it. A run in which too few calls were answered says nothing and is counted as
-//! invalid.
-//!
-//! What is not simulated: RocksDB itself; the files of images on their way between members, and who a member is, which lie on
-//! a real disk; time lost by a member that stands still (its timers go on, though it neither reads, writes nor hears); the retransmission
-//! of TCP, in whose place a link either delivers late or breaks the connection.
+//! A program becomes deterministic by answering the system's `clock_gettime` from [`ambient`], and its `getrandom` from the seed.
 
-pub mod apart;
-pub mod bugs;
-pub mod clock;
-pub mod cluster;
-pub mod invariants;
-pub mod ledger;
+pub mod ambient;
+pub mod coverage;
+pub mod driver;
+pub mod grpc;
 pub mod limits;
-pub mod load;
-pub mod plan;
-pub mod run;
-pub mod site;
-pub mod strike;
-pub mod wire;
+pub mod network;
+mod process;
+pub mod store;
+pub mod trace;
+mod world;
 
-pub use simulator::{coverage, trace};
+use api::known_bugs::Bug;
+pub use driver::{Failure, Report};
+pub use world::{HostId, World};
 
-/// Seeds that every run of the tests tries.
-pub const SEEDS: u64 = 128;
-
-/// The command that replays a seed.
-pub fn replay(seed: u64) -> String {
-    format!("cargo xtask simulate --seed {seed} --loud")
-}
+/// The known bugs of the simulation of a whole cluster.
+pub const CLUSTER_BUGS: [Bug; 8] = [Bug::K1, Bug::K2, Bug::K3, Bug::K4, Bug::K5, Bug::K6, Bug::K7, Bug::K8];

@@ -1,0 +1,96 @@
+//! A node's machine, and the agent that runs on it in one life after another.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use node_agent::{Agent, Neighbor, Prober};
+use node_sim::{Machine, Watches};
+use parking_lot::Mutex;
+use simulation_tests::{HostId, World, ambient, network};
+use tokio_util::sync::CancellationToken;
+
+use crate::limits::NODES;
+use crate::server;
+
+/// A node's machine.
+pub struct Node {
+    pub host: HostId,
+    pub name: String,
+    pub machine: Machine,
+    /// Whether an agent runs.
+    pub is_up: bool,
+    servers: usize,
+    news: Arc<Mutex<News>>,
+}
+
+/// What happened on a node since the driver last asked.
+#[derive(Default)]
+pub struct News {
+    /// Starts and ends of sandboxes and containers.
+    pub events: Vec<String>,
+    /// Why the agent ended by itself.
+    pub ended: Option<String>,
+}
+
+fn address(index: usize) -> IpAddr {
+    Ipv4Addr::new(10, 0, 1, 1 + index as u8).into()
+}
+
+fn name(index: usize) -> String {
+    format!("node-{index}")
+}
+
+/// The node that has an address.
+pub fn name_at(at: IpAddr) -> Option<String> {
+    (0..NODES).find(|index| address(*index) == at).map(name)
+}
+
+impl Node {
+    /// Not started yet.
+    pub fn new(world: &mut World, index: usize, servers: usize) -> Self {
+        let (host, news) = (world.add(address(index)), Arc::<Mutex<News>>::default());
+        let machine = Machine::new(node_sim::Options::new(name(index), address(index)));
+        let ours = news.clone();
+        machine.observe(move |event: &node_sim::Event| {
+            let pod = &event.pod;
+            let line = || format!("{}/{} {} {:?}", pod.namespace, pod.name, pod.uid, event.kind);
+            ambient::measured(|| ours.lock().events.push(line()));
+        });
+        Self { host, name: name(index), machine, is_up: false, servers, news }
+    }
+
+    pub fn start(&mut self, world: &mut World) {
+        self.is_up = true;
+        let (machine, servers, news) = (self.machine.clone(), self.servers, self.news.clone());
+        world.spawn(self.host, || {
+            Box::pin(async move {
+                let objects = server::client(0..servers);
+                let prepare = Box::new(|agent: Agent| agent.with_prober(Arc::new(Ping)));
+                let ended =
+                    machine.run_agent_with(objects, Watches::Own, CancellationToken::new(), prepare).await;
+                news.lock().ended = Some(format!("{ended:?}"));
+            })
+        });
+    }
+
+    /// Ends the agent. Containers run on.
+    pub fn kill(&mut self, world: &mut World) {
+        self.is_up = false;
+        world.kill(self.host);
+    }
+
+    pub fn take_news(&self) -> News {
+        std::mem::take(&mut self.news.lock())
+    }
+}
+
+/// Probes neighbors over the simulated network.
+struct Ping;
+
+#[async_trait]
+impl Prober for Ping {
+    async fn reaches(&self, neighbor: &Neighbor) -> bool {
+        network::round_trip(neighbor.address.ip())
+    }
+}

@@ -1,0 +1,156 @@
+//! The course of one run: boot, workloads, a scenario, overlapping faults, convergence, and what is left afterwards.
+
+use std::path::Path;
+use std::time::Duration;
+
+use harness::workloads::Run;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use simulation_tests::{Failure, HostId, Report};
+
+use crate::cluster::Cluster;
+use crate::limits::{
+    BOOT_MS, BYTES_PER_REVISION_MAX, EXTRA_TASKS_MAX, GROWTH_BYTES_MAX, LEADER_TASKS_MAX, LEFTOVERS_MS,
+    NODES, PATIENCE_MS, SETTLE_MS, WARM_UP_MS, WORKLOAD_PAUSE_MS,
+};
+use crate::plan::{self, Plan, Scenario};
+use crate::scenarios::expect;
+use crate::system;
+
+/// Starts the cluster of a batch, and lets it come to rest.
+pub fn boot(batch: u64, directory: &Path, loud: bool) -> Result<Cluster, Failure> {
+    let cluster = Cluster::new(batch, directory, loud);
+    let mut cluster = cluster.map_err(|why| Failure::new("boot", format!("{why:#}")))?;
+    let is_ready = cluster.until(BOOT_MS, |cluster| {
+        Ok(cluster.readiness()?.iter().filter(|(status, _)| status == "True").count() == NODES)
+    })?;
+    expect(is_ready, "boot", || format!("the nodes are not ready after {BOOT_MS} ms"))?;
+    cluster.note(format_args!("the nodes are ready"));
+    cluster.pass(SETTLE_MS)?;
+    expect(!cluster.world.has_used_threads(), "boot", || {
+        "a host has used a thread, and cannot be forked".to_owned()
+    })?;
+    Ok(cluster)
+}
+
+/// Runs a seed on the cluster that its batch has booted.
+pub fn run(cluster: &mut Cluster, seed: u64) -> Report {
+    system::seed(!seed);
+    rand::rng().reseed().expect("the simulated source never fails");
+    cluster.world.network().reseed(seed);
+    cluster.chance = StdRng::seed_from_u64(!seed);
+    let (plan, began_ms) = (plan::plan(seed, cluster.servers.len()), cluster.now_ms());
+    let revision = cluster.revision();
+    cluster.note(format_args!("{plan:?}"));
+    let failure = play(cluster, seed, &plan).err();
+    let failure = failure.map(|failure| Failure {
+        detail: format!("{} (at {} ms)", failure.detail, cluster.now_ms()),
+        ..failure
+    });
+    let (digest, packets) = cluster.world.network().digest();
+    cluster.note(format_args!("{packets} packets, {digest:016x}"));
+    cluster.coverage.add("simulated ms", cluster.world.now_ms() - began_ms);
+    cluster.coverage.add("writes to the store", (cluster.revision() - revision).try_into().unwrap_or(0));
+    Report { seed, digest: cluster.trace.digest().0, coverage: cluster.coverage.clone(), failure }
+}
+
+fn play(cluster: &mut Cluster, seed: u64, plan: &Plan) -> Result<(), Failure> {
+    let before = Usage::of(cluster);
+    let (early, late): (Vec<_>, Vec<_>) =
+        plan.scenario.into_iter().partition(|one| *one == Scenario::ManyTerms);
+    early.into_iter().try_for_each(|scenario| cluster.play(scenario))?;
+
+    let options = harness::workloads::Options {
+        patience: Duration::from_millis(PATIENCE_MS),
+        pause: Duration::from_millis(WORKLOAD_PAUSE_MS),
+        ..harness::workloads::Options::new(seed)
+    };
+    let run = cluster.wait(
+        "starting the workloads",
+        2 * PATIENCE_MS,
+        Run::start(cluster.admins.clone(), options),
+    )??;
+    cluster.monitor = Some(run.monitor());
+    cluster.note(format_args!("the workloads run"));
+    // Their watches are open then, and their steps under way.
+    let warm_up_ms = cluster.chance.random_range(WARM_UP_MS);
+    cluster.pass(warm_up_ms)?;
+    late.into_iter().try_for_each(|scenario| cluster.play(scenario))?;
+
+    let began_ms = cluster.now_ms();
+    for strike in &plan.strikes {
+        cluster.pass((began_ms + strike.at_ms).saturating_sub(cluster.now_ms()))?;
+        cluster.strike(strike.fault, strike.for_ms);
+    }
+    cluster.until(u32::MAX.into(), |cluster| Ok(cluster.repairs.is_empty()))?;
+    cluster.note(format_args!("all is repaired"));
+
+    let outcome = cluster.wait("ending the workloads", 4 * PATIENCE_MS, run.finish())?;
+    cluster.monitor = None;
+    cluster.note(format_args!("the workloads have ended, {:016x}", outcome.digest));
+    outcome.counts.into_iter().for_each(|(name, count)| cluster.coverage.add(name, count));
+    if let Some(finding) = outcome.findings.into_iter().next() {
+        return Err(finding.into());
+    }
+    cluster.until(LEFTOVERS_MS, |cluster| Ok(Usage::of(cluster).is_as(&before).is_ok()))?;
+    let after = Usage::of(cluster);
+    cluster.remark(format_args!("before: {before:?}\nafter: {after:?}"));
+    after.is_as(&before)
+}
+
+/// What the hosts use.
+#[derive(Debug)]
+struct Usage {
+    revision: i64,
+    containers: usize,
+    /// The servers count together, for leaders and clients move between them.
+    servers: Share,
+    nodes: Vec<Share>,
+}
+
+#[derive(Debug)]
+struct Share {
+    tasks: usize,
+    /// For each host, with how often its process was started. What a killed process leaves is no leak.
+    memory_bytes: Vec<(u64, i64)>,
+}
+
+impl Usage {
+    fn of(cluster: &mut Cluster) -> Self {
+        cluster.flush();
+        let world = &cluster.world;
+        let share = |hosts: &[HostId]| Share {
+            tasks: hosts.iter().map(|host| world.tasks(*host)).sum(),
+            memory_bytes: hosts.iter().map(|host| (world.starts(*host), world.memory_bytes(*host))).collect(),
+        };
+        Self {
+            revision: cluster.revision(),
+            containers: cluster.nodes.iter().map(|node| node.machine.running().len()).sum(),
+            servers: share(&cluster.servers.iter().map(|server| server.host).collect::<Vec<_>>()),
+            nodes: cluster.nodes.iter().map(|node| share(&[node.host])).collect(),
+        }
+    }
+
+    fn is_as(&self, before: &Self) -> Result<(), Failure> {
+        expect(self.containers == 0, "leftovers", || format!("{} pods still run", self.containers))?;
+        self.servers.is_as(
+            &before.servers,
+            "servers",
+            (self.revision - before.revision) * BYTES_PER_REVISION_MAX,
+        )?;
+        let mut nodes = self.nodes.iter().zip(&before.nodes).enumerate();
+        nodes.try_for_each(|(index, (now, before))| now.is_as(before, &format!("node-{index}"), 0))
+    }
+}
+
+impl Share {
+    fn is_as(&self, before: &Self, name: &str, history_bytes: i64) -> Result<(), Failure> {
+        let detail = || format!("{name}: {before:?} before, {self:?} after");
+        let standbys = self.memory_bytes.len() - 1;
+        expect(self.tasks <= before.tasks + EXTRA_TASKS_MAX + standbys * LEADER_TASKS_MAX, "tasks", detail)?;
+        let mut hosts = self.memory_bytes.iter().zip(&before.memory_bytes);
+        let has_grown = hosts
+            .any(|(now, before)| now.0 == before.0 && now.1 > before.1 + history_bytes + GROWTH_BYTES_MAX);
+        expect(!has_grown, "memory", detail)
+    }
+}

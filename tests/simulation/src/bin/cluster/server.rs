@@ -1,0 +1,153 @@
+//! A server's machine with its disks, and the control plane that runs on it in one life after another.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::sync::Arc;
+
+use api::objects::Objects;
+use apiserver::Transport;
+use client::grpc::Remote;
+use futures::future::BoxFuture;
+use kontiki::{ControlPlane, Host, Options, Peer};
+use parking_lot::Mutex;
+use raft::disk::SimDisk;
+use registry::Caller;
+use simulation_tests::network::{Listener, Stream};
+use simulation_tests::{HostId, World, grpc};
+use store::Sizes;
+use store::engine::memory::MemoryEngine;
+use tokio_util::sync::CancellationToken;
+
+use crate::node;
+
+const API_PORT: u16 = 6443;
+const PEER_PORT: u16 = 2380;
+
+/// A server's machine.
+pub struct Server {
+    pub host: HostId,
+    pub name: String,
+    /// Holds the Raft log, and knows what was synced.
+    pub disk: SimDisk,
+    /// Holds the state. A crash keeps what was flushed, and a prefix of the rest.
+    pub engine: MemoryEngine,
+    pub is_up: bool,
+    sizes: Sizes,
+    options: Options,
+    life: Arc<Mutex<Life>>,
+}
+
+#[derive(Default)]
+struct Life {
+    store: Option<store::Handle>,
+    /// Whether a node has connected.
+    has_nodes: bool,
+    /// Why the control plane ended by itself.
+    ended: Option<String>,
+}
+
+fn address(index: usize) -> IpAddr {
+    Ipv4Addr::new(10, 0, 0, 1 + index as u8).into()
+}
+
+/// A client of these servers, with the failover of the product. It is made on the host that uses it.
+pub fn client(servers: impl IntoIterator<Item = usize>) -> Arc<dyn Objects> {
+    let urls: Vec<_> =
+        servers.into_iter().map(|index| format!("http://{}:{API_PORT}", address(index))).collect();
+    Arc::new(Remote::connect_with(&urls, grpc::dial).expect("the addresses are valid"))
+}
+
+impl Server {
+    /// One of `count` founders, not started yet. The keys of the cluster are in `pki` below `directory`.
+    pub fn new(world: &mut World, index: usize, count: usize, sizes: Sizes, directory: &Path) -> Self {
+        let peer = |index| Peer {
+            name: format!("server-{index}"),
+            url: format!("http://{}:{PEER_PORT}", address(index)),
+        };
+        let name = peer(index).name;
+        let mut options = Options::default();
+        options.name = name.clone();
+        options.pki_dir = Some(directory.join("pki"));
+        options.listen = SocketAddr::new(address(index), API_PORT);
+        options.advertise = address(index);
+        options.peers = if count == 1 { Vec::new() } else { (0..count).map(peer).collect() };
+        options.data_dir = directory.join(&name);
+        // The audit log has a thread of its own.
+        options.audit.log_path = Some("".into());
+        let (disk, engine, life) = (SimDisk::default(), MemoryEngine::new(), Arc::default());
+        Self { host: world.add(address(index)), name, disk, engine, is_up: false, sizes, options, life }
+    }
+
+    pub fn start(&mut self, world: &mut World) {
+        self.is_up = true;
+        let raft = raft::Environment {
+            disk: Arc::new(self.disk.clone()),
+            work: raft::Work::Inline,
+            dial: grpc::dial,
+            observer: None,
+        };
+        let store = store::Seams {
+            engine: Some(Arc::new(self.engine.clone())),
+            raft,
+            sizes: Some(self.sizes),
+            ..store::Seams::default()
+        };
+        let (options, life) = (self.options.clone(), self.life.clone());
+        world.spawn(self.host, || {
+            Box::pin(async move {
+                let ended = serve(options, Host { store, connect }, &life).await;
+                life.lock().ended = Some(format!("{ended:?}"));
+            })
+        });
+    }
+
+    pub fn kill(&mut self, world: &mut World) {
+        self.is_up = false;
+        world.enter(self.host, || drop(std::mem::take(&mut *self.life.lock())));
+        world.kill(self.host);
+    }
+
+    pub fn store(&self) -> Option<store::Handle> {
+        self.life.lock().store.clone()
+    }
+
+    pub fn has_nodes(&self) -> bool {
+        self.life.lock().has_nodes
+    }
+
+    pub fn ended(&self) -> Option<String> {
+        self.life.lock().ended.clone()
+    }
+}
+
+async fn serve(options: Options, host: Host, life: &Arc<Mutex<Life>>) -> anyhow::Result<()> {
+    let control_plane = ControlPlane::builder().options(options).host(host).spawn().await?;
+    life.lock().store = control_plane.store();
+    let (api, routes) = (control_plane.api(), control_plane.peer_routes().unwrap_or_default());
+    let life = life.clone();
+    let clients = async move {
+        let listener = Listener::bind(API_PORT);
+        loop {
+            let (stream, from) = listener.accept().await;
+            life.lock().has_nodes |= node::name_at(from).is_some();
+            api.serve_connection(Box::new(stream), SocketAddr::new(from, 0), caller(from));
+        }
+    };
+    // Tasks of their own, so that a connection does not poll the whole server.
+    tokio::spawn(clients);
+    tokio::spawn(grpc::serve(Listener::bind(PEER_PORT), routes));
+    Ok(control_plane.run(CancellationToken::new()).await?)
+}
+
+/// Stands in for the client certificate.
+fn caller(from: IpAddr) -> Caller {
+    let (user, group) = match node::name_at(from) {
+        Some(name) => (api::identity::node_user(&name), "system:nodes"),
+        None => ("kubernetes-admin".to_owned(), "system:masters"),
+    };
+    Caller { user, groups: vec![group.to_owned()], ..Caller::default() }
+}
+
+fn connect(address: SocketAddr) -> BoxFuture<'static, std::io::Result<Box<dyn Transport>>> {
+    Box::pin(async move { Ok(Box::new(Stream::connect(address).await?) as Box<dyn Transport>) })
+}

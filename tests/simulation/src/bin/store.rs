@@ -1,0 +1,35 @@
+//! The simulation of the store; what `cargo xtask simulate` runs.
+
+use std::ops::Range;
+
+use clap::Parser;
+use raft::bugs::Bug;
+use rand_of_mad_turmoil::SeedableRng;
+use rand_of_mad_turmoil::rngs::StdRng;
+use simulation_tests::Report;
+use simulation_tests::driver::{Arguments, Simulation};
+use simulation_tests::store::run::{Manner, run};
+use simulation_tests::store::{BUGS, plan::plan};
+
+fn main() -> anyhow::Result<()> {
+    let simulation = Simulation { command: "cargo xtask simulate", bugs: BUGS, batch_seeds: 1, work };
+    simulation.run(Arguments::parse(), |seed, bug| {
+        if std::env::var_os("RUST_LOG").is_some() {
+            let filter = tracing_subscriber::EnvFilter::from_default_env();
+            tracing_subscriber::fmt().with_env_filter(filter).without_time().init();
+        }
+        println!("{:#?}", plan(seed));
+        Ok(simulate(seed, Manner { loud: true, bug }))
+    })
+}
+
+fn work(seeds: Range<u64>, bug: Option<Bug>) -> anyhow::Result<()> {
+    println!("{}", serde_json::to_string(&simulate(seeds.start, Manner { loud: false, bug }))?);
+    Ok(())
+}
+
+fn simulate(seed: u64, manner: Manner) -> Report {
+    let plan = plan(seed);
+    mad_turmoil::rand::set_rng(StdRng::seed_from_u64(plan.seed));
+    run(&plan, manner).unwrap_or_else(|failure| Report::failed(seed, failure))
+}

@@ -1,0 +1,236 @@
+//! The command line of both simulations. Seeds run in worker processes, so that a seed means the same whatever ran before it.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Debug};
+use std::io::{BufRead, BufReader};
+use std::ops::Range;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::{Context, anyhow, bail, ensure};
+use harness::workloads::Finding;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::coverage::Coverage;
+
+/// The outcome of a seed.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// The seed.
+    pub seed: u64,
+    /// A hash of all events, with their times.
+    pub digest: u64,
+    /// What really happened.
+    pub coverage: Coverage,
+    /// The violated invariant, if any.
+    pub failure: Option<Failure>,
+}
+
+impl Report {
+    /// The report of a seed that could not be run to its end.
+    pub fn failed(seed: u64, failure: Failure) -> Self {
+        Self { seed, digest: 0, coverage: Coverage::default(), failure: Some(failure) }
+    }
+}
+
+/// A violated invariant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// The name of the invariant.
+    pub check: String,
+    /// What was observed.
+    pub detail: String,
+}
+
+impl Failure {
+    /// A violation of the invariant `check`.
+    pub fn new(check: &str, detail: impl fmt::Display) -> Self {
+        Self { check: check.to_owned(), detail: detail.to_string() }
+    }
+}
+
+impl From<Finding> for Failure {
+    fn from(finding: Finding) -> Self {
+        Self::new(finding.check, finding.detail)
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.check, self.detail)
+    }
+}
+
+/// Simulates clusters, each with its own faults, and checks the invariants.
+#[derive(clap::Parser)]
+pub struct Arguments {
+    /// How many seeds.
+    #[arg(long, default_value_t = 128)]
+    seeds: u64,
+    /// The first of them.
+    #[arg(long, default_value_t = 0)]
+    seed: u64,
+    /// Run only the first seed, and print all that happens. RUST_LOG chooses what the hosts log.
+    #[arg(long)]
+    loud: bool,
+    /// Seeds that run at the same time.
+    #[arg(long, default_value_t = 2)]
+    jobs: usize,
+    /// Switch a known bug on (such as M4 or K4), and stop at the first seed that fails with it and passes without.
+    #[arg(long)]
+    bug: Option<String>,
+    /// Switch each known bug on in turn, and list the seeds that find it.
+    #[arg(long)]
+    census: bool,
+    /// Run seeds of one batch in this process, and print their reports as lines of JSON.
+    #[arg(long, hide = true)]
+    worker: bool,
+}
+
+/// A simulation whose known bugs are of type `B`.
+pub struct Simulation<B: 'static> {
+    /// The command that runs it, for the hint on how to replay a seed.
+    pub command: &'static str,
+    /// All known bugs.
+    pub bugs: &'static [B],
+    /// How many consecutive seeds share a worker process.
+    pub batch_seeds: u64,
+    /// Runs seeds of one batch, and prints each [`Report`] as a line of JSON.
+    pub work: fn(Range<u64>, Option<B>) -> anyhow::Result<()>,
+}
+
+impl<B: Copy + Debug + Sync> Simulation<B> {
+    /// Does what the arguments ask for. `replay` runs one seed in this process and prints what happens.
+    pub fn run(
+        &self,
+        arguments: Arguments,
+        replay: impl FnOnce(u64, Option<B>) -> anyhow::Result<Report>,
+    ) -> anyhow::Result<()> {
+        let Arguments { seeds, seed, loud, jobs, bug, census, worker } = arguments;
+        let seeds = seed..seed.saturating_add(seeds);
+        let named = |name: String| {
+            let found = self.bugs.iter().copied().find(|bug| format!("{bug:?}") == name);
+            found.with_context(|| format!("the known bugs are {:?}", self.bugs))
+        };
+        match bug.map(named).transpose()? {
+            bug if worker => (self.work)(seeds, bug),
+            bug if loud => {
+                let report = replay(seed, bug)?;
+                println!("{}seed {seed}: {:016x}", report.coverage, report.digest);
+                report.failure.map_or(Ok(()), |failure| Err(anyhow!("seed {seed}: {failure}")))
+            }
+            _ if census => self.bugs.iter().try_for_each(|bug| self.count(*bug, seeds.clone(), jobs)),
+            Some(bug) => self.look_for(bug, seeds),
+            None => self.all(seeds, jobs),
+        }
+    }
+
+    fn all(&self, seeds: Range<u64>, jobs: usize) -> anyhow::Result<()> {
+        let (mut failed, mut coverage, count) = (Vec::new(), Coverage::default(), seeds.end - seeds.start);
+        self.each(seeds, None, jobs, |report| {
+            coverage.merge(&report.coverage);
+            if let Some(failure) = report.failure {
+                println!("seed {0}: {failure}\n  {1} --seed {0} --loud", report.seed, self.command);
+                failed.push(report.seed);
+            }
+            true
+        })?;
+        failed.sort_unstable();
+        let hours = coverage.of("simulated ms") as f64 / 3_600_000.0;
+        print!("{count} seeds, {hours:.2} simulated hours, {} failed {failed:?}\n{coverage}", failed.len());
+        ensure!(failed.is_empty(), "{} of {count} seeds failed", failed.len());
+        Ok(())
+    }
+
+    fn look_for(&self, bug: B, seeds: Range<u64>) -> anyhow::Result<()> {
+        let mut found = None;
+        self.each(seeds.clone(), Some(bug), 1, |report| {
+            found = report.failure.map(|failure| (report.seed, failure));
+            found.is_none()
+        })?;
+        let Some((seed, failure)) = found else { bail!("{bug:?} was not found by the seeds {seeds:?}") };
+        let mut without = None;
+        self.each(seed..seed + 1, None, 1, |report| {
+            without = report.failure;
+            true
+        })?;
+        if let Some(failure) = without {
+            bail!("seed {seed} also fails without {bug:?}: {failure}");
+        }
+        println!("{bug:?}: seed {seed}: {failure}");
+        Ok(())
+    }
+
+    fn count(&self, bug: B, seeds: Range<u64>, jobs: usize) -> anyhow::Result<()> {
+        let mut found: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+        self.each(seeds, Some(bug), jobs, |report| {
+            report
+                .failure
+                .into_iter()
+                .for_each(|failure| found.entry(failure.check).or_default().push(report.seed));
+            true
+        })?;
+        found.values_mut().for_each(|seeds| seeds.sort_unstable());
+        println!("{bug:?}: {found:?}");
+        Ok(())
+    }
+
+    /// Runs seeds in `jobs` workers, and hands each report to `take`, until that returns false.
+    fn each(
+        &self,
+        seeds: Range<u64>,
+        bug: Option<B>,
+        jobs: usize,
+        take: impl FnMut(Report) -> bool + Send,
+    ) -> anyhow::Result<()> {
+        let (left, take, is_done) = (Mutex::new(seeds), Mutex::new(take), AtomicBool::new(false));
+        let next = || {
+            let mut left = left.lock();
+            let batch = left.start..left.end.min((left.start / self.batch_seeds + 1) * self.batch_seeds);
+            left.start = batch.end;
+            (!batch.is_empty() && !is_done.load(Ordering::Relaxed)).then_some(batch)
+        };
+        let work = || -> anyhow::Result<()> {
+            while let Some(batch) = next() {
+                let goes_on = in_worker(batch, bug, |report| (take.lock())(report))?;
+                is_done.fetch_or(!goes_on, Ordering::Relaxed);
+            }
+            Ok(())
+        };
+        std::thread::scope(|scope| {
+            let workers: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(work)).collect();
+            workers
+                .into_iter()
+                .try_for_each(|worker| worker.join().map_err(|_| anyhow!("a thread panicked"))?)
+        })
+    }
+}
+
+/// Says whether `take` wants more.
+fn in_worker(
+    seeds: Range<u64>,
+    bug: Option<impl Debug>,
+    mut take: impl FnMut(Report) -> bool,
+) -> anyhow::Result<bool> {
+    let mut command = Command::new(std::env::current_exe().context("finding this program")?);
+    command.args([
+        "--worker",
+        &format!("--seed={}", seeds.start),
+        &format!("--seeds={}", seeds.end - seeds.start),
+    ]);
+    command.args(bug.map(|bug| format!("--bug={bug:?}")));
+    let mut worker = command.stdout(Stdio::piped()).spawn().context("starting a worker")?;
+    let lines = BufReader::new(worker.stdout.take().context("the output of a worker")?).lines();
+    let mut goes_on = true;
+    // Once the pipe is closed, the worker ends at its next report.
+    for line in lines {
+        goes_on = take(serde_json::from_str(&line?).context("reading a report")?);
+        if !goes_on {
+            break;
+        }
+    }
+    let status = worker.wait()?;
+    ensure!(status.success() || !goes_on, "the worker for the seeds {seeds:?} failed: {status}");
+    Ok(goes_on)
+}

@@ -1,0 +1,50 @@
+//! The simulation of a whole cluster.
+
+use crate::{reports, simulate};
+
+const BINARY: &str = env!("CARGO_BIN_EXE_kontiki-simulate-cluster");
+
+#[test]
+fn a_few_seeds_keep_the_invariants() {
+    reports(BINARY, 56, 2);
+}
+
+mod extended {
+    use super::{BINARY, reports, simulate};
+
+    #[test]
+    fn three_servers_keep_the_invariants() {
+        // Half of them with a short log.
+        let printed = simulate(BINARY, "--seed 56 --seeds 16");
+        for scenario in
+            ["SlowLeader", "KilledLeader", "ManyTerms", "CutServer", "DeadNode", "LossyNode", "SilentNodes"]
+        {
+            assert!(printed.contains(&format!("scenario: {scenario}")), "{printed}");
+        }
+    }
+
+    #[test]
+    fn a_lone_server_keeps_the_invariants() {
+        simulate(BINARY, "--seed 224 --seeds 4");
+    }
+
+    #[test]
+    fn a_seed_gives_the_same_trace_whatever_ran_before_it() {
+        let digests: Vec<u64> = reports(BINARY, 14, 2).iter().map(|report| report.digest).collect();
+        assert_ne!(digests[0], digests[1]);
+        assert_eq!(reports(BINARY, 15, 1)[0].digest, digests[1]);
+        assert!(simulate(BINARY, "--loud --seed 15").ends_with(&format!("seed 15: {:016x}\n", digests[1])));
+    }
+
+    bugs! {
+        simulation_tests::CLUSTER_BUGS, 200;
+        a_slow_leader_ends_its_term: K1 from 0,
+        terms_leak_their_caches: K2 from 1,
+        a_cut_server_keeps_its_watches: K3 from 2,
+        all_silent_nodes_are_evicted: K4 from 3,
+        a_new_server_knows_no_custom_resources: K5 from 4,
+        lists_go_back_in_time: K6 from 10,
+        dead_nodes_keep_their_endpoints: K7 from 6,
+        former_leaders_write: K8 from 0,
+    }
+}
