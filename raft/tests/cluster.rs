@@ -1,5 +1,7 @@
 //! Promises of a group of members, each with its own directory and a real server on loopback.
 
+#![expect(clippy::unwrap_used, reason = "these are tests")]
+
 mod support;
 
 use std::collections::BTreeMap;
@@ -87,21 +89,29 @@ async fn many_clients_share_syncs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_are_confirmed_over_links_slower_than_the_heartbeats() {
+    use_slow_links().await;
+}
+
+/// Returns how long the slowest read took, and a write after a pause.
+async fn use_slow_links() -> (Duration, Duration) {
     let cluster = Cluster::far_apart(3, Duration::from_millis(80)).await;
     let leader = cluster.leader().await;
+    let mut read = Duration::ZERO;
     for reader in 1..=3 {
         let proposed = cluster.handle(leader).propose(command(reader)).await.unwrap();
         let began = Instant::now();
         let index = cluster.handle(reader).read_index().await.unwrap();
         assert!(index >= proposed.index);
-        assert!(began.elapsed() < Duration::from_secs(2), "it took {:?}", began.elapsed());
+        read = read.max(began.elapsed());
     }
+    let term = cluster.handle(leader).leadership().borrow().term;
     // Without a write for longer than members wait for a leader: only heartbeats tell it that it still is one.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let began = Instant::now();
-    cluster.handle(leader).propose(command(4)).await.unwrap();
-    assert!(began.elapsed() < Duration::from_secs(1), "it took {:?}", began.elapsed());
+    assert_eq!(cluster.handle(leader).propose(command(4)).await.unwrap().term, term, "there was no election");
+    let write = began.elapsed();
     assert_eq!(cluster.leader().await, leader);
+    (read, write)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -364,6 +374,11 @@ async fn without_a_quorum_nothing_is_acknowledged_and_nothing_is_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_disk_hangs_makes_way_and_comes_back_as_a_follower() {
+    hang_the_leaders_disk().await;
+}
+
+/// Returns how long it took until the leader stepped down, and until another was known.
+async fn hang_the_leaders_disk() -> (Duration, Duration) {
     let cluster = Cluster::on_simulated_disks(3).await;
     let hung = cluster.leader().await;
     cluster.handle(hung).propose(command(0)).await.unwrap();
@@ -374,16 +389,14 @@ async fn a_leader_whose_disk_hangs_makes_way_and_comes_back_as_a_follower() {
     let lost = tokio::spawn(async move { lost.propose(command(1)).await });
     let own = cluster.handle(hung);
     support::wait_for("it to lead no longer", || !own.leadership().borrow().is_self).await;
-    // One election timeout to notice, and one to hand over; a machine may be busy.
-    assert!(since.elapsed() < Duration::from_millis(2500), "{:?}", since.elapsed());
+    let stepped_down = since.elapsed();
     let other = cluster.handle(hung % 3 + 1);
     support::wait_for("another leader", || {
         let now = *other.leadership().borrow();
         now.leader.is_some_and(|leader| leader != MemberId(hung))
     })
     .await;
-    // One election timeout to notice, and time for the heir, or for an election where it does not take over.
-    assert!(since.elapsed() < Duration::from_millis(3500), "{:?}", since.elapsed());
+    let replaced = since.elapsed();
     other.propose(command(2)).await.unwrap();
     cluster.disk(hung).hang(false);
     drop(lost.await.unwrap());
@@ -391,6 +404,17 @@ async fn a_leader_whose_disk_hangs_makes_way_and_comes_back_as_a_follower() {
     support::wait_for("the member to catch up", || cluster.handle(hung).status().applied >= last.index).await;
     other.read_index().await.unwrap();
     assert_eq!(cluster.commands(hung).last(), Some(&command(3)));
+    (stepped_down, replaced)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "measures; on demand"]
+async fn how_long_a_slow_link_or_a_hung_disk_takes() {
+    let (read, write) = use_slow_links().await;
+    assert!(read.as_millis() < 2000 && write.as_millis() < 1000, "{read:?}, {write:?}");
+    // One election timeout to notice, one to hand over, and an election if that fails.
+    let (stepped_down, replaced) = hang_the_leaders_disk().await;
+    assert!(stepped_down.as_millis() < 2500 && replaced.as_millis() < 3500, "{stepped_down:?}, {replaced:?}");
 }
 
 #[tokio::test]

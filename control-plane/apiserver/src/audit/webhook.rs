@@ -249,9 +249,9 @@ mod tests {
         tokio::spawn(sending.run());
         let count = limits::AUDIT_BATCH_EVENTS_MAX * 2 + 1;
         (0..count).for_each(|n| webhook.send(format!("{{\"n\":{n}}}").into()));
-        let begun = std::time::Instant::now();
+        // A flush gives up before the last, incomplete batch is due, so only the flush can have sent that.
+        const { assert!(limits::AUDIT_FLUSH_TIMEOUT.as_millis() < limits::AUDIT_BATCH_WAIT_MAX.as_millis()) };
         webhook.flush().await;
-        assert!(begun.elapsed() < limits::AUDIT_FLUSH_TIMEOUT.min(limits::AUDIT_BATCH_WAIT_MAX));
         let mut found = 0;
         while let Ok((_, list)) = arrived.try_recv() {
             found += list["items"].as_array().unwrap().len();

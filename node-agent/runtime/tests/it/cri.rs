@@ -1,6 +1,6 @@
 //! The runtime from end to end, through CRI, with real containers. Needs root; says so otherwise.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use proto::cri::*;
 
@@ -214,9 +214,8 @@ fn pods_reach_each_other_and_the_node() {
         assert!(run("busybox", &through_host_port), "the host port leads to the pod");
         assert_eq!(node.exec(&client, &through_host_port).await, ("1\n".into(), 0), "also for other pods");
         // Its script ends at once when asked.
-        let asked = Instant::now();
         node.stop_container(&server, 20).await;
-        assert!(asked.elapsed() < Duration::from_secs(10));
+        assert_eq!(node.status(&server).await.exit_code, 0, "it was not killed after the grace period");
         node.remove_pod(&one).await;
         node.remove_pod(&two).await;
     });

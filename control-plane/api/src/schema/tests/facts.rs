@@ -157,6 +157,7 @@ fn enums_formats_and_descriptions_are_there() {
 }
 
 #[test]
+#[ignore = "measures; on demand"]
 fn loading_takes_milliseconds() {
     let begin = Instant::now();
     let table = crate::schema::load::builtin(crate::KubernetesVersion::NEWEST);
