@@ -57,6 +57,8 @@ impl<'a> Annotations<'a> {
                 .filter_map(|(key, value)| Some((key.strip_prefix(prefix)?, (key.as_str(), value.trim()))));
             unread.extend(named);
         }
+        // `kontiki.io/prune` is for the manifests directory, and may be on an object of any kind.
+        unread.retain(|_, (key, _)| *key != "kontiki.io/prune");
         let has_guard = unread.keys().any(|name| is_guard(name));
         Self { unread, has_guard, broken: Vec::new(), ignored: Vec::new() }
     }
@@ -136,4 +138,17 @@ pub(super) fn bytes(value: &str) -> Option<u64> {
         _ => return None,
     };
     digits.parse::<u64>().ok()?.checked_mul(factor)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_prune_annotation_is_not_reported_as_unsupported() {
+        let all = BTreeMap::from([("kontiki.io/prune".to_owned(), "false".to_owned())]);
+        let mut annotations = Annotations::new(Some(&all));
+        annotations.finish();
+        assert!(annotations.ignored.is_empty() && annotations.broken.is_empty());
+    }
 }
