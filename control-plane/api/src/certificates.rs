@@ -178,12 +178,12 @@ fn name(name: &GeneralName<'_>) -> Option<Name> {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{CertificateParams, DnType, KeyPair, SanType};
+    use rcgen::{CertificateParams, DnType, SanType};
 
     use super::*;
 
     fn request() -> String {
-        let key = KeyPair::generate().unwrap();
+        let key = key_pair::generate().unwrap();
         let mut params = CertificateParams::new(vec!["web.example.com".to_owned()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, "ann");
         params.distinguished_name.push(DnType::OrganizationName, "dev");
@@ -213,7 +213,7 @@ mod tests {
             (DnType::CommonName, "root\0ann".into(), false),
         ];
         for (kind, value, expect) in cases {
-            let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+            let (key, mut params) = (key_pair::generate().unwrap(), CertificateParams::default());
             params.distinguished_name.push(kind, value.clone());
             let request = params.serialize_request(&key).unwrap().pem().unwrap();
             assert_eq!(SigningRequest::read(request.as_bytes()).is_ok(), expect, "{value:?}");
@@ -229,7 +229,7 @@ mod tests {
         let certificate = request().replace("CERTIFICATE REQUEST", "CERTIFICATE");
         assert!(SigningRequest::read(certificate.as_bytes()).is_err());
         assert!(check_chain(request().as_bytes()).is_err() && check_chain(b"").is_err());
-        let key = KeyPair::generate().unwrap();
+        let key = key_pair::generate().unwrap();
         let certificate = CertificateParams::new(Vec::new()).unwrap().self_signed(&key).unwrap().pem();
         assert_eq!(check_chain(format!("{certificate}{certificate}").as_bytes()), Ok(()));
         let (_, mut block) = parse_x509_pem(request().as_bytes()).unwrap();

@@ -1,4 +1,4 @@
-//! The cluster's own certificate authority: makes it, and issues certificates with it. Keys are ECDSA P-256.
+//! The cluster's own certificate authority: makes it, and issues certificates with it. New keys are ECDSA P-256.
 
 use std::{net::IpAddr, path::Path, time::Duration};
 
@@ -77,7 +77,7 @@ pub struct Authority {
 impl Authority {
     /// Makes a new CA with this common name.
     pub fn create(name: &str) -> Result<Self, Error> {
-        let key = KeyPair::generate().map_err(make("the CA key"))?;
+        let key = key_pair::generate().map_err(make("the CA key"))?;
         let params = authority_params(name)?;
         let certificate = params.self_signed(&key).map_err(make("the CA"))?;
         let (certificate, key_pem) = (certificate.pem(), key.serialize_pem());
@@ -96,7 +96,7 @@ impl Authority {
 
     /// Loads a CA from its PEM texts. Of several certificates, the one that belongs to the key is taken.
     pub fn from_pem(certificates: &str, key: &str) -> Result<Self, Error> {
-        let pair = KeyPair::from_pem(key).map_err(make("the CA from its key"))?;
+        let pair = key_pair::from_pem(key).map_err(make("the CA from its key"))?;
         let public = pair.subject_public_key_info();
         let is_own = |one: &&str| inspect(one, |one| one.public_key().raw == public.as_slice());
         let certificate = blocks(certificates).find(is_own).unwrap_or(certificates);
@@ -160,7 +160,7 @@ impl Authority {
     }
 
     fn issue(&self, mut params: CertificateParams) -> Result<Issued, Error> {
-        let key = KeyPair::generate().map_err(make("a key"))?;
+        let key = key_pair::generate().map_err(make("a key"))?;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         let certificate: Certificate = params.signed_by(&key, &self.issuer).map_err(make("a certificate"))?;
@@ -225,12 +225,12 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), Error> {
 
 /// A private key, as PEM: for service account tokens, or for a [`signing_request`].
 pub fn signing_key() -> Result<String, Error> {
-    Ok(KeyPair::generate().map_err(make("a signing key"))?.serialize_pem())
+    Ok(key_pair::generate().map_err(make("a signing key"))?.serialize_pem())
 }
 
 /// A request for a certificate of `user` in `group` with the private key `key`, both as PEM. A server names its addresses.
 pub fn signing_request(key: &str, user: &str, group: &str, addresses: &[IpAddr]) -> Result<String, Error> {
-    let key = KeyPair::from_pem(key).map_err(make("a request from its key"))?;
+    let key = key_pair::from_pem(key).map_err(make("a request from its key"))?;
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, user);
@@ -334,8 +334,46 @@ pub fn kubeconfig(name: &str, server: &str, authority_pem: &str, client: &Issued
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
+    use aws_lc_rs::{encoding::AsDer as _, signature};
+    use base64::{Engine as _, engine::general_purpose::STANDARD};
+
     use super::*;
+
+    /// A key of each supported algorithm and encoding, with the name of its JWS algorithm.
+    pub(crate) fn usual_keys() -> [(&'static str, String); 7] {
+        let block = |label: &str, der: &[u8]| {
+            format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(der))
+        };
+        let pkcs8 = |algorithm| KeyPair::generate_for(algorithm).unwrap().serialize_pem();
+        // `openssl ecparam -genkey` writes a block of parameters before the key.
+        let sec1 = |curve| {
+            let der = signature::EcdsaKeyPair::generate(curve).unwrap().private_key().as_der().unwrap();
+            block("EC PARAMETERS", b"curve") + &block("EC PRIVATE KEY", der.as_ref())
+        };
+        let rsa = pkcs8(&rcgen::PKCS_RSA_SHA256);
+        [
+            ("ES256", signing_key().unwrap()),
+            ("ES256", sec1(&signature::ECDSA_P256_SHA256_ASN1_SIGNING)),
+            ("ES384", pkcs8(&rcgen::PKCS_ECDSA_P384_SHA384)),
+            ("ES384", sec1(&signature::ECDSA_P384_SHA384_ASN1_SIGNING)),
+            ("RS256", block("RSA PRIVATE KEY", &key_pair::JwtKey::from_pem(&rsa).unwrap().private)),
+            ("RS256", rsa),
+            ("EdDSA", pkcs8(&rcgen::PKCS_ED25519)),
+        ]
+    }
+
+    #[test]
+    fn a_ca_with_any_usual_key_issues_and_endorses() {
+        for (algorithm, key) in usual_keys() {
+            let pair = key_pair::from_pem(&key).unwrap();
+            let certificate = authority_params("old").unwrap().self_signed(&pair).unwrap().pem();
+            let old = Authority::from_pem(&certificate, &key).unwrap();
+            assert!(is_issued_by(&old.issue_client("ann", &[]).unwrap().certificate, &certificate));
+            let (new, cross) = old.successor("new").unwrap();
+            assert!(is_endorsed(new.certificate(), &certificate, &cross), "{algorithm}");
+        }
+    }
 
     fn after_days(days: i64) -> jiff::Timestamp {
         jiff::Timestamp::from_second(jiff::Timestamp::now().as_second() + days * 86_400).unwrap()

@@ -59,7 +59,7 @@ pub fn with_backends<T>(plan: impl FnOnce(&mut Backends<'_>) -> T) -> T {
 /// Every namespace has the Secrets `cert` and `users`, the ConfigMap `ca`, and both by the name `malformed`.
 pub fn lookup(source: &Source) -> Option<Arc<Material>> {
     static PEM: LazyLock<(String, String)> = LazyLock::new(|| {
-        let made = rcgen::generate_simple_self_signed(["a.io".to_owned()]).unwrap();
+        let made = key_pair::self_signed("a.io").unwrap();
         (made.cert.pem(), made.signing_key.serialize_pem())
     });
     let (Source::Secret((namespace, name)) | Source::ConfigMap((namespace, name))) = source;

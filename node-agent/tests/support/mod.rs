@@ -268,19 +268,19 @@ where
 }
 
 fn make_certificates(dir: &Path) -> (Arc<rustls::ClientConfig>, Arc<rustls::ClientConfig>) {
-    use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
-    let ca_key = KeyPair::generate().unwrap();
+    use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer};
+    let ca_key = key_pair::generate().unwrap();
     let mut ca = CertificateParams::new(Vec::<String>::new()).unwrap();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     ca.distinguished_name.push(DnType::CommonName, "test");
     let ca_pem = ca.self_signed(&ca_key).unwrap().pem();
     let issuer = Issuer::new(ca, ca_key);
-    let server_key = KeyPair::generate().unwrap();
+    let server_key = key_pair::generate().unwrap();
     let server = CertificateParams::new(vec!["127.0.0.1".to_owned()])
         .unwrap()
         .signed_by(&server_key, &issuer)
         .unwrap();
-    let client_key = KeyPair::generate().unwrap();
+    let client_key = key_pair::generate().unwrap();
     let mut client = CertificateParams::new(Vec::<String>::new()).unwrap();
     client.distinguished_name.push(DnType::CommonName, "kube-apiserver-kubelet-client");
     client.distinguished_name.push(DnType::OrganizationName, "system:masters");

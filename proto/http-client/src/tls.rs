@@ -284,13 +284,13 @@ mod tests {
     }
 
     fn self_signed(params: &CertificateParams) -> Server {
-        let key = KeyPair::generate().unwrap();
+        let key = key_pair::generate().unwrap();
         Server { certificate: params.self_signed(&key).unwrap().der().clone(), key }
     }
 
     /// A CA, and a server with a certificate from it.
     fn issued(server: &CertificateParams) -> (Server, Server) {
-        let (of_ca, key) = (params("ca", true), KeyPair::generate().unwrap());
+        let (of_ca, key) = (params("ca", true), key_pair::generate().unwrap());
         let ca = self_signed(&of_ca);
         let certificate =
             server.signed_by(&key, &Issuer::from_params(&of_ca, &ca.key)).unwrap().der().clone();
@@ -375,7 +375,7 @@ mod tests {
     #[test]
     fn only_probes_accept_a_server_without_the_key_of_its_certificate() {
         let server = self_signed(&params("server", false));
-        let thief = Server { certificate: server.certificate.clone(), key: KeyPair::generate().unwrap() };
+        let thief = Server { certificate: server.certificate.clone(), key: key_pair::generate().unwrap() };
         assert!(accepts(Trust::insecure(), &server, "example.com"));
         assert!(!accepts(Trust::insecure(), &thief, "localhost"));
         assert!(accepts(Trust::insecure_unparsed(), &thief, "localhost"));

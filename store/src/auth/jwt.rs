@@ -14,15 +14,10 @@
 
 use std::str::FromStr;
 
-use aws_lc_rs::signature::{
-    ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair,
-    RsaKeyPair,
-};
 use jsonwebtoken::{
     Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header, Validation, decode, encode,
 };
-use rustls::pki_types::PrivateKeyDer;
-use rustls::pki_types::pem::PemObject;
+use key_pair::{JwtKey, Kind};
 use serde::{Deserialize, Serialize};
 
 /// How tokens are signed.
@@ -130,34 +125,20 @@ impl Pair {
             let (signs, recognizes) = (EncodingKey::from_secret(pem.as_bytes()), pem.as_bytes());
             return Ok(Self { signs, recognizes: DecodingKey::from_secret(recognizes) });
         }
-        let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|error| wrong(&error))?;
-        let der = key.secret_der();
-        match algorithm.family() {
-            AlgorithmFamily::Rsa => {
-                let pair = RsaKeyPair::from_pkcs8(der).or_else(|_| RsaKeyPair::from_der(der));
-                let pair = pair.map_err(|error| wrong(&error))?;
-                let recognizes = DecodingKey::from_rsa_der(pair.public_key().as_ref());
-                let signs = EncodingKey::from_rsa_pem(pem.as_bytes()).map_err(|error| wrong(&error))?;
-                Ok(Self { signs, recognizes })
+        let JwtKey { kind, private, public } = JwtKey::from_pem(pem).map_err(|error| wrong(&error))?;
+        let (signs, recognizes) = match (kind, algorithm) {
+            (Kind::Rsa, _) if algorithm.family() == AlgorithmFamily::Rsa => {
+                (EncodingKey::from_rsa_der(&private), DecodingKey::from_rsa_der(&public))
             }
-            AlgorithmFamily::Ec => {
-                let curve = match algorithm {
-                    Algorithm::ES384 => &ECDSA_P384_SHA384_FIXED_SIGNING,
-                    _ => &ECDSA_P256_SHA256_FIXED_SIGNING,
-                };
-                let pair = EcdsaKeyPair::from_private_key_der(curve, der).map_err(|error| wrong(&error))?;
-                let recognizes = DecodingKey::from_ec_der(pair.public_key().as_ref());
-                // openssl writes keys of elliptic curves in another form than the signer reads.
-                let pkcs8 = pair.to_pkcs8v1().map_err(|error| wrong(&error))?;
-                Ok(Self { signs: EncodingKey::from_ec_der(pkcs8.as_ref()), recognizes })
+            (Kind::P256, Algorithm::ES256) | (Kind::P384, Algorithm::ES384) => {
+                (EncodingKey::from_ec_der(&private), DecodingKey::from_ec_der(&public))
             }
-            AlgorithmFamily::Ed => {
-                let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map_err(|error| wrong(&error))?;
-                let recognizes = DecodingKey::from_ed_der(pair.public_key().as_ref());
-                Ok(Self { signs: EncodingKey::from_ed_der(der), recognizes })
+            (Kind::Ed25519, Algorithm::EdDSA) => {
+                (EncodingKey::from_ed_der(&private), DecodingKey::from_ed_der(&public))
             }
-            AlgorithmFamily::Hmac => Err(wrong(&"a secret is no key pair")),
-        }
+            _ => return Err(wrong(&format!("a key of type {kind:?} cannot sign with {algorithm:?}"))),
+        };
+        Ok(Self { signs, recognizes })
     }
 }
 

@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn the_common_name_of_a_certificate_is_read() {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = key_pair::generate().unwrap();
         let mut parameters = rcgen::CertificateParams::new(vec!["host".to_owned()]).unwrap();
         parameters.distinguished_name = rcgen::DistinguishedName::new();
         parameters.distinguished_name.push(rcgen::DnType::OrganizationName, "org");

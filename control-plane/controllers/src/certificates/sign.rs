@@ -96,7 +96,7 @@ pub(crate) struct Authority {
 impl Authority {
     /// From a key and certificates, one of which is of that key; all in PEM.
     pub(crate) fn read(certificates: &str, key: &str) -> Result<Self, Error> {
-        let key = KeyPair::from_pem(key).map_err(Error::Key)?;
+        let key = key_pair::from_pem(key).map_err(Error::Key)?;
         let public = key.subject_public_key_info();
         for block in Pem::iter_from_buffer(certificates.as_bytes()).flatten() {
             let Ok((_, certificate)) = X509Certificate::from_der(&block.contents) else { continue };
@@ -352,7 +352,7 @@ pub(crate) mod tests {
 
     /// Certificate and key of a new CA, in PEM.
     pub(crate) fn authority() -> (String, String) {
-        let key = KeyPair::generate().unwrap();
+        let key = key_pair::generate().unwrap();
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.distinguished_name.push(DnType::CommonName, "test");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -366,7 +366,7 @@ pub(crate) mod tests {
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, user);
         params.distinguished_name.push(DnType::OrganizationName, group);
-        params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap()
+        params.serialize_request(&key_pair::generate().unwrap()).unwrap().pem().unwrap()
     }
 
     fn words(words: &[&str]) -> Vec<String> {

@@ -111,7 +111,7 @@ async fn statuses_follow_what_is_named_and_then_rest() {
 
     const ACCEPTED: &str = "/ancestors/0/conditions/0/reason";
     says::<BackendTLSPolicy>(&cluster, "ns", ACCEPTED, json!("NoValidCACertificate")).await;
-    let pem = rcgen::generate_simple_self_signed(["x.io".to_owned()]).unwrap().cert.pem();
+    let pem = key_pair::self_signed("x.io").unwrap().cert.pem();
     cluster
         .create::<ConfigMap>(json!({"metadata": {"namespace": "ns", "name": "x"}, "data": {"ca.crt": pem}}))
         .await;

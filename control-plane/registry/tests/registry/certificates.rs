@@ -19,7 +19,7 @@ fn at(name: &str) -> Target {
 fn request(signer: &str, group: &str) -> Value {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.distinguished_name.push(DnType::OrganizationName, group);
-    let pem = params.serialize_request(&KeyPair::generate().unwrap()).unwrap().pem().unwrap();
+    let pem = params.serialize_request(&key_pair::generate().unwrap()).unwrap().pem().unwrap();
     json!({"metadata": {"name": "r"}, "spec": {
         "request": STANDARD.encode(pem), "signerName": signer, "usages": ["client auth"],
         "username": "somebody", "groups": ["else"]}})
@@ -86,7 +86,7 @@ async fn a_trust_bundle_has_distinct_cas_and_the_name_of_a_signer_that_its_autho
     let certificate = |is_ca: IsCa| {
         let mut params = CertificateParams::default();
         params.is_ca = is_ca;
-        params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem()
+        params.self_signed(&key_pair::generate().unwrap()).unwrap().pem()
     };
     let (ca, leaf) = (certificate(IsCa::Ca(BasicConstraints::Unconstrained)), certificate(IsCa::NoCa));
     let ann = Caller { user: "ann".into(), ..Caller::default() };
@@ -164,7 +164,7 @@ async fn a_node_asks_only_for_what_its_pods_name() {
 
 #[tokio::test]
 async fn a_pod_certificate_is_issued_once_by_its_signer_to_the_requested_key() {
-    let (world, key) = (world().await, KeyPair::generate().unwrap());
+    let (world, key) = (world().await, key_pair::generate().unwrap());
     let request = json!({"metadata": {"name": "r"}, "spec": pod_request(&world, &key).await});
     let made = world.create_at(&of("podcertificaterequests", "d", ""), request).await.unwrap();
     let now: jiff::Timestamp = made["metadata"]["creationTimestamp"].as_str().unwrap().parse().unwrap();
@@ -188,7 +188,7 @@ async fn a_pod_certificate_is_issued_once_by_its_signer_to_the_requested_key() {
         .unwrap_err();
     assert!(refused.message.contains("not permitted to \"sign\""), "{refused}");
     for (status, expect) in [
-        (issued(&KeyPair::generate().unwrap(), 3600, 1800), "not issued to the requested public key"),
+        (issued(&key_pair::generate().unwrap(), 3600, 1800), "not issued to the requested public key"),
         (issued(&key, 3599, 1800), "must be >= 1 hour"),
         (issued(&key, 86_401, 1800), "must be <= spec.maxExpirationSeconds"),
         (issued(&key, 3600, 3001), "10 minutes before"),

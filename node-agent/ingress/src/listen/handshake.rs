@@ -64,8 +64,7 @@ pub struct Terminator {
 impl Terminator {
     /// Fails only where keys cannot be made.
     pub fn new() -> Result<Self, String> {
-        let made = rcgen::generate_simple_self_signed(["ingress.local".to_owned()])
-            .map_err(|why| why.to_string())?;
+        let made = key_pair::self_signed("ingress.local").map_err(|why| why.to_string())?;
         let key = PrivateKeyDer::try_from(made.signing_key.serialize_der())?;
         let key = any_supported_type(&key).map_err(|why| why.to_string())?;
         let fallback = Arc::new(CertifiedKey::new(vec![made.cert.der().clone()], key));

@@ -83,7 +83,7 @@ impl Authority {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
-        Self(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
+        Self(CertifiedIssuer::self_signed(params, key_pair::generate().unwrap()).unwrap())
     }
 
     pub fn pem(&self) -> String {
@@ -96,7 +96,7 @@ impl Authority {
             true => SanType::URI((*name).try_into().unwrap()),
             false => SanType::DnsName((*name).try_into().unwrap()),
         };
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+        let (mut params, key) = (CertificateParams::default(), key_pair::generate().unwrap());
         params.subject_alt_names = names.iter().map(name).collect();
         let certificate = params.signed_by(&key, &self.0).unwrap().pem();
         Issued { certificate, key: key.serialize_pem(), was_asked_for: Arc::default() }

@@ -87,7 +87,7 @@ async fn a_pod_waits_for_its_certificate_and_keeps_it_until_the_next_is_issued()
     node.wait_for_pod("ready", is_ready).await;
     let first = read(&file);
     let key = first.strip_suffix(&pem("AAAA")).unwrap();
-    rcgen::KeyPair::from_pem(key).unwrap();
+    key_pair::from_pem(key).unwrap();
 
     let issued_at = node.clock.now();
     answer(&node, "Denied", "CCCC").await;

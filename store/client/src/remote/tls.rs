@@ -132,7 +132,7 @@ pub fn connector(
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, date_time_ymd};
     use rustls::ServerConfig;
     use rustls::crypto::aws_lc_rs;
     use tokio_rustls::TlsAcceptor;
@@ -149,7 +149,7 @@ mod tests {
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.not_after = date_time_ymd(until, 12, 31);
-        let key = KeyPair::generate().unwrap();
+        let key = key_pair::generate().unwrap();
         let pem = params.self_signed(&key).unwrap().pem();
         let (chain, key) = identity(pem.as_bytes(), key.serialize_pem().as_bytes()).unwrap();
         let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))

@@ -90,12 +90,12 @@ impl Authority {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
-        Self { issuer: CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap() }
+        Self { issuer: CertifiedIssuer::self_signed(params, key_pair::generate().unwrap()).unwrap() }
     }
 
     /// Writes the certificate of the authority, and one for this machine with its key.
     pub fn issue(&self, directory: &Path) -> Files {
-        let key = KeyPair::generate().unwrap();
+        let key = key_pair::generate().unwrap();
         let params = CertificateParams::new(vec!["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
         let cert = params.signed_by(&key, &self.issuer).unwrap();
         std::fs::create_dir_all(directory).unwrap();

@@ -163,7 +163,7 @@ fn authorities(certificates: &[CertificateDer<'static>]) -> Result<RootCertStore
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{CertifiedKey, generate_simple_self_signed};
+    use rcgen::CertifiedKey;
     use rustls::crypto::aws_lc_rs;
     use rustls::{ClientConfig, SupportedProtocolVersion, version};
     use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -173,8 +173,7 @@ mod tests {
 
     /// The cipher suite that is agreed on with a client that speaks one version.
     async fn agreed(versions: &TlsVersions, version: &'static SupportedProtocolVersion) -> Option<String> {
-        let CertifiedKey { cert, signing_key } =
-            generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let CertifiedKey { cert, signing_key } = key_pair::self_signed("localhost").unwrap();
         let tls = Tls { cert_pem: cert.pem(), key_pem: signing_key.serialize_pem(), ..Tls::default() };
         let certificates = Certificates::new(&tls, versions).unwrap();
         let config = ClientConfig::builder_with_provider(aws_lc_rs::default_provider().into())
@@ -211,8 +210,7 @@ mod tests {
         let path = |name: &str| directory.path().join(name);
         let files = TlsFiles { cert: path("cert"), key: path("key"), ..TlsFiles::default() };
         let write = || {
-            let CertifiedKey { cert, signing_key } =
-                generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+            let CertifiedKey { cert, signing_key } = key_pair::self_signed("localhost").unwrap();
             std::fs::write(path("cert"), cert.pem()).unwrap();
             std::fs::write(path("key"), signing_key.serialize_pem()).unwrap();
         };
@@ -231,7 +229,7 @@ mod tests {
         stays(&|| std::fs::write(path("cert"), &whole[..whole.len() / 2]).unwrap());
         stays(&|| std::fs::write(path("cert"), "").unwrap());
         stays(&|| std::fs::remove_file(path("cert")).unwrap());
-        let other_key = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let other_key = key_pair::generate().unwrap().serialize_pem();
         std::fs::write(path("cert"), &whole).unwrap();
         stays(&|| std::fs::write(path("key"), &other_key).unwrap());
         write();

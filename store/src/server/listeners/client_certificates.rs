@@ -149,13 +149,13 @@ mod tests {
             let mut params = CertificateParams::new(Vec::new()).unwrap();
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             params.distinguished_name.push(DnType::CommonName, name);
-            CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+            CertifiedIssuer::self_signed(params, key_pair::generate().unwrap()).unwrap()
         };
         let (ours, others) = (authority("ours"), authority("others"));
         let issue = |issuer: &CertifiedIssuer<'_, KeyPair>, name: &str, host: &str| {
             let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();
             params.distinguished_name.push(DnType::CommonName, name);
-            params.signed_by(&KeyPair::generate().unwrap(), issuer).unwrap().der().clone()
+            params.signed_by(&key_pair::generate().unwrap(), issuer).unwrap().der().clone()
         };
         let mut roots = RootCertStore::empty();
         roots.add(ours.der().clone()).unwrap();
@@ -192,9 +192,9 @@ mod tests {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.not_after = rcgen::date_time_ymd(2040, 1, 1);
-        let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let authority = CertifiedIssuer::self_signed(params, key_pair::generate().unwrap()).unwrap();
         let client = CertificateParams::new(vec!["a.example".to_owned()]).unwrap();
-        let client = client.signed_by(&KeyPair::generate().unwrap(), &authority).unwrap().der().clone();
+        let client = client.signed_by(&key_pair::generate().unwrap(), &authority).unwrap().der().clone();
         let mut roots = RootCertStore::empty();
         roots.add(authority.der().clone()).unwrap();
         let provider = Arc::new(aws_lc_rs::default_provider());

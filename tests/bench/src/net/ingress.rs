@@ -31,7 +31,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Stream for S {}
 
 pub async fn measure(node: &Node, effort: Effort) -> anyhow::Result<[Row; 2]> {
     let origin = origin(node.outside).await?;
-    let made = rcgen::generate_simple_self_signed([HOST.to_owned()])?;
+    let made = key_pair::self_signed(HOST)?;
     let (certificate, key) = (made.cert.pem(), made.signing_key.serialize_pem());
     node.service("origin", json!({"ports": [{"port": 80}]}), &[node.outside], origin).await?;
     let secret =

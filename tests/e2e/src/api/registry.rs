@@ -43,7 +43,7 @@ impl Registry {
             // As `openssl req -x509` makes it: the server's certificate is its own authority.
             let mut certificate = rcgen::CertificateParams::new([host.to_string()])?;
             certificate.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-            let key = rcgen::KeyPair::generate()?;
+            let key = key_pair::generate()?;
             fs::write(dir.join("tls.crt"), certificate.self_signed(&key)?.pem())?;
             fs::write(dir.join("tls.key"), key.serialize_pem())?;
             fs::write(dir.join("htpasswd"), HTPASSWD)?;

@@ -9,17 +9,18 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("http-client", &[]),
     ("api", &[]),
+    ("key-pair", &[]),
     ("raft", &["proto"]),
-    ("store", &["proto", "raft", "store-client"]),
+    ("store", &["key-pair", "proto", "raft", "store-client"]),
     ("store-client", &["http-client", "proto"]),
     ("store-ctl", &["proto", "store", "store-client"]),
     ("expressions", &["api"]),
     ("registry", &["api", "expressions", "store-client"]),
-    ("apiserver", &["http-client", "api", "expressions", "registry", "proto"]),
+    ("apiserver", &["key-pair", "http-client", "api", "expressions", "registry", "proto"]),
     ("client", &["api", "proto"]),
     ("scheduler", &["api", "client", "expressions"]),
     ("routes", &["api"]),
-    ("controllers", &["api", "client", "routes"]),
+    ("controllers", &["key-pair", "api", "client", "routes"]),
     ("operations", &["api", "client"]),
     ("multicluster", &["api", "client"]),
     ("history", &["api", "registry", "apiserver"]),
@@ -35,7 +36,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("runtime", &["http-client", "api", "client", "cri-client", "proto", "network"]),
     ("network", &["api", "client", "proto"]),
     ("dns", &["api", "client", "proto", "network"]),
-    ("ingress", &["http-client", "api", "client", "proto", "routes"]),
+    ("ingress", &["key-pair", "http-client", "api", "client", "proto", "routes"]),
 ];
 
 /// Tests of a package may use more than the package: what implements the traits it calls.
@@ -55,7 +56,8 @@ fn faults(package: &Package, ours: &[String]) -> Vec<String> {
     let Some(allowed) = row(MAY_DEPEND_ON, &package.name) else { return Vec::new() };
     let in_tests = row(TESTS_MAY_USE, &package.name).unwrap_or_default();
     let forbidden = |(name, section): &&(String, Section)| {
-        let tests = *section == Section::Dev && (name == "test-support" || in_tests.contains(&name.as_str()));
+        let tests = *section == Section::Dev
+            && (["test-support", "key-pair"].contains(&name.as_str()) || in_tests.contains(&name.as_str()));
         ours.contains(name) && !allowed.contains(&name.as_str()) && !tests
     };
     let edges = package.dependencies.iter().filter(forbidden);

@@ -24,8 +24,7 @@ struct Provider {
 
 impl Provider {
     async fn start() -> Self {
-        let rcgen::CertifiedKey { cert, signing_key } =
-            rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let rcgen::CertifiedKey { cert, signing_key } = key_pair::self_signed("localhost").unwrap();
         let key = rustls_pki_types::PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
         let tls = rustls::ServerConfig::builder_with_provider(Arc::new(
             rustls::crypto::aws_lc_rs::default_provider(),

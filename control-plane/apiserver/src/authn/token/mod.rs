@@ -13,10 +13,12 @@ use std::sync::{
 };
 
 use arc_swap::ArcSwap;
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{
     Algorithm, DecodingKey, EncodingKey, Header, Validation,
     jwk::{Jwk, JwkSet, PublicKeyUse, ThumbprintHash},
 };
+use key_pair::{JwtKey, Kind};
 use serde::{Deserialize, Serialize};
 
 /// A reference inside the claims.
@@ -93,7 +95,18 @@ pub enum KeyError {
     /// There must be a key to sign with.
     #[error("no service account key was given")]
     None,
-    /// The text is not a private key in PKCS #8 (RSA or ECDSA P-256).
+    /// The text is not a supported private key.
+    #[error(
+        "service account key {index} is not an ECDSA P-256, ECDSA P-384, RSA or Ed25519 private key in PEM"
+    )]
+    Unsupported {
+        /// Position in the list of keys.
+        index: usize,
+        /// The parser's error.
+        #[source]
+        source: key_pair::Error,
+    },
+    /// The public key cannot be derived.
     #[error("reading service account key {index}")]
     Unusable {
         /// Position in the list of keys.
@@ -236,18 +249,29 @@ impl Key {
         if keys_pem.is_empty() {
             return Err(KeyError::None);
         }
-        let keys = keys_pem.iter().enumerate();
-        keys.map(|(index, pem)| Self::read(pem).map_err(|source| KeyError::Unusable { index, source }))
-            .collect()
+        let read = |(index, pem): (usize, &String)| {
+            let key = JwtKey::from_pem(pem).map_err(|source| KeyError::Unsupported { index, source })?;
+            Self::new(&key).map_err(|source| KeyError::Unusable { index, source })
+        };
+        keys_pem.iter().enumerate().map(read).collect()
     }
 
-    fn read(pem: &str) -> Result<Self, jsonwebtoken::errors::Error> {
-        let bytes = pem.as_bytes();
-        let (algorithm, sign) = match EncodingKey::from_ec_pem(bytes) {
-            Ok(key) => (Algorithm::ES256, key),
-            Err(_) => (Algorithm::RS256, EncodingKey::from_rsa_pem(bytes)?),
+    fn new(key: &JwtKey) -> Result<Self, jsonwebtoken::errors::Error> {
+        let (algorithm, sign) = match key.kind {
+            Kind::P256 => (Algorithm::ES256, EncodingKey::from_ec_der(&key.private)),
+            Kind::P384 => (Algorithm::ES384, EncodingKey::from_ec_der(&key.private)),
+            Kind::Rsa => (Algorithm::RS256, EncodingKey::from_rsa_der(&key.private)),
+            Kind::Ed25519 => (Algorithm::EdDSA, EncodingKey::from_ed_der(&key.private)),
         };
-        let mut public = Jwk::from_encoding_key(&sign, algorithm)?;
+        let mut public = if key.kind == Kind::Ed25519 {
+            // RFC 8037. `from_encoding_key` panics for this kind.
+            let x = URL_SAFE_NO_PAD.encode(&key.public);
+            serde_json::from_value(
+                serde_json::json!({"kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "x": x}),
+            )?
+        } else {
+            Jwk::from_encoding_key(&sign, algorithm)?
+        };
         let id = public.thumbprint(ThumbprintHash::SHA256);
         public.common.key_id = Some(id.clone());
         public.common.public_key_use = Some(PublicKeyUse::Signature);
@@ -314,6 +338,16 @@ mod tests {
         let read = issuer.verify(&token, &[], at(9_000_000_000)).unwrap();
         assert!(legacy::is_legacy(&read) && read.kubernetes.secret.is_some_and(|secret| secret.name == "s"));
         assert!(matches!(issuer.verify(&token, &["vault".into()], at(1)), Err(Refusal::Audience(..))));
+    }
+
+    #[test]
+    fn every_usual_key_signs_tokens_that_its_published_key_verifies() {
+        for (algorithm, key) in crate::pki::tests::usual_keys() {
+            let issuer = issuer(&key);
+            let token = issuer.sign(&claims(1000, 2000)).unwrap();
+            assert_eq!(issuer.verify(&token, &[], at(1500)), Ok(claims(1000, 2000)), "{algorithm}");
+            assert_eq!(serde_json::to_value(issuer.jwks()).unwrap()["keys"][0]["alg"], algorithm);
+        }
     }
 
     #[test]
