@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use api::objects::Objects;
-use apiserver::pki::{blocks, is_endorsed};
+use apiserver::pki::endorsed;
 use client::{Monitor, Plugin, PluginError, grpc::Remote};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -67,8 +67,8 @@ impl multicluster::Server for Server {
         self.console_url.clone()
     }
 
-    fn is_endorsed(&self, announced: &str, trusted: &str, cross: &str) -> bool {
-        blocks(announced).next().is_some() && blocks(announced).all(|ca| is_endorsed(ca, trusted, cross))
+    fn endorsed(&self, announced: &str, trusted: &str, cross: &str) -> Option<String> {
+        endorsed(announced, trusted, cross)
     }
 }
 

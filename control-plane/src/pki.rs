@@ -140,8 +140,9 @@ impl Pki {
 
     /// The keys whose service account tokens are accepted, as PEM. The first one signs.
     pub(crate) fn service_account_keys(&self) -> Vec<String> {
-        let others = pki::blocks(&self.accepted_keys).filter(|key| !self.signing_key.contains(key.trim()));
-        std::iter::once(self.signing_key.as_str()).chain(others).map(str::to_owned).collect()
+        let signing = api::pem::key_blocks(&self.signing_key).next();
+        let others = api::pem::key_blocks(&self.accepted_keys).filter(|key| Some(key) != signing.as_ref());
+        std::iter::once(self.signing_key.clone()).chain(others).collect()
     }
 
     /// The CA's private key, as PEM: for who signs requests for certificates.
@@ -223,11 +224,11 @@ impl Pki {
 
 /// The first certificate of `leaf`, followed by those of `cross` that lead from it to earlier CAs.
 pub(crate) fn with_cross_certificates(leaf: &str, cross: &str) -> String {
-    let mut last = pki::blocks(leaf).next().unwrap_or(leaf);
-    let mut chain = last.to_owned();
-    for certificate in pki::blocks(cross).take(CROSS_CERTIFICATES_MAX) {
-        if pki::is_issued_by(last, certificate) {
-            chain.push_str(certificate);
+    let mut last = api::pem::certificate_blocks(leaf).next().unwrap_or_else(|| leaf.to_owned());
+    let mut chain = last.clone();
+    for certificate in api::pem::certificate_blocks(cross).take(CROSS_CERTIFICATES_MAX) {
+        if pki::is_issued_by(&last, &certificate) {
+            chain.push_str(&certificate);
             last = certificate;
         }
     }

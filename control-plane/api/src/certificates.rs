@@ -10,10 +10,11 @@ use x509_parser::{
     certificate::X509Certificate,
     certification_request::X509CertificationRequest,
     extensions::{GeneralName, ParsedExtension},
-    pem::{Pem, parse_x509_pem},
     prelude::FromDer,
     x509::X509Name,
 };
+
+use crate::pem;
 
 /// The last number in the identifier 2.5.4.N of the attribute "common name".
 pub const COMMON_NAME: u8 = 3;
@@ -115,9 +116,8 @@ impl Certificate {
 
     /// Reads the first certificate of a text in PEM.
     pub fn read_pem(pem: &[u8]) -> Result<Self, Invalid> {
-        let mut blocks = Pem::iter_from_buffer(pem).map_while(Result::ok);
-        let block = blocks.find(|block| block.label == "CERTIFICATE");
-        Self::read(&block.ok_or_else(|| Invalid("there is no certificate in PEM".to_owned()))?.contents)
+        let der = pem::certificates(pem).next();
+        Self::read(&der.ok_or_else(|| Invalid("there is no certificate in PEM".to_owned()))?)
     }
 }
 
@@ -125,12 +125,12 @@ impl SigningRequest {
     /// Reads a request from PEM. Whoever made it must have the private key.
     pub fn read(pem: &[u8]) -> Result<Self, Invalid> {
         let invalid = |why: &dyn std::fmt::Display| Invalid(why.to_string());
-        let block = parse_x509_pem(pem).ok().map(|(_, block)| block);
-        let block = block
-            .filter(|block| block.label == "CERTIFICATE REQUEST")
-            .ok_or_else(|| invalid(&"PEM block type must be CERTIFICATE REQUEST"))?;
-        let (_, request) =
-            X509CertificationRequest::from_der(&block.contents).map_err(|why| invalid(&why))?;
+        // External approvers read the same text, and must find the request that is signed here.
+        let blocks = pem::strict(pem, "CERTIFICATE REQUEST").unwrap_or_default();
+        let [der] = blocks.as_slice() else {
+            return Err(invalid(&"PEM block type must be CERTIFICATE REQUEST"));
+        };
+        let (_, request) = X509CertificationRequest::from_der(der).map_err(|why| invalid(&why))?;
         request.verify_signature().map_err(|why| invalid(&why))?;
         let info = &request.certification_request_info;
         let mut names = Vec::new();
@@ -146,19 +146,16 @@ impl SigningRequest {
 /// Whether a text holds certificates in PEM, and nothing else that looks like PEM.
 pub fn check_chain(pem: &[u8]) -> Result<(), Invalid> {
     let invalid = |why: &dyn std::fmt::Display| Invalid(why.to_string());
-    let mut is_empty = true;
-    for block in Pem::iter_from_buffer(pem) {
-        let block = block.map_err(|why| invalid(&why))?;
-        if block.label != "CERTIFICATE" {
-            return Err(invalid(&format!(
-                "only CERTIFICATE PEM blocks are allowed, found {:?}",
-                block.label
-            )));
+    let blocks = pem::strict(pem, "CERTIFICATE").map_err(|why| match why {
+        pem::Error::Label { label, .. } => {
+            Invalid(format!("only CERTIFICATE PEM blocks are allowed, found {label:?}"))
         }
-        block.parse_x509().map_err(|why| invalid(&why))?;
-        is_empty = false;
+        pem::Error::Malformed => invalid(&why),
+    })?;
+    for der in &blocks {
+        X509Certificate::from_der(der).map_err(|why| invalid(&why))?;
     }
-    if is_empty { Err(invalid(&"must contain at least one CERTIFICATE PEM block")) } else { Ok(()) }
+    if blocks.is_empty() { Err(invalid(&"must contain at least one CERTIFICATE PEM block")) } else { Ok(()) }
 }
 
 /// Kinds of names that nobody asks for here are left out, as upstream does.
@@ -232,10 +229,19 @@ mod tests {
         let key = key_pair::generate().unwrap();
         let certificate = CertificateParams::new(Vec::new()).unwrap().self_signed(&key).unwrap().pem();
         assert_eq!(check_chain(format!("{certificate}{certificate}").as_bytes()), Ok(()));
-        let (_, mut block) = parse_x509_pem(request().as_bytes()).unwrap();
-        let last = block.contents.len() - 1;
-        block.contents[last] ^= 1;
-        let (_, forged) = X509CertificationRequest::from_der(&block.contents).unwrap();
-        assert!(forged.verify_signature().is_err());
+        let mut der = pem::strict(request().as_bytes(), "CERTIFICATE REQUEST").unwrap().remove(0);
+        *der.last_mut().unwrap() ^= 1;
+        assert!(SigningRequest::read(pem::encode("CERTIFICATE REQUEST", &der).as_bytes()).is_err());
+    }
+
+    #[test]
+    fn a_request_that_only_some_parsers_find_is_refused() {
+        let (hidden, shown) = (request().replace('\n', "\r"), request());
+        assert!(SigningRequest::read(format!("comment\n{shown}").replace('\n', "\r\n").as_bytes()).is_ok());
+        for text in
+            [format!("\r{hidden}\n{shown}"), format!("{hidden}\n{}", shown.split_once('\n').unwrap().1)]
+        {
+            assert!(SigningRequest::read(text.as_bytes()).is_err(), "{text:?}");
+        }
     }
 }

@@ -21,6 +21,7 @@ pub mod objects;
 pub mod openapi;
 pub mod patch;
 pub mod pattern;
+pub mod pem;
 pub mod pointer;
 pub mod protobuf;
 pub mod quantity;

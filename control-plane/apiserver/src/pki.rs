@@ -2,11 +2,12 @@
 
 use std::{net::IpAddr, path::Path, time::Duration};
 
+use api::pem;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData as _, SanType, SerialNumber,
 };
-use x509_parser::{pem::parse_x509_pem, prelude::X509Certificate};
+use x509_parser::{parse_x509_certificate, prelude::X509Certificate};
 
 /// Lifetime of a CA: ten years, as kubeadm's.
 pub const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
@@ -41,6 +42,9 @@ pub enum Error {
     /// A certificate that cannot be read.
     #[error("the certificate cannot be read: {0}")]
     Read(String),
+    /// No certificate was found, or it cannot be parsed.
+    #[error("the certificate cannot be read: it is not X.509 in PEM")]
+    Malformed,
     /// A file of the CA.
     #[error("{action} {path}", path = path.display())]
     File {
@@ -98,11 +102,11 @@ impl Authority {
     pub fn from_pem(certificates: &str, key: &str) -> Result<Self, Error> {
         let pair = key_pair::from_pem(key).map_err(make("the CA from its key"))?;
         let public = pair.subject_public_key_info();
-        let is_own = |one: &&str| inspect(one, |one| one.public_key().raw == public.as_slice());
-        let certificate = blocks(certificates).find(is_own).unwrap_or(certificates);
-        let issuer =
-            Issuer::from_ca_cert_pem(certificate, pair).map_err(make("the CA from its certificate"))?;
-        Ok(Self { issuer, certificate: certificate.to_owned(), key: key.to_owned() })
+        let own = pem::certificates(certificates)
+            .find(|der| parse(der).is_some_and(|one| one.public_key().raw == public));
+        let der = own.or_else(|| pem::certificates(certificates).next()).ok_or(Error::Malformed)?;
+        let issuer = Issuer::from_ca_cert_der(&der, pair).map_err(make("the CA from its certificate"))?;
+        Ok(Self { issuer, certificate: pem::encode("CERTIFICATE", &der), key: key.to_owned() })
     }
 
     /// Reads a CA from two files.
@@ -241,11 +245,8 @@ pub fn signing_request(key: &str, user: &str, group: &str, addresses: &[IpAddr])
 
 /// Whether less than a third of a certificate's lifetime is left at `now`, or it is not valid at all.
 pub fn needs_renewal(certificate_pem: &str, now: jiff::Timestamp) -> Result<bool, Error> {
-    let (_, pem) = parse_x509_pem(certificate_pem.as_bytes()).map_err(|e| Error::Read(e.to_string()))?;
-    let certificate: X509Certificate<'_> = pem.parse_x509().map_err(|e| Error::Read(e.to_string()))?;
-    let validity = certificate.validity();
-    let (from, to) = (validity.not_before.timestamp(), validity.not_after.timestamp());
-    Ok(now.as_second() < from || to - now.as_second() < (to - from) / 3)
+    let Validity { from_s, until_s } = Validity::of(certificate_pem.as_bytes()).ok_or(Error::Malformed)?;
+    Ok(now.as_second() < from_s || until_s - now.as_second() < (until_s - from_s) / 3)
 }
 
 /// When a certificate is valid, in seconds since 1970.
@@ -263,8 +264,8 @@ impl Validity {
 
     /// Reads it from the first certificate of a PEM text. `None` if that is damaged.
     pub fn of(pem: &[u8]) -> Option<Self> {
-        let (_, block) = parse_x509_pem(pem).ok()?;
-        let certificate = block.parse_x509().ok()?;
+        let der = pem::certificates(pem).next()?;
+        let (_, certificate) = parse_x509_certificate(&der).ok()?;
         let validity = certificate.validity();
         Some(Self { from_s: validity.not_before.timestamp(), until_s: validity.not_after.timestamp() })
     }
@@ -284,41 +285,42 @@ impl Validity {
     }
 }
 
-/// The certificates or keys of a PEM text, each as PEM.
-pub fn blocks(pem: &str) -> impl Iterator<Item = &str> {
-    let starts: Vec<usize> = pem.match_indices("-----BEGIN ").map(|(start, _)| start).collect();
-    (0..starts.len()).map(move |at| &pem[starts[at]..starts.get(at + 1).copied().unwrap_or(pem.len())])
-}
-
 /// Whether one of the CAs in `authorities` has signed the first certificate of a PEM text. Dates are not checked.
 pub fn is_issued_by(certificate: &str, authorities: &str) -> bool {
-    blocks(authorities).any(|authority| {
-        inspect(authority, |authority| {
-            inspect(certificate, |certificate| {
-                certificate.verify_signature(Some(authority.public_key())).is_ok()
-            })
-        })
-    })
+    let Some(der) = pem::certificates(certificate).next() else { return false };
+    let Some(certificate) = parse(&der) else { return false };
+    pem::certificates(authorities).any(|ca| parse(&ca).is_some_and(|ca| has_signed(&ca, &certificate)))
 }
 
-/// Whether a CA is one of `trusted`, or one of those has cross-signed it with one of the certificates in `cross`.
-pub fn is_endorsed(authority: &str, trusted: &str, cross: &str) -> bool {
-    let signed = blocks(cross).filter(|one| inspect(one, |one| one.is_ca()) && is_issued_by(one, trusted));
-    blocks(trusted).chain(signed).any(|known| {
-        inspect(known, |known| {
-            inspect(authority, |authority| {
-                authority.public_key().raw == known.public_key().raw
-                    && authority.subject().as_raw() == known.subject().as_raw()
-            })
-        })
-    })
+/// The announced CAs as PEM, if there are any and all are endorsed. Trust the result, never `announced`: it holds exactly what was checked.
+///
+/// A CA is endorsed if it is one of `trusted`. Otherwise it needs the name and key of a trusted CA, or of a certificate in `cross` that a
+/// trusted CA has signed, and it must be signed by one of those.
+pub fn endorsed(announced: &str, trusted: &str, cross: &str) -> Option<String> {
+    let [announced, trusted, cross] =
+        [announced, trusted, cross].map(|text| pem::certificates(text).collect::<Vec<_>>());
+    let roots: Vec<_> = trusted.iter().filter_map(|der| parse(der)).collect();
+    let mut known: Vec<_> = cross.iter().filter_map(|der| parse(der)).collect();
+    known.retain(|one| one.is_ca() && roots.iter().any(|root| has_signed(root, one)));
+    known.extend(roots);
+    let is_known = |ca: X509Certificate<'_>| {
+        let is_same = |one: &X509Certificate<'_>| {
+            one.public_key().raw == ca.public_key().raw && one.subject().as_raw() == ca.subject().as_raw()
+        };
+        known.iter().any(is_same) && known.iter().any(|one| has_signed(one, &ca))
+    };
+    let are_endorsed = announced.iter().all(|der| trusted.contains(der) || parse(der).is_some_and(is_known));
+    (are_endorsed && !announced.is_empty())
+        .then(|| announced.iter().map(|der| pem::encode("CERTIFICATE", der)).collect())
 }
 
-/// Whether the first certificate of a PEM text can be read and passes `check`.
-fn inspect(pem: &str, check: impl FnOnce(&X509Certificate<'_>) -> bool) -> bool {
-    let Ok((_, block)) = parse_x509_pem(pem.as_bytes()) else { return false };
-    let Ok(certificate) = block.parse_x509() else { return false };
-    check(&certificate)
+/// Parses a certificate, and refuses trailing bytes.
+fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
+    parse_x509_certificate(der).ok().and_then(|(rest, certificate)| rest.is_empty().then_some(certificate))
+}
+
+fn has_signed(ca: &X509Certificate<'_>, certificate: &X509Certificate<'_>) -> bool {
+    certificate.verify_signature(Some(ca.public_key())).is_ok()
 }
 
 /// A kubeconfig that reaches `server` (an HTTPS URL) as the user of a client certificate.
@@ -336,20 +338,20 @@ pub fn kubeconfig(name: &str, server: &str, authority_pem: &str, client: &Issued
 #[cfg(test)]
 pub(crate) mod tests {
     use aws_lc_rs::{encoding::AsDer as _, signature};
-    use base64::{Engine as _, engine::general_purpose::STANDARD};
 
     use super::*;
 
+    fn is_endorsed(announced: &str, trusted: &str, cross: &str) -> bool {
+        endorsed(announced, trusted, cross).is_some()
+    }
+
     /// A key of each supported algorithm and encoding, with the name of its JWS algorithm.
     pub(crate) fn usual_keys() -> [(&'static str, String); 7] {
-        let block = |label: &str, der: &[u8]| {
-            format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", STANDARD.encode(der))
-        };
         let pkcs8 = |algorithm| KeyPair::generate_for(algorithm).unwrap().serialize_pem();
         // `openssl ecparam -genkey` writes a block of parameters before the key.
         let sec1 = |curve| {
             let der = signature::EcdsaKeyPair::generate(curve).unwrap().private_key().as_der().unwrap();
-            block("EC PARAMETERS", b"curve") + &block("EC PRIVATE KEY", der.as_ref())
+            pem::encode("EC PARAMETERS", b"curve") + &pem::encode("EC PRIVATE KEY", der.as_ref())
         };
         let rsa = pkcs8(&rcgen::PKCS_RSA_SHA256);
         [
@@ -357,7 +359,7 @@ pub(crate) mod tests {
             ("ES256", sec1(&signature::ECDSA_P256_SHA256_ASN1_SIGNING)),
             ("ES384", pkcs8(&rcgen::PKCS_ECDSA_P384_SHA384)),
             ("ES384", sec1(&signature::ECDSA_P384_SHA384_ASN1_SIGNING)),
-            ("RS256", block("RSA PRIVATE KEY", &key_pair::JwtKey::from_pem(&rsa).unwrap().private)),
+            ("RS256", pem::encode("RSA PRIVATE KEY", &key_pair::JwtKey::from_pem(&rsa).unwrap().private)),
             ("RS256", rsa),
             ("EdDSA", pkcs8(&rcgen::PKCS_ED25519)),
         ]
@@ -417,6 +419,22 @@ pub(crate) mod tests {
         assert_eq!(loaded.certificate(), new.certificate());
         let leaf = loaded.issue_client("ann", &[]).unwrap().certificate;
         assert!(is_issued_by(&leaf, &both) && !is_issued_by(&leaf, old.certificate()));
+    }
+
+    #[test]
+    fn an_announcement_cannot_hide_a_foreign_ca() {
+        let (ours, foreign) = (Authority::create("ours").unwrap(), Authority::create("foreign").unwrap());
+        let (ca, hidden) = (ours.certificate(), foreign.certificate().replace('\n', "\r"));
+        // A parser that ends lines only at a line feed finds our CA in the second block. rustls finds the foreign one.
+        let announced = format!("{ca}{hidden}\n{}", ca.split_once('\n').unwrap().1);
+        assert_eq!(endorsed(&announced, ca, ""), None);
+        assert_eq!(endorsed("", ca, ""), None);
+        // Text that rustls skips is not passed on: OpenSSL would trust this block.
+        let skipped = foreign.certificate().replace("CERTIFICATE", "TRUSTED CERTIFICATE");
+        assert_eq!(endorsed(&format!("{skipped}{ca}"), ca, "").as_deref(), Some(ca));
+        // Our name and public key, with extensions of the attacker's choice.
+        let copy = authority_params("ours").unwrap().signed_by(ours.issuer.key(), &foreign.issuer).unwrap();
+        assert_eq!(endorsed(&copy.pem(), ca, ""), None);
     }
 
     #[test]

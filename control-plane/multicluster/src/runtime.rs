@@ -42,8 +42,8 @@ pub trait Server: Send + Sync + 'static {
     /// Where people reach its console.
     fn console_url(&self) -> Option<String>;
 
-    /// Whether `announced` has CAs, and each is in `trusted` or was cross-signed by one of those in `cross`. All are PEM.
-    fn is_endorsed(&self, announced: &str, trusted: &str, cross: &str) -> bool;
+    /// The CAs of `announced`, encoded again, if each is in `trusted` or was cross-signed by one of those in `cross`. All are PEM.
+    fn endorsed(&self, announced: &str, trusted: &str, cross: &str) -> Option<String>;
 }
 
 /// Runs the parts whenever this cluster is a member of a set, until `shutdown`. Every server of a cluster calls it.

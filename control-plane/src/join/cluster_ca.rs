@@ -50,7 +50,7 @@ impl Announcement {
         options: &crate::agent::Options,
         reconnect: &(dyn Fn() -> Result<(), super::Error> + Sync),
     ) -> Result<(), super::Error> {
-        use apiserver::pki::{blocks, is_endorsed, is_issued_by};
+        use apiserver::pki::{endorsed, is_issued_by};
 
         use super::{
             Error, read,
@@ -60,13 +60,12 @@ impl Announcement {
 
         let current = read(&options.ca)?.unwrap_or_default();
         if self.trusted != current {
-            let mut announced = blocks(&self.trusted).peekable();
-            if announced.peek().is_none() || !announced.all(|ca| is_endorsed(ca, &current, &self.cross)) {
+            let Some(trusted) = endorsed(&self.trusted, &current, &self.cross) else {
                 return Err(Error::Refused(
                     "the announced CA is not signed by a CA that this node trusts".to_owned(),
                 ));
-            }
-            write_private(&options.ca, self.trusted.as_bytes())?;
+            };
+            write_private(&options.ca, trusted.as_bytes())?;
         }
         for usage in [Usage::Client, Usage::Serving] {
             if self.signer.is_empty() {

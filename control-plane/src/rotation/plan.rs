@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, fs::File, path::Path};
 
 use api::Status;
-use apiserver::pki::{self, Authority, blocks};
+use apiserver::pki::{self, Authority};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use registry::encryption::{KeyChange, with_keys_changed};
@@ -37,7 +37,7 @@ pub(super) fn phases(key: Key, dir: &Path) -> Result<Vec<Phase>, Status> {
             let suffix = format!("{:08x}", rand::random::<u32>());
             let old = Authority::from_pem(&trusted, &read("ca.key")?).map_err(internal)?;
             let (new, mut cross) = old.successor(&format!("kontiki-{suffix}")).map_err(internal)?;
-            cross.extend(blocks(&earlier).take(CROSS_CERTIFICATES_MAX - 1));
+            cross.extend(api::pem::certificate_blocks(&earlier).take(CROSS_CERTIFICATES_MAX - 1));
             let store = Authority::create(&format!("kontiki-store-{suffix}")).map_err(internal)?;
             let (both, store_both) =
                 (joined(&trusted, new.certificate()), joined(&store_trusted, store.certificate()));

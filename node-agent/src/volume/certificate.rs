@@ -17,7 +17,7 @@ use k8s_openapi::api::{
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, RsaKeySize};
 use serde_json::json;
 
-use super::{payload, trust_bundle};
+use super::payload;
 use crate::{events::Events, limits, shared::Shared, spec, sys::clock::after};
 
 /// The name of a volume, and the place of a source in it.
@@ -292,7 +292,7 @@ fn answer(request: Option<PodCertificateRequest>, key: &Key) -> Answer {
     }
     match (status.certificate_chain, status.begin_refresh_at) {
         (Some(chain), Some(refresh_at)) => {
-            Answer::Issued { chain: trust_bundle::certificates(&chain).collect(), refresh_at: refresh_at.0 }
+            Answer::Issued { chain: api::pem::certificate_blocks(&chain).collect(), refresh_at: refresh_at.0 }
         }
         _ => Answer::Pending,
     }

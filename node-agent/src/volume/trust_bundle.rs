@@ -2,14 +2,9 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use k8s_openapi::api::{certificates::v1::ClusterTrustBundle, core::v1::ClusterTrustBundleProjection};
-use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 
 use crate::budget::Budget;
-
-/// Characters of a line of PEM (RFC 7468).
-const LINE: usize = 64;
 
 /// Each certificate of the selected bundles once, in an order that does not depend on theirs. `bundles` are those with the source's name
 /// or signer. A signer without a label selector selects none.
@@ -29,7 +24,7 @@ pub(super) fn file(
     let mut anchors = BTreeSet::new();
     for bundle in bundles.iter().filter(|bundle| is_selected(bundle)) {
         budget.spend(bundle.spec.trust_bundle.len())?;
-        anchors.extend(certificates(&bundle.spec.trust_bundle));
+        anchors.extend(api::pem::certificate_blocks(&bundle.spec.trust_bundle));
     }
     if anchors.is_empty() && source.optional != Some(true) {
         return Err(match &source.name {
@@ -38,15 +33,6 @@ pub(super) fn file(
         });
     }
     Ok(anchors.into_iter().collect())
-}
-
-/// The certificates of a text, each as one block of PEM, without what stood between them.
-pub(super) fn certificates(pem: &str) -> impl Iterator<Item = String> {
-    CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok).map(|der| {
-        let text = STANDARD.encode(der);
-        let lines: Vec<_> = text.as_bytes().chunks(LINE).map(String::from_utf8_lossy).collect();
-        format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
-    })
 }
 
 #[cfg(test)]

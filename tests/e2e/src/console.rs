@@ -318,7 +318,7 @@ async fn provider(pki: &Pki, expires: jiff::Timestamp) -> anyhow::Result<String>
             )?;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
     let url = format!("https://{}", listener.local_addr()?);
-    let key = EncodingKey::from_ec_pem(apiserver::pki::signing_key()?.as_bytes())?;
+    let key = EncodingKey::from_ec_der(key_pair::generate()?.serialized_der());
     let claims = json!({"iss": url, "aud": "console", "sub": "ann", "exp": expires.as_second()});
     let token = json!({"id_token": jsonwebtoken::encode(&Header::new(Algorithm::ES256), &claims, &key)?});
     // One document is both the discovery and the keys.

@@ -26,7 +26,7 @@ use k8s_openapi::{
         certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition},
     },
 };
-use x509_parser::pem::parse_x509_pem;
+use x509_parser::parse_x509_certificate;
 
 use self::rules::Step;
 pub(crate) use self::sign::Authority;
@@ -250,6 +250,6 @@ fn with_condition(
 /// When the certificate that was issued ends.
 fn expires(object: &CertificateSigningRequest) -> Option<Timestamp> {
     let certificate = object.status.as_ref()?.certificate.as_ref()?;
-    let (_, block) = parse_x509_pem(&certificate.0).ok()?;
-    Timestamp::from_second(block.parse_x509().ok()?.validity().not_after.timestamp()).ok()
+    let der = api::pem::certificates(&certificate.0).next()?;
+    Timestamp::from_second(parse_x509_certificate(&der).ok()?.1.validity().not_after.timestamp()).ok()
 }

@@ -8,10 +8,9 @@
 use std::{net::IpAddr, time::Duration};
 
 use api::certificates::{COMMON_NAME, Name, ORGANIZATION, SigningRequest, Subject};
-use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
 use rcgen::{KeyPair, PublicKeyData, SigningKey};
-use x509_parser::{certificate::X509Certificate, extensions::ParsedExtension, pem::Pem, prelude::FromDer};
+use x509_parser::{certificate::X509Certificate, extensions::ParsedExtension, prelude::FromDer};
 use yasna::{DERWriter, Tag, models::ObjectIdentifier, tags};
 
 /// Certificates begin to be valid this long before they are made, for clocks that are behind. As upstream.
@@ -20,8 +19,6 @@ const BACKDATE: Duration = Duration::from_secs(300);
 const SHORT: Duration = Duration::from_secs(8 * 3600);
 /// Start of the year from which on certificates write years with four digits, in seconds.
 const YEAR_2050: i64 = 2_524_608_000;
-/// Characters in a line of PEM.
-const PEM_LINE: usize = 64;
 
 /// Names of usages and their bits in the extension "key usage".
 const KEY_USAGES: [(&str, u16); 10] = [
@@ -98,8 +95,8 @@ impl Authority {
     pub(crate) fn read(certificates: &str, key: &str) -> Result<Self, Error> {
         let key = key_pair::from_pem(key).map_err(Error::Key)?;
         let public = key.subject_public_key_info();
-        for block in Pem::iter_from_buffer(certificates.as_bytes()).flatten() {
-            let Ok((_, certificate)) = X509Certificate::from_der(&block.contents) else { continue };
+        for der in api::pem::certificates(certificates) {
+            let Ok((_, certificate)) = X509Certificate::from_der(&der) else { continue };
             if certificate.public_key().raw != public {
                 continue;
             }
@@ -144,7 +141,7 @@ impl Authority {
                 writer.next().write_bitvec_bytes(&signature, signature.len() * 8);
             });
         });
-        Ok(pem(&certificate))
+        Ok(api::pem::encode("CERTIFICATE", &certificate))
     }
 
     /// `TBSCertificate` of RFC 5280, section 4.1.
@@ -332,21 +329,9 @@ fn serial() -> [u8; 16] {
     bytes
 }
 
-fn pem(der: &[u8]) -> String {
-    let text = STANDARD.encode(der);
-    let mut out = String::from("-----BEGIN CERTIFICATE-----\n");
-    for line in text.as_bytes().chunks(PEM_LINE) {
-        out.extend(line.iter().map(|byte| char::from(*byte)));
-        out.push('\n');
-    }
-    out.push_str("-----END CERTIFICATE-----\n");
-    out
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa};
-    use x509_parser::pem::parse_x509_pem;
 
     use super::*;
 
@@ -384,10 +369,10 @@ pub(crate) mod tests {
         let now = Timestamp::from_second(2_000_000_000).unwrap();
         let usages = words(&["digital signature", "key encipherment", "client auth", "decipher only"]);
         let signed = authority.sign(&request, &usages, Duration::from_secs(3600), now).unwrap();
-        let (_, block) = parse_x509_pem(signed.as_bytes()).unwrap();
-        let signed = block.parse_x509().unwrap();
-        let (_, block) = parse_x509_pem(certificate.as_bytes()).unwrap();
-        let issuer = block.parse_x509().unwrap();
+        let der = api::pem::certificates(&signed).next().unwrap();
+        let signed = X509Certificate::from_der(&der).unwrap().1;
+        let der = api::pem::certificates(&certificate).next().unwrap();
+        let issuer = X509Certificate::from_der(&der).unwrap().1;
         signed.verify_signature(Some(issuer.public_key())).unwrap();
         assert_eq!(signed.issuer(), issuer.subject());
         assert_eq!(signed.subject().to_string(), "C=DE, O=dev, O=jörg's, CN=ann");
@@ -412,8 +397,8 @@ pub(crate) mod tests {
         let almost = authority.not_after.saturating_sub(Duration::from_secs(60)).unwrap();
         let year = Duration::from_secs(365 * 86_400);
         let signed = authority.sign(&request, &words(&["client auth"]), year, almost).unwrap();
-        let (_, block) = parse_x509_pem(signed.as_bytes()).unwrap();
-        let validity = block.parse_x509().unwrap().validity().clone();
+        let der = api::pem::certificates(&signed).next().unwrap();
+        let validity = X509Certificate::from_der(&der).unwrap().1.validity().clone();
         assert_eq!(validity.not_after.timestamp(), authority.not_after.as_second());
         assert!(authority.sign(&request, &[], year, authority.not_after).is_err());
     }

@@ -66,8 +66,8 @@ impl Controller {
         if let Some(data) = self.cluster_ca.list().first().and_then(|map| map.data.as_ref()) {
             let text = |key: &str| data.get(key).map_or("", String::as_str);
             // Whoever can write that ConfigMap must not gain the members by it.
-            if self.server.is_endorsed(text("ca.crt"), &access.ca, text("cross.crt")) {
-                text("ca.crt").clone_into(&mut access.ca);
+            if let Some(ca) = self.server.endorsed(text("ca.crt"), &access.ca, text("cross.crt")) {
+                access.ca = ca;
             }
         }
         Ok(access)

@@ -77,7 +77,12 @@ impl Provider {
         let mut claims = json!({"iss": self.url, "aud": "kontiki", "sub": "42", "exp": now + 600, "email": "ann@example.com", "jti": "7"});
         claims.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         let header = Header { kid: Some(id), ..Header::new(Algorithm::ES256) };
-        jsonwebtoken::encode(&header, &claims, &EncodingKey::from_ec_pem(pem.as_bytes()).unwrap()).unwrap()
+        jsonwebtoken::encode(
+            &header,
+            &claims,
+            &EncodingKey::from_ec_der(key_pair::from_pem(&pem).unwrap().serialized_der()),
+        )
+        .unwrap()
     }
 
     fn trusted(&self, more: Value) -> Issuers {
@@ -91,7 +96,7 @@ impl Provider {
 }
 
 fn public((id, pem): &(String, String)) -> Value {
-    let key = EncodingKey::from_ec_pem(pem.as_bytes()).unwrap();
+    let key = EncodingKey::from_ec_der(key_pair::from_pem(pem).unwrap().serialized_der());
     let mut jwk = serde_json::to_value(Jwk::from_encoding_key(&key, Algorithm::ES256).unwrap()).unwrap();
     jwk["kid"] = id.clone().into();
     jwk

@@ -2,7 +2,7 @@
 
 use aws_lc_rs::signature::{ECDSA_P521_SHA512_ASN1, UnparsedPublicKey};
 use x509_parser::{
-    certification_request::X509CertificationRequest, extensions::GeneralName, pem::Pem, prelude::FromDer,
+    certification_request::X509CertificationRequest, extensions::GeneralName, prelude::FromDer,
     public_key::PublicKey, x509::SubjectPublicKeyInfo,
 };
 
@@ -25,12 +25,9 @@ pub(super) struct Certificate {
 
 /// All certificates of a text in PEM, which may have no other blocks, and no headers in them.
 pub(super) fn certificates(pem: &str) -> Result<Vec<Certificate>, String> {
-    let read = |(at, block): (usize, Result<Pem, _>)| {
-        let block = block.map_err(|_| format!("entry {at} has PEM block headers or is not valid PEM"))?;
-        if block.label != "CERTIFICATE" {
-            return Err(format!("entry {at} has bad block type: {}", block.label));
-        }
-        let parsed = block.parse_x509().map_err(|_| format!("entry {at} does not parse as X.509"))?;
+    let read = |(at, der): (usize, &Vec<u8>)| {
+        let (_, parsed) = x509_parser::parse_x509_certificate(der)
+            .map_err(|_| format!("entry {at} does not parse as X.509"))?;
         let names = parsed.subject_alternative_name().ok().flatten();
         let dns_names =
             names.iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {
@@ -38,7 +35,7 @@ pub(super) fn certificates(pem: &str) -> Result<Vec<Certificate>, String> {
                 _ => None,
             });
         let certificate = Certificate {
-            der: block.contents.clone(),
+            der: der.clone(),
             is_ca: parsed.is_ca(),
             public_key: parsed.public_key().raw.to_vec(),
             not_before: parsed.validity().not_before.timestamp(),
@@ -47,13 +44,8 @@ pub(super) fn certificates(pem: &str) -> Result<Vec<Certificate>, String> {
         };
         Ok(certificate)
     };
-    let all = Pem::iter_from_buffer(pem.as_bytes()).enumerate().map(read).collect::<Result<Vec<_>, _>>()?;
-    // Parsers differ in where a block may begin and end. Nodes must find exactly the certificates that were checked here.
-    let markers = ["-----BEGIN ", "-----BEGIN CERTIFICATE-----", "\n-----END CERTIFICATE-----"];
-    if markers.iter().any(|marker| pem.matches(marker).count() != all.len()) {
-        return Err("has a block that is not valid PEM".to_owned());
-    }
-    Ok(all)
+    let blocks = api::pem::strict(pem.as_bytes(), "CERTIFICATE").map_err(|why| why.to_string())?;
+    blocks.iter().enumerate().map(read).collect()
 }
 
 /// The public key of a PKCS #10 request in DER, if it is of a type that pods may have and the request is signed with it.
