@@ -86,6 +86,11 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         stop.clone(),
     );
     let registry = registry.await.map_err(Error::Registry)?;
+    if on_disk.is_some() {
+        Box::pin(backup::volumes::protect(&plan.options.data_dir, &registry))
+            .await
+            .map_err(Error::Registry)?;
+    }
     let tidied = registry.clone();
     let tidying = stop.clone().run_until_cancelled_owned(async move { tidied.tidy_past().await });
     tasks.spawn("the upkeep of history", tidying.map(|_| Ok(())).boxed());

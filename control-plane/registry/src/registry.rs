@@ -336,6 +336,17 @@ impl Registry {
         Ok(false)
     }
 
+    /// Calls `edit` with every object of a resource in the core group, and stores those that it changes.
+    ///
+    /// This is a step of a restore, for use before the API is served. It skips validation and admission, whose webhooks cannot be reached yet.
+    pub fn edit_restored<'a>(
+        &'a self,
+        plural: &'a str,
+        edit: &'a mut (dyn FnMut(&mut Value) + Send),
+    ) -> futures::future::BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async move { self.core.storage.edit(&crate::catalog::prefix("", plural), edit).await })
+    }
+
     /// What encrypts the stored values.
     pub fn encryption(&self) -> &Encryption {
         self.core.storage.encrypted.encryption()

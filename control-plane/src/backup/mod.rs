@@ -30,6 +30,7 @@ mod socket;
 #[cfg(test)]
 #[cfg(feature = "rocksdb")]
 mod tests;
+pub(crate) mod volumes;
 
 use std::{
     fs, io,

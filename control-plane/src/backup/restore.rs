@@ -257,6 +257,7 @@ fn make_store(snapshot: &Path, dir: &Path, member: Member, token: &str, from: &s
         bump: bump(header.revision, header.made_unix_ms, now_unix_ms()),
         mark_compacted: true,
     })?;
+    write_private(&dir.join(super::volumes::MARKER), b"")?;
     write_private(&dir.join(MARKER), from.as_bytes())?;
     sync(dir)?;
     Ok(header)

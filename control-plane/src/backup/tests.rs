@@ -1,6 +1,11 @@
 //! A server is backed up and restored, in one process.
 
-use k8s_openapi::api::{coordination::v1::Lease, core::v1::Secret};
+use k8s_openapi::api::{
+    admissionregistration::v1::ValidatingWebhookConfiguration,
+    coordination::v1::Lease,
+    core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Secret},
+};
+use serde_json::{from_value, json};
 
 use super::{
     restore::{Archive, Member, Pending},
@@ -93,4 +98,45 @@ async fn a_backup_brings_back_secrets_and_keys_and_overwrites_nothing() {
     }
     assert!(Path::new(&made.location).exists(), "backups of an empty store replace those with data");
     emptied.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_cancels_pending_erasures_even_if_a_webhook_is_down() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (old_dir, new_dir) = (scratch.path().join("old"), scratch.path().join("new"));
+    let old = start(&old_dir, "old").await.unwrap();
+    let (client, size, modes) = (old.client(), json!({"storage": "1Gi"}), ["ReadWriteOnce"]);
+    let cases = [("bound", "Delete"), ("released", "Retain"), ("ending", "Retain"), ("deleted", "Retain")];
+    for (name, _) in cases {
+        let claim = json!({"metadata": {"namespace": "default", "name": name, "finalizers": ["a.io/b"]},
+            "spec": {"accessModes": modes, "resources": {"requests": size}}});
+        let claim: PersistentVolumeClaim = client.create(&from_value(claim).unwrap()).await.unwrap();
+        let uid = if name == "released" { "gone" } else { client::refs::uid(&claim) };
+        let volume = json!({"metadata": {"name": name, "finalizers": ["a.io/b"]},
+            "spec": {"accessModes": modes, "capacity": size, "hostPath": {"path": "/tmp/v"},
+                "persistentVolumeReclaimPolicy": "Delete", "claimRef": {"namespace": "default", "name": name, "uid": uid}}});
+        client.create::<PersistentVolume>(&from_value(volume).unwrap()).await.unwrap();
+    }
+    let deletion = client::typed::Deletion::default();
+    client.delete::<PersistentVolumeClaim>("default", "ending", &deletion).await.unwrap();
+    client.delete::<PersistentVolume>("", "deleted", &deletion).await.unwrap();
+    let node =
+        json!({"metadata": {"name": "n", "annotations": {"removed-volume.kontiki.io/v": "", "other": ""}}});
+    client.create::<Node>(&from_value(node).unwrap()).await.unwrap();
+    let webhook = json!({"metadata": {"name": "down"}, "webhooks": [{"name": "down.a.io", "sideEffects": "None",
+        "admissionReviewVersions": ["v1"], "clientConfig": {"url": "https://127.0.0.1:1"},
+        "rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["nodes", "persistentvolumes"]}]}]});
+    client.create::<ValidatingWebhookConfiguration>(&from_value(webhook).unwrap()).await.unwrap();
+    let (made, key) = (now(&old_dir).await.unwrap(), Key::of_cluster(&old_dir.join("pki")).unwrap());
+    old.stop().await.unwrap();
+
+    restore(&made.location, &key, &new_dir).await.unwrap().finish().unwrap();
+    let new = start(&new_dir, "new").await.unwrap();
+    for (name, policy) in cases {
+        let spec = new.client().get::<PersistentVolume>("", name).await.unwrap().spec.unwrap();
+        assert_eq!(spec.persistent_volume_reclaim_policy.unwrap(), policy, "{name}");
+    }
+    let annotations = new.client().get::<Node>("", "n").await.unwrap().metadata.annotations.unwrap();
+    assert_eq!(annotations.keys().collect::<Vec<_>>(), ["other"]);
+    new.stop().await.unwrap();
 }

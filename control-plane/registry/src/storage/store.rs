@@ -8,7 +8,8 @@ use std::{
 use api::Status;
 use bytes::Bytes;
 use futures::future::poll_immediate;
-use store_client::{Error, KeyRange, KeyValue, Kv, Range, Revision};
+use serde_json::Value;
+use store_client::{Error, KeyRange, KeyValue, Kv, Op, Range, Revision, Txn};
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -207,6 +208,29 @@ impl Storage {
         let keys = KeyRange::prefix(Bytes::copy_from_slice(prefix.as_bytes()));
         let read = Range { limit: 1, keys_only: true, ..Range::new(keys) };
         Ok(!self.request(self.kv.range(read)).await?.kvs.is_empty())
+    }
+
+    /// Edits the objects below a prefix in place, while there is no other writer. Like the caches, it skips undecodable objects.
+    pub(crate) async fn edit(
+        &self,
+        prefix: &str,
+        edit: &mut (dyn FnMut(&mut Value) + Send),
+    ) -> Result<(), Status> {
+        let mut changed = Vec::new();
+        let each = |kv: &KeyValue| {
+            let json = super::codec::wire(&kv.value, kv.mod_revision.0).unwrap_or_default();
+            let Ok(old) = serde_json::from_slice::<Value>(&json) else { return true };
+            let mut new = old.clone();
+            edit(&mut new);
+            changed.extend((new != old).then(|| (kv.key.clone(), new)));
+            true
+        };
+        self.scan(prefix, "", Revision(0), each).await.map_err(|why| error::status(&why))?;
+        for (key, object) in changed {
+            let success = vec![Op::put(key, super::codec::encode(&object)?)];
+            self.request(self.kv.txn(Txn { compare: Vec::new(), success, failure: Vec::new() })).await?;
+        }
+        self.catch_up().await
     }
 
     /// The store's key of an object.

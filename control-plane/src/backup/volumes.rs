@@ -1,0 +1,74 @@
+//! Keeps a restored cluster from erasing volumes.
+//!
+//! A volume that was about to be erased in the restored data may have been put back into use since, and no backup has its content.
+//! So, before a restored server serves its first request, such volumes get the reclaim policy `Retain`, and Nodes lose their orders to
+//! erase. A new grace period would not be enough: `DiskPressure` ends it, and it can expire while the operator is still recovering.
+
+use std::{collections::BTreeSet, fs, path::Path, time::Duration};
+
+use api::{Status, meta};
+use client::local_volumes::REMOVED;
+use registry::Registry;
+use serde_json::Value;
+use tracing::warn;
+
+/// A file in a restored store, until [`protect`] has succeeded.
+pub(super) const MARKER: &str = "unchecked-volumes";
+/// How often a failure is retried, a second apart. The store's only member must first elect itself.
+const RETRIES: usize = 30;
+
+/// Cancels pending erasures at the first start after a restore. The server must not serve if this fails.
+pub async fn protect(data_dir: &Path, registry: &Registry) -> Result<(), Status> {
+    let marker = data_dir.join("store").join(MARKER);
+    if !marker.try_exists().map_err(Status::internal)? {
+        return Ok(());
+    }
+    let mut retries = 0..RETRIES;
+    while let Err(why) = cancel_erasures(registry).await {
+        retries.next().ok_or(why)?;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    fs::remove_file(marker).map_err(Status::internal)
+}
+
+async fn cancel_erasures(registry: &Registry) -> Result<(), Status> {
+    let (mut ending, mut claims) = (BTreeSet::new(), BTreeSet::new());
+    let mut note_namespace = |namespace: &mut Value| {
+        if meta::is_terminating(namespace) {
+            ending.insert(meta::name(namespace).to_owned());
+        }
+    };
+    registry.edit_restored("namespaces", &mut note_namespace).await?;
+    let mut note_claim = |claim: &mut Value| {
+        if !meta::is_terminating(claim) && !ending.contains(meta::namespace(claim)) {
+            claims.insert(meta::uid(claim).to_owned());
+        }
+    };
+    registry.edit_restored("persistentvolumeclaims", &mut note_claim).await?;
+    registry.edit_restored("persistentvolumes", &mut |volume| retain(volume, &claims)).await?;
+    registry.edit_restored("nodes", &mut cancel_orders).await
+}
+
+/// `claims` has the UIDs of the claims that are not being deleted.
+fn retain(volume: &mut Value, claims: &BTreeSet<String>) {
+    let is_ending = meta::is_terminating(volume)
+        || matches!(volume["status"]["phase"].as_str(), Some("Released" | "Failed"))
+        || volume["spec"]["claimRef"]["uid"].as_str().is_some_and(|uid| !claims.contains(uid));
+    if is_ending && volume["spec"]["persistentVolumeReclaimPolicy"] != "Retain" {
+        volume["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into();
+        warn!(
+            volume = meta::name(volume),
+            "a restored volume was due to be erased; its reclaim policy is now Retain"
+        );
+    }
+}
+
+fn cancel_orders(node: &mut Value) {
+    let name = meta::name(node).to_owned();
+    let Some(Value::Object(annotations)) = node.pointer_mut("/metadata/annotations") else { return };
+    annotations.retain(|key, _| {
+        let Some(volume) = key.strip_prefix(REMOVED) else { return true };
+        warn!(node = name, volume, "cancelled a restored order to erase a volume; its directory may remain");
+        false
+    });
+}
