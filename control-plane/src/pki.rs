@@ -97,6 +97,7 @@ impl Pki {
         // The certificate comes last: its presence says that the rest is complete.
         write_private(&signing, made.signing_key.as_bytes())?;
         write_private(&Self::encryption_path(dir), registry::encryption::new_configuration().as_bytes())?;
+        write_private(&dir.join("backup.key"), format!("{}\n", crate::backup::Key::generate()).as_bytes())?;
         made.store.save(&Self::store_ca_path(dir), &dir.join("store-ca.key"))?;
         made.authority.save(&certificate, &key)?;
         Ok(made)

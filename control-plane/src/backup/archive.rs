@@ -1,37 +1,41 @@
 //! The layout and the encryption of an archive.
 //!
-//! | offset | bytes | what |
-//! |---|---|---|
-//! | 0 | 8 | `KNTKBAK1`; the digit is the version of this layout |
-//! | 8 | 8 | the id of the backup key: the beginning of HMAC-SHA-256(backup key, `id`) |
-//! | 16 | 32 | a random salt |
-//! | 48 | | chunks: 4 bytes of length (big-endian), then that many bytes of ciphertext and tag |
+//! An archive is an [age](https://age-encryption.org/v1) file, encrypted to the backup key. Its plaintext is:
 //!
-//! Chunks are sealed with AES-256-GCM under HMAC-SHA-256(backup key, the 48 bytes of the header), so each archive has a key of its own. The
-//! nonce is the number of the chunk, from 0, as 12 big-endian bytes: a chunk that is moved, repeated or left out does not open. The first
-//! chunk is the [`Manifest`] as JSON, and the following ones are the snapshot of the store. The last chunk, and no other, is empty:
-//! an archive without it was cut off.
+//! | part | what |
+//! |---|---|
+//! | line 1 | `kontiki-backup/v1`, a space, and HMAC-SHA-256(the text of the backup key, `proof`) in hexadecimal |
+//! | line 2 | the [`Manifest`] as JSON |
+//! | the rest | the snapshot of the store |
+//!
+//! age detects changes, reordering and truncation, but does not authenticate the sender: the public key is enough to write a valid file,
+//! and a forged backup would give root on the machine that restores it. The first line prevents that. Computing it or reading it from
+//! another archive takes the private key, and age binds it to the rest of its file.
 
 use std::{
     collections::BTreeMap,
-    io::{self, Read},
+    io::{self, BufRead as _, BufReader, Read, Write},
+    iter,
     path::PathBuf,
 };
 
-use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use age::{DecryptError, Decryptor, Encryptor, stream::StreamWriter};
+use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::{Buf as _, Bytes};
 use client::error::chain;
 use serde::{Deserialize, Serialize};
 use store::backup::{Header, image::Decoder};
 
-use super::{Error, Key, Source, hex};
+use super::{Error, Key, Source};
 
-const MAGIC: &[u8; 8] = b"KNTKBAK1";
-const HEADER_BYTES: usize = 48;
-const TAG_BYTES: usize = 16;
-/// Largest content of a chunk. It bounds the manifest; the pieces of a snapshot are much smaller.
-const CHUNK_BYTES_MAX: usize = 32 << 20;
+const VERSION: &str = "kontiki-backup/v1";
+/// Bounds the header of age, which is parsed before anything is authenticated. Ours has a few hundred bytes.
+const HEADER_BYTES_MAX: u64 = 4096;
+/// Bounds the manifest: twice the configuration files that it may hold.
+const LINE_BYTES_MAX: u64 = 32 << 20;
+/// The size of the chunks of age.
+const CHUNK_BYTES: u64 = 64 << 10;
 
 /// Everything in an archive but the snapshot. The content of files is in base64.
 #[derive(Serialize, Deserialize)]
@@ -73,102 +77,72 @@ pub struct Verified {
     pub snapshot: Header,
 }
 
-/// Seals or opens the chunks of one archive, in their order.
-pub(super) struct Cipher {
-    key: LessSafeKey,
-    chunks: u64,
+/// Begins an archive. The caller appends the snapshot, and must finish the writer.
+pub(super) fn begin<W: Write>(output: W, key: &Key, manifest: &[u8]) -> io::Result<StreamWriter<W>> {
+    let mut writer = encrypt(output, key)?;
+    writeln!(writer, "{VERSION} {}", key.proof())?;
+    writer.write_all(manifest)?;
+    writeln!(writer)?;
+    Ok(writer)
 }
 
-impl Cipher {
-    /// Begins an archive, and returns its header.
-    pub(super) fn begin(key: &Key) -> Result<(Self, Vec<u8>), Error> {
-        let mut salt = [0; 32];
-        aws_lc_rs::rand::fill(&mut salt).map_err(|_| Error::Refused("no random numbers".to_owned()))?;
-        let header = [&MAGIC[..], &key.id()[..], &salt[..]].concat();
-        Ok((Self::new(key, &header), header))
-    }
-
-    fn new(key: &Key, header: &[u8]) -> Self {
-        let key = UnboundKey::new(&AES_256_GCM, &key.for_archive(header)).expect("the key has 32 bytes");
-        Self { key: LessSafeKey::new(key), chunks: 0 }
-    }
-
-    /// The next chunk, with its length. Empty content ends the archive.
-    pub(super) fn seal(&mut self, content: &[u8]) -> Result<Vec<u8>, Error> {
-        let too_large = || Error::Refused(format!("{} bytes are too many for one chunk", content.len()));
-        if content.len() > CHUNK_BYTES_MAX {
-            return Err(too_large());
-        }
-        let (mut sealed, nonce) = (content.to_vec(), self.next_nonce());
-        self.key.seal_in_place_append_tag(nonce, Aad::empty(), &mut sealed).map_err(|_| too_large())?;
-        Ok([&(sealed.len() as u32).to_be_bytes()[..], &sealed[..]].concat())
-    }
-
-    fn next_nonce(&mut self) -> Nonce {
-        let mut nonce = [0; NONCE_LEN];
-        nonce[4..].copy_from_slice(&self.chunks.to_be_bytes());
-        self.chunks += 1;
-        Nonce::assume_unique_for_key(nonce)
-    }
+fn encrypt<W: Write>(output: W, key: &Key) -> io::Result<StreamWriter<W>> {
+    let recipient: &dyn age::Recipient = &key.0.to_public();
+    Encryptor::with_recipients(iter::once(recipient)).map_err(io::Error::other)?.wrap_output(output)
 }
 
 /// Reads an archive. Nothing is handed out that has not been authenticated.
-pub(super) struct Reader {
-    input: Box<dyn Read>,
-    cipher: Cipher,
-    has_ended: bool,
-}
+pub(super) struct Reader(BufReader<Box<dyn Read>>);
 
 impl Reader {
     /// Reads the header and the manifest.
     pub(super) fn open(input: Box<dyn Read>, key: &Key) -> Result<(Self, Manifest), Error> {
         let mut reader = Self::after_header(input, key)?;
-        let manifest = serde_json::from_slice(&reader.chunk()?.unwrap_or_default());
+        let manifest = serde_json::from_slice(&reader.line()?);
         let manifest = manifest.map_err(|why| Error::Refused(format!("cannot read the manifest: {why}")))?;
         Ok((reader, manifest))
     }
 
     fn after_header(mut input: Box<dyn Read>, key: &Key) -> Result<Self, Error> {
-        let mut header = [0; HEADER_BYTES];
-        input.read_exact(&mut header).map_err(unreadable)?;
-        if !header.starts_with(MAGIC) {
+        let mut head = Vec::new();
+        input.by_ref().take(HEADER_BYTES_MAX).read_to_end(&mut head).map_err(unreadable)?;
+        if head.starts_with(b"KNTKBAK1") {
+            return Err(Error::OldFormat);
+        }
+        // A shorter file is reported as cut off.
+        if !iter::zip(&head, b"age-encryption.org/").all(|(found, expected)| found == expected) {
             let why =
                 "this is no backup of a server; for a snapshot of the store, see `kontiki snapshot restore`";
             return Err(Error::Refused(why.to_owned()));
         }
-        if header[8..16] != key.id() {
-            let (needed, given) = (hex(&header[8..12]), hex(&key.id()[..4]));
-            return Err(Error::Refused(format!(
-                "the backup was made with another key (id {needed}) than this one (id {given})"
-            )));
-        }
-        Ok(Self { input, cipher: Cipher::new(key, &header), has_ended: false })
+        let identity: &dyn age::Identity = &key.0;
+        // age sets no bound, so the header must first parse from `head` alone.
+        let bounded = Decryptor::new_buffered(head.as_slice()).map(drop);
+        let plaintext = bounded
+            .and_then(|()| Decryptor::new_buffered(BufReader::new(Read::chain(io::Cursor::new(head), input))))
+            .and_then(|decryptor| decryptor.decrypt(iter::once(identity)))
+            .map_err(|why| match why {
+                DecryptError::NoMatchingKeys => Error::WrongKey { given: key.id() },
+                DecryptError::Io(why) => unreadable(why),
+                _ => damaged("its header was changed"),
+            })?;
+        let mut reader = Self(BufReader::new(Box::new(plaintext)));
+        let expected = format!("{VERSION} {}\n", key.proof());
+        verify_slices_are_equal(&reader.line()?, expected.as_bytes()).map_err(|_| Error::NotAuthentic)?;
+        Ok(reader)
     }
 
-    /// The content of the next chunk; `None` at the end of an archive that is whole.
+    fn line(&mut self) -> Result<Vec<u8>, Error> {
+        let mut line = Vec::new();
+        self.0.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(unreadable)?;
+        Ok(line)
+    }
+
+    /// The next piece of the snapshot; `None` at the end of an archive that is whole.
     pub(super) fn chunk(&mut self) -> Result<Option<Bytes>, Error> {
-        if self.has_ended {
-            return Ok(None);
-        }
-        let (mut length, number) = ([0; 4], self.cipher.chunks);
-        self.input.read_exact(&mut length).map_err(unreadable)?;
-        let length = u32::from_be_bytes(length) as usize;
-        if length > CHUNK_BYTES_MAX + TAG_BYTES {
-            return Err(damaged(format!("chunk {number} claims {length} bytes")));
-        }
-        let (mut chunk, nonce) = (vec![0; length], self.cipher.next_nonce());
-        self.input.read_exact(&mut chunk).map_err(unreadable)?;
-        let opened =
-            self.cipher.key.open_in_place(nonce, Aad::empty(), &mut chunk).map(|content| content.len());
-        chunk.truncate(opened.map_err(|_| damaged(format!("chunk {number} was changed or moved")))?);
-        if !chunk.is_empty() {
-            return Ok(Some(chunk.into()));
-        }
-        if self.input.read(&mut [0]).map_err(unreadable)? > 0 {
-            return Err(damaged("there are bytes after its end"));
-        }
-        self.has_ended = true;
-        Ok(None)
+        let mut chunk = Vec::new();
+        self.0.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk).map_err(unreadable)?;
+        Ok((!chunk.is_empty()).then(|| chunk.into()))
     }
 }
 
@@ -223,6 +197,7 @@ fn damaged(why: impl std::fmt::Display) -> Error {
 fn unreadable(why: io::Error) -> Error {
     match why.kind() {
         io::ErrorKind::UnexpectedEof => damaged("it is cut off"),
+        io::ErrorKind::InvalidData => damaged("it was changed or is cut off"),
         _ => Error::Refused(format!("cannot read the backup: {}", chain(&why))),
     }
 }
@@ -231,38 +206,53 @@ fn unreadable(why: io::Error) -> Error {
 mod tests {
     use super::*;
 
-    fn key(digit: &str) -> Key {
-        format!("kontiki-backup-{}", digit.repeat(64)).parse().unwrap()
+    fn write(key: &Key, snapshot: &[u8]) -> Vec<u8> {
+        let mut writer = begin(Vec::new(), key, b"{}").unwrap();
+        writer.write_all(snapshot).unwrap();
+        writer.finish().unwrap()
     }
 
-    /// The header and the chunks.
-    fn parts() -> Vec<Vec<u8>> {
-        let (mut cipher, header) = Cipher::begin(&key("1")).unwrap();
-        let chunks = ["one", "two", ""].map(|content| cipher.seal(content.as_bytes()).unwrap());
-        [header].into_iter().chain(chunks).collect()
-    }
-
-    fn read(archive: Vec<u8>, key: &Key) -> Result<Vec<Bytes>, Error> {
-        let mut reader = Reader::after_header(Box::new(io::Cursor::new(archive)), key)?;
-        std::iter::from_fn(|| reader.chunk().transpose()).collect()
+    fn read(archive: &[u8], key: &Key) -> Result<Vec<u8>, Error> {
+        let mut reader = Reader::after_header(Box::new(io::Cursor::new(archive.to_vec())), key)?;
+        assert_eq!(reader.line()?, b"{}\n");
+        Ok(iter::from_fn(|| reader.chunk().transpose()).collect::<Result<Vec<_>, _>>()?.concat())
     }
 
     #[test]
     fn only_the_archive_as_it_was_written_opens() {
-        let (ours, other) = (parts(), parts());
-        let whole = ours.concat();
-        assert_eq!(read(whole.clone(), &key("1")).unwrap(), ["one", "two"]);
-        assert!(read(whole.clone(), &key("2")).unwrap_err().to_string().contains("another key"));
+        let key = Key::generate();
+        let whole = write(&key, b"one\ntwo");
+        assert_eq!(read(&whole, &key).unwrap(), b"one\ntwo");
+        assert!(read(&whole, &Key::generate()).unwrap_err().to_string().contains("another key"));
+        assert!(matches!(read(b"KNTKBAK1...", &key), Err(Error::OldFormat)));
         for index in 0..whole.len() {
             let mut changed = whole.clone();
             changed[index] ^= 1;
-            assert!(read(changed, &key("1")).is_err(), "byte {index} was changed");
-            assert!(read(whole[..index].to_vec(), &key("1")).is_err(), "cut off at {index}");
+            assert!(read(&changed, &key).is_err(), "byte {index} was changed");
+            assert!(matches!(read(&whole[..index], &key), Err(Error::Damaged(_))), "cut off at {index}");
         }
-        for order in [&[0, 2, 1, 3][..], &[0, 1, 3], &[0, 1, 1, 2, 3], &[0, 1, 2, 3, 3]] {
-            let archive = order.iter().flat_map(|&index: &usize| ours[index].clone()).collect();
-            assert!(read(archive, &key("1")).is_err(), "{order:?}");
+    }
+
+    #[test]
+    fn chunks_cannot_be_dropped_moved_or_taken_from_another_archive() {
+        let (key, size) = (Key::generate(), CHUNK_BYTES as usize);
+        let snapshot = vec![7; 3 * size - format!("{VERSION} {}\n{{}}\n", key.proof()).len()];
+        let archives = [write(&key, &snapshot), write(&key, &snapshot)];
+        // Each has a header, and three full chunks with their tags.
+        let parts: Vec<_> = archives.iter().flat_map(|archive| archive.rchunks(size + 16).rev()).collect();
+        for order in
+            [&[0, 1, 2, 3][..], &[0, 1, 2], &[0, 1, 3], &[0, 1, 3, 2], &[0, 1, 2, 3, 3], &[0, 1, 6, 7]]
+        {
+            let archive: Vec<_> = order.iter().map(|&index: &usize| parts[index]).collect();
+            assert_eq!(read(&archive.concat(), &key).is_ok(), order == [0, 1, 2, 3], "{order:?}");
         }
-        assert!(read([&ours[..2], &other[2..]].concat().concat(), &key("1")).is_err());
+    }
+
+    #[test]
+    fn the_public_key_is_not_enough_to_forge_an_archive() {
+        let key = Key::generate();
+        let mut forged = encrypt(Vec::new(), &key).unwrap();
+        writeln!(forged, "{VERSION} {}\n{{}}", Key::generate().proof()).unwrap();
+        assert!(matches!(read(&forged.finish().unwrap(), &key), Err(Error::NotAuthentic)));
     }
 }

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs,
+    io::{self, Write},
     path::{Path, PathBuf},
 };
 
@@ -12,9 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
-    Entry, Error, Key, Location, Made, Manifest, Source,
-    archive::{self, Cipher},
-    failed,
+    Entry, Error, Key, Location, Made, Manifest, Source, archive, failed,
     location::{Writer, expired},
     read,
 };
@@ -34,8 +33,7 @@ pub(super) struct Job {
 
 impl Job {
     pub(super) fn run(&self) -> Result<Made, Error> {
-        // The directory of the keys may be read-only. Then no rotation changes what the key is derived from.
-        let key = Key::keep(&self.pki_dir).or_else(|_| Key::of_cluster(&self.pki_dir))?;
+        let key = Key::of_cluster(&self.pki_dir)?;
         let options = &self.source.backups;
         let location = Location::open(&options.location, options)?;
         let now = jiff::Timestamp::now();
@@ -80,20 +78,17 @@ impl Job {
         let manifest = Manifest { version, source: self.source.clone(), peer_urls, keys, files };
         let manifest = serde_json::to_vec(&manifest);
         let manifest = manifest.map_err(|why| Error::Refused(format!("cannot write the manifest: {why}")))?;
-        let mut writer = location.create(entry, left + manifest.len() as u64)?;
-        let (mut cipher, header) = Cipher::begin(key)?;
-        writer.write(&header)?;
-        let mut bytes = header.len() as u64 + append(&mut writer, &mut cipher, &manifest)?;
+        let output = Output { writer: location.create(entry, left + manifest.len() as u64)?, bytes: 0 };
+        let cause = |why: io::Error| why.downcast().unwrap_or_else(Error::Encrypt);
+        let mut archive = archive::begin(output, key, &manifest).map_err(cause)?;
         loop {
-            if !piece.is_empty() {
-                bytes += append(&mut writer, &mut cipher, &piece)?;
-            }
+            archive.write_all(&piece).map_err(cause)?;
             if left == 0 {
                 break;
             }
             (piece, left) = next()?;
         }
-        bytes += append(&mut writer, &mut cipher, &[])?;
+        let Output { writer, bytes } = archive.finish().map_err(cause)?;
         writer.finish()?;
         Ok(bytes)
     }
@@ -157,10 +152,22 @@ fn prune(location: &Location, name: &str, key: &Key, revision: i64) -> Result<()
     }
 }
 
-fn append(writer: &mut Writer, cipher: &mut Cipher, content: &[u8]) -> Result<u64, Error> {
-    let chunk = cipher.seal(content)?;
-    writer.write(&chunk)?;
-    Ok(chunk.len() as u64)
+/// Adapts a [`Writer`] for age, and counts the bytes.
+struct Output {
+    writer: Writer,
+    bytes: u64,
+}
+
+impl Write for Output {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.writer.write(bytes).map_err(io::Error::other)?;
+        self.bytes += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// The regular files at or below a path. One that cannot be looked at counts as a file, so that reading it says why.
@@ -181,7 +188,7 @@ fn files_below(path: &Path, depth: usize) -> Result<Vec<PathBuf>, Error> {
             Ok(files)
         }
         Ok(found) if !found.is_file() => Ok(Vec::new()),
-        Err(why) if why.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         Ok(_) | Err(_) => Ok(vec![path.to_owned()]),
     }
 }

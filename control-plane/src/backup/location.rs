@@ -13,8 +13,8 @@ use std::{
 use store::backup::file::Draft;
 
 use super::{
-    Error, Key, Options, Verified, archive, failed, hex,
-    s3::{Bucket, Download, Upload},
+    Error, Key, Options, Verified, archive, failed,
+    s3::{Bucket, Download, S3Error, Upload},
 };
 use crate::files::make_dir;
 
@@ -52,7 +52,7 @@ pub struct Entry {
 impl Entry {
     pub(super) fn new(time: jiff::Timestamp, server: &str, key: &Key, cluster_id: u64) -> Self {
         let server = server.replace(|c: char| !c.is_ascii_alphanumeric() && !"-.".contains(c), "_");
-        let cluster = format!("{}{:08x}", hex(&key.id()[..4]), cluster_id as u32);
+        let cluster = format!("{}{:08x}", key.id(), cluster_id as u32);
         let name = format!("{PREFIX}{}-{server}-{cluster}{SUFFIX}", time.strftime("%Y%m%dT%H%M%S.%3fZ"));
         Self { name, server, cluster, bytes: 0 }
     }
@@ -65,7 +65,7 @@ impl Entry {
 
     /// Whether its name says that this key opens it.
     pub fn is_for(&self, key: &Key) -> bool {
-        self.cluster.starts_with(&hex(&key.id()[..4]))
+        self.cluster.starts_with(&key.id())
     }
 
     fn has_same_origin(&self, other: &Self) -> bool {
@@ -91,7 +91,7 @@ impl Location {
             None => Kind::Directory(text.into()),
             Some(rest) => {
                 let mut segments = rest.split('/').filter(|segment| !segment.is_empty());
-                let bucket = segments.next().ok_or_else(|| Error::S3(format!("{text} names no bucket")))?;
+                let bucket = segments.next().ok_or_else(|| S3Error::NoBucket(text.to_owned()))?;
                 let prefix = segments.map(|segment| format!("{segment}/")).collect();
                 Kind::S3(Rc::new(Bucket::new(bucket, options)?), prefix)
             }
@@ -235,17 +235,17 @@ fn files_in(dir: &Path) -> Result<Vec<(String, u64)>, Error> {
 mod tests {
     use super::*;
 
-    fn entry(second: i64, server: &str, key: &str, cluster_id: u64) -> Entry {
-        let key: Key = format!("kontiki-backup-{}", key.repeat(64)).parse().unwrap();
-        let entry = Entry::new(jiff::Timestamp::from_second(second).unwrap(), server, &key, cluster_id);
+    fn entry(second: i64, server: &str, key: &Key, cluster_id: u64) -> Entry {
+        let entry = Entry::new(jiff::Timestamp::from_second(second).unwrap(), server, key, cluster_id);
         assert_eq!(Entry::parse(&entry.name, 0).as_ref(), Some(&entry));
         entry
     }
 
     #[test]
     fn a_server_prunes_only_its_own_older_backups() {
-        let own = |second| entry(second, "s-1", "a", 7);
-        let others = [entry(1, "s-2", "a", 7), entry(1, "s-1", "b", 7), entry(1, "s-1", "a", 8)];
+        let (a, b) = (Key::generate(), Key::generate());
+        let own = |second| entry(second, "s-1", &a, 7);
+        let others = [entry(1, "s-2", &a, 7), entry(1, "s-1", &b, 7), entry(1, "s-1", &a, 8)];
         let all: Vec<Entry> = others.into_iter().chain([10, 20, 30].map(own)).collect();
         for (new, retention, expected) in [
             (30, 3, vec![]),

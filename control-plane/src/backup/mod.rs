@@ -25,7 +25,6 @@ mod location;
 pub mod restore;
 mod s3;
 pub(crate) mod service;
-mod signature;
 mod socket;
 #[cfg(test)]
 #[cfg(feature = "rocksdb")]
@@ -41,6 +40,7 @@ use std::{
 pub use archive::{Manifest, Verified};
 pub use key::Key;
 pub use location::{Entry, Location};
+pub use s3::S3Error;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 pub use socket::{is_served, now, save_snapshot};
 
@@ -63,11 +63,11 @@ pub struct Options {
     pub retention: usize,
     /// URL of the S3 server. That of AWS for the region when not set.
     pub s3_endpoint: Option<String>,
-    /// Region of the bucket; `us-east-1` when not set.
+    /// Region of the bucket; `AWS_REGION` or `us-east-1` when not set.
     pub s3_region: Option<String>,
     /// CA certificates of the S3 server. The system's when not set.
     pub s3_ca_file: Option<PathBuf>,
-    /// File with `aws_access_key_id` and `aws_secret_access_key`. The environment has them when not set.
+    /// File with `aws_access_key_id` and `aws_secret_access_key`. The `AWS_*` variables or the machine's role when not set.
     pub s3_credentials_file: Option<PathBuf>,
     /// The proxy through which an S3 server with HTTPS is reached. A server takes it from its own options.
     pub http_proxy: apiserver::HttpProxy,
@@ -156,7 +156,27 @@ pub enum Error {
     Damaged(String),
     /// The S3 server was not reached, or refused.
     #[error("S3: {0}")]
-    S3(String),
+    S3(S3Error),
+    /// The text is not a backup key.
+    #[error("this is no backup key: one begins with AGE-SECRET-KEY-1")]
+    InvalidKey,
+    /// The archive is encrypted to another key.
+    #[error("the backup was made with another key than this one (id {given})")]
+    WrongKey {
+        /// The id of the key that was tried, as in the names of archives.
+        given: String,
+    },
+    /// The archive decrypts, but lacks the proof that its author had the private key.
+    #[error("the file is encrypted to this key, but is forged or in an unknown format")]
+    NotAuthentic,
+    /// The archive or key predates the use of age.
+    #[error(
+        "this backup or backup key is from a development version before 0.1, whose format is not supported"
+    )]
+    OldFormat,
+    /// Encryption failed.
+    #[error("cannot encrypt the backup")]
+    Encrypt(#[source] io::Error),
     /// A file of this machine.
     #[error(transparent)]
     File(#[from] FileError),

@@ -1,9 +1,9 @@
-//! A blocking client for one S3 bucket, with path-style URLs.
+//! Blocking access to one S3 bucket, through `object_store`.
 //!
 //! Objects are written and read in parts. So each request has a bounded body and a timeout, and can be repeated.
 
 use std::{
-    collections::BTreeMap,
+    fmt,
     io::{self, Read},
     rc::Rc,
     sync::Arc,
@@ -12,15 +12,19 @@ use std::{
 
 use bytes::{Buf as _, Bytes};
 use client::error::chain;
-use http::{HeaderMap, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Limited};
 use http_client::{BoxError, Client, tls::Trust};
+use object_store::{
+    BackoffConfig, ClientOptions, GetOptions, MultipartUpload, ObjectStore as _, ObjectStoreExt as _,
+    RetryConfig, StaticCredentialProvider,
+    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential},
+    client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService},
+    list::{PaginatedListOptions, PaginatedListStore as _},
+    path::Path,
+};
 use tracing::warn;
 
-use super::{
-    Error, Options, read,
-    signature::{Credentials, Request, encode, sign},
-};
+use super::{Error, Options, read};
 
 /// Size of a part: the least that S3 takes.
 const PART_BYTES: usize = 5 << 20;
@@ -30,157 +34,180 @@ const PARTS_MAX: u64 = 9000;
 const PAGES_MAX: usize = 100;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
-/// The waits before a request is repeated that was not answered, or answered with a server error.
-const RETRIES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(4)];
+/// Two retries of a request that was not answered, or answered with a server error.
+const RETRY: RetryConfig = RetryConfig {
+    backoff: BackoffConfig {
+        init_backoff: Duration::from_secs(1),
+        max_backoff: Duration::from_secs(4),
+        base: 4.0,
+    },
+    max_retries: 2,
+    retry_timeout: Duration::from_secs(300),
+};
+
+/// Why a bucket cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum S3Error {
+    /// The location has no bucket name.
+    #[error("{0} names no bucket")]
+    NoBucket(String),
+    /// The endpoint is not a URL without a path.
+    #[error("the endpoint {0:?} is not like https://HOST:PORT")]
+    Endpoint(String),
+    /// The credentials file has no access key.
+    #[error("no credentials: --backup-s3-credentials-file needs aws_access_key_id and aws_secret_access_key")]
+    Credentials,
+    /// The CA file is unusable.
+    #[error("{}", chain(.0))]
+    Trust(http_client::tls::Error),
+    /// The runtime for requests cannot be started.
+    #[error("cannot start the client: {0}")]
+    Runtime(io::Error),
+    /// A listing of this prefix exceeds its bound.
+    #[error("too many objects begin with {0}")]
+    TooManyObjects(String),
+    /// A request failed. The message includes its causes.
+    #[error("{0}")]
+    Request(object_store::Error),
+}
+
+impl From<S3Error> for Error {
+    fn from(error: S3Error) -> Self {
+        Self::S3(error)
+    }
+}
 
 /// A bucket. Its methods must not be called from async code.
 pub(super) struct Bucket {
-    client: Client,
+    store: AmazonS3,
     runtime: tokio::runtime::Runtime,
-    scheme: String,
-    host: String,
-    name: String,
-    region: String,
-    credentials: Credentials,
 }
 
-type Answer = (StatusCode, HeaderMap, Bytes);
-
 impl Bucket {
+    /// The options override the `AWS_*` variables. Without an access key in either, the machine's role is used.
     pub(super) fn new(name: &str, options: &Options) -> Result<Self, Error> {
-        let region = options.s3_region.clone().unwrap_or_else(|| "us-east-1".to_owned());
-        let endpoint =
-            options.s3_endpoint.clone().unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
-        let uri = endpoint.parse::<Uri>().unwrap_or_default();
-        let (Some(scheme @ ("http" | "https")), Some(host), "/") =
-            (uri.scheme_str(), uri.authority(), uri.path())
-        else {
-            return Err(Error::S3(format!("the endpoint {endpoint:?} is not like https://HOST:PORT")));
-        };
-        let credentials = match &options.s3_credentials_file {
-            Some(path) => Credentials::from_file(&String::from_utf8_lossy(&read(path)?)),
-            None => Credentials::from_variables(&|name| std::env::var(name.to_uppercase()).ok()),
-        };
-        let missing =
-            "no credentials: --backup-s3-credentials-file needs aws_access_key_id and aws_secret_access_key";
-        let credentials = credentials.ok_or_else(|| Error::S3(missing.to_owned()))?;
+        // Not every S3 server has bulk deletion.
+        let mut builder = AmazonS3Builder::from_env()
+            .with_bucket_name(name)
+            .with_retry(RETRY)
+            .with_disable_bulk_delete(true);
+        if let Some(region) = &options.s3_region {
+            builder = builder.with_region(region);
+        }
+        if let Some(endpoint) = &options.s3_endpoint {
+            let uri = endpoint.parse::<http::Uri>().unwrap_or_default();
+            if !matches!((uri.scheme_str(), uri.path()), (Some("http" | "https"), "/")) {
+                return Err(S3Error::Endpoint(endpoint.clone()).into());
+            }
+            builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
+        }
+        if let Some(path) = &options.s3_credentials_file {
+            let found = credentials(&String::from_utf8_lossy(&read(path)?)).ok_or(S3Error::Credentials)?;
+            builder = builder.with_credentials(Arc::new(StaticCredentialProvider::new(found)));
+        }
         let trust = match &options.s3_ca_file {
-            Some(path) => Trust::bundle(&read(path)?).map_err(|why| Error::S3(chain(&why)))?,
+            Some(path) => Trust::bundle(&read(path)?).map_err(S3Error::Trust)?,
             None => Trust::system(),
         };
-        let client = options
-            .http_proxy
-            .configure(Client::builder(Arc::new(trust.anonymous())))
-            .connect_timeout(CONNECT_TIMEOUT)
-            .build();
+        let client = options.http_proxy.configure(Client::builder(Arc::new(trust.anonymous())));
+        let transport = Transport(client.connect_timeout(CONNECT_TIMEOUT).build());
+        let store = builder.with_http_connector(transport).build().map_err(S3Error::Request)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|why| Error::S3(chain(&why)))?;
-        let (scheme, host, name) = (scheme.to_owned(), host.to_string(), name.to_owned());
-        Ok(Self { client, runtime, scheme, host, name, region, credentials })
+        Ok(Self { store, runtime: runtime.map_err(S3Error::Runtime)? })
     }
 
     /// The last segment of the key, and the size, of each object that begins with `prefix` and has no further slash.
     pub(super) fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>, Error> {
-        let (mut objects, mut token) = (Vec::new(), None::<String>);
+        let mut objects = Vec::new();
+        let mut options =
+            PaginatedListOptions { delimiter: Some("/".into()), ..PaginatedListOptions::default() };
         for _ in 0..PAGES_MAX {
-            let mut query = vec![("delimiter", "/"), ("list-type", "2"), ("prefix", prefix)];
-            query.extend(token.as_deref().map(|token| ("continuation-token", token)));
-            let (_, _, body) = self.call("GET", "", &query, None, Bytes::new())?;
-            let page = String::from_utf8_lossy(&body);
-            objects.extend(page.split("<Contents>").skip(1).filter_map(|object| {
-                let name = element(object, "Key")?.rsplit('/').next()?.to_owned();
-                Some((name, element(object, "Size")?.parse::<u64>().ok()?))
-            }));
-            token = element(&page, "NextContinuationToken").filter(|token| !token.is_empty());
-            if token.is_none() {
+            let page = self.run(self.store.list_paginated(Some(prefix), options.clone()))?;
+            let found = page.result.objects.iter();
+            objects.extend(found.filter_map(|one| Some((one.location.filename()?.to_owned(), one.size))));
+            options.page_token = page.page_token.filter(|token| !token.is_empty());
+            if options.page_token.is_none() {
                 return Ok(objects);
             }
         }
-        Err(Error::S3(format!("too many objects begin with {prefix}")))
+        Err(S3Error::TooManyObjects(prefix.to_owned()).into())
     }
 
     pub(super) fn delete(&self, key: &str) -> Result<(), Error> {
-        self.call("DELETE", key, &[], None, Bytes::new()).map(drop)
+        self.run(async { self.store.delete(&Path::parse(key)?).await })
     }
 
-    fn call(
-        &self,
-        method: &str,
-        key: &str,
-        query: &[(&str, &str)],
-        range: Option<String>,
-        body: Bytes,
-    ) -> Result<Answer, Error> {
-        let segments =
-            [self.name.as_str()].into_iter().chain(key.split('/').filter(|segment| !segment.is_empty()));
-        let path: String = segments.map(|segment| format!("/{}", encode(segment))).collect();
-        let mut query: Vec<String> =
-            query.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
-        query.sort();
-        let (url, query) = (format!("{}://{}{path}", self.scheme, self.host), query.join("&"));
-        let mut headers = BTreeMap::from([("host", self.host.clone())]);
-        headers.extend(range.map(|range| ("range", range)));
-        let request = Request { method, path: &path, query: &query, headers, body: &body };
-        let headers = sign(request, &self.credentials, &self.region, jiff::Timestamp::now());
-        let uri = if query.is_empty() { url.clone() } else { format!("{url}?{query}") };
-        let mut retries = RETRIES.into_iter();
-        loop {
-            let (why, is_transient) = match self.send(method, &uri, &headers, body.clone()) {
-                Ok(answer) if answer.0.is_success() => return Ok(answer),
-                Ok((status, _, body)) => (format!("{status} {}", refusal(&body)), status.as_u16() >= 429),
-                Err(why) => (chain(&*why), true),
-            };
-            match retries.next().filter(|_| is_transient) {
-                Some(wait) => std::thread::sleep(wait),
-                None => return Err(Error::S3(format!("{method} {url}: {why}"))),
-            }
-        }
+    fn run<T>(&self, request: impl Future<Output = object_store::Result<T>>) -> Result<T, Error> {
+        Ok(self.runtime.block_on(request).map_err(S3Error::Request)?)
     }
+}
 
-    fn send(
-        &self,
-        method: &str,
-        uri: &str,
-        headers: &BTreeMap<&'static str, String>,
-        body: Bytes,
-    ) -> Result<Answer, BoxError> {
-        let mut request = http::Request::builder().method(method).uri(uri);
-        if matches!(method, "PUT" | "POST") {
-            // S3 wants it for an empty body too.
-            request = request.header("content-length", body.len());
+/// Reads lines of `name = value`: those of the profile `default`, or those before any profile.
+fn credentials(text: &str) -> Option<AwsCredential> {
+    let text = text.split_once("[default]").map_or(text, |(_, profile)| profile);
+    let get = |name| {
+        let lines = text.lines().take_while(|line| !line.starts_with('['));
+        let mut pairs = lines.filter_map(|line| line.split_once('='));
+        Some(pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(name))?.1.trim().to_owned())
+    };
+    let (key_id, secret_key) = (get("aws_access_key_id")?, get("aws_secret_access_key")?);
+    Some(AwsCredential { key_id, secret_key, token: get("aws_session_token") })
+}
+
+/// Sends requests with the shared HTTP client. The default client of `object_store` would refuse a self-signed CA as a server's
+/// certificate, send requests for instance credentials to the proxy, and read responses of any size.
+#[derive(Clone)]
+struct Transport(Client);
+
+impl fmt::Debug for Transport {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Transport")
+    }
+}
+
+impl HttpConnector for Transport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait::async_trait]
+impl HttpService for Transport {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        if matches!(request.method().as_str(), "PUT" | "POST") {
+            // S3 requires it for an empty body too.
+            let length = request.body().content_length();
+            request.headers_mut().insert(http::header::CONTENT_LENGTH, length.into());
         }
-        let request =
-            headers.iter().fold(request, |request, (name, value)| request.header(*name, value.as_str()));
-        let request = request.body(http_client::full(body))?;
+        let response = self.0.request(request.map(|body| body.map_err(BoxError::from).boxed_unsync()));
         let exchange = async {
-            let (head, body) = self.client.request(request).await?.into_parts();
+            let (head, body) = response.await?.into_parts();
             let body = Limited::new(body, PART_BYTES).collect().await?.to_bytes();
-            Ok::<Answer, BoxError>((head.status, head.headers, body))
+            Ok::<_, BoxError>(HttpResponse::from_parts(head, body.into()))
         };
-        self.runtime.block_on(async { tokio::time::timeout(REQUEST_TIMEOUT, exchange).await })?
+        let result =
+            tokio::time::timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or_else(|why| Err(why.into()));
+        // This kind is always retried. `object_store` prints only the outermost cause.
+        result.map_err(|why| HttpError::new(HttpErrorKind::Request, io::Error::other(chain(&*why))))
     }
 }
 
 /// A multipart upload. The object appears at [`finish`](Self::finish); dropping it before aborts the upload.
 pub(super) struct Upload {
     bucket: Rc<Bucket>,
-    key: String,
-    id: String,
+    parts: Box<dyn MultipartUpload>,
     part_bytes: usize,
     pending: Vec<u8>,
-    etags: Vec<String>,
     is_finished: bool,
 }
 
 impl Upload {
     /// Begins an object of about `bytes`.
     pub(super) fn begin(bucket: Rc<Bucket>, key: String, bytes: u64) -> Result<Self, Error> {
-        let (_, _, body) = bucket.call("POST", &key, &[("uploads", "")], None, Bytes::new())?;
-        let id = element(&String::from_utf8_lossy(&body), "UploadId");
-        let id =
-            id.ok_or_else(|| Error::S3("the server has begun no upload: check the endpoint".to_owned()))?;
+        let parts = bucket.run(async { bucket.store.put_multipart(&Path::parse(key)?).await })?;
         let part_bytes = PART_BYTES.max((bytes / PARTS_MAX) as usize);
-        Ok(Self { bucket, key, id, part_bytes, pending: Vec::new(), etags: Vec::new(), is_finished: false })
+        Ok(Self { bucket, parts, part_bytes, pending: Vec::new(), is_finished: false })
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
@@ -194,37 +221,21 @@ impl Upload {
 
     pub(super) fn finish(mut self) -> Result<(), Error> {
         self.send_part()?;
-        let part = |(number, etag): (u32, &String)| {
-            format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>")
-        };
-        let parts: String = (1..).zip(&self.etags).map(part).collect();
-        let body = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
-        let (_, _, body) =
-            self.bucket.call("POST", &self.key, &[("uploadId", self.id.as_str())], None, body.into())?;
-        // This request may fail after its status was sent.
-        if String::from_utf8_lossy(&body).contains("<Error>") {
-            return Err(Error::S3(format!("cannot complete {}: {}", self.key, refusal(&body))));
-        }
+        self.bucket.run(self.parts.complete())?;
         self.is_finished = true;
         Ok(())
     }
 
     fn send_part(&mut self) -> Result<(), Error> {
         let rest = self.pending.split_off(self.part_bytes.min(self.pending.len()));
-        let (part, number) = (std::mem::replace(&mut self.pending, rest), (self.etags.len() + 1).to_string());
-        let query = [("partNumber", number.as_str()), ("uploadId", self.id.as_str())];
-        let (_, headers, _) = self.bucket.call("PUT", &self.key, &query, None, part.into())?;
-        let etag = headers.get("etag").and_then(|etag| etag.to_str().ok());
-        self.etags.push(etag.ok_or_else(|| Error::S3("a part has got no ETag".to_owned()))?.to_owned());
-        Ok(())
+        self.bucket.run(self.parts.put_part(std::mem::replace(&mut self.pending, rest).into()))
     }
 }
 
 impl Drop for Upload {
     fn drop(&mut self) {
         if !self.is_finished
-            && let Err(error) =
-                self.bucket.call("DELETE", &self.key, &[("uploadId", self.id.as_str())], None, Bytes::new())
+            && let Err(error) = self.bucket.run(self.parts.abort())
         {
             warn!(%error, "an unfinished upload remains in the bucket");
         }
@@ -249,13 +260,14 @@ impl Download {
 impl Read for Download {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.rest.is_empty() && self.has_more {
-            let range = format!("bytes={}-{}", self.offset, self.offset + PART_BYTES as u64 - 1);
-            let answer = self.bucket.call("GET", &self.key, &[], Some(range), Bytes::new());
-            let (_, headers, body) = answer.map_err(io::Error::other)?;
-            let range = headers.get("content-range").and_then(|range| range.to_str().ok());
-            let size = range.and_then(|range| range.rsplit('/').next()?.parse::<u64>().ok());
+            let options = GetOptions::new().with_range(Some(self.offset..self.offset + PART_BYTES as u64));
+            let part = self.bucket.run(async {
+                let part = self.bucket.store.get_opts(&Path::parse(&self.key)?, options).await?;
+                Ok((part.meta.size, part.bytes().await?))
+            });
+            let (size, body) = part.map_err(io::Error::other)?;
             self.offset += body.len() as u64;
-            self.has_more = size.is_some_and(|size| self.offset < size);
+            self.has_more = self.offset < size;
             self.rest = body;
         }
         let count = buffer.len().min(self.rest.len());
@@ -264,17 +276,17 @@ impl Read for Download {
     }
 }
 
-/// What an error document says.
-fn refusal(body: &[u8]) -> String {
-    let text = String::from_utf8_lossy(body);
-    let parts: Vec<String> = ["Code", "Message"].iter().filter_map(|name| element(&text, name)).collect();
-    parts.join(": ").chars().take(500).collect()
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// The text of the first XML element with this name.
-fn element(xml: &str, name: &str) -> Option<String> {
-    let (_, rest) = xml.split_once(&format!("<{name}>"))?;
-    let (text, _) = rest.split_once('<')?;
-    let entities = [("&lt;", "<"), ("&gt;", ">"), ("&quot;", "\""), ("&apos;", "'"), ("&amp;", "&")];
-    Some(entities.iter().fold(text.to_owned(), |text, (entity, plain)| text.replace(entity, plain)))
+    #[test]
+    fn credentials_are_those_of_the_default_profile() {
+        let keys = |id| format!("aws_access_key_id = {id}\nAWS_SECRET_ACCESS_KEY=s=\n");
+        for text in [keys("a"), format!("[other]\n{}[default]\n{}", keys("b"), keys("a"))] {
+            let found = credentials(&text).unwrap();
+            assert_eq!((&*found.key_id, &*found.secret_key, found.token), ("a", "s=", None));
+        }
+        assert!(credentials(&format!("[other]\n{}", keys("b"))).is_none());
+    }
 }

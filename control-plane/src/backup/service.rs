@@ -86,7 +86,7 @@ impl Service {
         let written = write_json(&state_dir.join(SOURCE), &source)
             .and_then(|()| write_json(&state_dir.join(STATUS), &status))
             .map_err(Error::from);
-        if let Err(why) = written.and(Key::keep(&pki_dir)) {
+        if let Err(why) = written.and(Key::of_cluster(&pki_dir)) {
             warn!(error = chain(&why), "cannot prepare backups");
         }
         let job = Job { source, pki_dir, store, stop };
