@@ -10,18 +10,20 @@ use async_recursion::async_recursion as boxed;
 use client::{Client, Informers, Supervisor, events::Recorder, grpc::Remote};
 use network::{firewall, policy::Enforcer, proxy};
 use node_agent::cri;
+use operations::join::upkeep::{self, Upkeep};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{
-    Component, agent_metrics, dns_process, image_import, ingress_proxy,
-    join::upkeep::{self, Upkeep},
-    peers, ranges,
-    remote_nodes::RemoteNodes,
-    resolver, tunnel,
+    Component, agent_metrics, dns_process, image_import, ingress_proxy, peers, ranges,
+    remote_nodes::RemoteNodes, resolver, tunnel,
 };
-pub use crate::{agent_options::Options, subprocess::run_subprocess};
+pub use crate::{
+    agent_join::{last_options, leave, prepare},
+    agent_options::Options,
+    subprocess::run_subprocess,
+};
 
 /// Why a node could not start or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +52,7 @@ pub enum Error {
     Connect(#[from] client::grpc::ConnectError),
     /// What the node keeps of having joined, or it has left.
     #[error(transparent)]
-    Join(#[from] crate::join::Error),
+    Join(#[from] operations::join::Error),
     /// The container runtime.
     #[error("the container runtime failed")]
     Runtime(#[from] runtime::Error),
@@ -89,7 +91,7 @@ impl Agent {
         crate::install_crypto();
         let options = options.settled()?;
         crate::data_format::claim_for_node(&options.data_dir)?;
-        let lock = upkeep::lock(&options)?;
+        let lock = upkeep::lock(&options.operations())?;
         let objects: Arc<Remote> = Arc::new(Remote::connect(&options.servers, &options.tls()?)?);
         let stop = CancellationToken::new();
         let mut parts = JoinSet::new();
@@ -119,14 +121,15 @@ impl Agent {
         };
 
         let informers = Informers::new(objects.clone(), stop.clone());
-        let (upkeep, of, ending) = (Upkeep::new(&options, objects.clone())?, informers.clone(), stop.clone());
+        let (upkeep, of, ending) =
+            (Upkeep::new(&options.operations(), objects.clone())?, informers.clone(), stop.clone());
         let certificates = agent_metrics::Certificates {
             files: [options.client_certificate.clone(), options.server_certificate.clone()],
             failed_renewals: upkeep.failed_renewals.clone(),
         };
         parts
             .spawn(async move { ("certificate renewal", upkeep.run(of, ending).await.map_err(Error::from)) });
-        let own_address = crate::join::node::own_address(&options)?;
+        let own_address = operations::join::node::own_address(&options.operations())?;
         if let Some(own) = own_address.clone() {
             let changed = stop.clone().run_until_cancelled_owned(own.changed());
             parts.spawn(async move {

@@ -319,13 +319,7 @@ impl Options {
     }
 
     pub(crate) fn tls(&self) -> Result<ClientTls, Error> {
-        let read =
-            |path: &Path| std::fs::read(path).map_err(|source| Error::File { path: path.to_owned(), source });
-        Ok(ClientTls {
-            ca: read(&self.ca)?,
-            cert: read(&self.client_certificate)?,
-            key: read(&self.client_key)?,
-        })
+        Ok(self.operations().tls().map_err(operations::join::Error::from)?)
     }
 
     pub(crate) fn runtime(&self) -> Result<runtime::Options, Error> {

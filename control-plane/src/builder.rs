@@ -8,6 +8,11 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use client::Plugin;
+use operations::{
+    backup,
+    join::{self, Invitation},
+    pki::Pki,
+};
 use registry::{Apis, admission::AdmissionPlugin};
 use scheduler::SchedulerPlugin;
 use serde::Serialize;
@@ -15,10 +20,8 @@ use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    ControlPlane, Error, Host, Options, Peer, backup, built_in,
-    join::{self, Invitation},
+    ControlPlane, Error, Host, Options, Peer, built_in,
     limits::CLUSTER_SERVERS_MAX,
-    pki::Pki,
     start::{self, Plan},
 };
 
@@ -77,12 +80,12 @@ impl Builder {
     }
 
     /// Joins the cluster of the server at `address`, with a token for servers from `kontiki token create --server` or
-    /// [`Tokens`](crate::join::tokens::Tokens). Needs a data directory. Once the server has joined, the token is not used.
+    /// [`Tokens`](operations::join::tokens::Tokens). Needs a data directory. Once the server has joined, the token is not used.
     pub fn join(self, address: impl Into<String>, token: impl Into<String>) -> Self {
         Self { invitation: Some((address.into(), token.into())), ..self }
     }
 
-    /// Makes [backups](crate::backup), as `kontiki server` does. This has no effect on a server in memory or with an external store.
+    /// Makes [backups](operations::backup), as `kontiki server` does. This has no effect on a server in memory or with an external store.
     pub fn backups(self, options: backup::Options) -> Self {
         Self { backups: Some(options), ..self }
     }
@@ -310,7 +313,8 @@ impl Builder {
                 "a restore into {dir} has not ended: run `kontiki restore` again"
             )));
         }
-        let mut options = join::server::prepare(options, invitation).await?;
+        let joined = join::server::prepare(options.operations(), invitation).await?;
+        let mut options = options.joined_as(joined);
         for listen in [&mut options.listen].into_iter().chain(&mut options.console_listen) {
             if options.advertise.is_ipv6() && listen.ip().is_unspecified() {
                 // A socket of IPv6 takes IPv4 too.

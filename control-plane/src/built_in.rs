@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use api::Cidrs;
 use client::Plugin;
+use operations::pki::Pki;
 use registry::Apis;
 use scheduler::SchedulerPlugin;
 use tokio::sync::watch;
 
-use crate::{Component, Error, Options, pki::Pki};
+use crate::{Component, Error, Options};
 
 /// Those that the options ask for.
 pub(crate) fn plugins(

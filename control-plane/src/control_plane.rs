@@ -7,11 +7,12 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use client::{Client, grpc::Remote};
+use operations::pki::Pki;
 use registry::Caller;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use crate::{Builder, Error, limits::START_RETRY, pki::Pki, tasks::Tasks};
+use crate::{Builder, Error, limits::START_RETRY, tasks::Tasks};
 
 /// A running server, started by a [`Builder`].
 ///

@@ -44,7 +44,7 @@ pub(crate) fn claim_for_node(data_dir: &Path) -> Result<(), crate::agent::Error>
     match std::fs::read(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             std::fs::create_dir_all(data_dir.join("agent")).map_err(failed)?;
-            crate::files::write_private(&path, format!("{NODE_FORMAT}\n").as_bytes())
+            operations::files::write_private(&path, format!("{NODE_FORMAT}\n").as_bytes())
                 .map_err(|error| failed(error.source))
         }
         read => read.map(drop).map_err(failed),
@@ -69,7 +69,7 @@ mod tests {
     async fn a_server_refuses_an_older_directory_and_leaves_it_untouched() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path();
-        crate::pki::Pki::open(&path.join("pki")).unwrap();
+        operations::pki::Pki::open(&path.join("pki")).unwrap();
         fs::create_dir(path.join("store")).unwrap();
         fs::write(
             path.join("store/member.json"),
@@ -103,7 +103,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_cluster_of_the_previous_version_gets_nothing_new_until_it_is_finalized() {
         let directory = tempfile::tempdir().unwrap();
-        crate::pki::Pki::open(&directory.path().join("pki")).unwrap();
+        operations::pki::Pki::open(&directory.path().join("pki")).unwrap();
         let previous = Level(Level::KNOWN.0 - 1);
         let options = store::Options::single(directory.path().join("store"));
         let seams = store::Seams { level: Some(previous), ..Default::default() };

@@ -1,8 +1,7 @@
 //! The errors of a server.
 
 use api::Status;
-
-use crate::pki;
+use operations::pki;
 
 /// Why a server could not start or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -38,10 +37,10 @@ pub enum Error {
     },
     /// The cluster could not be joined.
     #[error("the server cannot join")]
-    Join(#[from] crate::join::Error),
+    Join(#[from] operations::join::Error),
     /// The address of the machine has changed. The server takes the new one when it is started again.
     #[error(transparent)]
-    Address(crate::join::Error),
+    Address(operations::join::Error),
     /// A store has data, and the cluster's keys are gone. New ones would lock out all nodes and users, and open no Secret.
     #[error(
         "{} holds a cluster, but there are no keys in {}: copy that directory from another server, or use `kontiki restore` with a backup, which has them",
@@ -54,13 +53,8 @@ pub enum Error {
         keys: std::path::PathBuf,
     },
     /// The cluster was restored without this server.
-    #[error(
-        "the cluster was restored at {by} without this server, whose data is out of date: run `kontiki uninstall --force` here, and join again"
-    )]
-    Superseded {
-        /// The peer URL of a member of the restored cluster.
-        by: String,
-    },
+    #[error(transparent)]
+    Superseded(#[from] operations::backup::fence::Superseded),
     /// Keys or certificates.
     #[error(transparent)]
     Pki(#[from] pki::Error),

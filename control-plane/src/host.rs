@@ -4,10 +4,8 @@ use std::{io, net::SocketAddr};
 
 use apiserver::Transport;
 use futures::future::BoxFuture;
+use operations::presence::Connect;
 use tokio::net::TcpStream;
-
-/// Opens a connection.
-pub type Connect = fn(SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Transport>>>;
 
 /// The surroundings of a server that opens no socket and starts no thread; see
 /// [`Builder::host`](crate::Builder::host).

@@ -30,6 +30,8 @@
 //! identity. It is authenticated, authorized and audited as if it came by network (C1), and every write that it makes as a leader
 //! carries the fence of its election (C4).
 //!
+//! Join tokens, backups, key rotation and upgrades are in [`operations`].
+//!
 //! # Cargo features
 //!
 //! | feature | adds | compiles |
@@ -49,13 +51,13 @@
 #[cfg(feature = "node")]
 pub mod agent;
 #[cfg(feature = "node")]
+mod agent_join;
+#[cfg(feature = "node")]
 mod agent_metrics;
 #[cfg(feature = "node")]
 mod agent_options;
-pub mod backup;
 mod builder;
 mod built_in;
-mod certificates;
 mod cloud;
 #[cfg(feature = "multicluster")]
 mod clusterset;
@@ -66,17 +68,12 @@ pub mod data_format;
 #[cfg(feature = "node")]
 mod dns_process;
 mod error;
-#[doc(hidden)]
-pub mod files;
 mod host;
-#[doc(hidden)]
-pub mod http;
 mod http_proxy;
 #[cfg(feature = "node")]
 mod image_import;
 #[cfg(feature = "node")]
 mod ingress_proxy;
-pub mod join;
 #[cfg(feature = "pod-logs")]
 mod kept_logs;
 #[cfg(feature = "kube")]
@@ -88,10 +85,7 @@ mod options;
 mod overview;
 #[cfg(feature = "node")]
 mod peers;
-pub mod pki;
 mod plugins;
-mod pod_encryption;
-mod presence;
 #[doc(hidden)]
 pub mod ranges;
 #[cfg(feature = "node")]
@@ -101,8 +95,6 @@ mod remote_nodes;
 #[cfg(feature = "node")]
 mod resolver;
 pub mod roles;
-#[doc(hidden)]
-pub mod rotation;
 mod scheduling;
 #[cfg(any(feature = "history", feature = "monitoring", feature = "console"))]
 mod services;
@@ -117,7 +109,6 @@ pub mod testing;
 mod tests;
 #[cfg(feature = "node")]
 mod tunnel;
-pub mod upgrade;
 #[cfg(feature = "virtual-ip")]
 mod virtual_ip;
 
@@ -128,12 +119,10 @@ pub use cloud::CloudProvider;
 pub use component::Component;
 pub use control_plane::ControlPlane;
 pub use error::Error;
-pub use files::FileError;
-pub use host::{Connect, Host};
+pub use host::Host;
 #[cfg(feature = "kube")]
 pub use kube_client::{KubeContext, NotInProcess};
-pub use options::{Options, Peer};
-pub use pod_encryption::PodEncryption;
+pub use options::Options;
 
 // What the signatures above name, so that this crate is the only dependency.
 pub use api::{self, Cidrs, Status};
@@ -150,6 +139,7 @@ pub use kube;
 pub use monitoring;
 #[cfg(feature = "multicluster")]
 pub use multicluster;
+pub use operations::{self, Peer, PodEncryption, files::FileError, install_crypto, presence::Connect};
 pub use registry::{
     Apis, Caller, Encoded, Resource,
     admission::{self, AdmissionPlugin},
@@ -159,9 +149,3 @@ pub use scheduler::{self, SchedulerPlugin};
 pub use serde_json;
 pub use store;
 pub use tokio_util::sync::CancellationToken;
-
-/// Chooses the process's cryptography. TLS stacks that find no choice, or two, panic at first use; so this is the first
-/// thing every entry point does. Doing it twice is harmless.
-pub fn install_crypto() {
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-}

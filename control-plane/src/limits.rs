@@ -5,19 +5,12 @@ use std::time::Duration;
 /// Wait between two tries of a step of the start that needs a leader of the store.
 pub(crate) const START_RETRY: Duration = Duration::from_millis(50);
 
-/// Time between two looks at the store's level while a server emulates an earlier version. Servers differ for no longer than this.
-pub(crate) const VERSION_POLL: Duration = Duration::from_millis(250);
 /// Wait between two looks at a CustomResourceDefinition that is not established yet. Usually the second look finds that it is.
 pub(crate) const CRD_POLL: Duration = Duration::from_millis(5);
 /// Longest time to install one CustomResourceDefinition: enough for several elections and webhook timeouts.
 pub(crate) const CRD_TIMEOUT: Duration = Duration::from_secs(120);
-/// How often certificates are checked for renewal.
-pub(crate) const RENEWAL_CHECK: Duration = Duration::from_secs(6 * 3600);
 /// Most servers of a cluster in one process. More members of a Raft group only make it slower.
 pub(crate) const CLUSTER_SERVERS_MAX: usize = 9;
-/// Cross certificates that servers present: a pod that has read `ca.crt` once survives so many rotations of the CA. rustls follows
-/// chains of six at most.
-pub(crate) const CROSS_CERTIFICATES_MAX: usize = 4;
 
 /// Seconds for which the store keeps every revision whatever its size. Retention by resource goes on from there.
 /// Lists are continued for five minutes.

@@ -7,20 +7,11 @@ use std::{
 
 use api::{Cidrs, Family};
 use ipnet::Ipv4Net;
+use operations::{Peer, ServerOptions, backup};
 use registry::{Apis, past};
 use serde::{Deserialize, Serialize};
 
 use crate::{Component, Error, http_proxy, limits::HISTORY_WINDOW_S_MIN, ranges};
-
-/// An initial member of the store.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Peer {
-    /// Its name.
-    pub name: String,
-    /// Where the other members reach it, `https://host:port`.
-    pub url: String,
-}
 
 /// The options of a server, as `kontiki server --config` reads them; see [`Builder::configure`](crate::Builder::configure). The
 /// defaults give a cluster of one server on loopback and a free port.
@@ -102,7 +93,7 @@ pub struct Options {
     pub authorization_config: Option<PathBuf>,
     /// Concurrency limit of API Priority and Fairness on this server, in seats. 600 by default.
     pub concurrency_limit: usize,
-    /// Whether this server takes part in [upgrades](crate::upgrade). Off by default; `kontiki run` turns it on for its server.
+    /// Whether this server takes part in [upgrades](operations::upgrade). Off by default; `kontiki run` turns it on for its server.
     #[serde(skip)]
     pub upgrades: bool,
     /// Audit policy and backends. By default the log is `audit/audit.log` in the data directory.
@@ -177,7 +168,7 @@ impl Default for Options {
     fn default() -> Self {
         let cidr = |a, b| Ipv4Net::new(Ipv4Addr::new(a, b, 0, 0), 16).expect("a constant that is valid");
         Self {
-            name: "server-1".to_owned(),
+            name: operations::DEFAULT_SERVER_NAME.to_owned(),
             data_dir: PathBuf::new(),
             pki_dir: None,
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
@@ -338,23 +329,97 @@ impl Options {
         self.pki_dir.clone().unwrap_or_else(|| self.data_dir.join("pki"))
     }
 
-    /// Where the other members of the store reach this one, if it listens to them.
-    pub(crate) fn peer_url(&self) -> Option<String> {
-        let listen = self.listen_peer?;
-        let ip = if listen.ip().is_unspecified() { self.advertise } else { listen.ip() };
-        let named = self.peers.iter().find(|peer| peer.name == self.name).map(|peer| peer.url.clone());
-        Some(named.unwrap_or_else(|| format!("https://{}", SocketAddr::new(ip, listen.port()))))
+    /// The part that [`operations`] needs.
+    pub(crate) fn operations(&self) -> ServerOptions {
+        ServerOptions {
+            name: self.name.clone(),
+            data_dir: self.data_dir.clone(),
+            tls_san: self.tls_san.clone(),
+            peers: self.peers.clone(),
+            join_address: self.join_address.clone(),
+            cluster_token: self.cluster_token.clone(),
+            domain: self.domain.clone(),
+            listen: self.listen,
+            listen_peer: self.listen_peer,
+            listen_etcd: self.listen_etcd,
+            advertise: self.advertise,
+            virtual_ip: self.virtual_ip,
+            has_joined: self.has_joined,
+            apis: self.apis,
+            cluster_cidr: self.cluster_cidr,
+            service_cidr: self.service_cidr,
+            pod_encryption: self.pod_encryption,
+            pki_dir: self.authorities(),
+            has_embedded_store: self.etcd_servers.is_empty(),
+            has_own_encryption: self.encryption_provider_config.is_some(),
+        }
+    }
+
+    /// Takes the settings that joining decides.
+    pub(crate) fn joined_as(self, joined: ServerOptions) -> Self {
+        Self {
+            name: joined.name,
+            peers: joined.peers,
+            cluster_token: joined.cluster_token,
+            domain: joined.domain,
+            listen: joined.listen,
+            listen_peer: joined.listen_peer,
+            advertise: joined.advertise,
+            virtual_ip: joined.virtual_ip,
+            has_joined: joined.has_joined,
+            apis: joined.apis,
+            cluster_cidr: joined.cluster_cidr,
+            service_cidr: joined.service_cidr,
+            pod_encryption: joined.pod_encryption,
+            ..self
+        }
+    }
+
+    /// Adds this server's proxy and configuration files to the options of its backups.
+    pub(crate) fn backups(&self, mut backups: backup::Options) -> backup::Options {
+        backups.http_proxy = self.http_proxy();
+        let delegated = &self.delegated_authentication;
+        let named = [
+            &self.encryption_provider_config,
+            &self.authentication_config,
+            &self.authorization_config,
+            &self.token_auth_file,
+            &self.scheduler_config,
+            &self.audit.policy_file,
+            &self.audit.webhook_config_file,
+            &delegated.token_webhook_config_file,
+            &delegated.requestheader_client_ca_file,
+            &backups.s3_ca_file,
+            &backups.s3_credentials_file,
+        ];
+        // The manifests come last, so that they do not use up the room of the others.
+        backups.configuration = named
+            .into_iter()
+            .flatten()
+            .chain(&backups.configuration)
+            .chain(&self.manifests_dir)
+            .cloned()
+            .collect();
+        backups
     }
 }
 
 /// Defaults of newer options are not written, so that an older server can read the file.
-pub(crate) fn is_kubernetes(apis: &Apis) -> bool {
+fn is_kubernetes(apis: &Apis) -> bool {
     *apis == Apis::Kubernetes
 }
 
 #[cfg(all(test, feature = "console"))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_tls_san_is_a_name_or_an_address() {
+        for (san, is_valid) in [("*.example.com", true), ("192.0.2.7", true), ("https://a", false)] {
+            let options = Options { tls_san: vec![san.into()], ..Options::default() };
+            assert_eq!(options.validate().is_ok(), is_valid, "{san}");
+        }
+    }
 
     #[test]
     fn the_console_is_named_only_where_others_can_reach_it() {

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use apiserver::pki::Validity;
 use console::overview::{Backup, ControlPlane, Overview, Server, Source, Usage};
 use jiff::Timestamp;
+use operations::{backup, certificates::CertificateRole, presence};
 use registry::Registry;
 
-use crate::{Options, backup, certificates::CertificateRole, presence, services::Wiring};
+use crate::{Options, services::Wiring};
 
 pub(crate) fn serve(wiring: &Wiring<'_>) {
     let source = OwnServer {
@@ -83,7 +84,8 @@ impl OwnServer {
 
     fn certificates(&self) -> Vec<(String, Validity)> {
         let authorities = ["ca.crt", "store-ca.crt"].map(|name| self.options.authorities().join(name));
-        let own = CertificateRole::by(&self.options).map(|role| role.files(&self.options).certificate);
+        let options = self.options.operations();
+        let own = CertificateRole::by(&options).map(|role| role.files(&options).certificate);
         let read = |file: std::path::PathBuf| {
             let validity = Validity::of(&std::fs::read(&file).ok()?)?;
             Some((file.file_name()?.to_string_lossy().into_owned(), validity))

@@ -10,10 +10,11 @@ use client::{
 };
 use k8s_openapi::api::core::v1::Node;
 use network::pod::{Peer, PodNetwork};
+use operations::files::write_private;
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::{agent::Options, files::write_private};
+use crate::agent::Options;
 
 /// First wait after routes could not be set; doubles up to [`RESYNC`].
 const RETRY_MIN: Duration = Duration::from_millis(200);

@@ -10,6 +10,14 @@ use apiserver::Pem;
 use async_recursion::async_recursion as boxed;
 use client::{Plugin, election::Liveness};
 use futures::{FutureExt as _, TryFutureExt as _};
+use operations::{
+    backup,
+    certificates::{self, CertificateRole},
+    join::{self, membership::Members},
+    pki::Pki,
+    presence::{Connect, Presence},
+    upgrade,
+};
 use registry::Registry;
 use serde_json::Value;
 use store_client::Kv;
@@ -17,19 +25,13 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::{
-    Component, ControlPlane, Error, Host, Options, backup,
-    certificates::{self, CertificateRole},
+    Component, ControlPlane, Error, Host, Options,
     control_plane::as_admin,
-    crds,
-    host::{self, Connect},
-    join::{self, membership::Members},
+    crds, host,
     limits::START_RETRY,
-    pki::Pki,
     plugins::{self, Hosting},
-    presence::Presence,
     ranges, storage,
     tasks::Tasks,
-    upgrade,
 };
 
 /// All that a [`Builder`](crate::Builder) has decided.
@@ -51,7 +53,7 @@ pub(crate) struct Plan {
 #[boxed]
 pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     let mut tasks = Tasks::new();
-    let stop = tasks.stop.clone();
+    let (stop, this) = (tasks.stop.clone(), plan.options.operations());
     let (mut etcd_api, mut peer_routes) = (None, None);
     // An etcd elsewhere has no level, and so no emulated version.
     let mut version = registry::VersionSource::default();
@@ -70,11 +72,13 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     let on_disk = store.clone().filter(|_| !plan.in_memory && plan.host.is_none());
     let mut backups = None;
     if let Some(store) = &on_disk {
-        Box::pin(backup::fence::check(&plan.options, store)).await?;
-        let watching = backup::fence::watch(plan.options.clone(), store.clone(), stop.clone());
-        tasks.spawn("the check for a restored cluster", watching.boxed());
+        Box::pin(backup::fence::check(&this, store)).await?;
+        let watching = backup::fence::watch(this.clone(), store.clone(), stop.clone());
+        tasks.spawn("the check for a restored cluster", watching.map_err(Error::from).boxed());
         if let Some(options) = plan.backups.take() {
-            let service = backup::service::Service::new(options, &plan.options, store.clone(), stop.clone());
+            let (options, all) =
+                (plan.options.backups(options), serde_json::to_value(&plan.options).unwrap_or_default());
+            let service = backup::service::Service::new(options, &this, all, store.clone(), stop.clone());
             tasks.spawn("the backups", service.clone().run().map(Ok).boxed());
             backups = Some(service);
         }
@@ -107,13 +111,15 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     api.add_report(Arc::new(crate::metrics::Report(etcd_api.as_ref().map(|(_, routes)| routes.clone()))));
     let rotating_ca = ca.as_ref().map(tokio::sync::watch::Sender::subscribe);
     if let (Some(ca), Some((member, etcd))) = (ca, etcd_api.clone()) {
-        let (options, registry, api) = (options.clone(), registry.clone(), api.clone());
-        let rotator = crate::rotation::Rotator { options, registry, api, member, etcd, ca }.serve(&server);
+        let client = client::Client::new(Arc::new(as_admin(&api)));
+        let (options, registry, api) = (this.clone(), registry.clone(), api.clone());
+        let rotator =
+            operations::rotation::Rotator { options, registry, api, client, member, etcd, ca }.serve(&server);
         tasks.spawn("key rotation", rotator.follow(stop.clone()).map(Ok).boxed());
     }
     // A server that joins is sent the files of the keys, and one in memory has none.
     if let Some((member, store)) = etcd_api.filter(|_| !in_memory) {
-        let members = Members { options: options.clone(), registry: registry.clone(), member, store };
+        let members = Members { options: this.clone(), registry: registry.clone(), member, store };
         server.serve_membership(Box::new(members.clone()));
         if options.upgrades {
             let endpoint = upgrade::Endpoint::new(options.name.clone(), registry.clone());
@@ -126,7 +132,7 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
             tasks.spawn("the peer URL", maintaining.map(|_| Ok(())).boxed());
         }
     }
-    if let Some(own) = if in_memory || host.is_some() { None } else { join::server::own_address(&options)? } {
+    if let Some(own) = if in_memory || host.is_some() { None } else { join::server::own_address(&this)? } {
         let changed = stop.clone().run_until_cancelled_owned(own.changed());
         let changed = changed.map(|moved| moved.map_or(Ok(()), |why| Err(Error::Address(why))));
         tasks.spawn("the check of the address", changed.boxed());
@@ -157,7 +163,7 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
         tasks.spawn("the virtual address", holding.map(Ok).boxed());
     }
     if !in_memory {
-        let renewing = certificates::renew(options.clone(), api.clone(), remote, stop.clone());
+        let renewing = certificates::renew(this.clone(), api.clone(), remote, stop.clone());
         tasks.spawn("certificate renewal", renewing.map(Ok).boxed());
     }
 
@@ -190,7 +196,7 @@ pub(crate) async fn start(mut plan: Plan) -> Result<ControlPlane, Error> {
     tasks.spawn("the plugins", plugins.map(Ok).boxed());
 
     let advertised = SocketAddr::new(options.advertise, options.listen_shared.unwrap_or(address).port());
-    let presence = Presence::new(registry.clone(), &options, pki.ca(), advertised, connect)
+    let presence = Presence::new(registry.clone(), &this, pki.ca(), advertised, connect)
         .following(rotating_ca)
         .reporting(store.clone());
     let dns_address =
@@ -282,10 +288,10 @@ fn api_options(plan: &Plan) -> Result<apiserver::Options, Error> {
     }
     let issue = |shown: CertificateRole| -> Result<(Pem, Pem), Error> {
         if *in_memory {
-            let issued = shown.create(options, pki)?;
+            let issued = shown.create(&options.operations(), pki)?;
             return Ok((Pem::Inline(issued.certificate), Pem::Inline(issued.key)));
         }
-        let files = shown.issue(options, pki)?;
+        let files = shown.issue(&options.operations(), pki)?;
         Ok((Pem::Path(files.certificate), Pem::Path(files.key)))
     };
     let (server, node_client) = (issue(CertificateRole::Clients)?, issue(CertificateRole::Nodes)?);

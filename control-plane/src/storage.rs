@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 
 use apiserver::pki::Issued;
+use operations::{
+    certificates::{CertificateRole, Files, client_tls},
+    pki::Pki,
+};
 use registry::encryption::Encryption;
 use store_client::remote::{self, RemoteKv};
 
-use crate::{
-    Error,
-    certificates::{CertificateRole, Files},
-    pki::Pki,
-    start::Plan,
-};
+use crate::{Error, start::Plan};
 
 /// Starts this server's member.
 pub(crate) async fn start_member(plan: &mut Plan) -> Result<store::Server, Error> {
@@ -41,17 +40,18 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
         }
     };
     if options.peers.is_empty() {
-        store.peer_url = options.peer_url().unwrap_or(store.peer_url);
+        store.peer_url = options.operations().peer_url().unwrap_or(store.peer_url);
         store.members = BTreeMap::from([(options.name.clone(), store.peer_url.clone())]);
     }
     if options.has_joined {
         store.cluster_state = store::ClusterState::Existing;
     }
     let tls = if *in_memory {
-        let Issued { certificate: cert_pem, key: key_pem } = CertificateRole::Members.create(options, pki)?;
+        let Issued { certificate: cert_pem, key: key_pem } =
+            CertificateRole::Members.create(&options.operations(), pki)?;
         store::Tls { cert_pem, key_pem, ca_pem: Some(pki.store_ca().to_owned()), ..store::Tls::default() }
     } else {
-        let Files { certificate: cert, key } = CertificateRole::Members.issue(options, pki)?;
+        let Files { certificate: cert, key } = CertificateRole::Members.issue(&options.operations(), pki)?;
         let ca = Some(Pki::store_ca_path(&options.authorities()));
         store::Tls::from_files(store::TlsFiles { cert, key, ca, crl: None })?
     };
@@ -61,7 +61,7 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
     let usual = if history.enabled { crate::limits::HISTORY_WINDOW_S } else { store.history_window_s };
     store.history_window_s = options.history_window_s()?.unwrap_or(usual);
     store.upgrade_delay_s = options.upgrade_delay_s()?.unwrap_or(store.upgrade_delay_s);
-    store.upgrade_hold_file = options.upgrades.then(crate::upgrade::pending_file);
+    store.upgrade_hold_file = options.upgrades.then(operations::upgrade::pending_file);
     store.cluster_token = options.cluster_token.clone();
     store.listen_peer = options.listen_peer.into_iter().collect();
     store.listen_client = options.listen_etcd.into_iter().collect();
@@ -75,26 +75,17 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
 pub(crate) fn connect(plan: &Plan) -> Result<RemoteKv, Error> {
     let Plan { options, pki, in_memory, .. } = plan;
     let identity = if *in_memory {
-        let Issued { certificate, key } = CertificateRole::Store.create(options, pki)?;
+        let Issued { certificate, key } = CertificateRole::Store.create(&options.operations(), pki)?;
         (certificate, key)
     } else {
-        CertificateRole::Store.issue(options, pki)?.read()?
+        CertificateRole::Store.issue(&options.operations(), pki)?.read()?
     };
     let options = remote::Options {
         endpoints: options.etcd_servers.clone(),
         tls: Some(client_tls(pki, identity)),
         ..remote::Options::default()
     };
-    RemoteKv::new(options).map_err(of_remote)
-}
-
-/// How that store is reached, with this certificate and key.
-pub(crate) fn client_tls(pki: &Pki, identity: (String, String)) -> remote::Tls {
-    remote::Tls { ca_pem: pki.store_ca().to_owned(), identity_pem: Some(identity), server_name: None }
-}
-
-pub(crate) fn of_remote(why: store_client::Error) -> Error {
-    Error::Options(format!("etcdServers: {why}"))
+    RemoteKv::new(options).map_err(|why| Error::Options(format!("etcdServers: {why}")))
 }
 
 /// How objects are encrypted at rest.

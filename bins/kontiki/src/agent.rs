@@ -12,7 +12,6 @@ use host::program;
 use kontiki::{
     Cidrs, CloudProvider, Component,
     agent::{self, Options},
-    join::node,
 };
 use nix::sched::{CloneFlags, setns, unshare};
 
@@ -135,7 +134,7 @@ impl Agent {
         let (clean_up, invitation) = (self.clean_up, self.join.invitation()?);
         let mut options = self.options()?;
         if clean_up {
-            options = node::last_options(&options.data_dir)?.unwrap_or(options);
+            options = agent::last_options(&options.data_dir)?.unwrap_or(options);
         }
         if let Some(namespace) = &options.network_namespace {
             enter(namespace)?;
@@ -146,7 +145,7 @@ impl Agent {
         }
         kontiki::data_format::check_node(&options.data_dir)?;
         program::block_on(async move {
-            let options = node::prepare(options, invitation).await.context("the node cannot join")?;
+            let options = agent::prepare(options, invitation).await.context("the node cannot join")?;
             let stop = program::until_asked_to_stop()?;
             let agent = agent::Agent::start(options).await.context("the agent cannot start")?;
             Ok(agent.run(stop).await?)

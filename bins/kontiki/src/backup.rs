@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand};
 use host::program;
-use kontiki::backup::{self, Key, Location, Options};
+use operations::backup::{self, Key, Location, Options};
 
 /// Make, list and verify the backups of a server.
 ///

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use host::program;
-use kontiki::join::revocation::{Revocations, Revoked};
+use operations::join::revocation::{Revocations, Revoked};
 
 use crate::location::Location;
 

@@ -3,10 +3,8 @@
 use clap::{Args, Subcommand};
 use host::program;
 use jiff::SignedDuration;
-use kontiki::{
-    join::{Invitation, clusterset::Administrator},
-    multicluster::admin,
-};
+use kontiki::multicluster::admin;
+use operations::join::{Invitation, clusterset::Administrator};
 
 use crate::{location::Location, logs::harmless};
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Command, Subcommand};
 use host::config::{self, Flags, Role};
-use kontiki::join::Token;
+use operations::join::Token;
 
 use crate::{agent::Agent, server::Server};
 

@@ -2,7 +2,8 @@
 
 use clap::Args;
 pub use host::config::{AGENT_DIR, SERVER_DIR};
-use kontiki::{Builder, join::Invitation};
+use kontiki::Builder;
+use operations::join::Invitation;
 
 #[derive(Args)]
 pub struct Join {

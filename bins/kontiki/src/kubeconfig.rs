@@ -9,9 +9,11 @@ use host::{
     local::state::{Layout, write_private},
     program,
 };
-use kontiki::join::tokens::Tokens;
 use kontiki::past::{self, Moment};
-use kontiki::pki::{self, Pki};
+use operations::{
+    join::tokens::Tokens,
+    pki::{self, Pki},
+};
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;

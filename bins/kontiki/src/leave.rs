@@ -8,7 +8,7 @@ use host::{
     config::{self, Config, Role},
     install, program,
 };
-use kontiki::join::{node, server};
+use operations::join::server;
 
 /// Remove this machine from its cluster, or a server that is lost; `uninstall` also deletes the files.
 ///
@@ -39,7 +39,9 @@ impl Leave {
         let dir = match self.data_dir {
             Some(dir) => dir,
             None if self.node => agent_dir,
-            None if self.server.is_some() || node::last_options(&agent_dir)?.is_none() => server_dir,
+            None if self.server.is_some() || kontiki::agent::last_options(&agent_dir)?.is_none() => {
+                server_dir
+            }
             None if is_of_server(&server_dir) => bail!(
                 "this machine is a node and a server: `kontiki uninstall` removes both, `kontiki leave --node` the node, and \
                  `kontiki leave --data-dir {}` the server",
@@ -56,7 +58,7 @@ impl Leave {
             let name = program::block_on(server::leave(&dir, port, self.server))??;
             println!("the server {name} has left the cluster");
             if is_own {
-                kontiki::files::write_private(&dir.join(install::LEFT), b"")?;
+                operations::files::write_private(&dir.join(install::LEFT), b"")?;
                 println!(
                     "{} still holds the keys and the data of the cluster: delete it, or run `kontiki uninstall`",
                     dir.display()
@@ -64,14 +66,14 @@ impl Leave {
             }
             return Ok(());
         }
-        let Some(options) = node::last_options(&dir)? else {
+        let Some(options) = kontiki::agent::last_options(&dir)? else {
             bail!("{} belongs to no server, and to no node that has joined a cluster", dir.display());
         };
         if let Some(namespace) = &options.network_namespace {
             crate::agent::enter(namespace)?;
         }
         let name = options.name.clone();
-        program::block_on(node::leave(options, &|step| println!("{step}")))??;
+        program::block_on(kontiki::agent::leave(options, &|step| println!("{step}")))??;
         println!("the node {name} has left the cluster");
         Ok(())
     }

@@ -5,7 +5,7 @@ use host::{
     local, program,
     status::{self, State},
 };
-use kontiki::backup;
+use operations::backup;
 
 use crate::location::Location;
 

@@ -27,9 +27,9 @@ impl Store {
 pub fn ask(ask: store_ctl::Command) -> anyhow::Result<()> {
     if let Some(file) = ask.local_snapshot()
         && let Ok((dir, _)) = host::config::find_server(None, None)
-        && kontiki::backup::is_served(&dir)
+        && operations::backup::is_served(&dir)
     {
-        let revision = program::block_on(kontiki::backup::save_snapshot(&dir, file))??.revision;
+        let revision = program::block_on(operations::backup::save_snapshot(&dir, file))??.revision;
         println!(
             "Snapshot saved at {}: revision {revision} of the server in {}",
             file.display(),

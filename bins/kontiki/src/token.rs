@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use host::program;
-use kontiki::join::tokens::{Listed, Role, SignedDuration, Timestamp, Tokens};
+use operations::join::tokens::{Listed, Role, SignedDuration, Timestamp, Tokens};
 
 use crate::location::Location;
 

@@ -8,7 +8,7 @@ use host::{
     program,
     upgrade::{Administrator, Proposal},
 };
-use kontiki::upgrade::{Goal, Phase, Progress};
+use operations::upgrade::{Goal, Phase, Progress};
 
 use crate::location::Location;
 
@@ -106,8 +106,8 @@ fn conclude(status: &Progress, is_rollback: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn print_status(upgrade: Option<kontiki::upgrade::Upgrade>) {
-    let Some(kontiki::upgrade::Upgrade { spec, status, .. }) = upgrade else {
+fn print_status(upgrade: Option<operations::upgrade::Upgrade>) {
+    let Some(operations::upgrade::Upgrade { spec, status, .. }) = upgrade else {
         println!("There has been no upgrade.");
         return;
     };

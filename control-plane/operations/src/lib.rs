@@ -1,7 +1,37 @@
-//! Plugins for operating a cluster. They use only the public API, as a stranger's plugin would.
+//! Operating a cluster: one API for the `kontiki` command and for embedders.
 //!
-//! | plugin | what it does |
+//! | module | purpose |
 //! |---|---|
-//! | [`manifests::Manifests`] | applies a directory of manifests, and deletes what is removed from it |
+//! | [`join`] | servers and nodes join and leave; bootstrap tokens; certificate revocation |
+//! | [`pki`], [`certificates`] | the cluster's CAs and keys; the certificates of a server |
+//! | [`rotation`] | rotates those keys while the cluster runs |
+//! | [`backup`] | encrypted backups, and restoring from them |
+//! | [`upgrade`] | rolling upgrades with automatic rollback |
+//! | [`manifests`] | applies a directory of manifests, and deletes what is removed from it |
+//! | [`presence`] | publishes the addresses of the live API servers |
+//!
+//! Most modules have a client side, which an administrator calls, and a side that runs in a server or a node. This crate starts
+//! neither: the `kontiki` crate does, and describes them with [`ServerOptions`] and [`NodeOptions`].
 
+pub mod backup;
+pub mod certificates;
+pub mod files;
+pub mod http;
+pub mod join;
+mod limits;
 pub mod manifests;
+mod options;
+pub mod pki;
+mod pod_encryption;
+pub mod presence;
+pub mod rotation;
+pub mod upgrade;
+
+pub use options::{DEFAULT_SERVER_NAME, NodeOptions, Peer, ServerOptions};
+pub use pod_encryption::PodEncryption;
+
+/// Chooses the process's cryptography. TLS stacks that find no choice, or two, panic at first use; so this is the first
+/// thing every entry point does. Doing it twice is harmless.
+pub fn install_crypto() {
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+}

@@ -30,12 +30,13 @@ use std::{net::SocketAddr, path::PathBuf};
 use async_recursion::async_recursion as boxed;
 use futures::future::{BoxFuture, join_all, select_all};
 pub use node_sim::{self as simulated, annotations};
+use operations::pki;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use self::nodes::Nodes;
 pub use self::{builder::Builder, user::User, webhooks::Webhooks};
-use crate::{ControlPlane, pki};
+use crate::ControlPlane;
 
 /// Why a test cluster could not do what was asked.
 #[derive(Debug, thiserror::Error)]

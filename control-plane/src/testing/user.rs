@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 
 use apiserver::pki::Issued;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use operations::pki::{self, Pki};
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 
 use super::Error;
-use crate::pki::{self, Pki};
 
 /// Somebody with a client certificate for a [`Cluster`](super::Cluster); see [`Cluster::user`](super::Cluster::user).
 #[derive(Clone)]

@@ -11,10 +11,11 @@ use api::{
 };
 use apiserver::pki::{Authority, Issued};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use operations::pki;
 use serde_json::{Value, json};
 
 use super::{Error, manifests};
-use crate::{ControlPlane, pki};
+use crate::ControlPlane;
 
 /// A webhook server that the test runs on a port of 127.0.0.1: its serving certificate, and the configurations that call it.
 ///

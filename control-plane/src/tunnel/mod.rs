@@ -4,6 +4,9 @@
 //! virtual IP, are used only while one of these cannot be reached. The protocol is described in the API server's `dialer/tunnels.rs`.
 
 mod streams;
+#[cfg(test)]
+#[cfg(feature = "rocksdb")]
+mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,6 +20,7 @@ use http::{Request, StatusCode, header};
 use hyper::upgrade::Upgraded;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use node_agent::cri;
+use operations::join::upkeep;
 use parking_lot::Mutex;
 use proto::prometheus::{Format, Kind, Page};
 use tokio::{
@@ -27,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use self::streams::Destinations;
-use crate::{agent::Options, join::upkeep};
+use crate::agent::Options;
 
 const PATH: &str = "/kontiki/tunnel";
 const PROTOCOL: &str = "kontiki-tunnel";
@@ -170,7 +174,7 @@ impl Tunnels {
 
     async fn open(&self, address: &str) -> Result<Upgraded, Failure> {
         let tls = self.options.tls().map_err(broken)?;
-        let client = crate::http::Client::new(&tls).map_err(broken)?;
+        let client = operations::http::Client::new(&tls).map_err(broken)?;
         let stream =
             timeout(CONNECT_TIMEOUT, client.connect(address)).await.map_err(broken)?.map_err(broken)?;
         // Small frames of interactive sessions must not wait for one another.

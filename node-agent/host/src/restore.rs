@@ -1,6 +1,6 @@
 //! `kontiki restore`: installs an empty machine as the one server of a cluster from a backup, or recovers from a lost majority.
 //!
-//! The data is the business of [`kontiki::backup::restore`]. This module decides the new machine's configuration, and handles its service.
+//! The data is the business of [`operations::backup::restore`]. This module decides the new machine's configuration, and handles its service.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +12,7 @@ use std::{
 };
 
 use client::error::chain;
-use kontiki::{
+use operations::{
     backup::{
         self, Key, Location, Source,
         restore::{self, Archive, Member},
@@ -200,7 +200,7 @@ fn plan(old: &Source, mut files: Files, own: &Config) -> Result<(Config, Files),
     }
     let listen = old.options["listen"].as_str().and_then(|text| text.parse::<SocketAddr>().ok());
     if let Some(port) =
-        listen.map(|listen| listen.port()).filter(|port| ![0, kontiki::join::SERVER_PORT].contains(port))
+        listen.map(|listen| listen.port()).filter(|port| ![0, operations::join::SERVER_PORT].contains(port))
     {
         settings.set("listen", format!("0.0.0.0:{port}"));
     }

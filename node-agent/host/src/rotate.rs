@@ -8,8 +8,8 @@ use std::{
 use async_recursion::async_recursion as boxed;
 use client::error::chain;
 use http::Method;
-pub use kontiki::rotation::{Key, Overview, Request};
-use kontiki::{
+pub use operations::rotation::{Key, Overview, Request};
+use operations::{
     join::Admin,
     pki::Pki,
     rotation::{Progress, Waiting},
@@ -140,7 +140,7 @@ async fn ask<T: DeserializeOwned>(
     method: Method,
     request: &Request,
 ) -> Result<T, Error> {
-    use kontiki::http::Error::{Connection, Refused};
+    use operations::http::Error::{Connection, Refused};
     let (deadline, is_step) = (Instant::now() + PATIENCE, method == Method::POST);
     loop {
         // Anew each time: the CA that issues the command's own certificate changes.

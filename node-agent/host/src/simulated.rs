@@ -16,8 +16,8 @@ use client::{
 };
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::{Node, Taint};
-use kontiki::{join::SERVER_PORT, pki::Pki};
 pub use node_sim::{Event, EventKind, Machine, SIMULATED, Watches, annotations};
+use operations::{join::SERVER_PORT, pki::Pki};
 use serde::{Deserialize, Serialize};
 use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -99,7 +99,7 @@ pub enum Error {
     #[error(
         "cannot make certificates for the nodes; --data-dir must be the directory of a server or of `kontiki up`"
     )]
-    Pki(#[from] kontiki::pki::Error),
+    Pki(#[from] operations::pki::Error),
     /// The servers' addresses.
     #[error("cannot connect to the servers")]
     Connect(#[from] client::grpc::ConnectError),

@@ -10,7 +10,7 @@ use async_recursion::async_recursion as boxed;
 use client::{error::chain, grpc::ClientTls};
 use futures::future::join_all;
 use http::{Method, Uri};
-use kontiki::{
+use operations::{
     backup,
     http::{Client, Error},
     join::server::{Listed, Servers},
@@ -125,7 +125,7 @@ pub async fn of_machine(config: &Config) -> Status {
 /// Looks at the cluster of a server that was started by hand.
 #[boxed]
 pub async fn of_server(data_dir: &Path, port: Option<u16>) -> Status {
-    let access = Access::of_server(data_dir, port.unwrap_or(kontiki::join::SERVER_PORT));
+    let access = Access::of_server(data_dir, port.unwrap_or(operations::join::SERVER_PORT));
     survey(access, Some(data_dir)).await
 }
 

@@ -118,7 +118,7 @@ impl Cluster {
 
     /// Proof for the store, which believes an authority of its own.
     fn store_access(&self) -> anyhow::Result<Tls> {
-        let pki = kontiki::pki::Pki::open(&self.data_dir().join("pki"))?;
+        let pki = operations::pki::Pki::open(&self.data_dir().join("pki"))?;
         let client = pki.store_client("kontiki-bench")?;
         Tls::new(pki.store_ca().as_bytes(), client.certificate.as_bytes(), client.key.as_bytes())
     }

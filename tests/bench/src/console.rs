@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use clap::Args;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::Method;
-use kontiki::pki::Pki;
+use operations::pki::Pki;
 use serde_json::{Value, json};
 use tokio::process::Command;
 

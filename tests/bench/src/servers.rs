@@ -10,7 +10,7 @@ use std::{
 use anyhow::Context;
 use bytes::Bytes;
 use http::Method;
-use kontiki::pki::Pki;
+use operations::pki::Pki;
 use serde_json::json;
 use tokio::process::Child;
 

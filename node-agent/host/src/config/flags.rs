@@ -128,7 +128,7 @@ fn contradictions(config: &Config) -> Vec<String> {
         faults.push("no-node: a machine that joins and is no node needs `server: true`".to_owned());
     }
     // The server's user is given all that is in its directory, which would include the volumes of pods.
-    let [server, agent] = Role::ALL.map(|role| kontiki::files::resolve(&config.data_dir(role)));
+    let [server, agent] = Role::ALL.map(|role| operations::files::resolve(&config.data_dir(role)));
     if server.starts_with(&agent) || agent.starts_with(&server) {
         faults.push("data-dir, agent-data-dir: neither directory may contain the other".to_owned());
     }

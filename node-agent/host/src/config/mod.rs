@@ -225,12 +225,12 @@ impl Config {
     /// The port of this machine's API server.
     pub fn api_port(&self) -> u16 {
         let listen = self.text("listen").and_then(|text| text.parse::<SocketAddr>().ok());
-        listen.map_or(kontiki::join::SERVER_PORT, |address| address.port())
+        listen.map_or(operations::join::SERVER_PORT, |address| address.port())
     }
 
     /// The name of this machine's server and node.
     pub fn name(&self) -> String {
-        self.text("name").unwrap_or_else(kontiki::join::hostname)
+        self.text("name").unwrap_or_else(operations::join::hostname)
     }
 }
 

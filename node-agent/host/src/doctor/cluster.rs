@@ -1,6 +1,6 @@
 //! The checks of the cluster, as this machine sees it.
 
-use kontiki::{
+use operations::{
     http::Error::Refused,
     rotation::{Key, Request},
     upgrade::Phase,

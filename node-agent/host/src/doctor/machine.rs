@@ -9,7 +9,8 @@ use std::{
 
 use apiserver::pki::Validity;
 use client::error::chain;
-use kontiki::{PodEncryption, pki::Pki};
+use kontiki::PodEncryption;
+use operations::pki::Pki;
 use rustix::fs::{Mode, OFlags, statvfs};
 
 use super::{Finding, JOURNAL, RESTART, Subject, Verdict, probe};

@@ -9,8 +9,8 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use client::error::chain;
-use kontiki::{files::write_private, pki::Pki};
 use nix::unistd::{Uid, User};
+use operations::{files::write_private, pki::Pki};
 use tracing::warn;
 
 use super::{Error, removed};

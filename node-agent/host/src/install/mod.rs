@@ -15,14 +15,14 @@ use std::{
 };
 
 use async_recursion::async_recursion as boxed;
-use kontiki::{
-    files::write_private,
-    join::{Admin, Token, node},
-};
 pub(crate) use kubeconfig::issue as issue_kubeconfig;
 pub use kubeconfig::{renew_kubeconfig, write_kubeconfig};
 pub(crate) use machine::{NODE_BINARIES, SERVICE_PATH, has_binary, taken_ports};
 pub use machine::{check, require_root};
+use operations::{
+    files::write_private,
+    join::{Admin, Token},
+};
 use serde_json::{Value, json};
 pub use uninstall::{Consent, LEFT, uninstall};
 
@@ -58,7 +58,7 @@ pub enum Error {
     File(#[from] kontiki::FileError),
     /// The cluster.
     #[error(transparent)]
-    Cluster(#[from] kontiki::join::Error),
+    Cluster(#[from] operations::join::Error),
     /// What is in the way, and what to do about it.
     #[error("{0}")]
     Refused(String),
@@ -303,7 +303,7 @@ pub async fn wait(config: &Config, progress: &(dyn Fn(&str) + Sync)) -> Result<(
 /// refused the next certificate for its address.
 #[boxed]
 pub async fn label_node(config: &Config) -> Result<(), Error> {
-    let node = node::last_options(&config.data_dir(Role::Agent))?;
+    let node = kontiki::agent::last_options(&config.data_dir(Role::Agent))?;
     let Some(node) = node.filter(|_| config.roles() == Role::ALL) else { return Ok(()) };
     let admin = Admin::of(&config.data_dir(Role::Server), Some(config.api_port()), "kontiki-install")?;
     let path = format!("/api/v1/nodes/{}", node.name);

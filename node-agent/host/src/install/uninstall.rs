@@ -11,10 +11,8 @@ use std::{
 use async_recursion::async_recursion as boxed;
 use client::error::chain;
 use futures::future::join_all;
-use kontiki::{
-    agent, files,
-    join::{node, server},
-};
+use kontiki::agent;
+use operations::{files, join::server};
 
 use super::{Error, UNIT_DIR, kubeconfig, removed, require_root, stop, systemctl};
 use crate::{
@@ -92,7 +90,7 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
         )));
     }
 
-    if let Some(options) = node::last_options(&agent_dir)? {
+    if let Some(options) = agent::last_options(&agent_dir)? {
         let name = options.name.clone();
         if matches!(departure, Departure::None | Departure::Leave) {
             // Leaving ends the containers first, and they may be all that still works.
@@ -101,7 +99,7 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
                     "no server can be reached. To remove this machine anyway, add --force".to_owned(),
                 ));
             }
-            match node::leave(options, progress).await {
+            match agent::leave(options, progress).await {
                 Err(why) if !consent.force => {
                     let why = chain(&why);
                     return Err(Error::Refused(format!("{why}\nIf the cluster is gone, add --force.")));
@@ -146,7 +144,7 @@ pub async fn uninstall(consent: Consent, progress: &(dyn Fn(&str) + Sync)) -> Re
 fn remaining_node(config: &Config) -> Result<Option<agent::Options>, Error> {
     let data_dir = config.data_dir(Role::Agent);
     if config.get("agent-server").is_none() || !data_dir.join("runtime").exists() {
-        return Ok(node::last_options(&data_dir)?);
+        return Ok(agent::last_options(&data_dir)?);
     }
     // One that was given certificates has not joined, and has kept no options. Nothing is sent to the server.
     let servers = vec![format!("https://127.0.0.1:{}", config.api_port())];

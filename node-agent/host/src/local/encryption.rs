@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use async_recursion::async_recursion as boxed;
-use kontiki::join::Admin;
+use operations::join::Admin;
 pub use registry::encryption::Overview;
 use registry::encryption::Rewritten;
 use serde::de::DeserializeOwned;

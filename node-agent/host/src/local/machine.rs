@@ -39,7 +39,7 @@ pub fn offer(servers: u16, agents: u16) -> Result<Offer, Error> {
         ports: free_ports(usize::from(servers > 1) + usize::from(servers) * 3, usize::from(agents))?,
         routed: routed(),
         address: own_address(),
-        hostname: kontiki::join::hostname(),
+        hostname: operations::join::hostname(),
     })
 }
 

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use client::grpc::{ClientTls, Remote};
 use k8s_openapi::api::core::v1::Node;
+use operations::pki::Pki;
 use proto::etcd::etcdserverpb::{StatusRequest, maintenance_client::MaintenanceClient};
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
@@ -12,7 +13,6 @@ use super::{
     plan::{Cluster, Server},
     state::Layout,
 };
-use kontiki::pki::Pki;
 
 /// Longest a server may take to answer a question about itself.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -30,7 +30,7 @@ pub struct Answer {
 
 /// An administrator's eye on the cluster.
 pub struct Probe {
-    http: kontiki::http::Client,
+    http: operations::http::Client,
     tls: ClientTls,
     store: ClientTls,
 }
@@ -52,7 +52,7 @@ impl Probe {
             cert: store.certificate.into_bytes(),
             key: store.key.into_bytes(),
         };
-        let http = kontiki::http::Client::new(&tls).map_err(|why| failed(&why))?;
+        let http = operations::http::Client::new(&tls).map_err(|why| failed(&why))?;
         Ok(Self { http, tls, store })
     }
 

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub use kontiki::files::{make_dir, write_private};
+pub use operations::files::{make_dir, write_private};
 
 use super::{
     Error,
@@ -22,7 +22,7 @@ impl Layout {
     /// The layout below a directory, which need not exist.
     pub fn new(root: &Path) -> Self {
         // Processes are known by the name of their directory.
-        Self { root: kontiki::files::resolve(root) }
+        Self { root: operations::files::resolve(root) }
     }
 
     /// The directory itself.

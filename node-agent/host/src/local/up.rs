@@ -9,7 +9,8 @@ use std::{
 
 use apiserver::pki::is_issued_by;
 use async_recursion::async_recursion as boxed;
-use kontiki::{Peer, agent, pki::Pki};
+use kontiki::{Peer, agent};
+use operations::pki::Pki;
 
 use super::{
     Error, machine,
@@ -509,6 +510,6 @@ fn check(name: &str, dir: &Path, deadline: Instant, patience: Duration) -> Resul
     Err(Error::Process { name: name.to_owned(), what, log: process::log_tail(dir) })
 }
 
-fn pki_failed(why: kontiki::pki::Error) -> Error {
+fn pki_failed(why: operations::pki::Error) -> Error {
     Error::Pki(why.to_string())
 }

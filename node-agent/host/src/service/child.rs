@@ -11,11 +11,11 @@ use std::{
 };
 
 use client::error::chain;
-use kontiki::{
+use nix::unistd::{self, Gid, Uid};
+use operations::{
     files,
     join::tokens::{self, SignedDuration, Tokens},
 };
-use nix::unistd::{self, Gid, Uid};
 use rustix::{
     fs::{Mode, OFlags},
     thread::{self, CapabilitySet, CapabilitySets},
@@ -211,7 +211,7 @@ fn prepare_agent(config: &mut Config) -> Result<(), Error> {
 }
 
 /// Only a token for servers lets a node have a server's address.
-async fn own_token(config: &Config) -> Result<String, kontiki::join::Error> {
+async fn own_token(config: &Config) -> Result<String, operations::join::Error> {
     while health(config, Role::Server).await.is_err() {
         tokio::time::sleep(SERVER_POLL).await;
     }

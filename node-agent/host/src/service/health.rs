@@ -6,12 +6,8 @@ use async_recursion::async_recursion as boxed;
 use client::{error::chain, grpc::ClientTls};
 use futures::future::select_ok;
 use http::Method;
-use kontiki::{
-    agent,
-    http::Client,
-    join::{node, tokens::Timestamp},
-    pki::Pki,
-};
+use kontiki::agent;
+use operations::{http::Client, join::tokens::Timestamp, pki::Pki};
 use serde_json::Value;
 
 use super::lock;
@@ -76,7 +72,7 @@ async fn agent(config: &Config) -> Result<(), String> {
 
 /// The options with which the agent last started.
 pub(crate) fn node_options(config: &Config) -> Result<agent::Options, String> {
-    if let Some(joined) = node::last_options(&config.data_dir(Role::Agent)).map_err(|why| chain(&why))? {
+    if let Some(joined) = agent::last_options(&config.data_dir(Role::Agent)).map_err(|why| chain(&why))? {
         return Ok(joined);
     }
     // A node that was given certificates does not join.

@@ -28,7 +28,7 @@ pub struct Lock(File);
 impl Lock {
     /// Fails if another process runs this subcommand.
     pub fn take(subcommand: &str) -> Result<Self, Error> {
-        kontiki::files::make_dir(Path::new(RUN_DIR))?;
+        operations::files::make_dir(Path::new(RUN_DIR))?;
         let path = path(subcommand);
         let file = File::options().create(true).append(true).open(&path).map_err(failed("open", &path))?;
         if fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {

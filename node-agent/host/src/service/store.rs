@@ -9,7 +9,7 @@ use std::{
 };
 
 use client::error::chain;
-use kontiki::pki::Pki;
+use operations::pki::Pki;
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::{Error, STORE_ADDRESS, failed};

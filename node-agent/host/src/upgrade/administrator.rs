@@ -9,7 +9,7 @@ use std::{
 use async_recursion::async_recursion as boxed;
 use client::error::chain;
 use http::Method;
-use kontiki::{
+use operations::{
     http::Error::{Connection, Refused},
     join::{Admin, server},
     upgrade::{Cluster, Goal, Machine, Phase, Spec, Upgrade, obstacle_to_finalizing, servers_in_order},
@@ -124,7 +124,7 @@ impl Administrator {
     #[boxed]
     pub async fn begin(&self, proposal: Proposal) -> Result<Spec, Error> {
         let Proposal { mut spec, copy, last, .. } = proposal;
-        let backup = kontiki::backup::now(&self.data_dir).await;
+        let backup = operations::backup::now(&self.data_dir).await;
         let backup =
             backup.map_err(|why| Error::Refused(format!("no backup, so no upgrade: {}", chain(&why))))?;
         spec.backup = backup.location;
@@ -270,7 +270,7 @@ fn is_older(version: &str, than: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kontiki::upgrade::{Node, Server};
+    use operations::upgrade::{Node, Server};
 
     use super::*;
 

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use kontiki::upgrade::{Connection, DIRECTORY, Spec, binary_file};
+use operations::upgrade::{Connection, DIRECTORY, Spec, binary_file};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -1,4 +1,4 @@
-//! Both ends of an upgrade that lie outside the servers. [`kontiki::upgrade`] has the rest.
+//! Both ends of an upgrade that lie outside the servers. [`operations::upgrade`] has the rest.
 //!
 //! ```text
 //!   administrator   checks a binary, begins an upgrade, changes its goal, follows it       (`kontiki upgrade`)
@@ -29,10 +29,10 @@ pub enum Error {
     File(#[from] kontiki::FileError),
     /// A server was not reached, or said no.
     #[error(transparent)]
-    Server(#[from] kontiki::http::Error),
+    Server(#[from] operations::http::Error),
     /// The same for a machine, or its keys cannot be read.
     #[error(transparent)]
-    Cluster(#[from] kontiki::join::Error),
+    Cluster(#[from] operations::join::Error),
     /// The installed binary cannot be replaced.
     #[error(transparent)]
     Install(#[from] crate::install::Error),

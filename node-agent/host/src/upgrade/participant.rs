@@ -8,7 +8,7 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use client::error::chain;
-use kontiki::{
+use operations::{
     files::write_private,
     upgrade::{Connection, Instruction, Report, State, Target, is_finalized, pending_file},
 };

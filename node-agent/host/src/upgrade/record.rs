@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kontiki::{
+use operations::{
     files::write_private,
     upgrade::{DIRECTORY, Instruction, Report, State, Target},
 };
@@ -108,7 +108,7 @@ pub(super) fn next(state: Option<State>, target: Target) -> Option<Step> {
 
 #[cfg(test)]
 mod tests {
-    use kontiki::upgrade::{Machine, Spec};
+    use operations::upgrade::{Machine, Spec};
 
     use super::*;
 

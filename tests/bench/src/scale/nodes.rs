@@ -17,8 +17,8 @@ use client::{
     Informers,
     grpc::{ClientTls, Remote},
 };
-use kontiki::pki::Pki;
 use node_sim::{Machine, Watches};
+use operations::pki::Pki;
 use tokio::{process::Child, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 

@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use http::Method;
-use kontiki::pki::{self, Pki};
+use operations::pki::{self, Pki};
 use serde_json::{Value, json};
 
 use crate::{

@@ -21,7 +21,21 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("scheduler", &["api", "client", "expressions"]),
     ("routes", &["api"]),
     ("controllers", &["key-pair", "api", "client", "routes"]),
-    ("operations", &["api", "client"]),
+    (
+        "operations",
+        &[
+            "http-client",
+            "proto",
+            "api",
+            "client",
+            "registry",
+            "apiserver",
+            "store",
+            "store-client",
+            "controllers",
+            "multicluster",
+        ],
+    ),
     ("multicluster", &["api", "client"]),
     ("history", &["api", "registry", "apiserver"]),
     ("monitoring", &["http-client", "proto", "api", "client", "registry", "apiserver"]),
@@ -46,6 +60,7 @@ const TESTS_MAY_USE: &[(&str, &[&str])] = &[
     ("apiserver", &["store", "store-client", "client"]),
     ("client", &["registry", "apiserver", "store-client"]),
     ("runtime", &["node-agent"]),
+    ("operations", &["kontiki"]),
 ];
 
 fn row<'a>(table: &[(&str, &'a [&'a str])], name: &str) -> Option<&'a [&'a str]> {

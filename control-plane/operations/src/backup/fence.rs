@@ -1,0 +1,132 @@
+//! Keeps the old servers of a restored cluster from coming back.
+//!
+//! A restored store has a new cluster id, so old members cannot take part in it. But two old servers of three are a majority of their
+//! own, with valid certificates and the virtual IP. So each server asks the other members who they are. One that has a certificate of the
+//! store's CA, another cluster id and the revision of a later restore has replaced this cluster: the server stops, and leaves a file that
+//! keeps it from starting again. A server that reaches no such member cannot know.
+
+use std::{fs, path::Path, time::Duration};
+
+use client::error::chain;
+use futures::future::join_all;
+use proto::etcd::etcdserverpb::{MemberListRequest, ResponseHeader, cluster_client::ClusterClient};
+use store::backup::restore::BUMP_DEFAULT;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
+use tracing::warn;
+
+use crate::{ServerOptions, certificates::CertificateRole, files::write_private, pki::Pki};
+
+/// In the data directory. It has the peer URL of the member that has replaced this cluster.
+const MARKER: &str = "store/superseded";
+/// Time between two rounds of questions.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// How long a member has to answer. A member whose machine is off delays the start of the others by this.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The cluster was restored without this server.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the cluster was restored at {by} without this server, whose data is out of date: run `kontiki uninstall --force` here, and join again"
+)]
+pub struct Superseded {
+    /// The peer URL of a member of the restored cluster.
+    pub by: String,
+}
+
+/// Refuses the data directory of a server whose cluster was replaced.
+pub fn check_marker(data_dir: &Path) -> Result<(), Superseded> {
+    match fs::read_to_string(data_dir.join(MARKER)) {
+        Ok(by) => Err(Superseded { by }),
+        Err(_) => Ok(()),
+    }
+}
+
+/// Asks the other members, again and again until `stop`.
+pub async fn watch(
+    options: ServerOptions,
+    store: store::Handle,
+    stop: CancellationToken,
+) -> Result<(), Superseded> {
+    while stop.run_until_cancelled(sleep(INTERVAL)).await.is_some() {
+        stop.run_until_cancelled(Box::pin(check(&options, &store))).await.transpose()?;
+    }
+    Ok(())
+}
+
+/// Asks the other members once.
+pub async fn check(options: &ServerOptions, store: &store::Handle) -> Result<(), Superseded> {
+    let members = store.raft().status().members;
+    let others = members.iter().filter(|(id, _)| **id != store.member_id());
+    let urls: Vec<String> = others.map(|(_, (member, _))| member.peer_url.clone()).collect();
+    if urls.is_empty() {
+        return Ok(());
+    }
+    // The files are read each time, because certificates are renewed and CAs rotated.
+    let ca = fs::read_to_string(Pki::store_ca_path(&options.pki_dir));
+    let (Ok(ca), Ok((certificate, key))) = (ca, CertificateRole::Members.files(options).read()) else {
+        return Ok(());
+    };
+    let answers = ask_all(&urls, &tls(&ca, &certificate, &key), false, ANSWER_TIMEOUT).await;
+    let (cluster_id, revision) = (store.cluster_id(), store.revision().0);
+    let Some((by, _)) = answers.into_iter().find(|(_, theirs)| supersedes(theirs, cluster_id, revision))
+    else {
+        return Ok(());
+    };
+    if let Err(why) = write_private(&options.data_dir.join(MARKER), by.as_bytes()) {
+        warn!(error = chain(&why), "cannot record that this cluster was replaced");
+    }
+    Err(Superseded { by })
+}
+
+/// Every restore raises the revision beyond all that were before, so of two clusters at most one supersedes the other.
+fn supersedes(theirs: &ResponseHeader, cluster_id: u64, revision: i64) -> bool {
+    theirs.cluster_id != cluster_id && theirs.revision >= BUMP_DEFAULT && theirs.revision > revision
+}
+
+pub(super) fn tls(ca: &str, certificate: &str, key: &str) -> ClientTlsConfig {
+    ClientTlsConfig::new()
+        .ca_certificate(Certificate::from_pem(ca))
+        .identity(Identity::from_pem(certificate, key))
+}
+
+/// The members that answer at their peer URLs. With `needs_quorum`, only those that have a majority behind them do.
+pub(super) async fn ask_all(
+    urls: &[String],
+    tls: &ClientTlsConfig,
+    needs_quorum: bool,
+    limit: Duration,
+) -> Vec<(String, ResponseHeader)> {
+    let mut asked = Vec::new();
+    for url in urls {
+        asked.push(timeout(limit, Box::pin(ask(url.clone(), tls.clone(), needs_quorum))));
+    }
+    join_all(asked).await.into_iter().flatten().flatten().collect()
+}
+
+async fn ask(url: String, tls: ClientTlsConfig, linearizable: bool) -> Option<(String, ResponseHeader)> {
+    let channel = Endpoint::from_shared(url.clone()).ok()?.tls_config(tls).ok()?.connect().await.ok()?;
+    let answer = ClusterClient::new(channel).member_list(MemberListRequest { linearizable }).await.ok()?;
+    Some((url, answer.into_inner().header?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_later_restore_supersedes_a_cluster() {
+        const RESTORED: i64 = 17_000_000_000_000;
+        for (cluster_id, revision, ours, expected) in [
+            (2, RESTORED, 900, true),
+            (2, RESTORED + 5000, RESTORED, true),
+            (1, RESTORED, 900, false),
+            (2, 1000, 900, false),
+            (2, RESTORED, RESTORED + 5000, false),
+        ] {
+            let theirs = ResponseHeader { cluster_id, revision, ..ResponseHeader::default() };
+            assert_eq!(supersedes(&theirs, 1, ours), expected, "{cluster_id} {revision} {ours}");
+        }
+    }
+}

@@ -1,0 +1,359 @@
+//! Makes the data directory of a cluster of one server: from a backup, or from the survivor of a lost majority. All of it blocks, and
+//! must not be called from async code.
+//!
+//! The new store has a new cluster id and one member. Its history is compacted, and its revision is beyond any that a client has seen,
+//! so that every watch lists again. A restore from a backup works in the directory `restoring`, and no server starts while that exists:
+//!
+//! ```text
+//!   restoring/{snapshot, pki, store} ──► pki ──► store ──► the caller writes the configuration ──► restoring is removed
+//! ```
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io,
+    path::{Component, Path, PathBuf},
+    time::Duration,
+};
+
+use api::{GroupVersionResource, Reason, Status, objects::Target};
+use client::error::chain;
+use registry::Registry;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use serde_json::Value;
+use store::{
+    backup::{
+        Header,
+        file::{self, Draft},
+        restore::{self, BUMP_DEFAULT, Moment, Plan},
+        stopped,
+    },
+    clock::now_unix_ms,
+};
+use tracing::warn;
+
+use super::{Error, Key, Location, Manifest, Source, archive, failed, fence};
+use crate::{
+    files::{make_dir, write_private},
+    pki::Pki,
+    presence,
+};
+
+const STAGING: &str = "restoring";
+/// In a restored store, until its server has deleted what belongs to the old servers. It holds one of the two words below.
+const MARKER: &str = "restored";
+/// Beside it: the name of a Node that the server deletes too.
+const NODE_MARKER: &str = "replaced-node";
+const FROM_BACKUP: &str = "backup";
+const FROM_SURVIVOR: &str = "survivor";
+/// Revisions for each millisecond since 1970 with which a restored store begins. No cluster averages 10,000 writes a second.
+const REVISIONS_PER_MS: i64 = 10;
+/// How long a member has to show that it has a majority: several elections.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long it has to show that it runs.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// An archive whose manifest has been read.
+pub struct Archive {
+    /// Its keys and configuration.
+    pub manifest: Manifest,
+    reader: archive::Reader,
+}
+
+/// The one member of the new store.
+pub struct Member {
+    /// The name of its server.
+    pub name: String,
+    /// Where further members will reach it.
+    pub peer_url: String,
+}
+
+/// A restore whose data is in place. Dropping it takes the data away again.
+pub struct Pending {
+    data_dir: PathBuf,
+    is_finished: bool,
+    _lock: File,
+}
+
+impl Archive {
+    /// Reads the beginning of an archive.
+    pub fn open(location: &Location, name: &str, key: &Key) -> Result<Self, Error> {
+        let (reader, manifest) = archive::Reader::open(location.read(name)?, key)?;
+        Ok(Self { manifest, reader })
+    }
+
+    /// Reads the rest, and puts `pki` and `store` into a data directory that has neither. Refuses while an old server answers.
+    pub fn restore(mut self, data_dir: &Path, member: Member) -> Result<Pending, Error> {
+        make_dir(data_dir)?;
+        let lock = lock(data_dir)?;
+        check_empty(data_dir)?;
+        undo(data_dir)?;
+        let staging = data_dir.join(STAGING);
+        make_dir(&staging)?;
+        let pending = Pending { data_dir: data_dir.to_owned(), is_finished: false, _lock: lock };
+        for (path, content) in archive::decode(&self.manifest.keys)? {
+            if !path.components().all(|part| matches!(part, Component::Normal(_))) {
+                return Err(Error::Damaged(format!("{} cannot be among the keys", path.display())));
+            }
+            write_private(&staging.join("pki").join(path), &content)?;
+        }
+        // The restored server would supersede the others, although their data is newer.
+        let pki = Pki::load(&staging.join("pki"))?;
+        if let Some((url, _)) = ask(&self.manifest.peer_urls, &pki, false)?.first() {
+            return Err(Error::Refused(format!(
+                "the server at {url} still runs, and has newer data than a backup. If it has lost its majority, run \
+                 `kontiki restore --from-survivor` there. To go back to this backup, stop all servers first"
+            )));
+        }
+        sync(&staging.join("pki"))?;
+        let snapshot = staging.join("snapshot");
+        let mut draft = Draft::create(&snapshot)?;
+        while let Some(chunk) = self.reader.chunk()? {
+            draft.write(&chunk)?;
+        }
+        draft.finish()?;
+        let token = &self.manifest.source.cluster_token;
+        make_store(&snapshot, &staging.join("store"), member, token, FROM_BACKUP)?;
+        for name in ["pki", "store"] {
+            file::rename(&staging.join(name), &data_dir.join(name))?;
+        }
+        Ok(pending)
+    }
+}
+
+impl Pending {
+    /// Has the server delete the Node with this name at its first start. A new machine that has the name of a lost one cannot join otherwise.
+    pub fn replace_node(&self, name: &str) -> Result<(), Error> {
+        let store = self.data_dir.join("store");
+        write_private(&store.join(NODE_MARKER), name.as_bytes())?;
+        Ok(sync(&store)?)
+    }
+
+    /// Keeps the data, and lets a server start on it.
+    pub fn finish(mut self) -> Result<(), Error> {
+        remove(&self.data_dir.join(STAGING))?;
+        self.is_finished = true;
+        Ok(sync(&self.data_dir)?)
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        if !self.is_finished
+            && let Err(why) = undo(&self.data_dir)
+        {
+            warn!(error = chain(&why), "files of the restore remain; the next one removes them");
+        }
+    }
+}
+
+/// Refuses a data directory that holds a server. What a restore left that was killed does not count, and neither do backups.
+pub fn check_empty(data_dir: &Path) -> Result<(), Error> {
+    let found = ["store", "pki", "joined.json"].into_iter().find(|name| data_dir.join(name).exists());
+    match found.filter(|_| !is_unfinished(data_dir)) {
+        None => Ok(()),
+        Some(name) => Err(Error::Refused(format!(
+            "{} exists, and a restore overwrites nothing. To replace this server, run `systemctl stop kontiki` and move {} away",
+            data_dir.join(name).display(),
+            data_dir.display()
+        ))),
+    }
+}
+
+/// Whether a restore has begun here and has not ended. A store with a Raft log has run, and is never taken for part of one.
+pub fn is_unfinished(data_dir: &Path) -> bool {
+    data_dir.join(STAGING).exists() && !data_dir.join("store/raft").exists()
+}
+
+fn undo(data_dir: &Path) -> Result<(), Error> {
+    if !is_unfinished(data_dir) {
+        return Ok(());
+    }
+    ["store", "pki", STAGING].into_iter().try_for_each(|name| remove(&data_dir.join(name)))
+}
+
+/// Refuses if a member that this server knows has a majority, or has newer data. The server itself may be running.
+pub fn check_quorum_is_lost(data_dir: &Path) -> Result<(), Error> {
+    fence::check_marker(data_dir).map_err(|why| Error::Refused(why.to_string()))?;
+    let source = super::source(data_dir)?;
+    let mut urls: Vec<String> = super::read_json(&data_dir.join("store/others.json"))?.unwrap_or_default();
+    if urls.is_empty() {
+        return Err(Error::Refused(
+            "this server is its cluster's only one: it needs no other to start".to_owned(),
+        ));
+    }
+    urls.extend(source.peer_url.clone());
+    let pki_dir = source.options["pkiDir"].as_str().map_or_else(|| data_dir.join("pki"), PathBuf::from);
+    let pki = Pki::load(&pki_dir)?;
+    if let Some((url, _)) = ask(&urls, &pki, true)?.first() {
+        return Err(Error::Refused(format!(
+            "the server at {url} has a majority, so the cluster works. To replace a lost server, run `kontiki leave --server NAME` there, \
+             and join a new one"
+        )));
+    }
+    let survivors = ask(&urls, &pki, false)?;
+    match ahead_of(source.peer_url.as_deref().unwrap_or_default(), &survivors) {
+        None => Ok(()),
+        Some(url) => Err(Error::Refused(format!(
+            "the server at {url} has survived too, and has newer data: run this there. To give that data up, stop that server first"
+        ))),
+    }
+}
+
+/// The members that answer, with their revisions. With `needs_quorum`, only those that have a majority do.
+fn ask(peer_urls: &[String], pki: &Pki, needs_quorum: bool) -> Result<Vec<(String, i64)>, Error> {
+    let own = pki.store_member("restore", &[])?;
+    let tls = fence::tls(pki.store_ca(), &own.certificate, &own.key);
+    let limit = if needs_quorum { QUORUM_TIMEOUT } else { ANSWER_TIMEOUT };
+    let answers = block_on(Box::pin(fence::ask_all(peer_urls, &tls, needs_quorum, limit)))?;
+    Ok(answers.into_iter().map(|(url, header)| (url, header.revision)).collect())
+}
+
+/// The survivor with the highest revision, if that is higher than ours. Ours is known only while this server runs.
+fn ahead_of<'a>(own_url: &str, survivors: &'a [(String, i64)]) -> Option<&'a str> {
+    let (_, ours) = survivors.iter().find(|(url, _)| url == own_url)?;
+    let (url, theirs) = survivors.iter().max_by_key(|(_, revision)| *revision)?;
+    (theirs > ours).then_some(url.as_str())
+}
+
+/// Makes the store of a stopped server a cluster of one, with all that is in its log. Returns the snapshot's header, and where the old
+/// store is kept. The two change places in one step, so the server has one of them whenever this is killed.
+pub fn from_survivor(data_dir: &Path) -> Result<(Header, PathBuf), Error> {
+    let _lock = lock(data_dir)?;
+    let Source { name, peer_url, cluster_token, .. } = super::source(data_dir)?;
+    let peer_url = peer_url.ok_or_else(|| Error::Refused("this server has no peers".to_owned()))?;
+    let (store, work) = (data_dir.join("store"), data_dir.join("recovering"));
+    let kept = data_dir.join(format!("store-before-{}", jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ")));
+    let recover = || -> Result<Header, Error> {
+        remove(&work)?;
+        make_dir(&work)?;
+        let snapshot = work.join("snapshot");
+        block_on(Box::pin(stopped::image(&store, &snapshot, &work.join("scratch"))))??;
+        let member = Member { name, peer_url };
+        let header = make_store(&snapshot, &work.join("store"), member, &cluster_token, FROM_SURVIVOR)?;
+        let _store_lock = lock(&store.join("lock"))?;
+        file::rename(&work.join("store"), &kept)?;
+        renameat_with(CWD, &kept, CWD, &store, RenameFlags::EXCHANGE).map_err(|why| {
+            drop(remove(&kept));
+            failed("replace", &store)(why.into())
+        })?;
+        sync(data_dir)?;
+        Ok(header)
+    };
+    let recovered = recover();
+    drop(remove(&work));
+    Ok((recovered?, kept))
+}
+
+fn make_store(snapshot: &Path, dir: &Path, member: Member, token: &str, from: &str) -> Result<Header, Error> {
+    let header = file::open(snapshot)?.header();
+    restore::run(&Plan {
+        image: snapshot.to_owned(),
+        data_dir: dir.to_owned(),
+        name: member.name.clone(),
+        members: BTreeMap::from([(member.name, member.peer_url)]),
+        cluster_token: token.to_owned(),
+        moment: Moment::Newest,
+        bump: bump(header.revision, header.made_unix_ms, now_unix_ms()),
+        mark_compacted: true,
+    })?;
+    write_private(&dir.join(super::volumes::MARKER), b"")?;
+    write_private(&dir.join(MARKER), from.as_bytes())?;
+    sync(dir)?;
+    Ok(header)
+}
+
+/// By how much the revision grows. It follows the clock: with a fixed amount it would go back when a backup is restored for the second
+/// time, or an older one after a newer. The fixed amount is for a clock that is wrong.
+fn bump(revision: i64, made_unix_ms: u64, now_unix_ms: u64) -> i64 {
+    let by_clock = (now_unix_ms as i64).saturating_mul(REVISIONS_PER_MS).saturating_sub(revision);
+    if now_unix_ms >= made_unix_ms && by_clock > 0 { by_clock } else { BUMP_DEFAULT }
+}
+
+/// At the first start on a restored store, deletes the Leases of the old servers. After a backup, it also deletes the state of an
+/// upgrade, which the machines have long left behind. A failure is logged, and the next start tries again.
+pub async fn clean_up(data_dir: &Path, registry: &Registry) {
+    let marker = data_dir.join("store").join(MARKER);
+    let Ok(from) = fs::read_to_string(&marker) else { return };
+    let delete = async {
+        let node_marker = marker.with_file_name(NODE_MARKER);
+        if let Ok(name) = fs::read_to_string(&node_marker) {
+            // Only once: at a later start the Node is this machine's.
+            fs::remove_file(&node_marker).map_err(Status::internal)?;
+            let nodes = GroupVersionResource::new("", "v1", "nodes");
+            delete_object(registry, Target::new(nodes, "", name.as_str())).await?;
+        }
+        presence::forget_all(registry).await?;
+        if from == FROM_BACKUP {
+            let upgrades = GroupVersionResource::new("kontiki.io", "v1", "upgrades");
+            let crds = GroupVersionResource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions");
+            delete_object(registry, Target::new(upgrades, "", "cluster")).await?;
+            // The definition too, because its resource may not be served yet. The next upgrade creates it again.
+            delete_object(registry, Target::new(crds, "", "upgrades.kontiki.io")).await?;
+        }
+        fs::remove_file(&marker).map_err(Status::internal)
+    };
+    if let Err(why) = Box::pin(delete).await {
+        warn!(%why, "cannot delete the objects of the old servers");
+    }
+}
+
+/// That it does not exist is success.
+async fn delete_object(registry: &Registry, target: Target) -> Result<(), Status> {
+    match registry.delete(&presence::ourselves(), &target, Value::Null, &presence::write_options()).await {
+        Err(status) if !status.is(Reason::NotFound) => Err(status),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+fn block_on<T>(future: impl Future<Output = T>) -> Result<T, Error> {
+    crate::install_crypto();
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    Ok(runtime.map_err(|why| Error::Refused(format!("cannot start threads: {why}")))?.block_on(future))
+}
+
+fn lock(path: &Path) -> Result<File, Error> {
+    let file = File::open(path).map_err(failed("open", path))?;
+    file.try_lock().map_err(|_| Error::Refused(format!("another process uses {}", path.display())))?;
+    Ok(file)
+}
+
+fn sync(dir: &Path) -> Result<(), crate::files::FileError> {
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed("sync", dir))
+}
+
+fn remove(dir: &Path) -> Result<(), Error> {
+    match fs::remove_dir_all(dir) {
+        Err(why) if why.kind() != io::ErrorKind::NotFound => Err(failed("remove", dir)(why).into()),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_survivor_with_a_higher_revision_is_preferred() {
+        let survivors = [("a", 7), ("b", 9), ("c", 9)].map(|(url, revision)| (url.to_owned(), revision));
+        for (own, expected) in [("a", Some("c")), ("b", None), ("c", None), ("stopped", None)] {
+            assert_eq!(ahead_of(own, &survivors), expected, "{own}");
+        }
+    }
+
+    #[test]
+    fn the_revision_of_a_later_restore_is_higher_whichever_backup_it_takes() {
+        const MADE: u64 = 1_800_000_000_000;
+        let restored = |revision: i64, made, now| revision + bump(revision, made, now);
+        let first = restored(500, MADE, MADE + 1000);
+        let after_writes = first + 5000;
+        for (case, revision) in [
+            ("the same again", restored(500, MADE, MADE + 2000)),
+            ("an older one", restored(100, MADE - 9000, MADE + 2000)),
+            ("one of the restored cluster", restored(first + 10, MADE + 1500, MADE + 2000)),
+            ("the same, with a clock that is behind", restored(first + 10, MADE + 1500, 0)),
+        ] {
+            assert!(revision > after_writes, "{case}");
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! The part of a running server that makes backups: on the schedule and on request, one at a time.
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use client::error::chain;
+use parking_lot::Mutex;
+use proto::prometheus::{Format, Kind, Page};
+use store::clock::now_unix_ms;
+use store_client::Kv as _;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{error, info, warn};
+
+use super::{
+    Error, Key, Made, Options, SOURCE, STATE, STATUS, Source, Status, create::Job, socket, write_json,
+};
+
+/// No scheduled backup is made sooner after the start: a server that crashes again and again must not replace its good backups.
+const FIRST_WAIT: Duration = Duration::from_secs(60);
+/// Time after which a scheduled backup that failed is tried again, unless the interval is shorter.
+const RETRY: Duration = Duration::from_secs(300);
+/// A longer interval counts as this one, a year, so that adding it to a time cannot overflow.
+const INTERVAL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+/// How long a backup waits for a majority to confirm that this server is current.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The backups of one server.
+pub struct Service {
+    pub(super) job: Job,
+    pub(super) state_dir: PathBuf,
+    /// The status, and the number of failures since the start.
+    status: Mutex<(Status, u64)>,
+    /// Held while a backup is made.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Service {
+    /// Cannot fail: a server runs even if its backups do not, and says so in its log and its status. `all_options` becomes
+    /// [`Source::options`].
+    pub fn new(
+        mut backups: Options,
+        server: &crate::ServerOptions,
+        all_options: serde_json::Value,
+        store: store::Handle,
+        stop: CancellationToken,
+    ) -> Arc<Self> {
+        let data_dir = &server.data_dir;
+        if !backups.location.contains("://") {
+            let dir =
+                if backups.location.is_empty() { data_dir.join("backups") } else { backups.location.into() };
+            backups.location = std::path::absolute(&dir).unwrap_or(dir).display().to_string();
+        }
+
+        let before =
+            super::status(data_dir).ok().flatten().filter(|status| status.location == backups.location);
+        let (location, interval_s) = (backups.location.clone(), backups.interval.as_secs());
+        let status = Status { location, interval_s, ..before.unwrap_or_default() };
+        let source = Source {
+            name: server.name.clone(),
+            peer_url: server.peer_url(),
+            cluster_token: server.cluster_token.clone(),
+            options: all_options,
+            backups,
+        };
+        let (state_dir, pki_dir) = (data_dir.join(STATE), server.pki_dir.clone());
+        let written = write_json(&state_dir.join(SOURCE), &source)
+            .and_then(|()| write_json(&state_dir.join(STATUS), &status))
+            .map_err(Error::from);
+        if let Err(why) = written.and(Key::of_cluster(&pki_dir)) {
+            warn!(error = chain(&why), "cannot prepare backups");
+        }
+        let job = Job { source, pki_dir, store, stop };
+        Arc::new(Self { job, state_dir, status: Mutex::new((status, 0)), turn: tokio::sync::Mutex::new(()) })
+    }
+
+    /// Runs until the server stops.
+    pub async fn run(self: Arc<Self>) {
+        let work = futures::future::join(self.follow_schedule(), socket::serve(&self));
+        self.job.stop.run_until_cancelled(Box::pin(work)).await;
+        self.job.stop.cancelled().await;
+    }
+
+    async fn follow_schedule(self: &Arc<Self>) {
+        let interval = self.job.source.backups.interval.min(INTERVAL_MAX);
+        if interval.is_zero() {
+            return;
+        }
+        let last = self.status.lock().0.last.as_ref().map(|last| last.unix_ms);
+        let mut due = Instant::now() + first_wait(last, now_unix_ms(), interval);
+        loop {
+            sleep_until(due).await;
+            let is_made = self.back_up().await.is_ok();
+            due = Instant::now() + if is_made { interval } else { interval.min(RETRY) };
+        }
+    }
+
+    /// Makes a backup, and records how that went.
+    pub(super) async fn back_up(self: &Arc<Self>) -> Result<Made, String> {
+        let _turn = self.turn.lock().await;
+        let made = self.make().await;
+        match &made {
+            Ok(Made { location, revision, bytes, .. }) => info!(%location, revision, bytes, "backup made"),
+            Err(why) => error!(error = %why, "the backup has failed"),
+        }
+        let status = {
+            let mut guard = self.status.lock();
+            let (status, failures) = &mut *guard;
+            *failures += u64::from(made.is_err());
+            status.last = made.clone().ok().or(status.last.take());
+            status.failure = made.clone().err();
+            status.clone()
+        };
+        let path = self.state_dir.join(STATUS);
+        if let Ok(Err(why)) = tokio::task::spawn_blocking(move || write_json(&path, &status)).await {
+            warn!(error = chain(&why), "cannot record the status of the backups");
+        }
+        made
+    }
+
+    async fn make(self: &Arc<Self>) -> Result<Made, String> {
+        let store = &self.job.store;
+        let catch_up = async {
+            let revision = store.read_revision().await.ok()?;
+            while store.revision() < revision {
+                tokio::time::sleep(crate::limits::CATCH_UP_POLL).await;
+            }
+            Some(())
+        };
+        if timeout(QUORUM_TIMEOUT, catch_up).await.ok().flatten().is_none() {
+            let why = "this server reaches no majority, so its data may be old; `kontiki snapshot save` saves it anyway";
+            return Err(why.to_owned());
+        }
+        let service = self.clone();
+        match tokio::task::spawn_blocking(move || service.job.run()).await {
+            Ok(made) => made.map_err(|why| chain(&why)),
+            Err(why) => Err(why.to_string()),
+        }
+    }
+}
+
+impl apiserver::Report for Service {
+    fn metrics(&self, text: &mut String) {
+        let (status, failures) = self.status.lock().clone();
+        // Without a backup the age counts from 1970, so that an alert on it fires.
+        let made_s = status.last.map_or(0, |last| last.unix_ms / 1000);
+        let age_s = (now_unix_ms() / 1000).saturating_sub(made_s);
+        let mut page = Page::new(Format::OpenMetrics);
+        for (name, kind, help, value) in [
+            ("kontiki_backup_age_seconds", Kind::Gauge, "Age of this server's last verified backup.", age_s),
+            (
+                "kontiki_backup_last_success_timestamp_seconds",
+                Kind::Gauge,
+                "When that backup was made.",
+                made_s,
+            ),
+            ("kontiki_backup_failures_total", Kind::Counter, "Backups that have failed.", failures),
+        ] {
+            page.family(name, kind, help).value(&[], value as f64);
+        }
+        text.push_str(page.end().trim_end_matches("# EOF\n"));
+    }
+
+    fn health(&self) -> Vec<(String, Result<(), String>)> {
+        Vec::new()
+    }
+}
+
+/// Time from the start to the first scheduled backup. A last backup from the future counts as one made now.
+fn first_wait(last_unix_ms: Option<u64>, now_unix_ms: u64, interval: Duration) -> Duration {
+    let age = last_unix_ms.map_or(interval, |last| Duration::from_millis(now_unix_ms.saturating_sub(last)));
+    interval.saturating_sub(age).max(FIRST_WAIT.min(interval))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restart_does_not_move_the_schedule() {
+        for (last_s, interval_s, expected_s) in [
+            (None, 3600, 60),
+            (Some(9000), 3600, 2600),
+            (Some(0), 3600, 60),
+            (Some(99_000), 3600, 3600),
+            (None, 5, 5),
+        ] {
+            let wait =
+                first_wait(last_s.map(|last: u64| last * 1000), 10_000_000, Duration::from_secs(interval_s));
+            assert_eq!(wait.as_secs(), expected_s, "{last_s:?}");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! A server is backed up and restored, in one process.
+
+use k8s_openapi::api::{
+    admissionregistration::v1::ValidatingWebhookConfiguration,
+    coordination::v1::Lease,
+    core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Secret},
+};
+use kontiki::ControlPlane;
+use serde_json::{from_value, json};
+
+use super::{
+    restore::{Archive, Member, Pending},
+    *,
+};
+
+async fn start(dir: &Path, name: &str) -> Result<ControlPlane, kontiki::Error> {
+    let mut options = kontiki::operations::backup::Options::default();
+    (options.interval, options.retention) = (Duration::ZERO, 2);
+    ControlPlane::builder()
+        .data_dir(dir)
+        .name(name)
+        .without_scheduler()
+        .without_controllers()
+        .backups(options)
+        .start()
+        .await
+}
+
+async fn restore(archive: &str, key: &Key, dir: &Path) -> Result<Pending, Error> {
+    let (archive, key, dir) = (archive.to_owned(), key.clone(), dir.to_owned());
+    let restore = move || {
+        let (location, name) = Location::of_archive(&archive, &Options::default())?;
+        let member = Member { name: "new".to_owned(), peer_url: "http://127.0.0.1:0".to_owned() };
+        Archive::open(&location, &name.unwrap(), &key)?.restore(&dir, member)
+    };
+    tokio::task::spawn_blocking(restore).await.unwrap()
+}
+
+async fn has_old_lease(server: &ControlPlane) -> bool {
+    server.client().find::<Lease>("kube-system", "kontiki-old").await.unwrap().is_some()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_brings_back_secrets_and_keys_and_overwrites_nothing() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (old_dir, new_dir) = (scratch.path().join("old"), scratch.path().join("new"));
+    let old = start(&old_dir, "old").await.unwrap();
+    let secret =
+        serde_json::json!({"metadata": {"namespace": "default", "name": "kept"}, "stringData": {"a": "b"}});
+    old.client().create(&serde_json::from_value::<Secret>(secret).unwrap()).await.unwrap();
+    // The revision gets well ahead of a new cluster's.
+    for number in 0..50 {
+        let more = serde_json::json!({"metadata": {"namespace": "default", "name": format!("s{number}")}});
+        old.client().create(&serde_json::from_value::<Secret>(more).unwrap()).await.unwrap();
+    }
+    while !has_old_lease(&old).await {
+        tokio::task::yield_now().await;
+    }
+    let (first, _, made) =
+        (now(&old_dir).await.unwrap(), now(&old_dir).await.unwrap(), now(&old_dir).await.unwrap());
+    assert!(!Path::new(&first.location).exists());
+    assert_eq!(fs::read_dir(old_dir.join("backups")).unwrap().count(), 2);
+    assert_eq!(status(&old_dir).unwrap().unwrap().last.as_ref(), Some(&made));
+    assert!(save_snapshot(&old_dir, &scratch.path().join("snap")).await.unwrap().revision >= made.revision);
+    let (key, ca) = (Key::of_cluster(&old_dir.join("pki")).unwrap(), old.pki().ca().to_owned());
+    old.stop().await.unwrap();
+
+    assert!(
+        restore(&made.location, &key, &old_dir)
+            .await
+            .err()
+            .unwrap()
+            .to_string()
+            .contains("overwrites nothing")
+    );
+    let (whole, cut) = (fs::read(&made.location).unwrap(), scratch.path().join("cut"));
+    fs::write(&cut, &whole[..whole.len() - 20]).unwrap();
+    assert!(matches!(restore(cut.to_str().unwrap(), &key, &new_dir).await, Err(Error::Damaged(_))));
+    assert_eq!(fs::read_dir(&new_dir).unwrap().count(), 0);
+
+    let pending = restore(&made.location, &key, &new_dir).await.unwrap();
+    assert!(start(&new_dir, "new").await.err().unwrap().to_string().contains("has not ended"));
+    pending.finish().unwrap();
+    let new = start(&new_dir, "new").await.unwrap();
+    assert_eq!(new.pki().ca(), ca);
+    assert_eq!(new.client().get::<Secret>("default", "kept").await.unwrap().data.unwrap()["a"].0, b"b");
+    assert!(new.store().unwrap().revision().0 > made.revision + 1_000_000_000);
+    assert!(!has_old_lease(&new).await);
+    new.stop().await.unwrap();
+
+    fs::remove_dir_all(new_dir.join("pki")).unwrap();
+    assert!(start(&new_dir, "new").await.err().unwrap().to_string().contains("no keys"));
+    assert!(!new_dir.join("pki").exists());
+
+    fs::remove_dir_all(old_dir.join("store")).unwrap();
+    let emptied = start(&old_dir, "old").await.unwrap();
+    for _ in 0..2 {
+        now(&old_dir).await.unwrap();
+    }
+    assert!(Path::new(&made.location).exists(), "backups of an empty store replace those with data");
+    emptied.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_cancels_pending_erasures_even_if_a_webhook_is_down() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (old_dir, new_dir) = (scratch.path().join("old"), scratch.path().join("new"));
+    let old = start(&old_dir, "old").await.unwrap();
+    let (client, size, modes) = (old.client(), json!({"storage": "1Gi"}), ["ReadWriteOnce"]);
+    let cases = [("bound", "Delete"), ("released", "Retain"), ("ending", "Retain"), ("deleted", "Retain")];
+    for (name, _) in cases {
+        let claim = json!({"metadata": {"namespace": "default", "name": name, "finalizers": ["a.io/b"]},
+            "spec": {"accessModes": modes, "resources": {"requests": size}}});
+        let claim: PersistentVolumeClaim = client.create(&from_value(claim).unwrap()).await.unwrap();
+        let uid = if name == "released" { "gone" } else { client::refs::uid(&claim) };
+        let volume = json!({"metadata": {"name": name, "finalizers": ["a.io/b"]},
+            "spec": {"accessModes": modes, "capacity": size, "hostPath": {"path": "/tmp/v"},
+                "persistentVolumeReclaimPolicy": "Delete", "claimRef": {"namespace": "default", "name": name, "uid": uid}}});
+        client.create::<PersistentVolume>(&from_value(volume).unwrap()).await.unwrap();
+    }
+    let deletion = client::typed::Deletion::default();
+    client.delete::<PersistentVolumeClaim>("default", "ending", &deletion).await.unwrap();
+    client.delete::<PersistentVolume>("", "deleted", &deletion).await.unwrap();
+    let node =
+        json!({"metadata": {"name": "n", "annotations": {"removed-volume.kontiki.io/v": "", "other": ""}}});
+    client.create::<Node>(&from_value(node).unwrap()).await.unwrap();
+    let webhook = json!({"metadata": {"name": "down"}, "webhooks": [{"name": "down.a.io", "sideEffects": "None",
+        "admissionReviewVersions": ["v1"], "clientConfig": {"url": "https://127.0.0.1:1"},
+        "rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["nodes", "persistentvolumes"]}]}]});
+    client.create::<ValidatingWebhookConfiguration>(&from_value(webhook).unwrap()).await.unwrap();
+    let (made, key) = (now(&old_dir).await.unwrap(), Key::of_cluster(&old_dir.join("pki")).unwrap());
+    old.stop().await.unwrap();
+
+    restore(&made.location, &key, &new_dir).await.unwrap().finish().unwrap();
+    let new = start(&new_dir, "new").await.unwrap();
+    for (name, policy) in cases {
+        let spec = new.client().get::<PersistentVolume>("", name).await.unwrap().spec.unwrap();
+        assert_eq!(spec.persistent_volume_reclaim_policy.unwrap(), policy, "{name}");
+    }
+    let annotations = new.client().get::<Node>("", "n").await.unwrap().metadata.annotations.unwrap();
+    assert_eq!(annotations.keys().collect::<Vec<_>>(), ["other"]);
+    new.stop().await.unwrap();
+}

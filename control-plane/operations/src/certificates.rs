@@ -1,0 +1,228 @@
+//! The certificates of a server: issued by the cluster's CAs, stored in files, and rotated while in use.
+
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+};
+
+use apiserver::pki::Issued;
+use store_client::remote::{self, RemoteKv};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use crate::{
+    ServerOptions,
+    files::write_private,
+    limits::RENEWAL_CHECK,
+    pki::{self, Error, Pki},
+};
+
+/// Which peers a certificate is presented to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CertificateRole {
+    /// Clients of the API.
+    Clients,
+    /// Agents of nodes, which are asked for logs and shells.
+    Nodes,
+    /// The other members of the store, and its clients.
+    Members,
+    /// A store elsewhere.
+    Store,
+}
+
+/// A certificate and its key.
+pub struct Files {
+    /// The certificate, as PEM.
+    pub certificate: PathBuf,
+    /// The private key, as PEM.
+    pub key: PathBuf,
+}
+
+impl Files {
+    /// What they hold: certificate and key.
+    pub fn read(&self) -> Result<(String, String), Error> {
+        Ok((read(&self.certificate)?, read(&self.key)?))
+    }
+}
+
+impl CertificateRole {
+    /// Those that a server needs.
+    pub fn by(options: &ServerOptions) -> [Self; 3] {
+        let store = if options.has_embedded_store { Self::Members } else { Self::Store };
+        [Self::Clients, Self::Nodes, store]
+    }
+
+    /// Where the certificate and its key are stored.
+    pub fn files(self, options: &ServerOptions) -> Files {
+        let name = match self {
+            Self::Clients => "server",
+            Self::Nodes => "node-client",
+            Self::Members => "store",
+            Self::Store => "store-client",
+        };
+        let dir = options.data_dir.join("tls");
+        Files { certificate: dir.join(format!("{name}.crt")), key: dir.join(format!("{name}.key")) }
+    }
+
+    /// Makes a new one, in memory.
+    pub fn create(self, options: &ServerOptions, pki: &Pki) -> Result<Issued, Error> {
+        Ok(match self {
+            Self::Clients => {
+                let mut names = options.tls_san.clone();
+                names.retain(|name| name.parse::<IpAddr>().is_err());
+                let mut issued =
+                    pki.server_with_names(&options.name, &api_addresses(options), &options.domain, &names)?;
+                // For clients that trust only an earlier CA: most pods read `ca.crt` once.
+                issued.certificate =
+                    pki::with_cross_certificates(&issued.certificate, pki.cross_certificates());
+                // A machine that joins knows only the hash of the CA, and finds it here.
+                issued.certificate.push_str(pki.ca());
+                issued
+            }
+            Self::Nodes => pki.client("kube-apiserver-kubelet-client", &["system:masters"])?,
+            Self::Members => {
+                let listeners: Vec<_> = options.listen_peer.into_iter().chain(options.listen_etcd).collect();
+                pki.store_member(&options.name, &addresses(options, &listeners, &[]))?
+            }
+            Self::Store => pki.store_client("kontiki-apiserver")?,
+        })
+    }
+
+    /// Makes a new one, and writes its files.
+    pub fn issue(self, options: &ServerOptions, pki: &Pki) -> Result<Files, Error> {
+        let Issued { certificate, key } = self.create(options, pki)?;
+        let files = self.files(options);
+        // The certificate last: by its age it is known whether this has to be done again.
+        write_private(&files.key, key.as_bytes())?;
+        write_private(&files.certificate, certificate.as_bytes())?;
+        Ok(files)
+    }
+
+    /// Makes a new one if that in use ends soon; says whether it did.
+    fn renew(self, options: &ServerOptions, now: jiff::Timestamp) -> Result<bool, Error> {
+        let current = read(&self.files(options).certificate)?;
+        let is_due = apiserver::pki::needs_renewal(&current, now)?;
+        if is_due {
+            self.issue(options, &Pki::load(&options.pki_dir)?)?;
+        }
+        Ok(is_due)
+    }
+}
+
+/// Renews what the server shows, as long as it runs. The member of the store reads its files by itself.
+pub async fn renew(
+    options: ServerOptions,
+    api: apiserver::Handle,
+    store: Option<RemoteKv>,
+    stop: CancellationToken,
+) {
+    let mut all = CertificateRole::by(&options).map(|shown| (shown, false));
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(RENEWAL_CHECK) => {}
+        }
+        for (shown, is_new) in &mut all {
+            let shown = *shown;
+            let mut renewed = || -> Result<bool, Box<dyn std::error::Error>> {
+                // One that could not be taken into use is still new.
+                *is_new |= shown.renew(&options, jiff::Timestamp::now())?;
+                if !*is_new {
+                    return Ok(false);
+                }
+                match (shown, &store) {
+                    (CertificateRole::Clients | CertificateRole::Nodes, _) => api.reload_certificates()?,
+                    (CertificateRole::Store, Some(store)) => {
+                        let pki = Pki::load(&options.pki_dir)?;
+                        let tls = client_tls(&pki, shown.files(&options).read()?);
+                        store.renew_tls(&tls)?;
+                    }
+                    (CertificateRole::Members | CertificateRole::Store, _) => {}
+                }
+                *is_new = false;
+                Ok(true)
+            };
+            match renewed() {
+                Ok(true) => {
+                    info!(server = options.name, to = ?shown, "a certificate of the server was renewed")
+                }
+                Ok(false) => {}
+                Err(why) => {
+                    warn!(error = %why, to = ?shown, "a certificate of the server could not be renewed");
+                }
+            }
+        }
+    }
+}
+
+/// How an external store is reached, with this certificate and key.
+pub fn client_tls(pki: &Pki, identity: (String, String)) -> remote::Tls {
+    remote::Tls { ca_pem: pki.store_ca().to_owned(), identity_pem: Some(identity), server_name: None }
+}
+
+/// The addresses in the certificate of a server's API.
+pub(crate) fn api_addresses(options: &ServerOptions) -> Vec<IpAddr> {
+    let service = options.service_cidr.host(1);
+    let further = options.tls_san.iter().filter_map(|name| name.parse::<IpAddr>().ok());
+    let others: Vec<IpAddr> = options.virtual_ip.into_iter().chain([service]).chain(further).collect();
+    addresses(options, &[options.listen], &others)
+}
+
+/// Where a server is reached.
+fn addresses(options: &ServerOptions, listeners: &[SocketAddr], others: &[IpAddr]) -> Vec<IpAddr> {
+    let listeners = listeners.iter().map(SocketAddr::ip).filter(|ip| !ip.is_unspecified());
+    let mut addresses = vec![IpAddr::V4(Ipv4Addr::LOCALHOST), options.advertise];
+    addresses.extend(listeners.chain(others.iter().copied()));
+    addresses.sort();
+    addresses.dedup();
+    addresses
+}
+
+fn read(path: &Path) -> Result<String, Error> {
+    let text = std::fs::read_to_string(path);
+    Ok(text.map_err(|source| crate::files::FileError { action: "read", path: path.into(), source })?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_serving_certificate_has_the_further_names_and_addresses() {
+        use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
+        crate::install_crypto();
+        let options = ServerOptions {
+            tls_san: vec!["*.example.com".into(), "192.0.2.7".into()],
+            ..ServerOptions::in_dir(Path::new(""))
+        };
+        let issued = CertificateRole::Clients.create(&options, &Pki::create().unwrap()).unwrap();
+        let certificate = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();
+        let parsed = rustls::server::ParsedCertificate::try_from(&certificate).unwrap();
+        for (name, expect) in [("api.example.com", true), ("192.0.2.7", true), ("example.org", false)] {
+            let verified = rustls::client::verify_server_name(&parsed, &ServerName::try_from(name).unwrap());
+            assert_eq!(verified.is_ok(), expect, "{name}");
+        }
+    }
+
+    #[test]
+    fn each_is_renewed_when_a_third_of_its_year_is_left() {
+        crate::install_crypto();
+        let dir = tempfile::tempdir().unwrap();
+        let options = ServerOptions::in_dir(dir.path());
+        let remote = ServerOptions { has_embedded_store: false, ..options.clone() };
+        let pki = Pki::open(&options.pki_dir).unwrap();
+        let after = |days: i64| jiff::Timestamp::now() + jiff::SignedDuration::from_hours(24 * days);
+        for shown in CertificateRole::by(&options).into_iter().chain([CertificateRole::by(&remote)[2]]) {
+            let before = shown.issue(&options, &pki).unwrap().read().unwrap();
+            assert!(!shown.renew(&options, after(240)).unwrap());
+            assert_eq!(shown.files(&options).read().unwrap(), before);
+            assert!(shown.renew(&options, after(250)).unwrap());
+            assert_ne!(shown.files(&options).read().unwrap(), before);
+        }
+        // Those of new CAs would be refused by everybody.
+        std::fs::rename(&options.pki_dir, dir.path().join("away")).unwrap();
+        let before = CertificateRole::Clients.files(&options).read().unwrap();
+        CertificateRole::Clients.renew(&options, after(250)).unwrap_err();
+        assert_eq!(CertificateRole::Clients.files(&options).read().unwrap(), before);
+    }
+}

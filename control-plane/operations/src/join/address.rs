@@ -1,0 +1,276 @@
+//! The address of this machine, and what happens when it changes.
+//!
+//! An address that was detected is kept as long as the machine has it, and is detected again when it is gone. The process then ends
+//! and is started again, because listeners, certificates and routes all derive from the address. An address that was given is never
+//! replaced. `address.json` in the data directory holds the one in use.
+
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use api::Cidrs;
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use tracing::{error, info};
+
+use super::{Error, read_json, write_json};
+
+const FILE: &str = "address.json";
+/// Time between two checks of the address. A change counts when two checks in a row find it.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Addresses for documentation (RFC 5737 and 3849), to which only the default route leads.
+const ELSEWHERE: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(203, 0, 113, 255)),
+    IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0xffff, 0, 0, 0, 1)),
+];
+
+/// The source address of the default route.
+pub fn detect(ipv6: bool) -> Option<IpAddr> {
+    source_towards(ELSEWHERE[usize::from(ipv6)])
+}
+
+/// The source address that the kernel chooses for a destination. Connecting a datagram socket sends nothing.
+pub(super) fn source_towards(destination: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr =
+        if destination.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect((destination, 1)).and_then(|()| socket.local_addr()).ok().map(|own| own.ip())
+}
+
+/// Whether an interface has the address. With `ip_nonlocal_bind` any address can be bound, but not connected from.
+pub(super) fn is_local(address: IpAddr) -> bool {
+    use std::io::ErrorKind::{AddrNotAvailable, InvalidInput, NetworkUnreachable};
+    match UdpSocket::bind((address, 0)).and_then(|socket| socket.connect((address, 1))) {
+        Ok(()) => true,
+        // A process that is out of file descriptors has not lost its address.
+        Err(why) => !matches!(why.kind(), AddrNotAvailable | InvalidInput | NetworkUnreachable),
+    }
+}
+
+/// What detection must know of the cluster.
+#[derive(Clone, Debug)]
+pub(crate) struct Network {
+    /// The route to the first of them that has one decides.
+    servers: Vec<IpAddr>,
+    /// A machine may have addresses of these ranges, but they are not its own.
+    shared: Vec<IpNet>,
+}
+
+impl Network {
+    pub(super) fn new(servers: Vec<IpAddr>, ranges: [Cidrs; 2], virtual_ip: Option<IpAddr>) -> Self {
+        let mut shared: Vec<IpNet> = ranges[0].iter().chain(ranges[1].iter()).collect();
+        shared.extend(virtual_ip.map(IpNet::from));
+        Self { servers, shared }
+    }
+
+    /// The address of the family of `last` from which the servers, or else the network of `last`, or else the world is reached.
+    fn detect(&self, last: IpAddr) -> Option<IpAddr> {
+        // The route to an address of this machine says nothing, and would keep it from returning to its former one.
+        let former = Some(last).filter(|last| !is_local(*last));
+        let destinations = self.servers.iter().copied().chain(former).chain(ELSEWHERE);
+        let destinations =
+            destinations.filter(|one| one.is_ipv4() == last.is_ipv4() && !one.is_unspecified());
+        destinations.filter_map(source_towards).find(|own| self.may_be_own(*own))
+    }
+
+    fn may_be_own(&self, address: IpAddr) -> bool {
+        let is_link_local = match address {
+            IpAddr::V4(address) => address.is_link_local(),
+            IpAddr::V6(address) => address.is_unicast_link_local(),
+        };
+        let is_shared = self.shared.iter().any(|range| range.contains(&address));
+        !(address.is_loopback() || address.is_unspecified() || is_link_local || is_shared)
+    }
+}
+
+/// The content of the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Record {
+    address: IpAddr,
+    is_given: bool,
+    /// Whether an interface has ever had it. An address that a router translates is on none, and is not gone for that.
+    was_local: bool,
+    /// The address whose loss caused the last change.
+    previous: Option<IpAddr>,
+}
+
+impl Record {
+    fn new(address: IpAddr) -> Self {
+        Self { address, is_given: false, was_local: false, previous: None }
+    }
+
+    /// The address to change to, if any. A machine that fell back to its second interface returns to the first when that is back.
+    fn successor(&self, is_local: bool, detected: Option<IpAddr>) -> Option<IpAddr> {
+        let detected = detected.filter(|detected| !self.is_given && *detected != self.address)?;
+        (self.was_local && !is_local || self.previous == Some(detected)).then_some(detected)
+    }
+}
+
+/// The address of a server or a node.
+#[derive(Clone, Debug)]
+pub struct OwnAddress {
+    record: Record,
+    network: Network,
+    path: PathBuf,
+    /// The flag that gives it.
+    flag: &'static str,
+}
+
+impl OwnAddress {
+    /// Decides the address of a process that starts. `last` is the one that it joined with or last had; if that is unspecified, it
+    /// only names the family.
+    pub(super) fn settle(
+        data_dir: &Path,
+        given: Option<IpAddr>,
+        last: IpAddr,
+        network: Network,
+        flag: &'static str,
+    ) -> Result<Self, Error> {
+        let path = data_dir.join(FILE);
+        let (stored, wanted) = (read_json::<Record>(&path)?, given.unwrap_or(last));
+        let is_meant = |stored: &Record| {
+            // The process may have ended after it recorded a change here, and before it did so elsewhere.
+            let has_left_it = given.is_none() && stored.previous == Some(wanted);
+            let is_of_family = wanted.is_unspecified() && stored.address.is_ipv4() == wanted.is_ipv4();
+            stored.address == wanted || has_left_it || is_of_family && !stored.is_given
+        };
+        let mut record = match stored.filter(is_meant) {
+            Some(stored) => stored,
+            None if wanted.is_unspecified() => Record::new(network.detect(wanted).ok_or_else(|| {
+                Error::Refused(format!("this machine has no default route: give its address with {flag}"))
+            })?),
+            None => Record::new(wanted),
+        };
+        record.is_given = given.is_some();
+        if let Some(new) = record.successor(is_local(record.address), network.detect(record.address)) {
+            info!(old = %record.address, %new, "the address of this machine has changed");
+            let previous = Some(record.address).filter(|old| !is_local(*old));
+            record = Record { previous, ..Record::new(new) };
+        }
+        record.was_local |= is_local(record.address);
+        if stored != Some(record) {
+            write_json(&path, &record)?;
+        }
+        Ok(Self { record, network, path, flag })
+    }
+
+    /// What [`settle`](Self::settle) has decided, if it was asked and decided on `address`.
+    pub(super) fn read(
+        data_dir: &Path,
+        address: IpAddr,
+        network: Network,
+        flag: &'static str,
+    ) -> Result<Option<Self>, Error> {
+        let path = data_dir.join(FILE);
+        let record = read_json::<Record>(&path)?.filter(|record| record.address == address);
+        Ok(record.map(|record| Self { record, network, path, flag }))
+    }
+
+    pub(super) fn get(&self) -> IpAddr {
+        self.record.address
+    }
+
+    /// Says that the machine no longer has the address, and what to do; `None` while all is well.
+    pub fn fault(&self) -> Option<String> {
+        let (Record { address, is_given, was_local, .. }, flag) = (self.record, self.flag);
+        (was_local && !is_local(address)).then(|| match is_given {
+            true => format!(
+                "this machine no longer has the address {address} that was given with {flag}: give the new one, or leave the setting out to have it detected"
+            ),
+            false => format!("this machine no longer has the address {address}, and no other one was found"),
+        })
+    }
+
+    /// Returns when the process has to start again at another address.
+    pub async fn changed(mut self) -> Error {
+        let (mut last, mut is_reported) = (None, false);
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let (old, is_local) = (self.record.address, is_local(self.record.address));
+            if is_local && !self.record.was_local {
+                self.record.was_local = true;
+                if let Err(why) = write_json(&self.path, &self.record) {
+                    error!(error = client::error::chain(&why), "the address could not be recorded");
+                }
+            }
+            let found = self.record.successor(is_local, self.network.detect(old));
+            if let Some(new) = found.filter(|_| found == last) {
+                return Error::Moved { old, new };
+            }
+            last = found;
+            let fault = self.fault().filter(|_| found.is_none());
+            if let (Some(fault), false) = (&fault, is_reported) {
+                error!("{fault}");
+            }
+            is_reported = fault.is_some();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ip(last: u8) -> IpAddr {
+        [198, 51, 100, last].into()
+    }
+
+    #[test]
+    fn only_a_detected_address_that_is_gone_is_replaced() {
+        let detected = Record { was_local: true, ..Record::new(ip(1)) };
+        for (case, record, is_local, found, expect) in [
+            ("gone", detected, false, Some(ip(2)), Some(ip(2))),
+            ("gone, and no other", detected, false, None, None),
+            ("another route is preferred", detected, true, Some(ip(2)), None),
+            ("given", Record { is_given: true, ..detected }, false, Some(ip(2)), None),
+            ("translated by a router", Record::new(ip(1)), false, Some(ip(2)), None),
+            (
+                "the former is back",
+                Record { previous: Some(ip(2)), ..detected },
+                true,
+                Some(ip(2)),
+                Some(ip(2)),
+            ),
+        ] {
+            assert_eq!(record.successor(is_local, found), expect, "{case}");
+        }
+    }
+
+    #[test]
+    fn addresses_of_the_cluster_are_not_the_machines() {
+        let options = kontiki::Options::default();
+        let network = Network::new(Vec::new(), [options.cluster_cidr, options.service_cidr], Some(ip(9)));
+        for address in ["127.0.0.1", "10.96.0.10", "10.244.1.1", "198.51.100.9", "169.254.3.4", "fe80::1"] {
+            assert!(!network.may_be_own(address.parse().unwrap()), "{address}");
+        }
+        assert!(network.may_be_own(ip(1)));
+    }
+
+    #[test]
+    fn a_given_address_that_is_gone_stays_and_is_reported() {
+        let (dir, options) = (tempfile::tempdir().unwrap(), kontiki::Options::default());
+        let network = Network::new(Vec::new(), [options.cluster_cidr, options.service_cidr], None);
+        let settle =
+            || OwnAddress::settle(dir.path(), Some(ip(1)), ip(1), network.clone(), "--address").unwrap();
+        assert_eq!(settle().fault(), None);
+        write_json(&dir.path().join(FILE), &Record { was_local: true, ..Record::new(ip(1)) }).unwrap();
+        assert_eq!(settle().get(), ip(1));
+        assert!(settle().fault().unwrap().contains("198.51.100.1 that was given with --address"));
+    }
+
+    #[test]
+    fn a_recorded_change_holds_and_a_mistyped_address_does_not() {
+        let (dir, options) = (tempfile::tempdir().unwrap(), kontiki::Options::default());
+        let network = Network::new(Vec::new(), [options.cluster_cidr, options.service_cidr], None);
+        let settle = |stored: Record, last: IpAddr| {
+            write_json(&dir.path().join(FILE), &stored).unwrap();
+            OwnAddress::settle(dir.path(), None, last, network.clone(), "--address").ok().map(|own| own.get())
+        };
+        assert_eq!(settle(Record { previous: Some(ip(1)), ..Record::new(ip(2)) }, ip(1)), Some(ip(2)));
+        let given = Record { is_given: true, ..Record::new(ip(2)) };
+        assert_ne!(settle(given, [0u8; 4].into()), Some(ip(2)));
+    }
+}

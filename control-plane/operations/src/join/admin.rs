@@ -1,0 +1,72 @@
+//! A server of this machine, asked by an administrator: by whoever can read the cluster's keys.
+
+use std::path::Path;
+
+use client::grpc::ClientTls;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{Error, SERVER_PORT};
+use crate::pki::Pki;
+
+/// The way to such a server.
+pub struct Admin {
+    http: crate::http::Client,
+    address: String,
+    /// The certificate of the cluster CA.
+    pub(crate) ca: String,
+}
+
+impl Admin {
+    /// For the directory of a server, or of a cluster that `up` started. The audit log shows `user`.
+    pub fn of(data_dir: &Path, port: Option<u16>, user: &str) -> Result<Self, Error> {
+        let (pki, port) = (Self::keys_in(data_dir)?, port.unwrap_or(SERVER_PORT));
+        Self::with(&pki, format!("127.0.0.1:{port}"), &Self::tls(&pki, user)?)
+    }
+
+    /// For the server at `address`, a host and a port, of the cluster whose keys are in the directory `keys`.
+    pub(super) fn at(keys: &Path, address: String, user: &str) -> Result<Self, Error> {
+        let pki = Pki::load(keys)?;
+        Self::with(&pki, address, &Self::tls(&pki, user)?)
+    }
+
+    pub(super) fn with(pki: &Pki, address: String, tls: &ClientTls) -> Result<Self, Error> {
+        Ok(Self { http: crate::http::Client::new(tls)?, address, ca: pki.signer().to_owned() })
+    }
+
+    pub(super) fn keys_in(data_dir: &Path) -> Result<Pki, Error> {
+        let keys = data_dir.join("pki");
+        if !keys.exists() {
+            let dir = data_dir.display();
+            return Err(Error::Refused(format!(
+                "{dir} holds no keys of a cluster: name a server's directory with --data-dir"
+            )));
+        }
+        Ok(Pki::load(&keys)?)
+    }
+
+    /// A new client certificate with all rights.
+    pub(super) fn tls(pki: &Pki, user: &str) -> Result<ClientTls, Error> {
+        let admin = pki.client(user, &["system:masters"])?;
+        Ok(ClientTls {
+            ca: pki.ca().as_bytes().to_vec(),
+            cert: admin.certificate.into_bytes(),
+            key: admin.key.into_bytes(),
+        })
+    }
+
+    /// Its client, which any server of the cluster accepts.
+    pub(crate) fn into_client(self) -> crate::http::Client {
+        self.http
+    }
+
+    /// What the server answers with success.
+    pub async fn ask<T: DeserializeOwned>(
+        &self,
+        method: http::Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<T, crate::http::Error> {
+        self.http.ask(method, &self.address, path, body).await
+    }
+}

@@ -1,0 +1,103 @@
+//! How a node learns of a new cluster CA: the ConfigMap `kube-system/kontiki-cluster-ca`, which a rotation writes.
+//!
+//! Whoever can write that ConfigMap must not gain the nodes by it. So a node takes a CA only if one that it trusts has cross-signed it.
+
+use std::collections::BTreeMap;
+
+/// Where the ConfigMap is.
+pub(crate) const NAMESPACE: &str = "kube-system";
+/// Annotation of a Node: the generation that the node uses.
+pub(crate) const CONFIRMED: &str = "kontiki.io/ca-generation";
+/// Time for new tunnels to open, and for requests in the old ones to end. Once all nodes have confirmed, servers close the old ones.
+const DRAIN: std::time::Duration = std::time::Duration::from_secs(5);
+
+/// The ConfigMap. All certificates are PEM.
+pub(crate) struct Announcement {
+    /// Names the phase.
+    pub(crate) generation: String,
+    /// The CAs to trust.
+    pub(crate) trusted: String,
+    /// The cross certificates, newest first.
+    pub(crate) cross: String,
+    /// The CA that a node's certificates must be of; empty if any will do.
+    pub(crate) signer: String,
+}
+
+impl Announcement {
+    pub(crate) fn data(self) -> BTreeMap<String, String> {
+        let Self { generation, trusted, cross, signer } = self;
+        let entries =
+            [("generation", generation), ("ca.crt", trusted), ("cross.crt", cross), ("signer.crt", signer)];
+        entries.map(|(key, text)| (key.to_owned(), text)).into()
+    }
+
+    pub(crate) fn of(data: &BTreeMap<String, String>) -> Self {
+        let text = |key: &str| data.get(key).cloned().unwrap_or_default();
+        Self {
+            generation: text("generation"),
+            trusted: text("ca.crt"),
+            cross: text("cross.crt"),
+            signer: text("signer.crt"),
+        }
+    }
+
+    /// Writes the node's CA file, renews its certificates if they are of another CA, and confirms. Doing it again changes nothing.
+    pub(crate) async fn adopt(
+        &self,
+        options: &crate::NodeOptions,
+        reconnect: &(dyn Fn() -> Result<(), super::Error> + Sync),
+    ) -> Result<(), super::Error> {
+        use apiserver::pki::{endorsed, is_issued_by};
+
+        use super::{
+            Error, read,
+            signing::{self, Usage},
+        };
+        use crate::files::{FileError, write_private};
+
+        let current = read(&options.ca)?.unwrap_or_default();
+        if self.trusted != current {
+            let Some(trusted) = endorsed(&self.trusted, &current, &self.cross) else {
+                return Err(Error::Refused(
+                    "the announced CA is not signed by a CA that this node trusts".to_owned(),
+                ));
+            };
+            write_private(&options.ca, trusted.as_bytes())?;
+        }
+        for usage in [Usage::Client, Usage::Serving] {
+            if self.signer.is_empty() {
+                break;
+            }
+            let path = usage.files(options).0;
+            if !is_issued_by(&read(path)?.unwrap_or_default(), &self.signer) {
+                usage.renew(options).await?;
+            }
+            let certificate = read(path)?.unwrap_or_default();
+            if !is_issued_by(&certificate, &self.signer) {
+                return Err(Error::Refused(
+                    "the node's new certificate is not of the announced CA".to_owned(),
+                ));
+            }
+            // For pods that ask nodes and have read `ca.crt` only once, such as a metrics server.
+            let chain = crate::pki::with_cross_certificates(&certificate, &self.cross);
+            if usage == Usage::Serving && chain != certificate {
+                write_private(path, chain.as_bytes())?;
+            }
+        }
+        // A power cut after the confirmation must not bring back files that the servers will refuse.
+        for file in [&options.ca, &options.client_certificate, &options.server_certificate] {
+            let path = crate::files::resolve(file).with_file_name("");
+            let synced = std::fs::File::open(&path).and_then(|dir| dir.sync_all());
+            synced.map_err(|source| FileError { action: "sync", path, source })?;
+        }
+        reconnect()?;
+        if !self.signer.is_empty() && self.signer != self.trusted {
+            tokio::time::sleep(DRAIN).await;
+        }
+        // On a new connection, which proves that the files work.
+        let patch = serde_json::json!({"metadata": {"annotations": {CONFIRMED: self.generation}}});
+        let (session, path) = (signing::session(options)?, format!("/api/v1/nodes/{}", options.name));
+        session.ask::<serde_json::Value>(http::Method::PATCH, &path, Some(&patch)).await?;
+        Ok(())
+    }
+}

@@ -1,0 +1,99 @@
+//! The ConfigMap `kube-public/cluster-info`: what a machine that joins must know of the cluster.
+//!
+//! The key `kubeconfig` is as kubeadm writes it. The key `settings` is ours.
+
+use std::net::{IpAddr, SocketAddr};
+
+use api::Cidrs;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{Error, address::Network};
+use crate::ServerOptions;
+
+/// Where it is read.
+pub(super) const PATH: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
+
+/// What all machines of a cluster must agree on, and where its servers are.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Settings {
+    /// The certificate of the cluster CA.
+    pub(crate) ca: String,
+    /// The servers that live.
+    pub(crate) servers: Vec<SocketAddr>,
+    /// The port of the API.
+    pub(crate) port: u16,
+    pub(crate) virtual_ip: Option<IpAddr>,
+    /// Pod CIDRs.
+    pub cluster_cidr: Cidrs,
+    /// Service CIDRs.
+    pub service_cidr: Cidrs,
+    /// DNS suffix of the cluster.
+    pub domain: String,
+    /// Encryption of the traffic between pods.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_encryption: Option<crate::PodEncryption>,
+    #[serde(default)]
+    apis: registry::Apis,
+}
+
+impl Settings {
+    /// Those of a server that is reached at `address`.
+    pub(crate) fn new(options: &ServerOptions, ca: &str, address: SocketAddr) -> Self {
+        Self {
+            ca: ca.to_owned(),
+            servers: vec![address],
+            port: address.port(),
+            virtual_ip: options.virtual_ip,
+            cluster_cidr: options.cluster_cidr,
+            service_cidr: options.service_cidr,
+            domain: options.domain.clone(),
+            pod_encryption: options.pod_encryption,
+            apis: options.apis,
+        }
+    }
+
+    /// Gives them to a server that has joined.
+    pub(super) fn configure_server(&self, options: &mut ServerOptions) {
+        options.apis = self.apis;
+        options.pod_encryption = options.pod_encryption.or(self.pod_encryption);
+        options.virtual_ip = options.virtual_ip.or(self.virtual_ip);
+        options.cluster_cidr = self.cluster_cidr;
+        options.service_cidr = self.service_cidr;
+        options.domain.clone_from(&self.domain);
+    }
+
+    /// What a node detects its address by.
+    pub(super) fn network(&self) -> Network {
+        let servers = self.servers.iter().map(SocketAddr::ip).collect();
+        Network::new(servers, [self.cluster_cidr, self.service_cidr], self.virtual_ip)
+    }
+
+    /// Where the API is reached, the virtual address first.
+    pub(super) fn urls(&self) -> Vec<String> {
+        let first = self.virtual_ip.map(|ip| SocketAddr::new(ip, self.port));
+        first.iter().chain(&self.servers).map(|address| format!("https://{address}")).collect()
+    }
+
+    /// The ConfigMap.
+    pub(crate) fn config_map(&self) -> Value {
+        let cluster =
+            json!({"server": self.urls().first(), "certificate-authority-data": STANDARD.encode(&self.ca)});
+        let kubeconfig =
+            json!({"apiVersion": "v1", "kind": "Config", "clusters": [{"name": "", "cluster": cluster}]});
+        json!({
+            "apiVersion": "v1", "kind": "ConfigMap",
+            "metadata": {"namespace": "kube-public", "name": "cluster-info"},
+            "data": {"kubeconfig": kubeconfig.to_string(), "settings": json!(self).to_string()},
+        })
+    }
+
+    /// Those in the ConfigMap.
+    pub(super) fn of(config_map: &Value) -> Result<Self, Error> {
+        serde_json::from_str(config_map["data"]["settings"].as_str().unwrap_or_default()).map_err(|why| {
+            Error::Refused(format!("the ConfigMap kube-public/cluster-info cannot be understood: {why}"))
+        })
+    }
+}

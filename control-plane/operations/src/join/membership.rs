@@ -1,0 +1,243 @@
+//! What a server does when another asks to join, or is to be removed: it changes the members of the store.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use api::{Reason, Status};
+use async_trait::async_trait;
+use proto::etcd::etcdserverpb::{self as pb, cluster_client::ClusterClient};
+use registry::Registry;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::{net::TcpStream, time::timeout};
+use tonic::{Code, service::Routes};
+use tracing::info;
+
+use super::{
+    read,
+    server::{Listed, Servers},
+};
+use crate::{Peer, ServerOptions, pki::Pki, presence};
+
+/// How long the former peer URL of a server has to take a connection.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What a server that was added is given.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Admitted {
+    /// The members of the store, itself included.
+    pub(super) peers: Vec<Peer>,
+    pub(super) cluster_token: String,
+    /// The files of [`Pki::FILES`].
+    pub(super) keys: BTreeMap<String, String>,
+    /// Whether the keys that encrypt Secrets are in a file of the operator's, which is not among these.
+    pub(super) has_own_encryption: bool,
+}
+
+/// The members of the store, as one server changes them.
+#[derive(Clone)]
+pub struct Members {
+    /// The server.
+    pub options: ServerOptions,
+    /// Its registry.
+    pub registry: Registry,
+    /// The server's own member.
+    pub member: store::Handle,
+    /// Its etcd API, in memory.
+    pub store: Routes,
+}
+
+#[async_trait]
+impl apiserver::membership::Membership for Members {
+    async fn list(&self) -> Result<Value, Status> {
+        let (members, leader) = (self.members().await?, self.member.leadership_now().leader.map(|id| id.0));
+        let listed = members.into_iter().map(|member| Listed {
+            peer_url: member.peer_ur_ls.concat(),
+            name: member.name,
+            votes: !member.is_learner,
+            leads: leader == Some(member.id),
+        });
+        let mut servers: Vec<Listed> = listed.collect();
+        servers.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(json!(Servers { servers, virtual_ip: self.options.virtual_ip }))
+    }
+
+    async fn add(&self, name: &str, peer_url: &str) -> Result<Value, Status> {
+        let mut store = ClusterClient::new(self.store.clone());
+        let Some(own_url) = self.options.peer_url().filter(|_| !self.has_loopback_peers()) else {
+            return Err(conflict(
+                "servers of other machines cannot reach this one: start it with --advertise".to_owned(),
+            ));
+        };
+        let members = self.members().await?;
+        if is_new(&members, name, peer_url)? {
+            // A cluster of one may have been founded without an address for other members.
+            if matches!(members.as_slice(), [only] if only.peer_ur_ls != [own_url.as_str()]) {
+                let moved =
+                    pb::MemberUpdateRequest { id: self.member.member_id().0, peer_ur_ls: vec![own_url] };
+                store.member_update(moved).await.map_err(of_store)?;
+            }
+            // It gets a vote when it has caught up, so one that never starts does no harm.
+            let added = pb::MemberAddRequest { peer_ur_ls: vec![peer_url.to_owned()], ..Default::default() };
+            store.member_add(added).await.map_err(of_store)?;
+            info!(server = name, peer_url, "a server joins");
+        }
+        let started = self.members().await?.into_iter().filter(|member| !member.name.is_empty());
+        let mut peers: Vec<Peer> =
+            started.map(|member| Peer { url: member.peer_ur_ls.concat(), name: member.name }).collect();
+        peers.push(Peer { name: name.to_owned(), url: peer_url.to_owned() });
+        let mut keys = BTreeMap::new();
+        for file in Pki::FILES {
+            let text = read(&self.options.pki_dir.join(file)).map_err(Status::internal)?;
+            keys.extend(text.map(|text| (file.to_owned(), text)));
+        }
+        let has_own_encryption = self.options.has_own_encryption;
+        Ok(json!(Admitted {
+            peers,
+            cluster_token: self.options.cluster_token.clone(),
+            keys,
+            has_own_encryption
+        }))
+    }
+
+    async fn update(&self, member: &str, peer_url: &str) -> Result<(), Status> {
+        let (cluster, _) = self.as_known_here().await?;
+        let found = self.members().await?.into_iter().find(|one| identity(cluster, one.id) == member);
+        let Some(pb::Member { id, name, peer_ur_ls, .. }) = found else {
+            let why = "that server is not a member of this cluster: empty its data directory and join again";
+            return Err(Status::failure(Reason::NotFound, why));
+        };
+        let former = peer_ur_ls.concat();
+        if former == peer_url {
+            return Ok(());
+        }
+        let is_own = id == self.member.member_id().0 && self.options.peer_url().as_deref() == Some(peer_url);
+        // A copy of a server's disk must not take the place of the original.
+        let probe = timeout(PROBE_TIMEOUT, TcpStream::connect(former.trim_start_matches("https://")));
+        if !is_own && probe.await.is_ok_and(|connected| connected.is_ok()) {
+            return Err(conflict(format!(
+                "something still answers for the server {name} at {former}: stop it"
+            )));
+        }
+        let moved = pb::MemberUpdateRequest { id, peer_ur_ls: vec![peer_url.to_owned()] };
+        ClusterClient::new(self.store.clone()).member_update(moved).await.map_err(of_store)?;
+        info!(server = name, former, peer_url, "a server has a new address");
+        Ok(())
+    }
+
+    async fn remove(&self, name: Option<&str>) -> Result<String, Status> {
+        let members = self.members().await?;
+        let name = name.unwrap_or(&self.options.name);
+        let id = removable(&members, name)?;
+        // First, because a server that has removed itself cannot write. One that stays makes its Lease again.
+        presence::forget(&self.registry, name).await?;
+        let removal = pb::MemberRemoveRequest { id };
+        ClusterClient::new(self.store.clone()).member_remove(removal).await.map_err(of_store)?;
+        info!(server = name, "a server was removed");
+        Ok(name.to_owned())
+    }
+}
+
+impl Members {
+    /// The id of the cluster and its members, as far as this member has heard. That needs no majority.
+    pub(super) async fn as_known_here(&self) -> Result<(u64, Vec<pb::Member>), Status> {
+        let request = pb::MemberListRequest { linearizable: false };
+        let listed = ClusterClient::new(self.store.clone()).member_list(request).await.map_err(of_store)?;
+        let pb::MemberListResponse { header, members } = listed.into_inner();
+        Ok((header.map_or(0, |header| header.cluster_id), members))
+    }
+
+    async fn members(&self) -> Result<Vec<pb::Member>, Status> {
+        let request = pb::MemberListRequest { linearizable: true };
+        let listed = ClusterClient::new(self.store.clone()).member_list(request).await.map_err(of_store)?;
+        Ok(listed.into_inner().members)
+    }
+
+    /// As those of `kontiki up`.
+    fn has_loopback_peers(&self) -> bool {
+        self.options.listen_peer.is_some_and(|address| address.ip().is_loopback())
+    }
+}
+
+/// Tells a member from a later one of the same name, and from the members of a cluster that was restored from a backup.
+pub(super) fn identity(cluster: u64, member: u64) -> String {
+    format!("{cluster:x}-{member:x}")
+}
+
+/// Whether a member has to be added. One that was added and has never started has no name yet, and may ask again.
+fn is_new(members: &[pb::Member], name: &str, peer_url: &str) -> Result<bool, Status> {
+    if !api::names::is_dns_subdomain(name) {
+        return Err(Status::bad_request(format!("{name:?} cannot be the name of a server")));
+    }
+    let is_there = |member: &pb::Member| member.peer_ur_ls == [peer_url];
+    let mut started = members.iter().filter(|member| !member.name.is_empty());
+    match started.find(|member| member.name == name || is_there(member)) {
+        Some(pb::Member { name, peer_ur_ls, .. }) => Err(conflict(format!(
+            "the cluster has a server {name} at {} already. If that one is lost, run `kontiki leave --server {name}` on another",
+            peer_ur_ls.concat()
+        ))),
+        None => Ok(!members.iter().any(is_there)),
+    }
+}
+
+/// The id of the member with this name, or with this peer URL: one that has never started has no name.
+fn removable(members: &[pb::Member], name: &str) -> Result<u64, Status> {
+    let Some(member) = members.iter().find(|member| member.name == name || member.peer_ur_ls == [name])
+    else {
+        let known = |member: &pb::Member| format!("{} ({})", member.name, member.peer_ur_ls.concat());
+        let known: Vec<String> = members.iter().map(known).collect();
+        return Err(Status::failure(
+            Reason::NotFound,
+            format!("there is no server {name}, only {}", known.join(", ")),
+        ));
+    };
+    if members.iter().all(|other| other.id == member.id || other.is_learner) {
+        return Err(conflict(format!("{name} is the last server of its cluster")));
+    }
+    Ok(member.id)
+}
+
+fn conflict(message: String) -> Status {
+    Status::failure(Reason::Conflict, message)
+}
+
+fn of_store(failure: tonic::Status) -> Status {
+    match failure.code() {
+        Code::InvalidArgument => Status::bad_request(failure.message()),
+        _ => Status::unavailable(failure.message()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn members() -> Vec<pb::Member> {
+        let member = |id, name: &str, url: &str| pb::Member {
+            id,
+            name: name.to_owned(),
+            peer_ur_ls: vec![url.to_owned()],
+            is_learner: name.is_empty(),
+            ..pb::Member::default()
+        };
+        vec![member(1, "s1", "https://a:2380"), member(2, "", "https://b:2380")]
+    }
+
+    #[test]
+    fn a_server_takes_neither_the_name_nor_the_address_of_one_that_has_started() {
+        let check = |name, url| is_new(&members(), name, url).map_err(|status| status.code);
+        assert_eq!(check("s3", "https://c:2380"), Ok(true));
+        assert_eq!(check("s2", "https://b:2380"), Ok(false));
+        assert_eq!(check("s1", "https://c:2380"), Err(409));
+        assert_eq!(check("s3", "https://a:2380"), Err(409));
+        assert_eq!(check("S 3", "https://c:2380"), Err(400));
+    }
+
+    #[test]
+    fn the_last_server_that_votes_stays() {
+        let check = |name| removable(&members(), name).map_err(|status| status.code);
+        assert_eq!(check("s1"), Err(409));
+        assert_eq!(check("https://b:2380"), Ok(2));
+        assert_eq!(check("s9"), Err(404));
+    }
+}

@@ -1,0 +1,128 @@
+//! Machines join a cluster with an address and a token, and leave it again.
+//!
+//! ```text
+//!   kontiki token create     a bootstrap token of Kubernetes, and the hash of the cluster CA              tokens
+//!   every machine            trusts only a server of that CA, shows it the token,                         token, pinning
+//!                            and reads the ConfigMap kube-public/cluster-info                             cluster_info
+//!   kontiki agent --join     makes its keys, and asks for certificates by CertificateSigningRequests      node, signing
+//!   kontiki server --join    is added to the store and gets the cluster's keys, at /kontiki/servers       server, membership
+//! ```
+//!
+//! What a machine has learned is kept in its data directory. It needs the token once, and the address only as long as
+//! it knows no other. A machine whose own address changes goes on: see [`address`].
+
+pub mod address;
+mod admin;
+pub(crate) mod cluster_ca;
+pub(crate) mod cluster_info;
+#[cfg(feature = "multicluster")]
+pub mod clusterset;
+mod invitation;
+pub mod membership;
+pub mod node;
+pub mod peer_url;
+mod pinning;
+pub mod revocation;
+pub mod server;
+mod signing;
+#[cfg(test)]
+pub(crate) mod tests;
+mod token;
+pub mod tokens;
+pub mod upkeep;
+
+use std::{net::IpAddr, path::Path};
+
+pub use admin::Admin;
+pub use cluster_info::Settings;
+pub use invitation::Invitation;
+use serde::{Serialize, de::DeserializeOwned};
+pub use token::Token;
+
+use crate::files::{FileError, write_private};
+
+/// Port of `kontiki server` unless it was given another.
+pub const SERVER_PORT: u16 = 6443;
+
+/// The file in a data directory that says as what a machine has joined.
+const JOINED: &str = "joined.json";
+
+/// Why a machine cannot join or leave, or a token cannot be made.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// What was asked for contradicts what is there.
+    #[error("{0}")]
+    Refused(String),
+    /// The machine has another address now.
+    #[error("the address of this machine has changed from {old} to {new}: start again to use it")]
+    Moved {
+        /// The address that the process was started with.
+        old: IpAddr,
+        /// The one that was detected.
+        new: IpAddr,
+    },
+    /// A server was not reached, or said no.
+    #[error(transparent)]
+    Server(#[from] crate::http::Error),
+    /// A file of this machine.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// A key or a certificate.
+    #[error(transparent)]
+    Pki(#[from] apiserver::pki::Error),
+    /// The cluster CA cannot be read, or cannot issue a certificate.
+    #[error(transparent)]
+    Keys(#[from] crate::pki::Error),
+    /// What a node has left in the kernel cannot be removed.
+    #[error("cannot remove the containers and networks of the node")]
+    CleanUp(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// The options of the node are not valid in this cluster.
+    #[error(transparent)]
+    Options(Box<dyn std::error::Error + Send + Sync>),
+}
+
+/// The machine's name as a node name may be: lower case, DNS characters.
+pub fn hostname() -> String {
+    let name = rustix::system::uname().nodename().to_string_lossy().trim().to_ascii_lowercase();
+    let name: String =
+        name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '.' { c } else { '-' }).collect();
+    let name = name.trim_matches(['-', '.']).to_owned();
+    if name.is_empty() { "node".to_owned() } else { name }
+}
+
+/// Why a machine that has not joined cannot use `--join` alone.
+fn no_token() -> Error {
+    Error::Refused("joining needs --token too: `kontiki token create` on a server makes one".to_owned())
+}
+
+/// The text of a file, or `None` if there is no such file.
+fn read(path: &Path) -> Result<Option<String>, Error> {
+    match std::fs::read_to_string(path) {
+        Ok(text) => Ok(Some(text)),
+        Err(why) if why.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(FileError { action: "read", path: path.to_owned(), source }.into()),
+    }
+}
+
+fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
+    let parsed = read(path)?.map(|text| serde_json::from_str(&text)).transpose();
+    Ok(parsed.map_err(|why| FileError { action: "understand", path: path.to_owned(), source: why.into() })?)
+}
+
+fn write_json(path: &Path, value: &impl Serialize) -> Result<(), Error> {
+    let text = serde_json::to_vec_pretty(value);
+    let text =
+        text.map_err(|why| FileError { action: "write", path: path.to_owned(), source: why.into() })?;
+    Ok(write_private(path, &text)?)
+}
+
+/// Removes a file. That it is not there is success.
+fn remove(path: &Path) -> Result<(), Error> {
+    match std::fs::remove_file(path) {
+        Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
+            Err(FileError { action: "remove", path: path.to_owned(), source }.into())
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
+}

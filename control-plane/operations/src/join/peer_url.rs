@@ -1,0 +1,91 @@
+//! A server whose address has changed corrects its peer URL in the membership of the store.
+//!
+//! Until then the leader cannot reach it, so it cannot write. It asks another server to make the change.
+
+use std::{net::SocketAddr, time::Duration};
+
+use apiserver::membership::{self, Membership as _};
+use client::error::chain;
+use http::Method;
+use serde_json::Value;
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use super::{
+    Admin,
+    invitation::host_and_port,
+    membership::{Members, identity},
+};
+
+/// Time between two looks at the membership, and between two attempts to change it.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// Longest wait for one server. It is more than an election takes.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Keeps the peer URL of this server's member correct. All servers serve the API on `port`. Never ends.
+pub async fn maintain(members: Members, port: u16) {
+    let Some(url) = members.options.peer_url() else { return std::future::pending().await };
+    let (mut had_leader, mut reported) = (true, None);
+    loop {
+        let id = members.member.member_id().0;
+        let (cluster, known) = members.as_known_here().await.unwrap_or_default();
+        let (own, others): (Vec<_>, Vec<_>) = known.iter().partition(|member| member.id == id);
+        let is_wrong = own.iter().any(|member| member.peer_ur_ls != [url.as_str()]);
+        let has_leader = members.member.leadership_now().leader.is_some();
+        // A member that hears of no leader may have missed a change of its own URL.
+        if is_wrong || !(has_leader || had_leader || own.is_empty()) {
+            let others = others.iter().filter_map(|member| api_address(member.peer_ur_ls.first()?, port));
+            let joined = members.options.join_address.as_deref().map(host_and_port);
+            let servers: Vec<String> = joined.into_iter().chain(others).collect();
+            match request(&members, &servers, &identity(cluster, id), &url).await {
+                Ok(()) if is_wrong => {
+                    info!(peer_url = url, "the cluster knows the new address of this server")
+                }
+                Err(why) if is_wrong && reported.as_ref() != Some(&why) => {
+                    warn!(
+                        peer_url = url,
+                        error = why,
+                        "the cluster cannot be told the new address of this server yet"
+                    );
+                    reported = Some(why);
+                }
+                Ok(()) | Err(_) => {}
+            }
+        }
+        had_leader = has_leader;
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Asks the other servers, and at last this one: it may be alone, or lead.
+async fn request(members: &Members, servers: &[String], identity: &str, url: &str) -> Result<(), String> {
+    let path = membership::update_path(&members.options.name, identity, url);
+    let mut failures = Vec::new();
+    for server in servers {
+        let admin = Admin::at(&members.options.pki_dir, server.clone(), "kontiki-server");
+        let admin = admin.map_err(|why| chain(&why))?;
+        match timeout(ATTEMPT_TIMEOUT, admin.ask::<Value>(Method::PUT, &path, None)).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(why)) => failures.push(why.to_string()),
+            Err(_) => failures.push(format!("{server} does not answer")),
+        }
+    }
+    match timeout(ATTEMPT_TIMEOUT, members.update(identity, url)).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(why)) if failures.is_empty() => Err(why.message),
+        Ok(Err(_)) | Err(_) => Err(format!(
+            "a majority of the servers must run at addresses that the cluster knows; name one with --join if it has moved too ({})",
+            failures.join("; ")
+        )),
+    }
+}
+
+/// Where the server with this peer URL serves the API.
+fn api_address(peer_url: &str, port: u16) -> Option<String> {
+    Some(format!("{}:{port}", peer_url.parse::<http::Uri>().ok()?.host()?))
+}
+
+/// The socket address in a peer URL, unless it has a host name.
+pub(super) fn socket_address(peer_url: &str) -> Option<SocketAddr> {
+    peer_url.strip_prefix("https://")?.parse().ok()
+}

@@ -1,0 +1,247 @@
+//! A server joins and leaves. `membership` is the other end.
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    path::Path,
+};
+
+use apiserver::membership::{self, PATH};
+use async_recursion::async_recursion as boxed;
+use http::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tracing::info;
+
+use super::{
+    Admin, Error, Invitation, JOINED,
+    address::{Network, OwnAddress, is_local},
+    cluster_info::Settings,
+    membership::Admitted,
+    no_token,
+    peer_url::socket_address,
+    read, read_json, write_json,
+};
+use crate::{Peer, ServerOptions, files::write_private, pki::Pki};
+
+/// Port at which the members of the store reach each other unless they are given another, as etcd's.
+const PEER_PORT: u16 = 2380;
+/// The flag that gives the address of a server.
+const FLAG: &str = "--advertise";
+
+/// What a server remembers of joining.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Joined {
+    name: String,
+    advertise: IpAddr,
+    listen_peer: Option<SocketAddr>,
+    peers: Vec<Peer>,
+    cluster_token: String,
+    cluster: Settings,
+}
+
+impl Joined {
+    /// Takes the addresses of this start, and says whether they are new. Unless it is given, the peer listener moves along.
+    fn move_to(&mut self, advertise: IpAddr, listen_peer: Option<SocketAddr>) -> bool {
+        let moved = |listen: SocketAddr| match listen.ip() == self.advertise {
+            true => SocketAddr::new(advertise, listen.port()),
+            false => listen,
+        };
+        let listen_peer = listen_peer.or(self.listen_peer.map(moved));
+        if (advertise, listen_peer) == (self.advertise, self.listen_peer) {
+            return false;
+        }
+        (self.advertise, self.listen_peer) = (advertise, listen_peer);
+        let url = listen_peer.map(|listen| crate::options::peer_url(advertise, listen)).unwrap_or_default();
+        for own in self.peers.iter_mut().filter(|peer| peer.name == self.name) {
+            own.url.clone_from(&url);
+        }
+        true
+    }
+}
+
+/// The servers of a cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Servers {
+    /// All of them, also those that do not run.
+    pub servers: Vec<Listed>,
+    /// The address at which the one that leads answers.
+    pub virtual_ip: Option<IpAddr>,
+}
+
+/// One of them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Listed {
+    /// Its name; empty until it has started once.
+    pub name: String,
+    /// Where the others reach its member of the store.
+    pub peer_url: String,
+    /// Whether it has caught up since it joined, and counts for the majority.
+    pub votes: bool,
+    /// Whether it leads the store.
+    pub leads: bool,
+}
+
+/// Asks the server that runs from this directory which servers there are.
+#[boxed]
+pub async fn list(data_dir: &Path, port: Option<u16>) -> Result<Servers, Error> {
+    Ok(Admin::of(data_dir, port, "kontiki-status")?.ask(Method::GET, PATH, None).await?)
+}
+
+/// The options with which a server is to start: one that joins, one that has joined, or one that others may join.
+///
+/// A name that is empty stands for the machine's in a server that joins, and for the default in others. A loopback
+/// address stands for the one from which it reaches the cluster; an unspecified one also for that of the default route.
+#[boxed]
+pub async fn prepare(
+    mut options: ServerOptions,
+    invitation: Option<Invitation>,
+) -> Result<ServerOptions, Error> {
+    let mut joined = match (read_json::<Joined>(&options.data_dir.join(JOINED))?, invitation) {
+        (Some(joined), _) => joined,
+        (None, Some(invitation)) => join(options.clone(), &invitation).await?,
+        (None, None) if options.join_address.is_some() && !options.data_dir.join("store").exists() => {
+            return Err(no_token());
+        }
+        (None, None) => return prepare_founder(options),
+    };
+    if !options.name.is_empty() && options.name != joined.name {
+        let (dir, Joined { name, advertise, .. }) = (options.data_dir.display(), joined);
+        return Err(Error::Refused(format!("{dir} belongs to the server {name} at {advertise}")));
+    }
+    joined.cluster.configure_server(&mut options);
+    options.peers.clone_from(&joined.peers);
+    let own =
+        OwnAddress::settle(&options.data_dir, given(&options), joined.advertise, network(&options), FLAG)?;
+    let has_moved = joined.move_to(own.get(), options.listen_peer);
+    check_peer_listener(&own, joined.listen_peer)?;
+    if has_moved {
+        // A mistyped address would otherwise stay after the setting is removed.
+        let listener = joined.listen_peer.map(|listen| listen.ip());
+        if let Some(ip) = listener.filter(|ip| !ip.is_unspecified() && !is_local(*ip)) {
+            return Err(Error::Refused(format!(
+                "this machine has no address {ip}: correct {FLAG} or --listen-peer"
+            )));
+        }
+        write_json(&options.data_dir.join(JOINED), &joined)?;
+    }
+    if options.listen == SocketAddr::from(([127, 0, 0, 1], 0)) {
+        // No other machine could reach that.
+        options.listen = SocketAddr::from(([0, 0, 0, 0], joined.cluster.port));
+    } else if options.listen.port() == 0 {
+        options.listen.set_port(joined.cluster.port);
+    }
+    Ok(ServerOptions {
+        name: joined.name,
+        advertise: joined.advertise,
+        listen_peer: joined.listen_peer,
+        peers: joined.peers,
+        has_joined: true,
+        cluster_token: joined.cluster_token,
+        ..options
+    })
+}
+
+/// The options of a server that has not joined: it has founded its cluster, or is to.
+fn prepare_founder(mut options: ServerOptions) -> Result<ServerOptions, Error> {
+    if options.name.is_empty() {
+        options.name = crate::DEFAULT_SERVER_NAME.to_owned();
+    }
+    if options.advertise.is_loopback() {
+        return Ok(options);
+    }
+    let own =
+        OwnAddress::settle(&options.data_dir, given(&options), options.advertise, network(&options), FLAG)?;
+    options.advertise = own.get();
+    if options.peers.is_empty() && options.has_embedded_store {
+        options.listen_peer.get_or_insert(SocketAddr::new(options.advertise, PEER_PORT));
+    }
+    check_peer_listener(&own, options.listen_peer)?;
+    Ok(options)
+}
+
+/// The address that a server with these prepared options watches, if other machines reach it at one.
+pub fn own_address(options: &ServerOptions) -> Result<Option<OwnAddress>, Error> {
+    OwnAddress::read(&options.data_dir, options.advertise, network(options), FLAG)
+}
+
+fn given(options: &ServerOptions) -> Option<IpAddr> {
+    Some(options.advertise).filter(|address| !address.is_loopback() && !address.is_unspecified())
+}
+
+fn network(options: &ServerOptions) -> Network {
+    let peers = options.peers.iter().filter_map(|peer| Some(socket_address(&peer.url)?.ip()));
+    Network::new(peers.collect(), [options.cluster_cidr, options.service_cidr], options.virtual_ip)
+}
+
+/// The store would fail to listen, with an error that does not say what to do.
+fn check_peer_listener(own: &OwnAddress, listen_peer: Option<SocketAddr>) -> Result<(), Error> {
+    let fault = own.fault().filter(|_| listen_peer.is_some_and(|listen| listen.ip() == own.get()));
+    fault.map_or(Ok(()), |fault| Err(Error::Refused(fault)))
+}
+
+async fn join(mut options: ServerOptions, invitation: &Invitation) -> Result<Joined, Error> {
+    let refuse = |why: String| Err(Error::Refused(why));
+    if options.data_dir.join("store").exists() {
+        let dir = options.data_dir.display();
+        return refuse(format!(
+            "{dir} holds the data of a server that has not joined: leave out --join, or name another directory"
+        ));
+    }
+    let (session, cluster) = invitation.accept().await?;
+    if options.name.is_empty() {
+        options.name = super::hostname();
+    }
+    if given(&options).is_none() {
+        options.advertise = invitation.own_address(&cluster, FLAG).await?;
+    }
+    options.listen_peer.get_or_insert(SocketAddr::new(options.advertise, PEER_PORT));
+    // The service `kubernetes` has one port for all its addresses.
+    if ![0, cluster.port].contains(&options.listen.port()) {
+        return refuse(format!(
+            "the servers of this cluster listen on port {}: say so with --listen",
+            cluster.port
+        ));
+    }
+    let keys = options.pki_dir.clone();
+    if read(&keys.join("ca.crt"))?.is_some_and(|ca| ca != cluster.ca) {
+        return refuse(format!("{} holds the keys of another cluster", keys.display()));
+    }
+    let peer_url = options.peer_url().unwrap_or_default();
+    let path = membership::path(&options.name, Some(&peer_url));
+    let admitted: Admitted = match session.ask(Method::POST, &path, None).await {
+        Err(why) if why.is(403) => {
+            return refuse(
+                "this token is for nodes; `kontiki token create --server` makes one for servers".to_owned(),
+            );
+        }
+        answer => answer?,
+    };
+    if admitted.has_own_encryption && !options.has_own_encryption {
+        return refuse(
+            "the servers of this cluster have an --encryption-provider-config: this one needs it too"
+                .to_owned(),
+        );
+    }
+    for (name, text) in Pki::FILES.iter().filter_map(|name| Some((name, admitted.keys.get(*name)?))) {
+        write_private(&keys.join(name), text.as_bytes())?;
+    }
+    let ServerOptions { name, advertise, listen_peer, data_dir, .. } = options;
+    let Admitted { peers, cluster_token, .. } = admitted;
+    let joined = Joined { name, advertise, listen_peer, peers, cluster_token, cluster };
+    write_json(&data_dir.join(JOINED), &joined)?;
+    info!(server = joined.name, %advertise, "joined the cluster");
+    Ok(joined)
+}
+
+/// Removes a server from its cluster, through the one that runs from this directory: that one itself, or another by
+/// its name. Returns the name. A server that is removed ends within seconds.
+#[boxed]
+pub async fn leave(data_dir: &Path, port: Option<u16>, name: Option<String>) -> Result<String, Error> {
+    let admin = Admin::of(data_dir, port, "kontiki-leave")?;
+    let path = membership::path(name.as_deref().unwrap_or_default(), None);
+    let removed: Value = admin.ask(Method::DELETE, &path, None).await?;
+    Ok(removed["name"].as_str().unwrap_or_default().to_owned())
+}

@@ -1,0 +1,238 @@
+//! Nodes join a real server on loopback. No agent runs, so this needs no root.
+
+use std::sync::Arc;
+
+use client::{Client, grpc::Remote, typed::Deletion};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Node;
+use kontiki::{ControlPlane, Options};
+use tempfile::TempDir;
+
+use super::{
+    Error, Invitation, Token, node,
+    revocation::{Revocations, Revoked},
+    server,
+    signing::Usage,
+    tokens::{Role, Tokens},
+    upkeep::Upkeep,
+};
+use crate::{NodeOptions, ServerOptions};
+
+struct Cluster {
+    server: ControlPlane,
+    tokens: Tokens,
+    dir: TempDir,
+}
+
+impl Cluster {
+    async fn start() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("server");
+        let server = ControlPlane::builder().data_dir(&data).start().await.unwrap();
+        Self { tokens: Tokens::of(&data, Some(server.address().port())).unwrap(), server, dir }
+    }
+
+    async fn token(&self, role: Role) -> Token {
+        self.tokens.create(role, Some(SignedDuration::from_hours(1)), "for a test").await.unwrap()
+    }
+
+    fn invitation(&self, token: &Token) -> Option<Invitation> {
+        Some(Invitation { address: self.server.url(), token: token.clone() })
+    }
+
+    /// The options of a node, once the machine with this number has joined under this name.
+    async fn join(&self, machine: u8, name: &str, token: &Token) -> Result<NodeOptions, Error> {
+        let options =
+            NodeOptions::new(name, [192, 0, 2, machine].into(), &self.dir.path().join(machine.to_string()));
+        prepare(options, self.invitation(token)).await
+    }
+}
+
+pub(crate) async fn prepare(
+    options: NodeOptions,
+    invitation: Option<Invitation>,
+) -> Result<NodeOptions, Error> {
+    Ok(node::prepare(&options, invitation, &|_| Ok(())).await?.unwrap().configure(&options))
+}
+
+fn remote(options: &NodeOptions) -> Arc<Remote> {
+    Arc::new(Remote::connect(&options.servers, &options.tls().unwrap()).unwrap())
+}
+
+#[track_caller]
+fn assert_says<T: std::fmt::Debug>(result: Result<T, impl std::error::Error>, words: &str) {
+    let said = client::error::chain(&result.unwrap_err());
+    assert!(said.contains(words), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_lets_nodes_in_and_nothing_else() {
+    let cluster = Cluster::start().await;
+    let token = cluster.token(Role::Node).await;
+    let first = cluster.join(1, "n1", &token).await.unwrap();
+    Client::new(remote(&first)).get::<Node>("", "n1").await.unwrap();
+
+    assert_says(cluster.join(2, "n1", &token).await, "has a node n1 already");
+    assert_says(cluster.join(2, "N 2", &token).await, "cannot be the name of a node");
+    let as_server = ServerOptions {
+        listen: cluster.server.address(),
+        advertise: [192, 0, 2, 3].into(),
+        ..ServerOptions::in_dir(&cluster.dir.path().join("3"))
+    };
+    assert_says(server::prepare(as_server, cluster.invitation(&token)).await, "this token is for nodes");
+    let (session, _) = cluster.invitation(&token).unwrap().accept().await.unwrap();
+    let secrets = session.ask::<serde_json::Value>(http::Method::GET, "/api/v1/secrets", None).await;
+    assert!(secrets.unwrap_err().is(403));
+    let as_api = NodeOptions { address: [10, 96, 0, 1].into(), ..first.clone() };
+    assert_says(prepare(as_api, None).await, "10.96.0.1 is an address of a server");
+
+    let foreign = Token { authority: "0".repeat(64), ..token.clone() };
+    assert_says(cluster.join(4, "n4", &foreign).await, "the token's CA hash does not match the cluster CA");
+    let expired = cluster.tokens.create(Role::Node, Some(SignedDuration::from_secs(-1)), "").await.unwrap();
+    assert_says(cluster.join(4, "n4", &expired).await, "has expired or was deleted");
+    let other = cluster.token(Role::Server).await;
+    cluster.tokens.delete(token.id()).await.unwrap();
+    let listed = cluster.tokens.list().await.unwrap();
+    assert_eq!(
+        listed.iter().map(|one| (one.id.as_str(), one.role)).collect::<Vec<_>>(),
+        [(other.id(), Some(Role::Server))]
+    );
+    assert_says(cluster.join(4, "n4", &token).await, "has expired or was deleted");
+    // Who has joined needs the token no more.
+    cluster.join(1, "n1", &token).await.unwrap();
+    cluster.server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_renews_its_certificates_and_does_not_come_back_once_it_has_left() {
+    let cluster = Cluster::start().await;
+    let token = cluster.token(Role::Node).await;
+    let options = cluster.join(1, "n1", &token).await.unwrap();
+    let remote = remote(&options);
+    let (upkeep, client) = (Upkeep::new(&options, remote.clone()).unwrap(), Client::new(remote));
+    let certificates =
+        || [Usage::Client, Usage::Serving].map(|usage| std::fs::read(usage.files(&options).0).unwrap());
+    let after = |days: i64| Timestamp::now() + SignedDuration::from_hours(24 * days);
+    let before = certificates();
+    upkeep.renew(after(240)).await.unwrap();
+    assert_eq!(certificates(), before);
+    upkeep.renew(after(250)).await.unwrap();
+    assert!(certificates().iter().zip(&before).all(|(new, old)| new != old));
+    client.get::<Node>("", "n1").await.unwrap();
+
+    // Without a Node there is no renewal, until the agent has registered again.
+    let admin = Client::new(Arc::new(cluster.server.objects()));
+    let mut again = Node::default();
+    again.metadata.name = Some("n1".to_owned());
+    let mut annotations = admin.get::<Node>("", "n1").await.unwrap().metadata.annotations.unwrap();
+    annotations.retain(|key, _| key == api::identity::JOIN_KEY);
+    again.metadata.annotations = Some(annotations);
+    admin.delete::<Node>("", "n1", &Deletion::default()).await.unwrap();
+    let before = certificates();
+    assert_says(upkeep.renew(after(250)).await, "the cluster has no node n1");
+    assert_eq!(certificates(), before);
+    client.create(&again).await.unwrap();
+    upkeep.renew(after(250)).await.unwrap();
+
+    node::delete_node(&options).await.unwrap();
+    let before = certificates();
+    while admin.find::<Node>("", "n1").await.unwrap().is_some() {
+        tokio::task::yield_now().await;
+    }
+    assert_says(upkeep.renew(after(250)).await, "has left the cluster");
+    assert_eq!(certificates(), before);
+    // The server has closed the node's connections.
+    let client = Client::new(self::remote(&options));
+    assert_says(client.create(&again).await, "has left the cluster");
+    assert_says(client.list::<Node>("", "").await, "has left the cluster");
+    assert_says(cluster.join(2, "n1", &token).await, "another machine was the node n1");
+    std::fs::remove_file(options.data_dir.join(super::JOINED)).unwrap();
+    cluster.join(1, "n1", &token).await.unwrap();
+    client.create(&again).await.unwrap();
+    assert!(client.create(&again).await.unwrap_err().is_already_exists());
+    cluster.server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_and_the_membership_follow_a_lone_server_to_its_new_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("server");
+    let start = |machine: u8| {
+        let at = |options: &mut Options| {
+            options.advertise = [198, 51, 100, machine].into();
+            options.listen_peer = Some(([127, 0, 0, machine], 0).into());
+        };
+        ControlPlane::builder().data_dir(&data).configure(at).start()
+    };
+    let server = start(1).await.unwrap();
+    let tokens = Tokens::of(&data, Some(server.address().port())).unwrap();
+    let token = tokens.create(Role::Node, None, "").await.unwrap();
+    let options = NodeOptions {
+        join_address: Some(server.url()),
+        ..NodeOptions::new("n1", [192, 0, 2, 1].into(), &dir.path().join("n1"))
+    };
+    assert_says(prepare(options.clone(), None).await, "needs --token");
+    let options = prepare(options, Some(Invitation { address: server.url(), token })).await.unwrap();
+    assert!(super::signing::certifies_address(&options));
+    assert!(!super::signing::certifies_address(&NodeOptions {
+        address: [192, 0, 2, 2].into(),
+        ..options.clone()
+    }));
+    server.stop().await.unwrap();
+
+    let (server, stranger) = (start(2).await.unwrap(), Cluster::start().await);
+    let upkeep = Upkeep::new(&options, remote(&options)).unwrap();
+    assert_says(upkeep.ask_for_servers(&stranger.server.url()).await, "is not a server of this cluster");
+    let port = server.address().port();
+    let followed = async {
+        while node::Joined::read(&options.data_dir).unwrap().unwrap().cluster.urls()
+            != [format!("https://198.51.100.2:{port}")]
+        {
+            upkeep.ask_for_servers(&server.url()).await.unwrap();
+        }
+        while !server::list(&data, Some(port)).await.unwrap().servers[0].peer_url.contains("127.0.0.2") {}
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(30), Box::pin(followed)).await.unwrap();
+    server.stop().await.unwrap();
+    stranger.server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_registers_once_with_its_taints_and_can_be_revoked() {
+    let cluster = Cluster::start().await;
+    let options = cluster.join(1, "n1", &cluster.token(Role::Node).await).await.unwrap();
+    let client = Client::new(remote(&options));
+    let node = |spec: serde_json::Value| -> Node {
+        let metadata = serde_json::json!({"name": "n1", "labels": {"rack": "7"}});
+        serde_json::from_value(serde_json::json!({"metadata": metadata, "spec": spec})).unwrap()
+    };
+    assert_says(client.create(&node(serde_json::json!({"podCIDR": "10.244.0.0/25"}))).await, "spec.podCIDR");
+    let tainted = |key: &str| node(serde_json::json!({"taints": [{"key": key, "effect": "NoSchedule"}]}));
+    client.create(&tainted("gpu")).await.unwrap();
+    assert!(client.create(&tainted("later")).await.unwrap_err().is_already_exists());
+    let stored = client.get::<Node>("", "n1").await.unwrap();
+    let taints = stored.spec.unwrap().taints.unwrap().into_iter().map(|taint| taint.key);
+    assert_eq!(taints.filter(|key| !key.contains('/')).collect::<Vec<_>>(), ["gpu"]);
+    assert_eq!(stored.metadata.labels.unwrap()["rack"], "7");
+
+    let moved = NodeOptions { address: [192, 0, 2, 99].into(), ..options.clone() };
+    Usage::Serving.renew(&moved).await.unwrap();
+    assert!(super::signing::certifies_address(&options), "it is renewed for the old address");
+    assert_says(prepare(moved, None).await, "not known as an address of node n1");
+
+    let revocations =
+        Revocations::of(&cluster.dir.path().join("server"), Some(cluster.server.address().port())).unwrap();
+    revocations.revoke(&Revoked::User("ann".to_owned())).await.unwrap();
+    let session = super::signing::session(&options).unwrap();
+    let ask = || {
+        session.http.ask::<serde_json::Value>(http::Method::GET, &session.servers[0], "/api/v1/nodes", None)
+    };
+    ask().await.unwrap();
+    revocations
+        .revoke(&Revoked::Certificate(std::fs::read(&options.client_certificate).unwrap()))
+        .await
+        .unwrap();
+    let refused = async { while !ask().await.is_err_and(|why| why.is(401)) {} };
+    tokio::time::timeout(std::time::Duration::from_secs(30), refused).await.unwrap();
+    cluster.server.stop().await.unwrap();
+}

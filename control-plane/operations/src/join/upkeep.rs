@@ -1,0 +1,255 @@
+//! Keeps a running node in touch with its cluster: renews its certificates, and follows which servers there are.
+
+use std::{
+    fs::File,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use client::{Informers, error::chain, grpc::Remote, informer::Selection};
+use http::Method;
+use jiff::Timestamp;
+use k8s_openapi::api::{core::v1::ConfigMap, discovery::v1::EndpointSlice};
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use super::{
+    Error,
+    cluster_ca::{self, Announcement},
+    invitation::{Session, host_and_port},
+    node::{self, Joined},
+    signing::{self, Usage},
+};
+use crate::NodeOptions;
+
+/// How often certificates are looked at. One that is due has four months left, so a failure can wait as long.
+const RENEWAL_CHECK: Duration = Duration::from_secs(3600);
+/// Wait after a new CA could not be taken into use. Each attempt may leave a CertificateSigningRequest for an hour.
+const CA_RETRY: Duration = Duration::from_secs(15);
+/// How often the list of servers in memory, and whether the node is to leave, are looked at.
+const FOLLOW_CHECK: Duration = Duration::from_millis(500);
+/// How often a node checks that a server takes connections.
+const CONTACT_CHECK: Duration = Duration::from_secs(10);
+/// How long each server has for that.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time between two attempts while none does.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+/// Longest time between two requests for a certificate that is denied. Each leaves an object for an hour.
+const CERTIFY_RETRY_MAX: Duration = Duration::from_secs(120);
+/// The EndpointSlice of the servers.
+const API_SLICE: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
+
+/// The upkeep of one node.
+pub struct Upkeep {
+    /// Its `servers` change.
+    options: Mutex<NodeOptions>,
+    remote: Arc<Remote>,
+    /// Nodes that have not joined, such as those of `kontiki up`, keep the servers that they were given.
+    joined: Option<Mutex<Joined>>,
+    /// Of the client certificate, and of the serving one.
+    pub failed_renewals: Arc<[AtomicU64; 2]>,
+}
+
+/// Keeps a second agent, and `kontiki leave`, out of the directory of a node that has joined.
+pub fn lock(options: &NodeOptions) -> Result<Option<File>, Error> {
+    if Joined::read(&options.data_dir)?.is_none() {
+        return Ok(None);
+    }
+    let in_use = || Error::Refused(format!("another process uses {}", options.data_dir.display()));
+    node::lock(&options.data_dir)?.ok_or_else(in_use).map(Some)
+}
+
+impl Upkeep {
+    /// For a node that asks the API through `remote`.
+    pub fn new(options: &NodeOptions, remote: Arc<Remote>) -> Result<Self, Error> {
+        Ok(Self {
+            joined: Joined::read(&options.data_dir)?.map(Mutex::new),
+            options: Mutex::new(options.clone()),
+            remote,
+            failed_renewals: Arc::default(),
+        })
+    }
+
+    /// Works until `stop`, or fails when the node is to leave.
+    pub async fn run(self, informers: Informers, stop: CancellationToken) -> Result<(), Error> {
+        let renewing = async {
+            loop {
+                if let Err(why) = Box::pin(self.renew(Timestamp::now())).await {
+                    warn!(error = chain(&why), "a certificate of the node could not be renewed");
+                }
+                tokio::time::sleep(RENEWAL_CHECK).await;
+            }
+        };
+        tokio::select! {
+            () = stop.cancelled() => Ok(()),
+            () = renewing => Ok(()),
+            () = Box::pin(self.follow_ca(&informers)) => Ok(()),
+            () = Box::pin(self.rediscover(&informers)) => Ok(()),
+            () = Box::pin(self.certify_address()) => Ok(()),
+            left = self.follow(&informers) => Err(left),
+        }
+    }
+
+    /// Renews the certificates that are due at `now`. The agent's server reads its files again by itself.
+    pub(super) async fn renew(&self, now: Timestamp) -> Result<(), Error> {
+        let options = self.options.lock().clone();
+        for (at, usage) in [Usage::Client, Usage::Serving].into_iter().enumerate() {
+            if usage.is_due(&options, now)? {
+                let renewed = usage.renew(&options).await;
+                self.failed_renewals[at].fetch_add(renewed.is_err().into(), Ordering::Relaxed);
+                renewed?;
+                self.reconnect()?;
+                info!(?usage, "a certificate of the node was renewed");
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes each phase of a rotation of the cluster CA into use. Never ends.
+    async fn follow_ca(&self, informers: &Informers) {
+        let (namespace, name) = (cluster_ca::NAMESPACE, apiserver::pki::CA_CONFIG_MAP);
+        let selection = Selection {
+            namespace: namespace.to_owned(),
+            ..Selection::of_fields(&format!("metadata.name={name}"))
+        };
+        // Separate, so that other informers do not wait for this one to sync.
+        let config_maps = informers.separate().select::<ConfigMap>(selection);
+        let mut changes = config_maps.changes();
+        loop {
+            changes.next().await;
+            while let Some(data) = config_maps.find(namespace, name).and_then(|found| found.data.clone()) {
+                let (announcement, options) = (Announcement::of(&data), self.options.lock().clone());
+                let reconnect = || self.reconnect();
+                let Err(why) = Box::pin(announcement.adopt(&options, &reconnect)).await else {
+                    info!(generation = announcement.generation, "the node uses the announced cluster CA");
+                    break;
+                };
+                warn!(error = chain(&why), "the node cannot take the announced cluster CA into use");
+                tokio::time::sleep(CA_RETRY).await;
+            }
+        }
+    }
+
+    /// Returns only when the node is to leave.
+    async fn follow(&self, informers: &Informers) -> Error {
+        if self.joined.is_none() {
+            return std::future::pending().await;
+        }
+        let (slices, dir) = (informers.get::<EndpointSlice>(), self.options.lock().data_dir.clone());
+        let mut last = Vec::new();
+        while !node::has_left(&dir) {
+            let live = slices.find("default", "kubernetes").map(|slice| servers(&slice)).unwrap_or_default();
+            // Only a change counts: the informer keeps its old list while no server answers.
+            if live != last {
+                self.set_servers(&live);
+                last = live;
+            }
+            tokio::time::sleep(FOLLOW_CHECK).await;
+        }
+        node::left(&dir)
+    }
+
+    /// Takes the list of servers from the one that `--join` names: at the start, and whenever no known server answers. Never ends.
+    async fn rediscover(&self, informers: &Informers) {
+        let address = self.options.lock().join_address.clone().filter(|_| self.joined.is_some());
+        let Some(address) = address else { return std::future::pending().await };
+        let (slices, mut is_first, mut is_reported) = (informers.get::<EndpointSlice>(), true, false);
+        loop {
+            let is_lost = std::mem::take(&mut is_first) || self.reachable_server().await.is_none();
+            // What takes connections at a server's old address may not be that server.
+            let must_ask = is_lost || slices.find("default", "kubernetes").is_none();
+            let failure = if must_ask { self.ask_for_servers(&address).await.err() } else { None };
+            if let (Some(why), false) = (&failure, is_reported) {
+                warn!(
+                    error = chain(why),
+                    "the server of --join cannot be asked; if it has moved, give its new address"
+                );
+            }
+            is_reported = failure.is_some();
+            tokio::time::sleep(if is_lost { SEARCH_INTERVAL } else { CONTACT_CHECK }).await;
+        }
+    }
+
+    /// The server must have a certificate of the CA that the node trusts already.
+    pub(super) async fn ask_for_servers(&self, address: &str) -> Result<(), Error> {
+        let options = self.options.lock().clone();
+        let (session, address) = (signing::session(&options)?, host_and_port(address));
+        let slice: EndpointSlice = session.http.ask(Method::GET, &address, API_SLICE, None).await?;
+        self.set_servers(&servers(&slice));
+        Ok(())
+    }
+
+    /// Gets a serving certificate for an address that has changed. Never ends.
+    async fn certify_address(&self) {
+        let mut pause = SEARCH_INTERVAL;
+        loop {
+            let options = self.options.lock().clone();
+            if self.joined.is_none() || signing::certifies_address(&options) {
+                return std::future::pending().await;
+            }
+            // The request is approved if it comes from the new address, so neither loopback nor the virtual IP will do.
+            if let Some(server) = self.reachable_server().await {
+                let obtained = async {
+                    let session =
+                        Session { servers: vec![server.to_string()], ..signing::session(&options)? };
+                    Usage::Serving.obtain(&options, &session).await
+                };
+                match Box::pin(obtained).await {
+                    Ok(()) => {
+                        info!(address = %options.address, "the node has a certificate for its new address")
+                    }
+                    Err(why) => {
+                        warn!(error = chain(&why), "the node has no certificate for its new address yet")
+                    }
+                }
+                pause = (pause * 2).min(CERTIFY_RETRY_MAX);
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// The first known server that takes a connection.
+    async fn reachable_server(&self) -> Option<SocketAddr> {
+        let known = self.joined.as_ref()?.lock().cluster.servers.clone();
+        for server in known {
+            if matches!(tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(server)).await, Ok(Ok(_))) {
+                return Some(server);
+            }
+        }
+        None
+    }
+
+    fn set_servers(&self, live: &[SocketAddr]) {
+        let (Some(joined), Some(first)) = (&self.joined, live.first()) else { return };
+        let mut joined = joined.lock();
+        if joined.cluster.servers == live {
+            return;
+        }
+        info!(servers = ?live, "the servers have changed");
+        (joined.cluster.servers, joined.cluster.port) = (live.to_vec(), first.port());
+        self.options.lock().servers = joined.cluster.urls();
+        let dir = self.options.lock().data_dir.clone();
+        if let Err(why) = self.reconnect().and_then(|()| joined.write(&dir)) {
+            warn!(error = chain(&why), "the new list of servers could not be kept");
+        }
+    }
+
+    fn reconnect(&self) -> Result<(), Error> {
+        let options = self.options.lock();
+        let tls = options.tls().map_err(|why| Error::Refused(chain(&why)))?;
+        self.remote.replace(&options.servers, &tls).map_err(|why| Error::Refused(chain(&why)))
+    }
+}
+
+/// The servers behind the service `default/kubernetes`.
+pub fn servers(slice: &EndpointSlice) -> Vec<SocketAddr> {
+    let port = slice.ports.iter().flatten().find_map(|port| u16::try_from(port.port?).ok());
+    let addresses = slice.endpoints.iter().flatten().flat_map(|endpoint| &endpoint.addresses);
+    addresses.filter_map(|address| Some(SocketAddr::new(address.parse().ok()?, port?))).collect()
+}

@@ -1,0 +1,282 @@
+//! Which API servers are alive: each keeps a Lease, and all of them publish the live ones behind the service
+//! `default/kubernetes` and in `cluster-info`, so that pods, nodes and machines that join reach one that answers.
+//!
+//! A server is live while it renews its Lease and takes connections. The second is looked at more often, so one that
+//! was killed is gone within two seconds. One that is frozen or cut off from the store still takes connections, and is gone
+//! when its Lease has not changed for ten seconds (invariant C7). No clocks are compared, and only time in which this server
+//! could read the store counts.
+
+use std::{collections::BTreeMap, io, net::SocketAddr, time::Duration};
+
+use api::{
+    GroupVersionResource, Reason, Status,
+    objects::{Scope, Target},
+};
+use controllers::{
+    ClusterCa,
+    joining::{CERTIFIED_ADDRESSES, SERVER_LEASE},
+};
+use futures::future::{BoxFuture, join_all};
+use jiff::Timestamp;
+use registry::{Caller, ListOptions, PatchBody, Registry, WriteOptions};
+use serde_json::{Value, json};
+use tokio::{sync::watch, time::Instant};
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::{ServerOptions, certificates, join::cluster_info::Settings};
+
+/// Where the Leases are.
+const NAMESPACE: &str = "kube-system";
+/// Seconds after which a server whose Lease has not changed is not published any more. It renews five times as often.
+const LIFETIME_S: u64 = 10;
+/// The same while there is no other server to look at the Lease.
+const LONE_LIFETIME_S: u64 = 50;
+/// Time between looks at the other servers, and how long each has to take a connection.
+const PROBE: Duration = Duration::from_secs(1);
+
+/// The annotation of the leader's Lease with its [`lags`], as JSON. The other servers cannot know them.
+const LAGS: &str = "kontiki.io/lags";
+
+/// Opens a connection.
+pub type Connect = fn(SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn apiserver::Transport>>>;
+
+/// One server's part in this.
+pub struct Presence {
+    registry: Registry,
+    name: String,
+    address: SocketAddr,
+    annotations: Value,
+    settings: Settings,
+    rotating_ca: Option<watch::Receiver<ClusterCa>>,
+    member: Option<store::Handle>,
+    connect: Connect,
+    renewed: Option<Instant>,
+    renewals: Renewals,
+    /// Whether the servers in `settings` are what was last written.
+    is_published: bool,
+}
+
+impl Presence {
+    /// `address` is where the server is reached.
+    pub fn new(
+        registry: Registry,
+        options: &ServerOptions,
+        ca: &str,
+        address: SocketAddr,
+        connect: Connect,
+    ) -> Self {
+        let certified: Vec<String> =
+            certificates::api_addresses(options).iter().map(ToString::to_string).collect();
+        Self {
+            registry,
+            name: options.name.clone(),
+            address,
+            annotations: json!({"kontiki.io/address": address.to_string(), CERTIFIED_ADDRESSES: certified.join(",")}),
+            settings: Settings::new(options, ca, address),
+            connect,
+            rotating_ca: None,
+            member: None,
+            renewed: None,
+            renewals: Renewals::default(),
+            is_published: false,
+        }
+    }
+
+    /// Publishes how far the other members of the store are behind, while this one leads.
+    pub fn reporting(self, member: Option<store::Handle>) -> Self {
+        Self { member, ..self }
+    }
+
+    /// Publishes the cluster CA anew when it is rotated.
+    pub fn following(self, rotating_ca: Option<watch::Receiver<ClusterCa>>) -> Self {
+        Self { rotating_ca, ..self }
+    }
+
+    /// Keeps our Lease and the published addresses up to date until shutdown.
+    pub async fn run(mut self, shutdown: CancellationToken) {
+        let mut has_failed = false;
+        while let Some(done) = shutdown.run_until_cancelled(Box::pin(self.round())).await {
+            if let (Err(why), false) = (&done, has_failed) {
+                warn!(%why, "cannot publish the addresses of the API servers");
+            }
+            has_failed = done.is_err();
+            // Others may have published a list without us meanwhile.
+            self.is_published &= !has_failed;
+            shutdown.run_until_cancelled(tokio::time::sleep(PROBE)).await;
+        }
+    }
+
+    async fn round(&mut self) -> Result<(), Status> {
+        let lifetime_s = if self.renewals.0.len() > 1 { LIFETIME_S } else { LONE_LIFETIME_S };
+        if self.renewed.is_none_or(|at| at.elapsed() >= Duration::from_secs(lifetime_s / 5)) {
+            self.renew(lifetime_s).await?;
+            self.renewed = Some(Instant::now());
+        }
+        let live = self.live().await?;
+        if let Some(ca) = self.rotating_ca.as_mut().filter(|ca| ca.has_changed().unwrap_or(false)) {
+            self.settings.ca.clone_from(&ca.borrow_and_update().certificates);
+            self.is_published = false;
+        }
+        if !self.is_published || live != self.settings.servers {
+            match registry::bootstrap::publish_servers(&self.registry, &live).await {
+                // Loopback cannot be the endpoint of a Service, and trying again would not change that.
+                Err(why) if why.is(Reason::Invalid) && self.address.ip().is_loopback() => {}
+                published => published?,
+            }
+            self.settings.servers = live;
+            let config_maps = GroupVersionResource::new("", "v1", "configmaps");
+            upsert(&self.registry, config_maps, self.settings.config_map()).await?;
+            self.is_published = true;
+        }
+        Ok(())
+    }
+
+    async fn renew(&self, lifetime_s: u64) -> Result<(), Status> {
+        let name = lease_name(&self.name);
+        let mut lease = json!({
+            "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+            "metadata": {"name": name, "namespace": NAMESPACE, "labels": {SERVER_LEASE: "true"}, "annotations": self.annotations},
+            "spec": {
+                "holderIdentity": name,
+                "leaseDurationSeconds": lifetime_s,
+                "renewTime": Timestamp::now().strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string(),
+            },
+        });
+        let lags = self.member.as_ref().and_then(|member| lags(&member.raft().status()));
+        lease["metadata"]["annotations"][LAGS] =
+            lags.map(|lags| json!(lags).to_string()).unwrap_or_default().into();
+        upsert(&self.registry, leases(), lease).await
+    }
+
+    async fn live(&mut self) -> Result<Vec<SocketAddr>, Status> {
+        let scope = Scope { resource: leases(), namespace: NAMESPACE.to_owned() };
+        let options =
+            ListOptions { label_selector: format!("{SERVER_LEASE}=true"), ..ListOptions::default() };
+        let leases = self.registry.list(&scope, &options).await?.items;
+        let leases: Vec<Value> =
+            leases.iter().filter_map(|lease| serde_json::from_slice(&lease.json.bytes()).ok()).collect();
+        let renewing = self.renewals.observe(&leases).into_iter();
+        let others: Vec<SocketAddr> = renewing.filter(|address| *address != self.address).collect();
+        let if_listening = |address| if_listening(self.connect, address);
+        let mut addresses: Vec<SocketAddr> =
+            join_all(others.into_iter().map(if_listening)).await.into_iter().flatten().collect();
+        addresses.push(self.address);
+        addresses.sort();
+        addresses.dedup();
+        Ok(addresses)
+    }
+}
+
+/// On the leader: by how many log entries each member that answers is behind it.
+pub fn lags(status: &store::raft::Status) -> Option<BTreeMap<String, u64>> {
+    let answering =
+        status.members.iter().filter(|(id, _)| **id == status.id || status.answering.contains(*id));
+    let lags = answering.map(|(id, (member, _))| {
+        let held = status.matched.get(id).filter(|_| *id != status.id).unwrap_or(&status.committed);
+        (member.name.clone(), status.committed.0.saturating_sub(held.0))
+    });
+    (status.leader == Some(status.id)).then(|| lags.collect())
+}
+
+/// The [`lags`] that the leader wrote when it last renewed its Lease.
+pub fn published_lags(registry: &Registry, leader: &str) -> Option<BTreeMap<String, u64>> {
+    let lease = registry.cached(&leases())?.get(NAMESPACE, &lease_name(leader))?.tree().ok()?;
+    serde_json::from_str(api::meta::annotation(&lease, LAGS)?).ok()
+}
+
+/// Deletes the Lease of a server that leaves.
+pub(crate) async fn forget(registry: &Registry, name: &str) -> Result<(), Status> {
+    let target = Target::new(leases(), NAMESPACE, &lease_name(name));
+    match registry.delete(&ourselves(), &target, Value::Null, &write_options()).await {
+        Err(status) if !status.is(Reason::NotFound) => Err(status),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// Deletes the Leases of all servers. Those that run make theirs again.
+pub(crate) async fn forget_all(registry: &Registry) -> Result<(), Status> {
+    let scope = Scope { resource: leases(), namespace: NAMESPACE.to_owned() };
+    let options = ListOptions { label_selector: format!("{SERVER_LEASE}=true"), ..ListOptions::default() };
+    registry.delete_collection(&ourselves(), &scope, &options, Value::Null, &write_options()).await.map(drop)
+}
+
+async fn if_listening(connect: Connect, address: SocketAddr) -> Option<SocketAddr> {
+    tokio::time::timeout(PROBE, connect(address)).await.ok()?.ok().map(|_| address)
+}
+
+fn leases() -> GroupVersionResource {
+    GroupVersionResource::new("coordination.k8s.io", "v1", "leases")
+}
+
+fn lease_name(server: &str) -> String {
+    format!("kontiki-{server}")
+}
+
+/// The server writes for itself, past authorization: it is the authority.
+pub(crate) fn ourselves() -> Caller {
+    Caller {
+        user: "system:apiserver".to_owned(),
+        groups: vec!["system:masters".to_owned()],
+        ..Caller::default()
+    }
+}
+
+pub(crate) fn write_options() -> WriteOptions {
+    WriteOptions { field_manager: "kontiki".to_owned(), ..WriteOptions::default() }
+}
+
+/// Merges an object into the one that is stored, or creates it.
+async fn upsert(registry: &Registry, resource: GroupVersionResource, object: Value) -> Result<(), Status> {
+    let target = Target::new(resource, api::meta::namespace(&object), api::meta::name(&object));
+    match registry.patch(&ourselves(), &target, PatchBody::Merge(object.clone()), &write_options()).await {
+        Err(status) if status.is(Reason::NotFound) => {
+            match registry.create(&ourselves(), &target, object, &write_options()).await {
+                // Another server was faster, with the same.
+                Err(status) if status.is(Reason::AlreadyExists) => Ok(()),
+                created => created.map(drop),
+            }
+        }
+        patched => patched.map(drop),
+    }
+}
+
+/// The last renewal of each server's Lease, and for how many rounds it has been the last. A round takes a second or more.
+#[derive(Default)]
+struct Renewals(BTreeMap<String, (Value, u64)>);
+
+impl Renewals {
+    /// Takes the Leases of one round, and gives the addresses of the servers that still renew theirs.
+    fn observe(&mut self, leases: &[Value]) -> Vec<SocketAddr> {
+        let before = std::mem::take(&mut self.0);
+        let address_if_live = |lease: &Value| {
+            let (name, renewed) = (api::meta::name(lease), &lease["spec"]["renewTime"]);
+            let rounds =
+                before.get(name).filter(|(last, _)| last == renewed).map_or(0, |(_, rounds)| rounds + 1);
+            self.0.insert(name.to_owned(), (renewed.clone(), rounds));
+            let address = api::meta::annotation(lease, "kontiki.io/address")?.parse().ok()?;
+            (rounds < lease["spec"]["leaseDurationSeconds"].as_u64()?).then_some(address)
+        };
+        leases.iter().filter_map(address_if_live).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_is_live_while_its_lease_changes_whatever_its_clock_says() {
+        let mut renewals = Renewals::default();
+        let mut is_live = |renewed: &str| {
+            let lease = json!({
+                "metadata": {"name": "a", "annotations": {"kontiki.io/address": "127.0.0.1:6443"}},
+                "spec": {"renewTime": renewed, "leaseDurationSeconds": LIFETIME_S},
+            });
+            !renewals.observe(&[lease, json!({})]).is_empty()
+        };
+        assert!((0..LIFETIME_S).all(|_| is_live("2999-01-01T00:00:00.000000Z")));
+        assert!(!is_live("2999-01-01T00:00:00.000000Z"));
+        assert!(is_live("1999-01-01T00:00:00.000000Z"));
+    }
+}

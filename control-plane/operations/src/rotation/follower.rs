@@ -1,0 +1,100 @@
+//! Every server takes the phases of a rotation into use, and confirms them. Until there is one, this is a watch on one key.
+
+use std::{sync::Arc, time::Duration};
+
+use api::Status;
+use futures::StreamExt as _;
+use store_client::{KeyRange, Kv, Revision, Watch};
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, error, info};
+
+use super::{
+    Key, Rotator, internal, plan,
+    state::{self, STATE, State},
+};
+use crate::{certificates::CertificateRole, pki::Pki};
+
+/// Wait after a failure.
+const RETRY: Duration = Duration::from_secs(2);
+/// Time after which new files are in use where they are polled: the store looks at its certificates every ten seconds, and the
+/// registry at the encryption configuration every five.
+const SETTLING: Duration = Duration::from_secs(11);
+
+impl Rotator {
+    /// Works until `stop`.
+    pub async fn follow(self: Arc<Self>, stop: CancellationToken) {
+        let work = async {
+            let mut last_failure = String::new();
+            loop {
+                if let Err(why) = Box::pin(self.watch(&mut last_failure)).await {
+                    debug!(%why, "the state of key rotation cannot be followed");
+                }
+                tokio::time::sleep(RETRY).await;
+            }
+        };
+        stop.run_until_cancelled(work).await;
+    }
+
+    /// Returns when the watch or a phase has failed.
+    async fn watch(&self, last_failure: &mut String) -> Result<(), Status> {
+        let (store, member): (&dyn Kv, u64) = (&self.member, self.member.member_id().0);
+        let keys = KeyRange::Key(STATE.into());
+        let watch = Watch { keys, start: Revision(0), prev_kv: false, progress: false };
+        let mut messages = store.watch(watch).await.map_err(state::unavailable)?;
+        // The first message says that the watch was created.
+        while let Some(message) = messages.next().await {
+            message.map_err(state::unavailable)?;
+            let Some(state) = State::read(store).await?.filter(State::is_under_way) else { continue };
+            // A restored server may find its confirmation in the store, but older files.
+            if state::has_confirmed(store, member, state.generation()).await?
+                && plan::generation(&self.options.pki_dir)? >= state.generation()
+            {
+                continue;
+            }
+            if let Err(why) = self.take_phase(&state).await {
+                if *last_failure != why.message {
+                    error!(%why, key = %state.key, "this server cannot take the new keys into use");
+                    last_failure.clone_from(&why.message);
+                }
+                return Err(why);
+            }
+            if state.key == Key::EncryptionKey || state.key == Key::Ca && self.members().await?.len() > 1 {
+                tokio::time::sleep(SETTLING).await;
+            }
+            state::confirm(store, member, state.generation()).await?;
+            info!(key = %state.key, phase = state.phase + 1, "a phase of a key rotation is in use");
+        }
+        Ok(())
+    }
+
+    async fn take_phase(&self, state: &State) -> Result<(), Status> {
+        if state.key == Key::EncryptionKey && self.options.has_own_encryption {
+            return Err(Status::internal(
+                "this server has an --encryption-provider-config, unlike the one that began the rotation: start it without",
+            ));
+        }
+        let (options, api, state) = (self.options.clone(), self.api.clone(), state.clone());
+        let taken = tokio::task::spawn_blocking(move || -> Result<Pki, Status> {
+            let dir = options.pki_dir.clone();
+            let mut phases = plan::open(state.key, &dir, state.sealed.as_deref().unwrap_or_default())?;
+            phases.truncate(state.phase + 1);
+            plan::write(&dir, state.base, &phases)?;
+            let pki = Pki::load(&dir).map_err(internal)?;
+            match state.key {
+                Key::Ca => {
+                    for role in CertificateRole::by(&options) {
+                        role.issue(&options, &pki).map_err(internal)?;
+                    }
+                    api.reload_certificates().map_err(internal)?;
+                }
+                Key::ServiceAccountKey => {
+                    api.replace_service_account_keys(&pki.service_account_keys()).map_err(internal)?
+                }
+                Key::EncryptionKey => {}
+            }
+            Ok(pki)
+        });
+        self.ca.send_replace(taken.await.map_err(internal)??.cluster_ca());
+        Ok(())
+    }
+}

@@ -1,0 +1,128 @@
+//! Rotations on a real server on loopback, with a node whose upkeep runs but no agent.
+
+use std::{sync::Arc, time::Duration};
+
+use client::{Client, Informers, grpc::Remote};
+use http::Method;
+use http_client::tls::Trust;
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
+use kontiki::ControlPlane;
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use super::{Key, Progress, Request, Waiting};
+use crate::{
+    NodeOptions,
+    join::{
+        Admin, Invitation,
+        tests::prepare,
+        tokens::{Role, Tokens},
+        upkeep::Upkeep,
+    },
+    pki::Pki,
+};
+
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// Takes steps until the rotation is complete, or `is_enough`.
+async fn rotate(data: &std::path::Path, server: &ControlPlane, key: Key, is_enough: fn(&Progress) -> bool) {
+    let mut request = Request { key, may_begin: true, skipped_nodes: Vec::new(), is_urgent: false };
+    loop {
+        let admin = Admin::of(data, Some(server.address().port()), "test").unwrap();
+        let progress: Progress = admin.ask(Method::POST, &request.path(), None).await.unwrap();
+        if is_enough(&progress) {
+            return;
+        }
+        assert!(progress.phase.is_some(), "the rotation is complete too early");
+        request.may_begin = false;
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+async fn is_let_in(client: &crate::http::Client, server: &ControlPlane) -> bool {
+    client.ask::<Value>(Method::GET, &server.address().to_string(), "/api", None).await.is_ok()
+}
+
+async fn token_in_secret(admin: &Client) -> String {
+    loop {
+        let data = admin.get::<Secret>("default", "token").await.unwrap().data.unwrap_or_default();
+        if let Some(token) = data.get("token") {
+            return String::from_utf8(token.0.clone()).unwrap();
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+async fn scenario() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("server");
+    let server = ControlPlane::builder().data_dir(&data).start().await.unwrap();
+    let (admin, old) = (server.client(), server.pki().clone());
+    let token =
+        Tokens::of(&data, Some(server.address().port())).unwrap().create(Role::Node, None, "").await.unwrap();
+    let options = NodeOptions::new("n1", [192, 0, 2, 1].into(), &dir.path().join("n1"));
+    let options = prepare(options, Some(Invitation { address: server.url(), token })).await.unwrap();
+    let old_node = crate::http::Client::new(&options.tls().unwrap()).unwrap();
+
+    // A node that is away holds up the first phase, and is named.
+    rotate(&data, &server, Key::Ca, |now| {
+        *now == Progress { phase: Some(0), waiting: Some(Waiting::Nodes(vec!["n1".to_owned()])) }
+    })
+    .await;
+    assert!(is_let_in(&old_node, &server).await);
+    let (remote, stop) = (
+        Arc::new(Remote::connect(&options.servers, &options.tls().unwrap()).unwrap()),
+        CancellationToken::new(),
+    );
+    let informers = Informers::new(remote.clone(), stop.clone());
+    let upkeep = tokio::spawn(Box::pin(Upkeep::new(&options, remote).unwrap().run(informers, stop.clone())));
+    rotate(&data, &server, Key::Ca, |now| now.phase.is_none()).await;
+    let new = Pki::load(&data.join("pki")).unwrap();
+    assert!(new.ca() == new.signer() && new.ca() != old.ca() && new.store_ca() != old.store_ca());
+    assert_eq!(std::fs::read_to_string(&options.ca).unwrap(), new.ca());
+    assert!(is_let_in(&crate::http::Client::new(&options.tls().unwrap()).unwrap(), &server).await);
+    assert!(!is_let_in(&old_node, &server).await);
+    while admin.get::<ConfigMap>("default", "kube-root-ca.crt").await.unwrap().data.unwrap()["ca.crt"]
+        != new.ca()
+    {
+        tokio::time::sleep(PAUSE).await;
+    }
+
+    // A pod that has read the old CA goes on, and so does one that reads its token again.
+    let pod =
+        |token: String| crate::http::Client::with_token(token, Trust::bundle(old.ca().as_bytes()).unwrap());
+    let metadata = json!({"namespace": "default", "name": "token", "annotations": {"kubernetes.io/service-account.name": "default"}});
+    let secret = json!({"metadata": metadata, "type": "kubernetes.io/service-account-token"});
+    admin.create::<Secret>(&serde_json::from_value(secret).unwrap()).await.unwrap();
+    assert!(is_let_in(&pod(token_in_secret(&admin).await), &server).await);
+    let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
+    let asking = Admin::of(&data, Some(server.address().port()), "test").unwrap();
+    let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
+    let answer: Value = asking.ask(Method::POST, path, Some(&body)).await.unwrap();
+    let bound = pod(answer["status"]["token"].as_str().unwrap().to_owned());
+    rotate(&data, &server, Key::ServiceAccountKey, |now| now.waiting == Some(Waiting::Objects)).await;
+    assert!(is_let_in(&bound, &server).await);
+    rotate(&data, &server, Key::ServiceAccountKey, |now| now.phase.is_none()).await;
+    assert!(!is_let_in(&bound, &server).await);
+    let before = token_in_secret(&admin).await;
+    assert!(is_let_in(&pod(before.clone()), &server).await);
+
+    // `--now` retires the key first, and the Secret gets its token afterwards.
+    let key = Key::ServiceAccountKey;
+    let mut urgent = Request { key, may_begin: true, skipped_nodes: Vec::new(), is_urgent: true };
+    while asking.ask::<Progress>(Method::POST, &urgent.path(), None).await.unwrap().phase.is_some() {
+        urgent.may_begin = false;
+        tokio::time::sleep(PAUSE).await;
+    }
+    assert!(!is_let_in(&pod(before), &server).await);
+    assert!(is_let_in(&pod(token_in_secret(&admin).await), &server).await);
+
+    stop.cancel();
+    upkeep.await.unwrap().unwrap();
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_credentials_work_until_the_last_phase_and_pods_go_on() {
+    tokio::time::timeout(Duration::from_secs(60), Box::pin(scenario())).await.unwrap();
+}

@@ -1,0 +1,188 @@
+//! `/kontiki/upgrade`: a machine's only access to an upgrade.
+//!
+//! | request | answer |
+//! |---|---|
+//! | `GET` | the machine's instruction, or `null` if there has been no upgrade |
+//! | `GET ?offset=N` | a part of the binary |
+//! | `POST ?id=..&state=..&message=..` | `null`, when the machine's report is recorded |
+//!
+//! A node is the machine that its certificate names. A member of `system:masters` is the server that it names with `server=`, or
+//! else the one that it asks.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    os::unix::fs::FileExt,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use api::{Reason, Status};
+use apiserver::endpoint::{self, Query, Request};
+use async_trait::async_trait;
+use bytes::Bytes;
+use registry::{Caller, PatchBody, Registry};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{Instruction, Machine, Report, Spec, Upgrade, binary_file, cluster};
+use crate::presence;
+
+/// The path.
+pub const PATH: &str = "/kontiki/upgrade";
+/// Size of a part of the binary. At 1 Mbit/s it still arrives within the time limit of a request.
+const PART_BYTES_MAX: u64 = 4 << 20;
+/// Characters of a report's message that are kept.
+const MESSAGE_CHARS_MAX: usize = 300;
+/// Least time between two reports of one machine. Every write of the object fails if it has changed since it was read, so a node that
+/// reported without pause would keep out all others, and the administrator's rollback.
+const REPORT_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+/// One server's end of the path.
+pub struct Endpoint {
+    /// The name of this server.
+    server: String,
+    registry: Registry,
+    reported: Mutex<RecentReports>,
+}
+
+/// The machines that have reported within [`REPORT_INTERVAL_MIN`].
+#[derive(Default)]
+struct RecentReports(BTreeMap<Machine, Instant>);
+
+impl RecentReports {
+    fn admit(&mut self, machine: &Machine, now: Instant) -> bool {
+        self.0.retain(|_, at| now.duration_since(*at) < REPORT_INTERVAL_MIN);
+        !self.0.contains_key(machine) && self.0.insert(machine.clone(), now).is_none()
+    }
+}
+
+#[async_trait]
+impl endpoint::Endpoint for Endpoint {
+    async fn serve(&self, request: Request<'_>) -> Result<Bytes, Status> {
+        let Request { caller, verb, query, .. } = request;
+        let machine = machine_of(caller, query.get("server").unwrap_or(&self.server))?;
+        let upgrade: Upgrade = match self.registry.get(&Upgrade::location(), "").await {
+            Err(status) if status.is(Reason::NotFound) && query.get("offset").is_none() => {
+                return Ok("null".into());
+            }
+            read => serde_json::from_slice(&read?).map_err(Status::internal)?,
+        };
+        match (verb, query.get("offset")) {
+            ("get", None) => self.instruct(&upgrade, machine).await,
+            ("get", Some(offset)) => read_part(&upgrade.spec, offset).await,
+            ("post", _) => self.record(&upgrade, &machine, query).await.map(|()| "null".into()),
+            _ => Err(Status::failure(Reason::MethodNotAllowed, "only GET and POST are allowed here")),
+        }
+    }
+}
+
+impl Endpoint {
+    /// For the server with this name.
+    pub fn new(server: String, registry: Registry) -> Self {
+        Self { server, registry, reported: Mutex::default() }
+    }
+
+    async fn instruct(&self, upgrade: &Upgrade, machine: Machine) -> Result<Bytes, Status> {
+        let cluster_info = self.registry.get(&cluster::cluster_info(), "").await?;
+        let cluster_info: Value = serde_json::from_slice(&cluster_info).map_err(Status::internal)?;
+        let instruction = Instruction {
+            target: upgrade.target_of(&machine),
+            spec: Spec { machines: Default::default(), backup: String::new(), ..upgrade.spec.clone() },
+            report: upgrade.status.reports.get(&machine).cloned(),
+            servers: cluster::live_addresses(&cluster_info),
+            machine,
+        };
+        Ok(json!(instruction).to_string().into())
+    }
+
+    async fn record(&self, upgrade: &Upgrade, machine: &Machine, query: &Query) -> Result<(), Status> {
+        let report = accept(upgrade, machine, query)?;
+        let is_admitted =
+            self.reported.lock().unwrap_or_else(PoisonError::into_inner).admit(machine, Instant::now());
+        if !is_admitted {
+            return Err(Status::too_many_requests(format!("{machine} has just reported"), 1));
+        }
+        let patch = upgrade.patch("status", &json!({"reports": {machine.to_string(): report}}));
+        // The machine has no right to the object. The server writes this one entry for it.
+        let (server, options) = (presence::ourselves(), presence::write_options());
+        self.registry.patch(&server, &Upgrade::location(), PatchBody::Merge(patch), &options).await.map(drop)
+    }
+}
+
+fn machine_of(caller: &Caller, server: &str) -> Result<Machine, Status> {
+    match api::identity::node_of(&caller.user, &caller.groups) {
+        Some(node) => Ok(Machine::node(node)),
+        None if caller.groups.iter().any(|group| group == "system:masters") => Ok(Machine::server(server)),
+        None => Err(Status::failure(Reason::Forbidden, "only servers and nodes take part in upgrades")),
+    }
+}
+
+fn accept(upgrade: &Upgrade, machine: &Machine, query: &Query) -> Result<Report, Status> {
+    if query.text("id") != upgrade.spec.id
+        || !upgrade.spec.machines.contains(machine)
+        || upgrade.status.phase.is_over()
+    {
+        return Err(Status::failure(Reason::Conflict, format!("{machine} takes no part in such an upgrade")));
+    }
+    let state = serde_json::from_value(query.text("state").into());
+    let state = state.map_err(|why| Status::bad_request(why.to_string()))?;
+    // An administrator's terminal shows it.
+    let message = query.text("message").chars().filter(|c| !c.is_control()).take(MESSAGE_CHARS_MAX).collect();
+    Ok(Report { state, message })
+}
+
+async fn read_part(spec: &Spec, offset: &str) -> Result<Bytes, Status> {
+    let offset = offset.parse::<u64>().ok().filter(|offset| *offset < spec.size_bytes);
+    let (Some(offset), Some(path)) = (offset, binary_file(&spec.sha256)) else {
+        return Err(Status::bad_request("the binary has no such part"));
+    };
+    let mut part = vec![0; PART_BYTES_MAX.min(spec.size_bytes - offset) as usize];
+    let read = tokio::task::spawn_blocking(move || {
+        File::open(path)?.read_exact_at(&mut part, offset).map(|()| part)
+    });
+    let part = read.await.map_err(Status::internal)?;
+    Ok(part
+        .map_err(|why| Status::unavailable(format!("this server does not have the binary: {why}")))?
+        .into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_only_itself_and_other_users_are_no_machine() {
+        let check = |user: &str, group: &str| {
+            let caller =
+                Caller { user: user.to_owned(), groups: vec![group.to_owned()], ..Caller::default() };
+            machine_of(&caller, "a").ok()
+        };
+        assert_eq!(check("system:node:n", "system:nodes"), Some(Machine::node("n")));
+        assert_eq!(check("admin", "system:masters"), Some(Machine::server("a")));
+        assert_eq!(check("system:node:n", "system:authenticated"), None);
+    }
+
+    #[test]
+    fn a_node_that_reports_without_pause_is_refused_and_others_are_not() {
+        let (start, mut recent) = (Instant::now(), RecentReports::default());
+        let admitted = [("n", 0), ("n", 0), ("m", 1), ("n", 999), ("n", 1000)]
+            .map(|(node, at_ms)| recent.admit(&Machine::node(node), start + Duration::from_millis(at_ms)));
+        assert_eq!(admitted, [true, false, true, false, true]);
+    }
+
+    #[test]
+    fn a_report_is_for_this_upgrade_and_from_one_of_its_machines() {
+        let mut upgrade = Upgrade::default();
+        (upgrade.spec.id, upgrade.spec.machines) = ("1".to_owned(), [Machine::node("n")].into());
+        let check = |node, query: &str| {
+            let accepted = accept(&upgrade, &Machine::node(node), &Query::parse(query));
+            accepted.map(|report| report.message).map_err(|status| status.code)
+        };
+        assert_eq!(check("n", "id=1&state=Failed&message=a%1Bb"), Ok("ab".to_owned()));
+        assert_eq!(check("n", "id=0&state=Failed"), Err(409));
+        assert_eq!(check("m", "id=1&state=Failed"), Err(409));
+        assert_eq!(check("n", "id=1&state=Leader"), Err(400));
+        assert_eq!(binary_file("../kontiki/pki/ca.key"), None);
+    }
+}

@@ -1,0 +1,302 @@
+//! Clusters in memory that join a set over the network, leave it, and turn hostile.
+
+use std::time::Duration;
+
+use api::{
+    GroupVersionResource, Status,
+    objects::{ListOptions, Objects as _, PatchType, Scope, Target, WriteOptions},
+};
+use client::grpc::{Config, Remote, Token as Bearer};
+use jiff::SignedDuration;
+use k8s_openapi::api::{
+    core::v1::{ConfigMap, Namespace, Secret},
+    rbac::v1::{ClusterRole, RoleBinding},
+};
+use multicluster::{ClusterProperty, admin};
+use operations::join::{
+    Invitation, Token,
+    clusterset::{Administrator, Error},
+};
+use serde_json::{Value, json};
+
+use crate::{ControlPlane, Options};
+
+const PATIENCE: Duration = Duration::from_secs(90);
+const EXPORTS: &str = "multicluster.kontiki.io/v1alpha1/exportedservices";
+const NETWORKS: &str = "multicluster.kontiki.io/v1alpha1/clusternetworks";
+const WORKS: &str = "multicluster.kontiki.io/v1alpha1/works";
+const PROFILES: &str = "multicluster.x-k8s.io/v1alpha1/clusterprofiles";
+const LEASES: &str = "coordination.k8s.io/v1/leases";
+
+struct Cluster {
+    server: ControlPlane,
+    admin: Administrator,
+}
+
+impl Cluster {
+    async fn start(pods: &str) -> Self {
+        let listen = "127.0.0.1:0".parse().unwrap();
+        let options = Options { listen, cluster_cidr: pods.parse().unwrap(), ..Options::default() };
+        let server = ControlPlane::builder().options(options).in_memory().start().await.unwrap();
+        let admin = Administrator::new(server.pki(), server.address()).unwrap();
+        until(async || admin.client().get::<ConfigMap>("kube-public", "cluster-info").await.is_ok()).await;
+        Self { server, admin }
+    }
+
+    async fn hub() -> Self {
+        let hub = Self::start("10.201.0.0/16").await;
+        hub.admin.init("a").await.unwrap();
+        hub
+    }
+
+    async fn token(&self) -> Token {
+        self.admin.token(SignedDuration::from_hours(1)).await.unwrap()
+    }
+
+    async fn join(&self, name: &str, hub: &Self, token: Token) -> Result<(), Error> {
+        self.admin.join(name, &Invitation { address: hub.server.url(), token }).await
+    }
+
+    /// Empty in a cluster that is in no set.
+    async fn members(&self) -> Vec<String> {
+        let members = admin::status(self.admin.client()).await.map(|status| status.members);
+        members.unwrap_or_default().into_iter().map(|member| member.name).collect()
+    }
+
+    async fn membership(&self) -> Option<Value> {
+        let secret: Secret = self.server.client().find("kube-system", "kontiki-clusterset").await.unwrap()?;
+        serde_json::from_slice(&secret.data?["membership.json"].0).ok()
+    }
+
+    /// What somebody who has taken this cluster over finds in it.
+    async fn credential(&self) -> String {
+        self.membership().await.unwrap()["hub"]["token"].as_str().unwrap().to_owned()
+    }
+
+    fn connect(&self, token: &str) -> Remote {
+        let mut config = Config::new(vec![self.server.url()], self.server.pki().ca().into());
+        config.token = Some(Bearer::fixed(token));
+        Remote::from_config(&config).unwrap()
+    }
+}
+
+async fn until(condition: impl AsyncFn() -> bool) {
+    let waiting = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, waiting).await.unwrap();
+}
+
+/// `resource` is `GROUP/VERSION/PLURAL`, and `path` is `NAMESPACE/NAME/SUBRESOURCE`, whose end may be left out.
+async fn call(remote: &Remote, verb: &str, resource: &str, path: &str, body: Value) -> Result<Value, Status> {
+    let part = |text: &str, index: usize| text.split('/').nth(index).unwrap_or_default().to_owned();
+    let resource = GroupVersionResource::new(&part(resource, 0), &part(resource, 1), &part(resource, 2));
+    let scope = Scope { resource, namespace: part(path, 0) };
+    let target = Target { scope, name: part(path, 1), subresource: part(path, 2) };
+    let (body, options) = (body.to_string().into(), WriteOptions::default());
+    let answer = match verb {
+        "list" => return remote.list(&target.scope, &ListOptions::default()).await.map(|_| Value::Null),
+        "get" => remote.get(&target).await,
+        "create" => remote.create(&target, body, &options).await,
+        "update" => remote.update(&target, body, &options).await,
+        "patch" => remote.patch(&target, PatchType::Merge, body, &options).await,
+        "delete" => remote.delete(&target, "{}".into(), &options).await,
+        other => panic!("no verb {other}"),
+    };
+    Ok(serde_json::from_slice(&answer?).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clusters_join_are_refused_leave_and_are_removed() {
+    let (hub, b, overlapping) = (
+        Cluster::hub().await,
+        Cluster::start("10.202.0.0/16").await,
+        Cluster::start("10.201.128.0/17").await,
+    );
+    let token = hub.token().await;
+    let said = overlapping.join("c", &hub, token.clone()).await.unwrap_err().to_string();
+    assert!(
+        said.contains("overlaps with the pod CIDR 10.201.0.0/16 of the member a")
+            && said.contains("--cluster-cidr"),
+        "{said}"
+    );
+    assert!(overlapping.server.client().find::<Namespace>("", "kontiki-clusterset").await.unwrap().is_none());
+
+    b.join("b", &hub, token.clone()).await.unwrap();
+    until(async || b.members().await == ["a", "b"]).await;
+    for (name, value) in [("cluster.clusterset.k8s.io", "b"), ("clusterset.k8s.io", "a")] {
+        assert_eq!(b.server.client().get::<ClusterProperty>("", name).await.unwrap().spec["value"], value);
+    }
+    let said = overlapping.join("c", &hub, token).await.unwrap_err().to_string();
+    assert!(said.contains("was used"), "{said}");
+    assert!(admin::leave(hub.admin.client()).await.unwrap_err().to_string().contains("the hub leaves last"));
+
+    assert_eq!(admin::leave(b.admin.client()).await.unwrap(), None);
+    until(async || hub.members().await == ["a"]).await;
+    assert!(b.server.client().list::<ClusterProperty>("", "").await.unwrap().is_empty());
+    let roles =
+        async || b.server.client().list::<ClusterRole>("", "kontiki.io/plugin=clusterset").await.unwrap();
+    until(async || roles().await.is_empty()).await;
+
+    b.join("b", &hub, hub.token().await).await.unwrap();
+    let stolen = hub.connect(&b.credential().await);
+    call(&stolen, "list", PROFILES, "kontiki-clusterset", Value::Null).await.unwrap();
+    // Open watches are authorized again as the user who began them, so a later member `b` must be another user.
+    let binding: RoleBinding = hub.server.client().get("clusterset-b", "member").await.unwrap();
+    let subjects: Vec<String> = binding.subjects.unwrap().into_iter().map(|subject| subject.name).collect();
+    assert_eq!(subjects, [format!("system:bootstrap:{}", &b.credential().await[..6])]);
+    admin::remove(hub.admin.client(), "b").await.unwrap();
+    until(async || b.membership().await.is_none()).await;
+    let profiles = async || call(&stolen, "list", PROFILES, "kontiki-clusterset", Value::Null).await;
+    until(async || profiles().await.is_err_and(|status| status.code == 401)).await;
+    until(async || hub.server.client().find::<Namespace>("", "clusterset-b").await.unwrap().is_none()).await;
+
+    admin::leave(hub.admin.client()).await.unwrap();
+    assert!(hub.membership().await.is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_is_taken_over_gains_nothing() {
+    let (hub, b) = (Cluster::hub().await, Cluster::start("10.202.0.0/16").await);
+    b.join("b", &hub, hub.token().await).await.unwrap();
+    let (hostile, unused) = (hub.connect(&b.credential().await), hub.token().await);
+    let request = format!("kube-system/clusterset-join-{}", unused.id());
+    let named = |name: &str| json!({"metadata": {"name": name}});
+
+    // The quota admits nothing until it has been counted.
+    until(async || call(&hostile, "create", EXPORTS, "clusterset-b", named("shop.web")).await.is_ok()).await;
+    let own = call(&hostile, "create", EXPORTS, "clusterset-b", named("shop.db")).await.unwrap();
+    assert!(own["metadata"]["managedFields"].is_null(), "{own}");
+    for (resource, path) in
+        [(EXPORTS, ""), (NETWORKS, ""), (WORKS, "clusterset-b"), (PROFILES, "kontiki-clusterset")]
+    {
+        call(&hostile, "list", resource, path, Value::Null).await.unwrap();
+    }
+
+    for (verb, resource, path) in [
+        ("create", EXPORTS, "clusterset-a"),
+        ("create", EXPORTS, "default"),
+        ("patch", NETWORKS, "clusterset-a/nodes"),
+        ("delete", NETWORKS, "clusterset-a/nodes"),
+        ("patch", LEASES, "clusterset-a/member"),
+        ("patch", LEASES, "kube-system/clusterset"),
+        ("create", LEASES, "clusterset-b"),
+        ("patch", PROFILES, "kontiki-clusterset/b"),
+        ("patch", PROFILES, "kontiki-clusterset/b/status"),
+        ("delete", PROFILES, "kontiki-clusterset/a"),
+        ("list", WORKS, ""),
+        ("list", WORKS, "clusterset-a"),
+        ("create", WORKS, "clusterset-b"),
+        ("create", "multicluster.kontiki.io/v1alpha1/placements", "clusterset-b"),
+        ("list", "/v1/secrets", "kube-system"),
+        ("get", "/v1/secrets", &request),
+        ("create", "/v1/secrets", "clusterset-b"),
+        ("list", "/v1/configmaps", "kube-system"),
+        ("create", "/v1/pods", "clusterset-b"),
+        ("create", "/v1/serviceaccounts", "clusterset-b/default/token"),
+        ("list", "/v1/nodes", ""),
+        ("patch", "/v1/namespaces", "/clusterset-b"),
+        ("delete", "/v1/resourcequotas", "clusterset-b/member"),
+        ("patch", "rbac.authorization.k8s.io/v1/rolebindings", "clusterset-b/member"),
+        ("create", "certificates.k8s.io/v1/certificatesigningrequests", ""),
+    ] {
+        let status = call(&hostile, verb, resource, path, named("x")).await.unwrap_err();
+        assert!(
+            status.code == 403 && status.message.contains("cannot"),
+            "{verb} {resource} {path}: {status}"
+        );
+    }
+
+    let owner = json!({"apiVersion": "v1", "kind": "Namespace", "name": "default", "uid": "1"});
+    for metadata in [
+        json!({"name": "shop.x", "finalizers": ["example.com/stay"]}),
+        json!({"name": "shop.x", "ownerReferences": [owner]}),
+        json!({"name": "shop.x", "annotations": {"a": "b"}}),
+    ] {
+        let status = call(&hostile, "create", EXPORTS, "clusterset-b", json!({"metadata": metadata}))
+            .await
+            .unwrap_err();
+        assert!(status.message.contains("a member may set no"), "{metadata}: {status}");
+    }
+    until(async || call(&hostile, "get", NETWORKS, "clusterset-b/nodes", Value::Null).await.is_ok()).await;
+    let status = call(&hostile, "create", NETWORKS, "clusterset-b", named("second")).await.unwrap_err();
+    assert!(status.message.contains("exceeded quota"), "{status}");
+
+    // A join token can do no more than ask.
+    let guest = hub.connect(&unused.bearer());
+    let stored = call(&guest, "get", "/v1/secrets", &request, Value::Null).await.unwrap();
+    for (field, value) in [
+        ("labels", json!({"multicluster.kontiki.io/member": "b"})),
+        ("finalizers", json!(["example.com/stay"])),
+        ("ownerReferences", json!([])),
+    ] {
+        let mut changed = stored.clone();
+        changed["metadata"][field] = value;
+        let status = call(&guest, "update", "/v1/secrets", &request, changed).await.unwrap_err();
+        assert!(status.message.contains("only the data"), "{field}: {status}");
+    }
+    for (resource, path) in [(PROFILES, "kontiki-clusterset"), (EXPORTS, ""), ("/v1/secrets", "kube-system")]
+    {
+        assert_eq!(
+            call(&guest, "list", resource, path, Value::Null).await.unwrap_err().code,
+            403,
+            "{resource}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_hub_limits_what_a_member_exports_and_stores() {
+    let (hub, b) = (Cluster::hub().await, Cluster::start("10.202.0.0/16").await);
+    b.join("b", &hub, hub.token().await).await.unwrap();
+    let hostile = hub.connect(&b.credential().await);
+    let export = async |name: &str| {
+        call(&hostile, "create", EXPORTS, "clusterset-b", json!({"metadata": {"name": name}})).await
+    };
+    let is_refused = async |name: &str| {
+        export(name).await.is_err_and(|status| status.message.contains("export from this namespace"))
+    };
+    let allow = async |list: &str| {
+        let patch = json!({"metadata": {"annotations": {"multicluster.kontiki.io/export-namespaces": list}}});
+        hub.server.client().merge::<Namespace>("", "clusterset-b", &patch).await.unwrap();
+    };
+    until(async || export("bank.web").await.is_ok()).await;
+
+    allow("shop, db").await;
+    until(async || is_refused("bank.web").await).await;
+    assert!(is_refused("shopping.web").await && is_refused("bank.shop").await);
+    export("shop.web").await.unwrap();
+    export("db.main").await.unwrap();
+    allow("").await;
+    until(async || is_refused("shop.web").await).await;
+
+    let holder = json!({"spec": {"holderIdentity": "x"}});
+    let status = call(&hostile, "patch", LEASES, "clusterset-b/member", holder).await.unwrap_err();
+    assert!(status.message.contains("no holder"), "{status}");
+
+    // The hub deletes a Work without a Placement, but for the finalizer.
+    let works = GroupVersionResource::new("multicluster.kontiki.io", "v1alpha1", "works");
+    let work = json!({"metadata": {"name": "shop.web", "finalizers": ["example.com/stay"]}, "spec": {}});
+    let (client, target) = (hub.server.client(), Target::new(works, "clusterset-b", ""));
+    client.objects().create(&target, work.to_string().into(), &WriteOptions::default()).await.unwrap();
+    let entry = json!({
+        "manager": "stuffed", "operation": "Update", "apiVersion": "multicluster.kontiki.io/v1alpha1",
+        "fieldsType": "FieldsV1", "fieldsV1": {"f:ballast": {}},
+    });
+    let patch = json!({"metadata": {"managedFields": [entry]}, "status": {"message": "written"}});
+    let stored = call(&hostile, "patch", WORKS, "clusterset-b/shop.web/status", patch).await.unwrap();
+    assert!(stored["status"]["message"] == "written" && !stored.to_string().contains("ballast"), "{stored}");
+}
+
+#[cfg(feature = "kube")]
+#[tokio::test(flavor = "multi_thread")]
+async fn the_metrics_of_the_parts_are_served() {
+    let hub = Cluster::hub().await;
+    let client = hub.server.kube_client();
+    let page =
+        async || client.request_text(http::Request::get("/metrics").body(Vec::new()).unwrap()).await.unwrap();
+    until(async || page().await.contains("clusterset_placement_hub_failovers_total 0")).await;
+    assert_eq!(page().await.matches("# TYPE kontiki_plugin_running ").count(), 1);
+}
