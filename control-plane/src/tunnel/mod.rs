@@ -3,10 +3,10 @@
 //! The servers are the endpoints of the Service `default/kubernetes`. The other addresses that the agent was given, such as the
 //! virtual IP, are used only while one of these cannot be reached. The protocol is described in the API server's `dialer/tunnels.rs`.
 
-mod streams;
 #[cfg(test)]
 #[cfg(feature = "rocksdb")]
-mod tests;
+mod server_tests;
+mod streams;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
