@@ -1,14 +1,14 @@
-//! A local cluster that is measured: `kontiki up`, `status` and `down` on a directory of its own.
+//! Asynchronous access to a [`harness::Cluster`], so that it can be measured while it starts.
 
 use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
-    process::{Command, Output, Stdio},
+    process::Stdio,
     time::Instant,
 };
 
-use anyhow::{Context, bail};
-use base64::{Engine as _, prelude::BASE64_STANDARD};
+use anyhow::Context;
+use harness::{Credentials, process::stdout};
 use serde_json::Value;
 use tokio::process::Child;
 
@@ -20,9 +20,8 @@ use crate::{
 
 /// A cluster; it is taken down and deleted when dropped.
 pub struct Cluster {
-    kontiki: PathBuf,
+    local: harness::Cluster,
     pinned: bool,
-    dir: tempfile::TempDir,
 }
 
 /// One server of it.
@@ -51,19 +50,20 @@ pub struct Status {
 impl Cluster {
     /// An empty directory; nothing runs yet.
     pub fn new(kontiki: &Path, pinned: bool) -> anyhow::Result<Self> {
-        let dir = tempfile::Builder::new().prefix("kontiki-bench-").tempdir()?;
-        Ok(Self { kontiki: kontiki.to_owned(), pinned, dir })
+        let mut local = harness::Cluster::new(kontiki, &std::env::temp_dir())?;
+        local.shows_logs = false;
+        Ok(Self { local, pinned })
     }
 
     /// Where the cluster keeps its state.
     pub fn data_dir(&self) -> PathBuf {
-        self.dir.path().join("data")
+        self.local.data_dir()
     }
 
     /// Starts `kontiki up` and does not wait for it.
     pub fn spawn_up(&self, more: &[&str]) -> anyhow::Result<Child> {
-        let mut command = process::command(&self.kontiki, self.pinned);
-        command.args(["up", "--quiet", "--data-dir"]).arg(self.data_dir()).args(more);
+        let mut command = process::command(self.local.binary(), self.pinned);
+        command.args(self.local.command(&["up", "--quiet"]).get_args()).args(more);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut command = tokio::process::Command::from(command);
         command.kill_on_drop(true).spawn().context("running kontiki up")
@@ -76,21 +76,14 @@ impl Cluster {
 
     /// Assembles the image that the pods of the programs run.
     pub fn build_hello(&self) -> anyhow::Result<PathBuf> {
-        let file = self.dir.path().join("hello.tar");
-        let mut command = Command::new(&self.kontiki);
-        command.args(["image", "build-hello", "--name", HELLO, "--version", "1"]).arg(&file);
-        said("kontiki image build-hello", &command.stdin(Stdio::null()).output()?)?;
-        Ok(file)
+        harness::build_hello(self.local.binary(), self.local.dir(), 1)
     }
 
     /// Waits until the cluster has keys, and says where its first server will be.
     pub async fn first_server(&self) -> anyhow::Result<Target> {
         let deadline = Instant::now() + CLUSTER_MAX;
         loop {
-            match self.access().and_then(|(config, tls)| {
-                let url = config["clusters"][0]["cluster"]["server"].as_str().context("no server")?;
-                Ok(Target { address: address(url)?, tls: Some(tls) })
-            }) {
+            match self.api() {
                 Ok(target) => return Ok(target),
                 Err(error) if Instant::now() > deadline => return Err(error),
                 Err(_) => tokio::time::sleep(READY_POLL).await,
@@ -100,13 +93,12 @@ impl Cluster {
 
     /// What runs.
     pub async fn status(&self) -> anyhow::Result<Status> {
-        let mut command = tokio::process::Command::new(&self.kontiki);
-        command.args(["status", "-o", "json", "--data-dir"]).arg(self.data_dir()).kill_on_drop(true);
+        let mut command = tokio::process::Command::from(self.local.command(&["status", "-o", "json"]));
+        command.kill_on_drop(true);
         let output = tokio::time::timeout(CLUSTER_MAX, command.stdin(Stdio::null()).output()).await??;
-        let status: Value = serde_json::from_str(&said("kontiki status", &output)?)?;
-        let plan = std::fs::read(self.data_dir().join("cluster.json")).context("reading cluster.json")?;
-        let plan: Value = serde_json::from_slice(&plan)?;
-        let ((_, tls), store) = (self.access()?, self.store_access()?);
+        let status: Value = serde_json::from_str(&stdout("kontiki status", &output)?)?;
+        let plan: Value = self.local.plan()?;
+        let (tls, store) = (self.api()?.tls.context("the API uses TLS")?, self.store_access()?);
         let servers = list(&status["servers"]).iter().zip(list(&plan["servers"]));
         let servers =
             servers.map(|(status, plan)| server(status, plan, &tls, &store)).collect::<Result<_, _>>()?;
@@ -123,44 +115,20 @@ impl Cluster {
         Tls::new(pki.store_ca().as_bytes(), client.certificate.as_bytes(), client.key.as_bytes())
     }
 
-    /// The kubeconfig, and the proof that is in it.
-    fn access(&self) -> anyhow::Result<(Value, Tls)> {
-        let path = self.data_dir().join("kubeconfig");
-        let text = std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
-        let config: Value = serde_json::from_slice(&text).context("reading the kubeconfig as JSON")?;
-        let decode =
-            |value: &Value| anyhow::Ok(BASE64_STANDARD.decode(value.as_str().context("a key is missing")?)?);
-        let (user, cluster) = (&config["users"][0]["user"], &config["clusters"][0]["cluster"]);
-        let tls = Tls::new(
-            &decode(&cluster["certificate-authority-data"])?,
-            &decode(&user["client-certificate-data"])?,
-            &decode(&user["client-key-data"])?,
-        )?;
-        Ok((config, tls))
+    /// The API, as the administrator's kubeconfig describes it.
+    fn api(&self) -> anyhow::Result<Target> {
+        let Credentials { server, ca, certificate, key } = self.local.credentials()?;
+        Ok(Target { address: address(&server)?, tls: Some(Tls::new(&ca, &certificate, &key)?) })
     }
 }
 
 /// Image of the pods.
 pub const HELLO: &str = "docker.io/library/kontiki-hello:1";
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        if !self.data_dir().join("cluster.json").exists() {
-            return;
-        }
-        let mut command = Command::new(&self.kontiki);
-        command.args(["down", "--quiet", "--delete-data", "--data-dir"]).arg(self.data_dir());
-        let ended = command.stdin(Stdio::null()).output().context("running kontiki down");
-        if let Err(error) = ended.and_then(|output| said("kontiki down", &output)) {
-            eprintln!("taking the cluster down: {error:#}");
-        }
-    }
-}
-
 /// Waits for `kontiki up`.
 pub async fn finish(child: Child) -> anyhow::Result<()> {
     let output = tokio::time::timeout(CLUSTER_MAX, child.wait_with_output()).await;
-    said("kontiki up", &output.context("kontiki up does not end")??).map(drop)
+    stdout("kontiki up", &output.context("kontiki up does not end")??).map(drop)
 }
 
 /// Waits until the service account that pods of the default namespace run as exists.
@@ -168,14 +136,6 @@ pub async fn wait_for_default_account(connection: &Connection) -> anyhow::Result
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     let mut watch = crate::watch::Watch::open(connection, accounts).await?;
     watch.find(|change| (change.name() == "default").then_some(())).await
-}
-
-fn said(what: &str, output: &Output) -> anyhow::Result<String> {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    if !output.status.success() {
-        bail!("{what}: {}{}", text(&output.stderr), text(&output.stdout));
-    }
-    Ok(text(&output.stdout))
 }
 
 fn server(status: &Value, plan: &Value, tls: &Tls, store: &Tls) -> anyhow::Result<Server> {

@@ -18,7 +18,7 @@ use tokio::process::Command;
 
 use crate::{
     limits::{STEP_MAX, WRITERS},
-    machine, process,
+    machine,
     servers::{Program, Server},
     table::Table,
     wire::Connection,
@@ -53,9 +53,9 @@ pub struct Options {
 
 /// Runs the program.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    let kontiki = process::kontiki()?;
+    let kontiki = harness::kontiki()?;
     machine::introduce("console", &kontiki, false)?;
-    let chromium = process::find("chromium").context("chromium is not on PATH")?;
+    let chromium = harness::program("chromium").context("chromium is not on PATH")?;
     let own =
         std::env::var_os("CARGO_MANIFEST_DIR").map(|own| Path::new(&own).join("../e2e/console/measure.mjs"));
     let script = options.script.or(own).context("--script says where measure.mjs is")?;
@@ -86,7 +86,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         table.row([what.to_owned(), format!("{figure:.0}"), goal.unwrap_or_default()]);
     }
     println!("{table}");
-    server.stop().await
+    Ok(())
 }
 
 /// A pod of a Deployment, as an agent leaves it. One in a thousand crashes.

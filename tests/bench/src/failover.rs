@@ -57,7 +57,7 @@ struct Seen {
 
 /// Runs the program.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    let kontiki = process::kontiki()?;
+    let kontiki = harness::kontiki()?;
     machine::introduce("failover", &kontiki, false)?;
     let cluster = Cluster::new(&kontiki, false)?;
     cluster.up(&["--servers", "3", "--agents", "0", "--isolated"]).await?;

@@ -70,10 +70,10 @@ const ROWS: [Row<Figure>; 4] = [
 
 /// Runs the program.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    let kontiki = process::kontiki()?;
+    let kontiki = harness::kontiki()?;
     machine::introduce("fixture", &kontiki, false)?;
-    let path = options.peer.or_else(|| process::find("kube-apiserver"));
-    let peer = match path.zip(options.peer_store.or_else(|| process::find("etcd"))) {
+    let path = options.peer.or_else(|| harness::program("kube-apiserver"));
+    let peer = match path.zip(options.peer_store.or_else(|| harness::program("etcd"))) {
         Some((path, etcd)) if !options.no_peer => {
             println!("peer: {} ({})", machine::first_line(&path, "--version")?, path.display());
             Some(Program::Upstream { path, etcd: members::Program::etcd(etcd)?, with_plugins: false })
@@ -122,7 +122,7 @@ async fn theirs(peer: &Program, figures: &mut Figures<Figure>) -> anyhow::Result
     let begin = Instant::now();
     create_and_read(&Connection::open(&server.target).await?).await?;
     note(figures, 1, server.start + begin.elapsed(), &server.pids()).await?;
-    server.stop().await
+    Ok(())
 }
 
 fn target_of(kubeconfig: &str) -> anyhow::Result<Target> {

@@ -84,9 +84,9 @@ const ROWS: [Row<usize>; 4] = [
 
 /// Runs the program.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    let kontiki = process::kontiki()?;
+    let kontiki = harness::kontiki()?;
     machine::introduce("overhead", &kontiki, false)?;
-    if !process::is_root() {
+    if !harness::is_root() {
         println!("not root: no node is started, so only the server is measured\n");
     }
     let (baseline, off) = match &options.baseline {
@@ -173,7 +173,7 @@ struct Subject {
 impl Subject {
     async fn start(kontiki: &Path, more: &[&str]) -> anyhow::Result<Self> {
         let cluster = Cluster::new(kontiki, false)?;
-        let agents = if process::is_root() { "1" } else { "0" };
+        let agents = if harness::is_root() { "1" } else { "0" };
         let flags = ["--servers", "1", "--agents", agents, "--isolated", "--history-window", WINDOW];
         cluster.up(&[&flags[..], more].concat()).await?;
         let connection = Connection::open(&cluster.first_server().await?).await?;

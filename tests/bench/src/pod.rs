@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::{
     cluster::{self, Cluster, HELLO},
-    machine, process,
+    machine,
     samples::{HEADINGS, Samples},
     table::Table,
     watch::{Change, Watch},
@@ -42,9 +42,9 @@ type Stage = fn(&Life) -> Duration;
 
 /// Runs the program.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    let kontiki = process::kontiki()?;
+    let kontiki = harness::kontiki()?;
     machine::introduce("pod", &kontiki, false)?;
-    if !process::is_root() {
+    if !harness::is_root() {
         println!("not root: this machine cannot run containers for us, so nothing is measured");
         return Ok(());
     }

@@ -2,12 +2,13 @@
 
 use std::{path::Path, process::Command, time::Duration};
 
-use anyhow::{Context, ensure};
-use nix::time::{clock_getcpuclockid, clock_gettime};
-use rustix::{
-    process::{Pid, Signal, kill_process},
-    thread::{CpuSet, sched_setaffinity},
+use anyhow::Context;
+use harness::{
+    kontiki,
+    process::{Signal, binary, signal},
 };
+use nix::time::{clock_getcpuclockid, clock_gettime};
+use rustix::thread::{CpuSet, sched_setaffinity};
 
 /// CPU time below which a difference is not trusted: servers use some of their own accord.
 pub const CPU_MIN: Duration = Duration::from_millis(50);
@@ -64,22 +65,10 @@ pub fn kill(pid: u32) -> anyhow::Result<()> {
     signal(pid, Signal::KILL)
 }
 
-/// Sends a signal to a process.
-pub fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {
-    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).context("no process has such a number")?;
-    kill_process(pid, signal)
-        .with_context(|| format!("sending {signal:?} to process {}", pid.as_raw_nonzero()))
-}
-
-/// Whether containers and network namespaces can be made.
-pub fn is_root() -> bool {
-    rustix::process::geteuid().is_root()
-}
-
 /// Whether servers and generator can have a core each.
 pub fn can_pin() -> bool {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    cores > GENERATOR_CORE && find("taskset").is_some()
+    cores > GENERATOR_CORE && harness::program("taskset").is_some()
 }
 
 /// Ties this thread, and what it starts from now on, to the generator's core.
@@ -99,21 +88,14 @@ pub fn command(program: &Path, pinned: bool) -> Command {
     command
 }
 
-/// Finds a program on PATH.
-pub fn find(name: &str) -> Option<std::path::PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|dir| dir.join(name)).find(|file| file.is_file())
-}
-
 /// Name of the program that is only the store.
 pub const STORE_PROGRAM: &str = "kontiki-store";
 
 /// The program that is the store: what the variable KONTIKI names, else `kontiki` beside this program, else
 /// `kontiki-store` there.
 pub fn store() -> anyhow::Result<std::path::PathBuf> {
-    let alone = std::env::current_exe()?.with_file_name(STORE_PROGRAM);
     match kontiki() {
-        Err(_) if std::env::var_os("KONTIKI").is_none() && alone.is_file() => Ok(alone),
+        Err(_) if std::env::var_os("KONTIKI").is_none() => binary(STORE_PROGRAM),
         found => found,
     }
 }
@@ -137,17 +119,7 @@ pub fn forget_peak(pid: u32) -> anyhow::Result<()> {
 
 /// Asks a process to end, as Ctrl-C does.
 pub fn interrupt(pid: u32) -> anyhow::Result<()> {
-    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).context("no process has such a number")?;
-    kill_process(pid, Signal::INT).with_context(|| format!("interrupting process {}", pid.as_raw_nonzero()))
-}
-
-/// The `kontiki` program: what the variable KONTIKI names, else the one beside this program.
-pub fn kontiki() -> anyhow::Result<std::path::PathBuf> {
-    let beside = || Ok::<_, std::io::Error>(std::env::current_exe()?.with_file_name("kontiki"));
-    let program = std::env::var_os("KONTIKI").map_or_else(beside, |path| Ok(path.into()))?;
-    let advice = "build it with `cargo build --release -p kontiki-cli`, or name it in the variable KONTIKI";
-    ensure!(program.is_file(), "{} is missing: {advice}", program.display());
-    Ok(program)
+    signal(pid, Signal::INT)
 }
 
 #[cfg(test)]

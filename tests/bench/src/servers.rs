@@ -3,21 +3,19 @@
 use std::{
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
-    process::Stdio,
     time::{Duration, Instant},
 };
 
-use anyhow::Context;
 use bytes::Bytes;
+use harness::process::{Process, free_ports};
 use http::Method;
 use operations::pki::Pki;
 use serde_json::json;
-use tokio::process::Child;
 
 use crate::{
     limits::{ANSWER_MAX, CLUSTER_MAX, READY_POLL},
     process::{self, Memory},
-    store::members::{self, Members, free_ports},
+    store::members::{self, Members},
     wire::{Connection, Target, Tls},
 };
 
@@ -35,10 +33,9 @@ pub(crate) struct Server {
     pub(crate) target: Target,
     /// From the start of the first process until the API was ready.
     pub(crate) start: Duration,
-    command: tokio::process::Command,
-    child: Child,
+    child: Process,
     etcd: Option<Members>,
-    plugins: Vec<Child>,
+    plugins: Vec<Process>,
     // After the processes, so that they are gone before their directory.
     dir: tempfile::TempDir,
 }
@@ -63,7 +60,7 @@ impl Server {
             std::fs::write(&path, text).map(|()| path.display().to_string())
         };
         let begin = Instant::now();
-        let (mut command, etcd) = match program {
+        let (command, etcd) = match program {
             Program::Kontiki { path, with_plugins } => {
                 // The peer keeps no audit log either.
                 let config = json!({"dataDir": dir.path(), "listen": address, "consoleListen": "127.0.0.1:0", "audit": {"logPath": ""},
@@ -93,12 +90,8 @@ impl Server {
                 (command, Some(etcd))
             }
         };
-        let log = std::fs::File::create(dir.path().join("log"))?;
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        let mut command = tokio::process::Command::from(command);
-        let child = command.kill_on_drop(true).spawn().context("starting the API server")?;
-        let mut server =
-            Self { target, start: Duration::ZERO, command, child, etcd, plugins: Vec::new(), dir };
+        let child = Process::spawn(command, dir.path().join("log"))?;
+        let mut server = Self { target, start: Duration::ZERO, child, etcd, plugins: Vec::new(), dir };
         let connection = server.wait_for(&admin, &READY).await?;
         server.start = begin.elapsed();
         server.prepare(&connection).await?;
@@ -121,10 +114,7 @@ impl Server {
         for (name, flags) in UPSTREAM_PLUGINS.into_iter().zip([&of_controllers[..], &[]]) {
             let mut command = process::command(&apiserver.with_file_name(name), pinned);
             command.arg("--kubeconfig").arg(&kubeconfig).args(UPSTREAM_PLUGIN_FLAGS).args(flags);
-            let log = std::fs::File::create(self.dir.path().join(format!("{name}.log")))?;
-            command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-            let child = tokio::process::Command::from(command).kill_on_drop(true).spawn();
-            self.plugins.push(child.with_context(|| format!("starting {name}"))?);
+            self.plugins.push(Process::spawn(command, self.dir.path().join(format!("{name}.log")))?);
         }
         Ok(())
     }
@@ -168,10 +158,9 @@ impl Server {
                     Ok(connection) => return Ok(connection),
                     Err(error) => error,
                 };
-            let ended = self.child.try_wait()?;
-            if ended.is_some() || Instant::now() > deadline {
-                let log = std::fs::read(self.dir.path().join("log")).unwrap_or_default();
-                let log = String::from_utf8_lossy(&log[log.len().saturating_sub(2000)..]).into_owned();
+            let ended = self.child.has_exited()?;
+            if ended || Instant::now() > deadline {
+                let log = self.child.log_tail();
                 return Err(error.context(format!("the API server does not serve (ended: {ended:?}): {log}")));
             }
             tokio::time::sleep(READY_POLL * 5).await;
@@ -179,34 +168,19 @@ impl Server {
     }
 
     /// Kills the API server as a crash would, and starts it again. Ours has its store in the same process; etcd goes on.
-    pub(crate) async fn restart(&mut self) -> anyhow::Result<()> {
-        tokio::time::timeout(ANSWER_MAX, self.child.kill())
-            .await
-            .context("the API server does not end")??;
-        self.child = self.command.spawn()?;
-        Ok(())
+    pub(crate) fn restart(&mut self) -> anyhow::Result<()> {
+        self.child.restart()
     }
 
     /// All processes, the API server first.
     pub(crate) fn pids(&self) -> Vec<u32> {
         let children = [&self.child].into_iter().chain(&self.plugins);
-        children.filter_map(Child::id).chain(self.etcd.iter().flat_map(Members::pids)).collect()
+        children.map(Process::id).chain(self.etcd.iter().flat_map(Members::pids)).collect()
     }
 
     /// Bytes of all of them together.
     pub(crate) fn memory(&self, which: fn(Memory) -> u64) -> anyhow::Result<f64> {
         self.pids().into_iter().map(|pid| Ok(which(process::memory(pid)?) as f64)).sum()
-    }
-
-    /// Ends all of them, and deletes what they stored.
-    pub(crate) async fn stop(mut self) -> anyhow::Result<()> {
-        for child in self.plugins.iter_mut().chain([&mut self.child]) {
-            tokio::time::timeout(ANSWER_MAX, child.kill()).await.context("a server does not end")??;
-        }
-        match self.etcd.take() {
-            Some(etcd) => etcd.stop().await,
-            None => Ok(()),
-        }
     }
 }
 

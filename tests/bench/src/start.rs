@@ -48,9 +48,9 @@ struct Figures {
 
 /// Runs the program.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    let kontiki = process::kontiki()?;
+    let kontiki = harness::kontiki()?;
     machine::introduce("start", &kontiki, false)?;
-    let agents = match process::is_root() {
+    let agents = match harness::is_root() {
         true => "1",
         false => "0",
     };

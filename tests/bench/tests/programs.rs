@@ -31,10 +31,7 @@ fn every_program_says_what_it_takes() {
 
 #[test]
 fn a_store_is_measured_and_gone_afterwards() {
-    if bench::process::store().is_err() && !beside().is_file() {
-        test_support::skip("the binary kontiki");
-        return;
-    }
+    harness::isolate().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let only = "S1,S5,S6,S7,S8,S9,S15,S16";
     let output = bench()
@@ -52,10 +49,7 @@ fn a_store_is_measured_and_gone_afterwards() {
 
 #[test]
 fn an_api_server_is_measured_and_gone_afterwards() {
-    if bench::process::kontiki().is_err() && !beside().is_file() {
-        test_support::skip("the binary kontiki");
-        return;
-    }
+    harness::isolate().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let only = "A1,A3,A4,A5,A7,A8,A10,A11,A12";
     let output = bench()
@@ -76,10 +70,7 @@ fn an_api_server_is_measured_and_gone_afterwards() {
 
 #[test]
 fn a_small_cluster_is_measured_and_drawn() {
-    if bench::process::kontiki().is_err() && !beside().is_file() {
-        test_support::skip("the binary kontiki");
-        return;
-    }
+    harness::isolate().unwrap();
     let dir = tempfile::tempdir().unwrap();
     let picture = dir.path().join("scale.svg");
     let mut command = bench();
@@ -94,8 +85,4 @@ fn a_small_cluster_is_measured_and_drawn() {
     );
     assert!(std::fs::read_to_string(picture).unwrap().contains("<circle"));
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "something is left behind");
-}
-
-fn beside() -> std::path::PathBuf {
-    std::path::Path::new(env!("CARGO_BIN_EXE_kontiki-bench")).with_file_name("kontiki")
 }

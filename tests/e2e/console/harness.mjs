@@ -19,7 +19,7 @@ const DESKTOP = { width: 1280, height: 720 };
 const PHONE = { width: 390, height: 780 };
 
 const { KONTIKI, WORKDIR, SHOTS } = process.env;
-const DATA_DIR = join(WORKDIR, "cluster");
+const DATA_DIR = join(WORKDIR, "data");
 
 async function run(program, words) {
   const { stdout } = await promisify(execFile)(program, words, { timeout: PATIENCE_MS });

@@ -1,4 +1,4 @@
-// One night with the console. Bob breaks things, Alice is woken and mends them, and Vera may only look. run.sh starts this.
+// One night with the console. Bob breaks things, Alice is woken and mends them, and Vera may only look. src/scripts.rs starts this.
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
 import { definitions, members } from "./clusterset.mjs";

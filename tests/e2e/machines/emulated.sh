@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Kontiki with a distribution's kernel, and beside its firewalls, balancer and registry: `make test-machines`. It needs root.
 #
-#   KONTIKI=target/release/kontiki [CHAPTERS="ufw emulated_node sctp"] [KEEP=1] tests/e2e/machines/emulated.sh [BINARY...]
+#   KONTIKI=target/quick/kontiki [CHAPTERS="ufw emulated_node sctp"] [KEEP=1] tests/e2e/machines/emulated.sh [BINARY...]
 #
 # The binaries are the node's tests, and those that they start (all that are not in a directory `deps`).
 # Only v1 is emulated: an emulated server misses its time limits on a busy host. The server s1 and the node n1 are always installed.

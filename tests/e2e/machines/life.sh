@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The life of a cluster, on machines with systemd and with the commands of the book. It needs root.
 #
-#   KONTIKI=target/release/kontiki [CHAPTERS="upgrade rotation"] [KEEP=1] tests/e2e/machines/life.sh
+#   KONTIKI=target/quick/kontiki [CHAPTERS="upgrade rotation"] [KEEP=1] tests/e2e/machines/life.sh
 #
 # s1, s2 and s3 are servers and nodes, n1 and n2 are nodes, and n2 is behind NAT. workloads.yaml runs on them, with clients that never pause.
 # After each chapter no request has failed, no acknowledged row is lost, no container has restarted, and each server reaches n2.

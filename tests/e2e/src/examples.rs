@@ -6,24 +6,16 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use harness::{kontiki, program, skip};
+use harness::{
+    isolate, kontiki,
+    process::{binary, output},
+    program, skip,
+};
 use rustix::process::{Pid, Signal, kill_process};
 
 fn run(name: &str) -> anyhow::Result<String> {
-    let binary = kontiki()?.with_file_name("examples").join(name);
-    ensure!(
-        binary.exists(),
-        "{} is missing: build it first with `cargo build --release --examples`",
-        binary.display()
-    );
-    output_of(name, &mut Command::new(binary))
-}
-
-fn output_of(name: &str, command: &mut Command) -> anyhow::Result<String> {
-    let output = command.output().with_context(|| format!("running {name}"))?;
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    ensure!(output.status.success(), "{name}: {said}{}", String::from_utf8_lossy(&output.stderr));
-    Ok(said)
+    isolate()?;
+    output(&mut Command::new(binary(&format!("examples/{name}"))?))
 }
 
 #[test]
@@ -72,20 +64,20 @@ fn a_replicated_service_survives_its_leader() -> anyhow::Result<()> {
 fn a_plugin_in_python_works_over_grpc() -> anyhow::Result<()> {
     // Debian's packages are for this Python; another may come first in PATH.
     let python = || Command::new("/usr/bin/python3");
-    let imports = output_of("python3", python().args(["-c", "import grpc, google.protobuf"]));
+    let imports = output(python().args(["-c", "import grpc, google.protobuf"]));
     if imports.is_err() || program("protoc").is_none() {
         skip("python3-grpcio, python3-protobuf or protoc");
         return Ok(());
     }
-    let package = std::env::var("CARGO_MANIFEST_DIR").unwrap_or_else(|_| ".".to_owned());
-    let script = format!("{package}/../../examples/python_plugin.py");
-    let said = output_of(&script, python().arg(&script).arg(kontiki()?))?;
+    isolate()?;
+    let said = output(python().arg(crate::source("../../examples/python_plugin.py")).arg(kontiki()?))?;
     ensure!(said.contains("counted 2 keys"), "{said}");
     Ok(())
 }
 
 #[test]
 fn an_ephemeral_cluster_prints_its_kubeconfig_and_leaves_nothing() -> anyhow::Result<()> {
+    isolate()?;
     let dir = tempfile::tempdir()?;
     let mut command = Command::new(kontiki()?);
     command.args(["up", "--ephemeral", "--simulated-nodes", "1", "--kubeconfig", "config"]);

@@ -5,6 +5,7 @@
 
 pub mod cluster_faults;
 pub mod etcd;
+mod shim;
 pub mod store_faults;
 
 #[cfg(test)]
@@ -23,3 +24,11 @@ mod hosts;
 mod refusals;
 #[cfg(test)]
 mod scripts;
+#[cfg(test)]
+mod thin_binaries;
+
+/// A path relative to `tests/e2e`. It is resolved at run time, because clones may share a build.
+#[cfg(test)]
+fn source(path: &str) -> std::path::PathBuf {
+    std::path::Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| ".".into())).join(path)
+}

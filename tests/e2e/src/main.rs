@@ -12,7 +12,7 @@ enum Command {
 
 fn main() -> anyhow::Result<()> {
     match Command::parse() {
-        Command::Faults(arguments) => store_faults::stress::run(&arguments),
+        Command::Faults(arguments) => store_faults::isolated(store_faults::stress::run(&arguments)),
         Command::Chaos(arguments) => cluster_faults::run(&arguments),
         Command::Etcd(arguments) => etcd::stress::run(arguments),
     }

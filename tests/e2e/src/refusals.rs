@@ -4,11 +4,11 @@ use std::{
     fs,
     net::TcpListener,
     path::Path,
-    process::{Child, Command, Output, Stdio},
+    process::{Command, Output, Stdio},
 };
 
 use anyhow::{Context, ensure};
-use harness::{Cluster, Need, kontiki, missing, share, wait_for};
+use harness::{Cluster, Need, isolate, kontiki, missing, process::Process, share, wait_for};
 
 /// Runs the program to its end.
 fn ask(arguments: &[&str]) -> anyhow::Result<Output> {
@@ -32,17 +32,6 @@ fn text(path: &Path) -> String {
 /// Clusters that have nothing to do with each other.
 type Two = (Cluster, Cluster);
 
-/// A server in the foreground, killed when dropped.
-struct Foreground(Child);
-
-impl Drop for Foreground {
-    fn drop(&mut self) {
-        // It may have ended by itself, which is what some tests ask for.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[test]
 fn commands_say_what_they_do_not_understand() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
@@ -64,6 +53,7 @@ fn commands_say_what_they_do_not_understand() -> anyhow::Result<()> {
 
 #[test]
 fn a_taken_port_is_named() -> anyhow::Result<()> {
+    isolate()?;
     let dir = tempfile::tempdir()?;
     let taken = TcpListener::bind("127.0.0.1:0")?;
     let address = taken.local_addr()?.to_string();
@@ -79,17 +69,18 @@ fn a_taken_port_is_named() -> anyhow::Result<()> {
 
 #[test]
 fn a_data_directory_has_one_process() -> anyhow::Result<()> {
+    isolate()?;
     let dir = tempfile::tempdir()?;
     let data = text(&dir.path().join("a"));
     let serve = ["server", "--data-dir", &data, "--listen", "127.0.0.1:0"];
     let mut first = Command::new(kontiki()?);
-    first.args(serve).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let mut first = Foreground(first.spawn()?);
+    first.args(serve);
+    let mut first = Process::spawn(first, dir.path().join("log"))?;
     wait_for("the store is made", || {
         fs::metadata(dir.path().join("a/store/member.json")).context("no store yet").map(drop)
     })?;
     refused(&serve, &["another process uses it"])?;
-    ensure!(first.0.try_wait()?.is_none(), "the first process ended");
+    ensure!(!first.has_exited()?, "the first process ended");
     Ok(())
 }
 
@@ -132,8 +123,7 @@ fn a_broken_description_of_a_cluster_is_refused_and_kept((cluster, _): &Two) -> 
 fn the_data_of_another_cluster_is_refused_and_nothing_is_lost((ours, theirs): &Two) -> anyhow::Result<()> {
     for (cluster, name) in [(ours, "ours"), (theirs, "theirs")] {
         cluster.kubectl(&["create", "configmap", "whose", &format!("--from-literal=name={name}")])?;
-        let data = text(&cluster.data_dir());
-        ensure!(ask(&["down", "--data-dir", &data])?.status.success());
+        cluster.down()?;
     }
     let store = |cluster: &Cluster| cluster.data_dir().join("servers/server-1/data/store");
     let (mine, aside) = (store(ours), ours.data_dir().join("aside"));

@@ -1,24 +1,69 @@
-//! The life of a cluster on machines with systemd. The book's commands are shell, so the story is too: see life.sh.
+//! Stories that are written in shell or JavaScript.
 
-use std::{env, fs, os::unix::fs::MetadataExt, path::Path, process::Command};
+use std::{env, process::Command};
 
-use test_support::{program, skip};
+use anyhow::{Context, ensure};
+use harness::{
+    Cluster,
+    Need::{Kubectl, Peer, Program, Root},
+    build_hello, isolate, kontiki, missing, peer, program,
+};
+
+use crate::source;
+
+/// The book's commands are shell, so the story is too. It creates its own namespaces after downloading Debian.
+#[test]
+fn a_cluster_is_installed_upgraded_repaired_restored_and_removed() -> anyhow::Result<()> {
+    if missing(&[Root, Kubectl, Program("mmdebstrap"), Program("weed")]) {
+        return Ok(());
+    }
+    run(&mut Command::new(source("machines/life.sh")))
+}
+
+/// The directory in the variable `SHOTS` gets a screenshot of every view.
+#[test]
+fn the_console_passes_its_checks_and_its_story_in_a_browser() -> anyhow::Result<()> {
+    if missing(&[Root, Kubectl, Program("chromium"), Program("node"), Program("npm")]) {
+        return Ok(());
+    }
+    let mut cluster = Cluster::new(&kontiki()?, &env::temp_dir())?;
+    let (web, pages) = (source("../../control-plane/console/web"), cluster.dir().join("pages"));
+    // This installs Playwright and the other tools, so it needs the machine's network.
+    run(Command::new(web.join("build.sh")).arg(&pages))?;
+    for script in ["check", "test"] {
+        run(Command::new("npm").args(["run", "--silent", script]).current_dir(&web))?;
+    }
+    isolate()?;
+    // `make` embeds the pages; a binary that Cargo built alone serves them from a directory.
+    let pages = env::var_os("KONTIKI_CONSOLE_FILES").is_none().then_some(("KONTIKI_CONSOLE_DIR", &pages));
+    let image = build_hello(cluster.binary(), cluster.dir(), 1)?;
+    run(cluster.command(&["up", "--servers", "3", "--agents", "2"]).arg("--image").arg(image).envs(pages))?;
+    let story =
+        run(Command::new("node").arg(source("console/story.mjs")).env("WORKDIR", cluster.dir()).envs(pages));
+    cluster.keep_dir(story.is_err());
+    story.map_err(|error| error.context(format!("logs and screenshots are in {}", cluster.dir().display())))
+}
 
 #[test]
-fn a_cluster_is_installed_upgraded_repaired_restored_and_removed() {
-    if !fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0) {
-        return skip("root");
+fn logs_are_forwarded_to_an_otlp_collector_and_to_opensearch() -> anyhow::Result<()> {
+    if missing(&[Root, Kubectl, Program("jq"), Program("curl"), Program("rotel-agent"), Peer("opensearch")]) {
+        return Ok(());
     }
-    if let Some(missing) = ["mmdebstrap", "kubectl", "weed"].into_iter().find(|name| program(name).is_none())
-    {
-        return skip(missing);
-    }
-    let test = env::current_exe().unwrap();
-    let binaries = test.ancestors().nth(2).expect("tests are in TARGET/PROFILE/deps");
-    let package = env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs the test");
-    let status = Command::new(Path::new(&package).join("machines/life.sh"))
-        .env("KONTIKI", env::var_os("KONTIKI").unwrap_or_else(|| binaries.join("kontiki").into()))
-        .status()
-        .expect("life.sh is executable");
-    assert!(status.success(), "life.sh failed; its output names the chapter and has the journals");
+    isolate()?;
+    // OpenSearch refuses to run as root, and other users may be unable to enter the target directory.
+    let prefix = "/var/log/opensearch-installation";
+    run(Command::new("mount").args(["--bind", "--mkdir"]).args(peer("opensearch")).arg(prefix))?;
+    run(Command::new(source("monitoring/forwarding.sh"))
+        .env("ROTEL", program("rotel-agent").context("rotel is not installed")?)
+        .env("OPENSEARCH", format!("{prefix}/bin/opensearch"))
+        .env("JAVA_HOME", format!("{prefix}/lib/jvm")))
+}
+
+/// Runs a command that finds the binary under test and the test tools. Its output is not buffered, so that it survives a timeout.
+fn run(command: &mut Command) -> anyhow::Result<()> {
+    let lists: Vec<_> = ["PATH", "KONTIKI_PEERS"].into_iter().filter_map(env::var_os).collect();
+    let path = env::join_paths(lists.iter().flat_map(env::split_paths))?;
+    let status = command.env("KONTIKI", kontiki()?).env("PATH", path).status()?;
+    ensure!(status.success(), "{}: {status}", command.get_program().display());
+    Ok(())
 }

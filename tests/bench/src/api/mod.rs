@@ -86,12 +86,12 @@ const MB: f64 = 1e6;
 
 /// Runs the program.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    let kontiki = process::kontiki()?;
+    let kontiki = harness::kontiki()?;
     let pinned = !options.no_pin && process::can_pin();
     machine::introduce("api", &kontiki, pinned)?;
     let mut programs = vec![Program::Kontiki { path: kontiki.clone(), with_plugins: false }];
-    let peer = options.peer.or_else(|| process::find("kube-apiserver"));
-    match peer.zip(options.peer_store.or_else(|| process::find("etcd"))).filter(|_| !options.no_peer) {
+    let peer = options.peer.or_else(|| harness::program("kube-apiserver"));
+    match peer.zip(options.peer_store.or_else(|| harness::program("etcd"))).filter(|_| !options.no_peer) {
         Some((path, etcd)) => {
             println!("peer: {} ({})", machine::first_line(&path, "--version")?, path.display());
             programs.push(Program::Upstream {
@@ -134,7 +134,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
             if let Some(alone) = figures.last(Figure::PodMemory, 1) {
                 figures.note(Figure::PodMemoryWithPlugins, 1, alone);
             }
-            whole.stop().await?;
+            drop(whole);
         }
         eprintln!("round {} of {rounds} is done", round + 1);
     }
@@ -159,12 +159,12 @@ async fn one_round(program: &Program, at: usize, plan: &Plan, figures: &mut Figu
     if plan.wants(&["A7", "A8", "A9", "A12"]) {
         let server = Server::start(program, plan.pinned).await?;
         small_objects(&server, plan, &mut note).await?;
-        server.stop().await?;
+        drop(server);
     }
     if plan.wants(&["A1", "A2", "A3", "A4", "A5", "A6", "A10", "A11", "A13"]) {
         let mut server = Server::start(program, plan.pinned).await?;
         let of_pods = pods(&mut server, plan, &mut note).await?;
-        server.stop().await?;
+        drop(server);
         if plan.wants(&["A13"]) {
             let custom = custom_resources(program, plan).await.context("custom resources")?;
             note(Figure::CustomMemory, custom.memory / of_pods.memory);
@@ -266,7 +266,7 @@ async fn pods(
     }
     if plan.wants(&["A11"]) {
         let begin = Instant::now();
-        server.restart().await?;
+        server.restart()?;
         // Both refuse this, or make it wait, until their cache of pods is filled.
         let from_cache = format!("{}?resourceVersion=0&labelSelector=app%3Dnone", Kind::Pod.collection());
         server.wait_for(&server.target.clone(), &["/readyz", &from_cache]).await?;
@@ -288,6 +288,6 @@ async fn custom_resources(program: &Program, plan: &Plan) -> anyhow::Result<PerB
     server.wait_for(&server.target.clone(), &[Kind::Custom.collection()]).await?;
     let (_, memory) = fill(&server, &clients, Kind::Custom, plan).await?;
     let listed = clients.list(Kind::Custom, JSON, plan.limit).await?;
-    server.stop().await?;
+    drop(server);
     Ok(PerByte::new(plan, memory, &listed))
 }

@@ -72,10 +72,10 @@ impl Row {
 
 /// Runs the program.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    let kontiki = process::kontiki()?;
+    let kontiki = harness::kontiki()?;
     let pinned = process::can_pin();
     machine::introduce("net", &kontiki, pinned)?;
-    if !process::is_root() {
+    if !harness::is_root() {
         println!("not root: this machine cannot make a network namespace for us, so nothing is measured");
         return Ok(());
     }

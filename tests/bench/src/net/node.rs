@@ -177,7 +177,8 @@ fn collection(version: &str, kind: &str) -> String {
 /// Finds a peer, and says which it is or that it is missing.
 pub fn find_peer(name: &str, version_flag: &str) -> Option<PathBuf> {
     let variable = name.to_uppercase().replace('-', "_");
-    let Some(program) = std::env::var_os(&variable).map(PathBuf::from).or_else(|| process::find(name)) else {
+    let Some(program) = std::env::var_os(&variable).map(PathBuf::from).or_else(|| harness::program(name))
+    else {
         println!("  peer      skipped: {name} is not on PATH, and the variable {variable} does not name it");
         return None;
     };

@@ -67,12 +67,12 @@ impl Cluster {
             ensure!(fleet.try_wait()?.is_none(), "simulated nodes ended by themselves");
             fleet.kill().await?;
         }
-        self.server.stop().await
+        Ok(())
     }
 
     /// Kills the server, starts it again and connects.
     pub(super) async fn restart(&mut self) -> anyhow::Result<()> {
-        self.server.restart().await?;
+        self.server.restart()?;
         let target = self.server.target.clone();
         self.api = Rest(self.server.wait_for(&target, &["/readyz"]).await?);
         Ok(())

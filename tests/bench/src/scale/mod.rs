@@ -26,7 +26,7 @@ use self::{
     steps::{Effort, Steps},
 };
 use crate::{
-    machine, process,
+    machine,
     servers::{Program, UPSTREAM_PLUGINS},
     store::members,
 };
@@ -68,7 +68,7 @@ pub struct Options {
 
 /// Runs the program. A cluster that fails keeps the figures it had, and the others are measured all the same.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    let kontiki = process::kontiki()?;
+    let kontiki = harness::kontiki()?;
     machine::introduce("scale", &kontiki, false)?;
     // Each node has a connection, and the processes that we start inherit the limit.
     host::program::raise_file_limit();
@@ -134,8 +134,8 @@ impl Options {
     fn peer(&self) -> anyhow::Result<Option<Program>> {
         let has_plugins =
             |path: &PathBuf| UPSTREAM_PLUGINS.iter().all(|name| path.with_file_name(name).is_file());
-        let apiserver = self.peer.clone().or_else(|| process::find("kube-apiserver")).filter(has_plugins);
-        let etcd = self.peer_store.clone().or_else(|| process::find("etcd"));
+        let apiserver = self.peer.clone().or_else(|| harness::program("kube-apiserver")).filter(has_plugins);
+        let etcd = self.peer_store.clone().or_else(|| harness::program("etcd"));
         let Some((path, etcd)) = apiserver.zip(etcd).filter(|_| !self.no_peer) else {
             println!(
                 "  peer      none: it takes kube-apiserver, kube-controller-manager, kube-scheduler and etcd on PATH\n"

@@ -22,7 +22,6 @@ use super::{
 use crate::{
     limits::{ROLLOUTS_AT_ONCE, STEP_MAX},
     load::{self, Until},
-    process,
     samples::{Samples, median},
     watch::Watch,
     wire::Connection,
@@ -108,7 +107,7 @@ impl<'a> Steps<'a> {
         self.measured.unfinished.push(step.to_owned());
         // The step may have left a process stopped. One that has ended fails the next step.
         for pid in self.cluster.server.pids().into_iter().chain(self.cluster.fleets[1].id()) {
-            _ = process::signal(pid, Signal::CONT);
+            _ = harness::process::signal(pid, Signal::CONT);
         }
     }
 
@@ -184,14 +183,14 @@ impl<'a> Steps<'a> {
     async fn lose_nodes(&mut self) -> anyhow::Result<()> {
         let (cluster, lost) = (&self.cluster, self.cluster.nodes / 10);
         let pid = cluster.fleets[1].id().context("the simulated nodes have ended")?;
-        process::signal(pid, Signal::STOP)?;
+        harness::process::signal(pid, Signal::STOP)?;
         let latencies = latencies(cluster, self.effort.loss, cluster.nodes - lost).await?;
         let figures = [Figure::WriteInLoss, Figure::ListInLoss, Figure::PodStartInLoss];
         for (figure, samples) in figures.into_iter().zip(latencies) {
             self.measured.note(figure, samples.quantile(0.99).as_secs_f64());
         }
         self.measured.note(Figure::NodesNotReady, (cluster.nodes - cluster.ready_nodes().await?) as f64);
-        process::signal(pid, Signal::CONT)?;
+        harness::process::signal(pid, Signal::CONT)?;
         self.cost(cluster.all_nodes_ready()).await.map(drop)
     }
 
@@ -201,9 +200,9 @@ impl<'a> Steps<'a> {
         let pid = *cluster.server.pids().first().context("the server has ended")?;
         for (figure, pause) in [Figure::ShortPause, Figure::LongPause].into_iter().zip(self.effort.pauses) {
             self.calm().await?;
-            process::signal(pid, Signal::STOP)?;
+            harness::process::signal(pid, Signal::STOP)?;
             sleep(pause).await;
-            process::signal(pid, Signal::CONT)?;
+            harness::process::signal(pid, Signal::CONT)?;
             let begin = Instant::now();
             self.deploy_one().await?;
             self.calm().await?;

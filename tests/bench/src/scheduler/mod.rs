@@ -66,11 +66,12 @@ const HEADINGS: [&str; 10] =
 
 /// Runs the program.
 pub async fn run(options: Options) -> anyhow::Result<()> {
-    let kontiki = process::kontiki()?;
+    let kontiki = harness::kontiki()?;
     machine::introduce("scheduler", &kontiki, false)?;
     let ours = kontiki.with_file_name("kontiki-scheduler");
     ensure!(ours.is_file(), "{} is missing: `cargo xtask bench scheduler` builds it", ours.display());
-    let peer = options.peer.clone().or_else(|| process::find("kube-scheduler")).filter(|_| !options.no_peer);
+    let peer =
+        options.peer.clone().or_else(|| harness::program("kube-scheduler")).filter(|_| !options.no_peer);
     match &peer {
         Some(peer) => println!(
             "  peer      {}, without limits on its requests\n",

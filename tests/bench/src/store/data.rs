@@ -71,9 +71,9 @@ pub async fn measure(
     let user = load.latencies.len() as f64 * (VALUE_BYTES + size_of::<u64>()) as f64;
     figures.note(Figure::WriteAmplification, at, (process::written(pid)? - written) as f64 / user);
 
-    cluster.restart(program, 0).await?;
+    cluster.restart(0).await?;
     figures.note(Figure::Restart, at, cluster.first_read.as_secs_f64() * 1e3);
-    cluster.stop().await
+    Ok(())
 }
 
 /// Forgets all history up to now.
@@ -132,7 +132,7 @@ pub async fn large(
         let cluster = Members::start(program, 1, pinned).await?;
         *p99 = overwrite(&cluster, keys, limit).await?;
         memory = process::memory(cluster.pids()[0])?.resident;
-        cluster.stop().await?;
+        drop(cluster);
     }
     figures.note(Figure::LargeData, at, p99[1] / p99[0]);
     figures.note(Figure::LargeMemory, at, memory as f64 / MB);

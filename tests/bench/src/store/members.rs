@@ -1,15 +1,13 @@
 //! Members of a store on loopback: `kontiki store` or etcd, which take the same flags.
 
 use std::{
-    net::{Ipv4Addr, TcpListener},
+    net::Ipv4Addr,
     path::{Path, PathBuf},
-    process::Stdio,
     time::{Duration, Instant},
 };
 
-use anyhow::Context;
+use harness::process::{Process, free_ports};
 use proto::etcd::etcdserverpb::{RangeRequest, RangeResponse};
-use tokio::process::Child;
 
 use crate::{
     grpc,
@@ -52,12 +50,9 @@ impl Program {
 pub struct Members {
     /// Where each serves clients.
     pub targets: Vec<Target>,
-    children: Vec<Child>,
-    /// How each was started.
-    flags: Vec<Vec<(&'static str, String)>>,
+    children: Vec<Process>,
     /// From the start of the last process to the first answered read.
     pub first_read: Duration,
-    pinned: bool,
     // After the children, so that they are gone before their directory.
     dir: tempfile::TempDir,
 }
@@ -79,17 +74,10 @@ impl Members {
         let ports = free_ports(2 * members)?;
         let (client_ports, peer_ports) = ports.split_at(members);
         let founders: Vec<String> = (0..members).map(|at| format!("m{at}={}", url(peer_ports[at]))).collect();
-        let mut cluster = Self {
-            targets: Vec::new(),
-            children: Vec::new(),
-            flags: Vec::new(),
-            first_read: Duration::ZERO,
-            pinned,
-            dir,
-        };
+        let mut cluster = Self { targets: Vec::new(), children: Vec::new(), first_read: Duration::ZERO, dir };
         let begin = Instant::now();
         for at in 0..members {
-            cluster.flags.push(vec![
+            let flags = [
                 ("--name", format!("m{at}")),
                 ("--data-dir", cluster.dir.path().join(format!("m{at}")).display().to_string()),
                 ("--listen-client-urls", url(client_ports[at])),
@@ -97,9 +85,10 @@ impl Members {
                 ("--listen-peer-urls", url(peer_ports[at])),
                 ("--initial-advertise-peer-urls", url(peer_ports[at])),
                 ("--initial-cluster", founders.join(",")),
-            ]);
-            let child = cluster.spawn(program, at)?;
-            cluster.children.push(child);
+            ];
+            let mut command = process::command(&program.path, pinned);
+            command.args(program.before).args(flags.map(|(flag, value)| format!("{flag}={value}")));
+            cluster.children.push(Process::spawn(command, cluster.dir.path().join(format!("m{at}.log")))?);
             cluster
                 .targets
                 .push(Target { address: (Ipv4Addr::LOCALHOST, client_ports[at]).into(), tls: None });
@@ -112,41 +101,18 @@ impl Members {
     }
 
     /// Kills a member as a crash would, starts it again and waits until it answers a linearizable read.
-    pub async fn restart(&mut self, program: &Program, at: usize) -> anyhow::Result<()> {
-        tokio::time::timeout(ANSWER_MAX, self.children[at].kill())
-            .await
-            .context("a member does not end")??;
+    pub async fn restart(&mut self, at: usize) -> anyhow::Result<()> {
+        self.children[at].kill()?;
         let begin = Instant::now();
-        self.children[at] = self.spawn(program, at)?;
+        self.children[at].restart()?;
         self.ready(at).await?;
         self.first_read = begin.elapsed();
         Ok(())
     }
 
-    fn spawn(&self, program: &Program, at: usize) -> anyhow::Result<Child> {
-        let mut command = process::command(&program.path, self.pinned);
-        command.args(program.before);
-        for (flag, value) in &self.flags[at] {
-            command.arg(flag).arg(value);
-        }
-        let log = self.dir.path().join(format!("m{at}.log"));
-        let log = std::fs::File::options().create(true).append(true).open(log)?;
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        let child = tokio::process::Command::from(command).kill_on_drop(true).spawn();
-        child.with_context(|| format!("running {}", program.path.display()))
-    }
-
     /// The processes.
     pub fn pids(&self) -> Vec<u32> {
-        self.children.iter().filter_map(Child::id).collect()
-    }
-
-    /// Ends all of them, and deletes what they stored.
-    pub async fn stop(mut self) -> anyhow::Result<()> {
-        for child in &mut self.children {
-            tokio::time::timeout(ANSWER_MAX, child.kill()).await.context("a member does not end")??;
-        }
-        Ok(())
+        self.children.iter().map(Process::id).collect()
     }
 
     async fn ready(&mut self, at: usize) -> anyhow::Result<()> {
@@ -159,10 +125,9 @@ impl Members {
             };
             let asked = tokio::time::timeout(ANSWER_MAX, asked).await.map_err(anyhow::Error::from).flatten();
             let Err(error) = asked else { return Ok(()) };
-            let ended = self.children[at].try_wait()?;
-            if ended.is_some() || Instant::now() > deadline {
-                let log = std::fs::read(self.dir.path().join(format!("m{at}.log"))).unwrap_or_default();
-                let log = String::from_utf8_lossy(&log[log.len().saturating_sub(2000)..]).into_owned();
+            let ended = self.children[at].has_exited()?;
+            if ended || Instant::now() > deadline {
+                let log = self.children[at].log_tail();
                 return Err(error.context(format!("member {at} does not serve (ended: {ended:?}): {log}")));
             }
             tokio::time::sleep(READY_POLL).await;
@@ -172,15 +137,4 @@ impl Members {
 
 fn url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
-}
-
-/// Ports that were free a moment ago, all different.
-pub fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
-    let listeners: Result<Vec<_>, _> =
-        (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect();
-    Ok(listeners?
-        .iter()
-        .map(TcpListener::local_addr)
-        .map(|at| at.map(|at| at.port()))
-        .collect::<Result<_, _>>()?)
 }

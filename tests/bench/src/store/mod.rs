@@ -113,7 +113,7 @@ impl Plan {
             data_gib: (options.full || named("S13")).then_some(options.data_gib),
             only: options.only.clone(),
             pinned,
-            tool: options.peer_tool.clone().or_else(|| process::find("etcd-benchmark")),
+            tool: options.peer_tool.clone().or_else(|| harness::program("etcd-benchmark")),
         }
     }
 
@@ -137,7 +137,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     machine::introduce("store", &kontiki, pinned)?;
     let busy = machine::load() > machine::LOAD_MAX;
     let mut programs = vec![Program::kontiki(kontiki)];
-    match options.peer.clone().or_else(|| process::find("etcd")).filter(|_| !options.no_peer) {
+    match options.peer.clone().or_else(|| harness::program("etcd")).filter(|_| !options.no_peer) {
         Some(etcd) => programs.push(Program::etcd(etcd)?),
         None => println!("peer: absent (no etcd on PATH nor in the variable ETCD), so there are no ratios\n"),
     }
@@ -244,7 +244,7 @@ async fn one_round(program: &Program, at: usize, plan: &Plan, figures: &mut Figu
             work::put(&cluster.targets, &cluster.pids(), CLIENTS, plan.limit).await.context("3 members")?;
         figures.note(Figure::ThreePutRate, at, load.rate());
         figures.note(Figure::ThreePutCpu, at, load.server_us());
-        cluster.stop().await?;
+        drop(cluster);
     }
     Ok(())
 }
@@ -292,7 +292,7 @@ async fn calls(program: &Program, at: usize, plan: &Plan, figures: &mut Figures)
             }
         }
     }
-    cluster.stop().await
+    Ok(())
 }
 
 /// S5: the same puts where a sync costs nothing. Both stores still ask for their syncs there.
@@ -306,7 +306,7 @@ async fn durability(program: &Program, at: usize, plan: &Plan, figures: &mut Fig
     for (parent, rate) in [std::env::temp_dir().as_path(), parent].into_iter().zip(&mut rates) {
         let cluster = Members::start_in(parent, program, 1, plan.pinned).await?;
         *rate = work::put(&cluster.targets, &cluster.pids(), CLIENTS, plan.limit).await?.rate();
-        cluster.stop().await?;
+        drop(cluster);
     }
     figures.note(Figure::Durability, at, rates[0] / rates[1]);
     Ok(())
@@ -314,7 +314,7 @@ async fn durability(program: &Program, at: usize, plan: &Plan, figures: &mut Fig
 
 /// S5: syncs are counted in a pass of their own, because counting slows the server down.
 async fn syncs(cluster: &Members, at: usize, limit: Duration, figures: &mut Figures) -> anyhow::Result<()> {
-    let Some(strace) = process::find("strace") else {
+    let Some(strace) = harness::program("strace") else {
         figures.skip("S5", "syncs are counted by strace, which is not installed");
         return Ok(());
     };

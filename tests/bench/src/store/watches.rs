@@ -56,10 +56,10 @@ pub async fn measure(
         deliveries(&cluster.targets[0], &cluster.pids(), limit).await.context("delivering events")?;
     figures.note(Figure::WatchCpu, at, events.cpu_us);
     figures.note(Figure::WatchDelay, at, events.delays.quantile(0.99).as_secs_f64() * 1e3);
-    cluster.stop().await?;
+    drop(cluster);
     let cluster = Members::start(program, 1, pinned).await?;
     memory(&cluster, at, sizes, figures).await.context("many watchers")?;
-    cluster.stop().await
+    Ok(())
 }
 
 /// Delivered events.

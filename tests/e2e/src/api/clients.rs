@@ -1,39 +1,27 @@
 //! Other people's clients do what their users do with them: `clients/` has a tour for each.
 
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use harness::{Cluster, Need, missing, peer, program, share, wait_for};
+use harness::{Cluster, Need, missing, peer, process::output, program, share, wait_for};
 
-/// Where the tours are.
-fn tours() -> PathBuf {
-    Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default()).join("clients")
-}
+use crate::source;
 
 #[test]
-fn other_clients_are_at_home() -> anyhow::Result<()> {
+fn client_libraries_complete_their_tours() -> anyhow::Result<()> {
     if missing(&[Need::Root, Need::Kubectl]) {
         return Ok(());
     }
     share(
         &Cluster::up(1, 1)?,
-        &[
-            ("the Python client", python),
-            ("the JavaScript client", javascript),
-            ("client-go", go),
-            ("a chart is installed, changed and removed by Helm", helm),
-        ],
+        &[("the Python client", python), ("the JavaScript client", javascript), ("client-go", go)],
     )
 }
 
 /// Runs a program that finds the cluster as its users' programs do; what it printed, or an error with what it complained about.
 fn run(cluster: &Cluster, command: &mut Command) -> anyhow::Result<String> {
     let home = cluster.data_dir();
-    let output = command.env("KUBECONFIG", home.join("kubeconfig")).env("HOME", &home).output()?;
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    ensure!(output.status.success(), "{command:?}: {}{}", text(&output.stderr), text(&output.stdout));
-    Ok(text(&output.stdout))
+    output(command.env("KUBECONFIG", home.join("kubeconfig")).env("HOME", &home))
 }
 
 fn python(cluster: &Cluster) -> anyhow::Result<()> {
@@ -41,7 +29,7 @@ fn python(cluster: &Cluster) -> anyhow::Result<()> {
         return Ok(());
     }
     let packages = peer("python").context("it was there")?;
-    run(cluster, Command::new("python3").arg(tours().join("tour.py")).env("PYTHONPATH", packages))?;
+    run(cluster, Command::new("python3").arg(source("clients/tour.py")).env("PYTHONPATH", packages))?;
     Ok(())
 }
 
@@ -50,7 +38,7 @@ fn javascript(cluster: &Cluster) -> anyhow::Result<()> {
         return Ok(());
     }
     let packages = peer("node/node_modules").context("it was there")?;
-    run(cluster, Command::new("node").arg(tours().join("tour.mjs")).env("NODE_PATH", packages))?;
+    run(cluster, Command::new("node").arg(source("clients/tour.mjs")).env("NODE_PATH", packages))?;
     Ok(())
 }
 
@@ -61,7 +49,7 @@ fn go(cluster: &Cluster) -> anyhow::Result<()> {
     let packages = peer("go").context("it was there")?;
     let mut go = Command::new(packages.join("lib/go/bin/go"));
     // Without optimisation client-go compiles in half the time. The cache spares later runs all of it.
-    go.args(["run", "-gcflags=all=-N -l -dwarf=false"]).arg(tours().join("tour.go"));
+    go.args(["run", "-gcflags=all=-N -l -dwarf=false"]).arg(source("clients/tour.go"));
     go.env("GOPATH", packages.join("share/gocode"))
         .env("GOCACHE", packages.join("cache"))
         .env_remove("GOROOT");
@@ -69,15 +57,19 @@ fn go(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn helm(cluster: &Cluster) -> anyhow::Result<()> {
-    let Some(program) = program("helm") else {
-        harness::skip("helm");
+#[test]
+fn helm_installs_changes_and_removes_a_chart() -> anyhow::Result<()> {
+    if missing(&[Need::Root, Need::Kubectl, Need::Program("helm")]) {
         return Ok(());
-    };
+    }
+    let (cluster, program) = (&Cluster::up(1, 1)?, program("helm").context("helm is not installed")?);
     let helm = |arguments: &[&str]| {
         run(
             cluster,
-            Command::new(&program).args(arguments).args(["--namespace", "helm"]).current_dir(tours()),
+            Command::new(&program)
+                .args(arguments)
+                .args(["--namespace", "helm"])
+                .current_dir(source("clients")),
         )
     };
     let greeting = || -> anyhow::Result<String> {

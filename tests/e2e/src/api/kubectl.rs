@@ -15,8 +15,14 @@ fn kubectl_is_at_home_and_attackers_are_not() -> anyhow::Result<()> {
     if missing(&[Need::Kubectl]) {
         return Ok(());
     }
-    share(&Cluster::up(1, 0)?, &[&KUBECTL[..], &past::ON_SERVERS, &attacks::ON_SERVERS].concat())?;
-    // Not a test of its own: two clusters that start at the same moment would both choose the usual port.
+    share(&Cluster::up(1, 0)?, &[&KUBECTL[..], &past::ON_SERVERS, &attacks::ON_SERVERS].concat())
+}
+
+#[test]
+fn simulated_nodes_run_workloads_and_audit_records_are_logged_on_request() -> anyhow::Result<()> {
+    if missing(&[Need::Kubectl]) {
+        return Ok(());
+    }
     let cluster = Cluster::up_with(1, 0, &["--simulated-nodes", "3"])?;
     workloads_run_on_simulated_nodes(&cluster)?;
     audit_records_are_in_the_log_only_for_who_asks(&cluster)
@@ -40,10 +46,7 @@ fn audit_records_are_in_the_log_only_for_who_asks(cluster: &Cluster) -> anyhow::
 
     cluster.kill("server-1")?;
     wait_for("the server runs again, with another filter", || {
-        let mut up = std::process::Command::new(harness::kontiki()?);
-        up.env("RUST_LOG", "info,audit=info").args(["up", "--data-dir"]).arg(cluster.data_dir());
-        ensure!(up.output()?.status.success());
-        Ok(())
+        harness::process::output(cluster.command(&["up"]).env("RUST_LOG", "info,audit=info"))
     })?;
     cluster.kubectl(&["delete", "configmap", "unseen"])?;
     wait_for("the record is in the log", || {

@@ -27,8 +27,7 @@ pub struct Listeners {
 impl Listeners {
     /// Reads the plan of a cluster that has nodes.
     pub fn of(cluster: &Cluster) -> anyhow::Result<Self> {
-        let plan = std::fs::read(cluster.data_dir().join("cluster.json"))?;
-        let plan: Value = serde_json::from_slice(&plan)?;
+        let plan: Value = cluster.plan()?;
         let text =
             |place: &str| plan.pointer(place).and_then(Value::as_str).with_context(|| place.to_owned());
         let port = |place: &str| {

@@ -3,11 +3,14 @@
 use std::{
     io::{Read, Write},
     net::TcpStream,
-    process::Command,
 };
 
 use anyhow::{Context, ensure};
-use harness::{Cluster, Need, missing, wait_for};
+use harness::{
+    Cluster, Need, missing,
+    process::{Signal, signal},
+    wait_for,
+};
 use serde_json::{Value, json};
 
 /// One after the other: clusters that start at the same moment would choose the same free ranges.
@@ -164,7 +167,7 @@ fn check_ingress_proxy(cluster: &Cluster, nodes: &[String; 2]) -> anyhow::Result
     cluster.kubectl(&["-n", "other", "delete", "ingress", "web"])?;
     expect("other", "200")?;
     ensure!(pid()? == first, "the proxy was not taken over");
-    ensure!(Command::new("kill").args(["-9", &first]).status()?.success());
+    signal(first.parse()?, Signal::KILL)?;
     wait_for("another proxy", || (pid()? != first).then_some(()).context("not yet"))?;
     expect("site", "200")
 }

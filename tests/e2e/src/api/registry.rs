@@ -5,11 +5,11 @@ use std::{
     io::{Read as _, Write as _},
     net::{IpAddr, SocketAddr, TcpListener, TcpStream},
     path::{Path, PathBuf},
-    process::{Child, Command},
+    process::Command,
 };
 
 use anyhow::{Context as _, ensure};
-use harness::{Cluster, program, wait_for};
+use harness::{Cluster, process::Process, program, wait_for};
 use runtime::image::{
     build::{Content, Recipe, build},
     config,
@@ -28,7 +28,7 @@ const HTPASSWD: &str = "ann:$2y$04$Ue5HqBbSVgiT8xxs.73V2edraUmswU8mlIgdL3zq7c5m9
 struct Registry {
     address: SocketAddr,
     log: PathBuf,
-    process: Child,
+    _process: Process,
 }
 
 impl Registry {
@@ -52,10 +52,9 @@ impl Registry {
         }
         let [file, log] = ["yaml", "log"].map(|end| dir.join(format!("{}.{end}", address.port())));
         fs::write(&file, settings.to_string())?;
-        let output = fs::File::create(&log)?;
-        let process =
-            Command::new(binary).arg("serve").arg(file).stdout(output.try_clone()?).stderr(output).spawn()?;
-        let registry = Self { address, log, process };
+        let mut command = Command::new(binary);
+        command.arg("serve").arg(file);
+        let registry = Self { address, _process: Process::spawn(command, log.clone())?, log };
         wait_for("the registry listens", || Ok(TcpStream::connect(address)?))?;
         Ok(registry)
     }
@@ -99,14 +98,6 @@ impl Registry {
         let is_it =
             |line: &&str| line.contains("\"GET ") && line.contains(digest) && line.contains("\" 200 ");
         Ok(fs::read_to_string(&self.log)?.lines().filter(is_it).count())
-    }
-}
-
-impl Drop for Registry {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

@@ -1,9 +1,7 @@
 //! Other people's servers run on a cluster of two nodes, from their real binaries: `software/` has a manifest for each.
 
-use std::process::Command;
-
 use anyhow::{Context, ensure};
-use harness::{Cluster, Need, kontiki, missing, peer, share, wait_for};
+use harness::{Cluster, Need, missing, peer, process::output, share, wait_for};
 use runtime::image::build::{self, Content, Recipe};
 
 const DEBIAN: &str = "debian-image";
@@ -40,11 +38,7 @@ fn import_image(cluster: &Cluster) -> anyhow::Result<()> {
     recipe.defaults.env = vec!["PATH=/usr/lib/postgresql/17/bin:/usr/sbin:/usr/bin".into()];
     let archive = cluster.data_dir().with_file_name("software.tar");
     build::build(&recipe, &archive)?;
-    let mut import = Command::new(kontiki()?);
-    let output =
-        import.args(["image", "import", "--data-dir"]).arg(cluster.data_dir()).arg(archive).output()?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Ok(())
+    output(cluster.command(&["image", "import"]).arg(archive)).map(drop)
 }
 
 fn apply(cluster: &Cluster, manifest: &str) -> anyhow::Result<()> {

@@ -1,24 +1,29 @@
 //! The processes of a cluster that `kontiki up` made, and what can be done to them from outside.
 
 use std::{
+    collections::BTreeMap,
     fs,
     net::Ipv4Addr,
+    os::unix::process::CommandExt,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
+    process::Command,
     sync::Arc,
     time::Duration,
 };
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use api::objects::Objects;
-use base64::{Engine, engine::general_purpose::STANDARD};
 use client::grpc::{ClientTls, Remote};
-use harness::workloads::RunningPod;
+use harness::{
+    Credentials,
+    process::{Process, output, run},
+    workloads::RunningPod,
+};
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
-use serde_json::Value;
 
-use crate::cluster_faults::{limits, say};
+use crate::cluster_faults::say;
 
 /// Each server runs under a group of its own, by which nftables tells its packets from the others'.
 const FIRST_GROUP: u32 = 61_001;
@@ -53,29 +58,25 @@ pub struct Member {
 
 /// Runs until it is dropped.
 pub struct Cluster {
-    kontiki: PathBuf,
-    pub dir: PathBuf,
+    // Dropped first, so that `kontiki down` stops the restarted processes too.
+    pub local: harness::Cluster,
     pub plan: Plan,
-    pub keeps_logs: bool,
+    shim: PathBuf,
+    restarted: Mutex<BTreeMap<String, Process>>,
 }
 
 impl Cluster {
-    pub fn up(kontiki: PathBuf, parent: &Path) -> anyhow::Result<Self> {
-        run("ip link set lo up")?;
-        let dir =
-            tempfile::Builder::new().prefix("kontiki-chaos-").tempdir_in(parent)?.keep().canonicalize()?;
-        say(format_args!("starting {} in {}", kontiki.display(), dir.display()));
-        let mut cluster = Self { kontiki, dir, plan: Plan::default(), keeps_logs: true };
-        fs::write(cluster.dir.join("disk.c"), include_str!("../shim.c"))?;
-        output(
-            Command::new("cc")
-                .args("-shared -fPIC -O1 -o disk.so disk.c -ldl".split(' '))
-                .current_dir(&cluster.dir),
-        )?;
-        cluster.kontiki("image build-hello hello.tar")?;
-        cluster.kontiki("up --data-dir data --servers 3 --agents 3 --image hello.tar")?;
-        let data = cluster.dir.join("data");
-        cluster.plan = serde_json::from_slice(&fs::read(data.join("cluster.json"))?)?;
+    pub fn up(kontiki: &Path, parent: &Path) -> anyhow::Result<Self> {
+        let mut local = harness::Cluster::new(kontiki, parent)?;
+        local.keep_dir(true);
+        say(format_args!(
+            "starting {} in {}, which is kept after a failure",
+            kontiki.display(),
+            local.dir().display()
+        ));
+        local.start(3, 3, &[])?;
+        let (data, shim) = (local.data_dir(), crate::shim::build(local.dir())?);
+        let mut cluster = Self { plan: local.plan()?, local, shim, restarted: Mutex::default() };
         for (server, group) in cluster.plan.servers.iter_mut().zip(FIRST_GROUP..) {
             (server.home, server.group) = (data.join("servers").join(&server.name), Some(group));
         }
@@ -96,14 +97,8 @@ impl Cluster {
 
     /// An administrator's client for each server.
     pub fn clients(&self) -> anyhow::Result<Vec<Arc<dyn Objects>>> {
-        let config: Value = serde_json::from_slice(&fs::read(self.dir.join("data/kubeconfig"))?)?;
-        let pem = |value: &Value| STANDARD.decode(value.as_str().unwrap_or_default());
-        let user = &config["users"][0]["user"];
-        let tls = ClientTls {
-            ca: pem(&config["clusters"][0]["cluster"]["certificate-authority-data"])?,
-            cert: pem(&user["client-certificate-data"])?,
-            key: pem(&user["client-key-data"])?,
-        };
+        let Credentials { ca, certificate: cert, key, .. } = self.local.credentials()?;
+        let tls = ClientTls { ca, cert, key };
         let connect = |server: &Member| -> anyhow::Result<Arc<dyn Objects>> {
             Ok(Arc::new(Remote::connect(&[format!("https://127.0.0.1:{}", server.api_port)], &tls)?))
         };
@@ -117,29 +112,24 @@ impl Cluster {
 
     /// The position of the server that leads the store.
     pub fn leader(&self) -> Option<usize> {
-        let status: Value =
-            serde_json::from_str(&self.kontiki("status --data-dir data -o json").ok()?).ok()?;
-        status["servers"].as_array()?.iter().position(|server| server["leader"] == true)
+        let leader = self.local.leader().ok()?;
+        self.plan.servers.iter().position(|server| server.name == leader)
     }
 
     pub fn start(&self, member: &Member) -> anyhow::Result<()> {
-        let log = fs::File::options().append(true).open(member.home.join("log"))?;
-        // tokio reaps the process when it ends.
-        let mut command = tokio::process::Command::new(&self.kontiki);
+        let mut command = Command::new(self.local.binary());
         command
             .arg(if member.is_server() { "server" } else { "agent" })
             .arg("--config")
             .arg(member.home.join("config.json"));
         command.current_dir(&member.home).env("MALLOC_ARENA_MAX", "2").process_group(0);
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         if let Some(group) = member.group {
-            command
-                .gid(group)
-                .env("LD_PRELOAD", self.dir.join("disk.so"))
-                .env("FAULTS_DISK", member.home.join("disk"));
+            command.gid(group).env("LD_PRELOAD", &self.shim).env("FAULTS_DISK", member.home.join("disk"));
         }
-        let pid = command.spawn()?.id().context("it has ended at once")?;
-        Ok(fs::write(member.home.join("pid"), pid.to_string())?)
+        let process = Process::spawn(command, member.home.join("log"))?;
+        fs::write(member.home.join("pid"), process.id().to_string())?;
+        self.restarted.lock().insert(member.name.clone(), process);
+        Ok(())
     }
 
     /// Drops the packets between a server and its peers, and with `from_all` those of its clients, too.
@@ -181,10 +171,6 @@ impl Cluster {
         }
         Ok(())
     }
-
-    fn kontiki(&self, arguments: &str) -> anyhow::Result<String> {
-        output(Command::new(&self.kontiki).args(arguments.split(' ')).current_dir(&self.dir))
-    }
 }
 
 impl Drop for Cluster {
@@ -192,19 +178,7 @@ impl Drop for Cluster {
         for member in self.members() {
             // An interrupted run may leave it stopped, or dead.
             let _ = member.signal(Signal::CONT);
-            if self.keeps_logs {
-                let log = member.log();
-                let mut last: Vec<&str> = log.lines().rev().take(limits::LOG_LINES_SHOWN).collect();
-                last.reverse();
-                println!("--- {}\n{}", member.name, last.join("\n"));
-            }
         }
-        if let Err(error) = self.kontiki("down --data-dir data") {
-            say(format_args!("cannot take the cluster down: {error:#}"));
-        } else if !self.keeps_logs && fs::remove_dir_all(&self.dir).is_ok() {
-            return;
-        }
-        say(format_args!("the logs and the data are kept in {}", self.dir.display()));
     }
 }
 
@@ -298,16 +272,4 @@ pub fn below(dir: &Path) -> Vec<PathBuf> {
 fn processes_of(cgroup: &Path) -> Vec<Pid> {
     let text = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
     text.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?)).collect()
-}
-
-/// Runs a command whose words have no spaces.
-pub fn run(command: &str) -> anyhow::Result<String> {
-    let mut words = command.split(' ');
-    output(Command::new(words.next().unwrap_or_default()).args(words))
-}
-
-fn output(command: &mut Command) -> anyhow::Result<String> {
-    let output = command.stdin(Stdio::null()).output().with_context(|| format!("running {command:?}"))?;
-    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -2,14 +2,16 @@
 
 use std::{collections::BTreeSet, fs, net::Ipv4Addr, path::Path};
 
+use harness::process::run;
+
 use crate::cluster_faults::{
-    cluster::{Cluster, Member, below, command_line, entries, run},
+    cluster::{Cluster, Member, below, command_line, entries},
     limits,
 };
 
 /// One line for each thing that the nodes hold. When all pods and Services are gone, none may be new.
 pub fn residue(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
-    let (mounts, mut all) = (fs::read_to_string("/proc/mounts")?, BTreeSet::new());
+    let (mounts, mut all) = (fs::read_to_string("/proc/thread-self/mounts")?, BTreeSet::new());
     for agent in &cluster.plan.agents {
         let mut add =
             |kind: &str, what: &str| all.insert(format!("{kind} on {}: {}", agent.name, what.trim()));

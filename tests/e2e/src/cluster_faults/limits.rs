@@ -28,5 +28,5 @@ pub const IDLE_DESCRIPTORS_GROWTH_MAX: u64 = 30;
 pub const SERVER_GROWTH_MIB_MAX: u64 = 304;
 /// How much an agent's anonymous memory may grow.
 pub const AGENT_GROWTH_MIB_MAX: u64 = 50;
-/// Lines of each log that are printed after a finding.
+/// Lines of the connection tracking table that are printed after a failed request.
 pub const LOG_LINES_SHOWN: usize = 15;

@@ -12,7 +12,7 @@ mod run;
 mod tests;
 mod traffic;
 
-use std::{os::unix::process::CommandExt, path::PathBuf, process::Command};
+use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Parser;
@@ -41,33 +41,26 @@ pub struct Arguments {
     /// The longest that a fault, or the pause after it, may last.
     #[arg(long, default_value_t = 90)]
     seconds_max: u64,
-    /// The process has a network namespace of its own already.
-    #[arg(long, hide = true)]
-    unshared: bool,
 }
 
 /// Fails if the run has a finding.
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
-    let this = std::env::current_exe()?;
-    if !arguments.unshared {
-        let mut again = Command::new("unshare");
-        again.arg("--net").arg(&this).args(std::env::args_os().skip(1)).arg("--unshared");
-        return Err(again.exec()).context("running unshare");
-    }
-    let kontiki = arguments.kontiki.clone().unwrap_or_else(|| this.with_file_name("kontiki"));
+    harness::isolate()?;
+    let kontiki = arguments.kontiki.clone().map_or_else(harness::kontiki, Ok)?;
     let kontiki = kontiki.canonicalize().with_context(|| format!("looking for {}", kontiki.display()))?;
     // The faults block this thread now and then, so the workloads have another.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     runtime.block_on(async {
         let (mut interrupt, mut terminate) =
             (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-        let mut cluster = Cluster::up(kontiki, &arguments.dir.clone().unwrap_or_else(std::env::temp_dir))?;
+        let mut cluster = Cluster::up(&kontiki, &arguments.dir.clone().unwrap_or_else(std::env::temp_dir))?;
         let is_clean = tokio::select! {
             is_clean = Box::pin(run::run(&cluster, arguments)) => is_clean?,
             _ = interrupt.recv() => false,
             _ = terminate.recv() => false,
         };
-        cluster.keeps_logs = !is_clean;
+        cluster.local.shows_logs = !is_clean;
+        cluster.local.keep_dir(!is_clean);
         anyhow::ensure!(is_clean, "the run has findings, or was interrupted");
         Ok(())
     })

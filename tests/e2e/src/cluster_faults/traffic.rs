@@ -10,14 +10,12 @@ use std::{
     time::{Duration, Instant},
 };
 
+use harness::process::run;
 use harness::workloads::{Monitor, NAMESPACE, SERVICES};
 use parking_lot::Mutex;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::cluster_faults::{
-    cluster::{Member, run},
-    limits,
-};
+use crate::cluster_faults::{cluster::Member, limits};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Request {

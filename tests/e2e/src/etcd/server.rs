@@ -2,10 +2,11 @@
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
+use harness::process::{Process, free_ports};
 use proto::etcd::etcdserverpb::{RangeRequest, kv_client::KvClient};
 use store::{Listeners, Options, Server};
 use tempfile::TempDir;
@@ -28,19 +29,7 @@ pub struct Running {
 
 enum Kept {
     Ours { _server: Box<Server>, _directory: TempDir },
-    Etcd { _process: Process },
-}
-
-struct Process {
-    child: Child,
-    _directory: TempDir,
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _gone_already = self.child.kill();
-        let _reaped = self.child.wait();
-    }
+    Etcd { _process: Box<Process>, _directory: TempDir },
 }
 
 /// On memory where there is some: neither side is to wait for the disk.
@@ -84,7 +73,8 @@ impl Running {
     pub async fn etcd_with(snapshot: Option<&Path>) -> anyhow::Result<Option<Self>> {
         let Some(program) = test_support::program("etcd") else { return Ok(None) };
         let directory = directory()?;
-        let (client, peer) = (free_url()?, free_url()?);
+        let ports = free_ports(2)?;
+        let [client, peer] = [ports[0], ports[1]].map(|port| format!("http://127.0.0.1:{port}"));
         if let Some(snapshot) = snapshot {
             // Up to 3.5 etcdctl does it; from then on etcdutl.
             let Some(tool) = test_support::program("etcdutl").or_else(|| test_support::program("etcdctl"))
@@ -102,22 +92,18 @@ impl Running {
                 .output()?;
             ensure!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
         }
-        let child = Command::new(program)
+        let mut command = Command::new(program);
+        command
             .arg("--data-dir")
             .arg(directory.path().join("data"))
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
             .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
             .args(["--initial-cluster", &format!("default={peer}"), "--log-level", "error"])
             .args(["--bcrypt-cost", &COST.to_string()])
-            .env("ETCD_UNSUPPORTED_ARCH", std::env::consts::ARCH)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .context("starting etcd")?;
+            .env("ETCD_UNSUPPORTED_ARCH", std::env::consts::ARCH);
+        let process = Box::new(Process::spawn(command, directory.path().join("log"))?);
         let address = client.trim_start_matches("http://").to_owned();
-        let running =
-            Self { address, _kept: Kept::Etcd { _process: Process { child, _directory: directory } } };
+        let running = Self { address, _kept: Kept::Etcd { _process: process, _directory: directory } };
         running.ready().await?;
         Ok(Some(running))
     }
@@ -147,10 +133,4 @@ impl Running {
             tokio::time::sleep(POLL).await;
         }
     }
-}
-
-/// A port that was free a moment ago: etcd cannot be handed a socket.
-fn free_url() -> anyhow::Result<String> {
-    let socket = TcpListener::bind("127.0.0.1:0")?;
-    Ok(format!("http://{}", socket.local_addr()?))
 }

@@ -1,43 +1,19 @@
 //! Servers that die, hang or are alone: what was acknowledged stays, and whoever has no majority says so.
 
-use std::{
-    process::Command,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use harness::{Cluster, Need, missing, wait_for};
+use harness::{
+    Cluster, Frozen, Need, missing,
+    process::{Signal, signal},
+    wait_for,
+};
 
 /// Longest that a request without a majority may take.
 const REFUSAL: Duration = Duration::from_secs(20);
 
-fn signal(pid: u64, name: &str) -> anyhow::Result<()> {
-    let sent = Command::new("kill").args([format!("-{name}"), pid.to_string()]).status()?;
-    ensure!(sent.success(), "cannot signal {pid}");
-    Ok(())
-}
-
-/// Servers that are stopped until this is dropped.
-struct Hung(Vec<u64>);
-
-impl Hung {
-    fn new(pids: Vec<u64>) -> anyhow::Result<Self> {
-        pids.iter().try_for_each(|&pid| signal(pid, "STOP"))?;
-        Ok(Self(pids))
-    }
-}
-
-impl Drop for Hung {
-    fn drop(&mut self) {
-        for &pid in &self.0 {
-            // A process that ended meanwhile needs no waking.
-            let _ = signal(pid, "CONT");
-        }
-    }
-}
-
 /// Name, process and context of each server, the leader first.
-fn servers(cluster: &Cluster) -> anyhow::Result<Vec<(String, u64)>> {
+fn servers(cluster: &Cluster) -> anyhow::Result<Vec<(String, u32)>> {
     let status = cluster.status()?;
     let mut servers = status["servers"].as_array().cloned().unwrap_or_default();
     servers.sort_by_key(|server| server["leader"] != true);
@@ -45,7 +21,7 @@ fn servers(cluster: &Cluster) -> anyhow::Result<Vec<(String, u64)>> {
     let one = |server: &serde_json::Value| {
         let name = server["name"].as_str().context("no name")?;
         let context = format!("kontiki-{name}");
-        Ok((context, server["pid"].as_u64().context("does not run")?))
+        Ok((context, server["pid"].as_u64().context("does not run")?.try_into()?))
     };
     servers.iter().map(one).collect()
 }
@@ -70,7 +46,7 @@ fn killing_all_servers_at_once_loses_nothing_acknowledged() -> anyhow::Result<()
     let made = cluster.kubectl_with(&["create", "-f", "-"], &batch(0..200))?;
     ensure!(made.lines().count() == 200, "{made}");
     for (_, pid) in servers(&cluster)? {
-        signal(pid, "KILL")?;
+        signal(pid, Signal::KILL)?;
     }
     let killed = Instant::now();
     cluster.again()?;
@@ -91,7 +67,7 @@ fn a_killed_follower_fails_no_write() -> anyhow::Result<()> {
     let all = servers(&cluster)?;
     let (leader, follower) = (&all[0].0, all[1].1);
     cluster.kubectl_at(leader, &["create", "-f", "-"], Some(&batch(0..20)))?;
-    signal(follower, "KILL")?;
+    signal(follower, Signal::KILL)?;
     cluster.kubectl_at(leader, &["create", "-f", "-"], Some(&batch(20..60)))?;
     cluster.again()?;
     wait_for("the killed follower has caught up", || {
@@ -110,7 +86,7 @@ fn a_leader_that_hangs_is_replaced_and_does_no_harm_when_it_wakes() -> anyhow::R
     let all = servers(&cluster)?;
     let survivor = all[1].0.as_str();
     cluster.kubectl_at(survivor, &["create", "-f", "-"], Some(&batch(0..10)))?;
-    let hung = Hung::new(vec![all[0].1])?;
+    let hung = Frozen::new(vec![all[0].1])?;
     let begin = Instant::now();
     wait_for("the others take writes", || {
         cluster.kubectl_at(survivor, &["apply", "-f", "-"], Some(&batch(10..20)))
@@ -140,7 +116,7 @@ fn without_a_majority_a_server_is_not_ready_and_writes_fail_in_time() -> anyhow:
     let all = servers(&cluster)?;
     let alone = all[0].0.as_str();
     cluster.kubectl_at(alone, &["create", "-f", "-"], Some(&batch(0..10)))?;
-    let hung = Hung::new(vec![all[1].1, all[2].1])?;
+    let hung = Frozen::new(vec![all[1].1, all[2].1])?;
     let begin = Instant::now();
     let refusal = cluster.kubectl_at(alone, &["create", "configmap", "alone"], None);
     let after = begin.elapsed();

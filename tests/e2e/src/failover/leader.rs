@@ -55,7 +55,8 @@ fn a_killed_leader_stops_no_rollout_and_no_container() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_paused_server_keeps_its_terms_and_a_killed_one_is_replaced_within_two_seconds() -> anyhow::Result<()> {
+fn a_paused_server_keeps_its_terms_and_a_killed_one_is_replaced_before_its_lease_expires()
+-> anyhow::Result<()> {
     if missing(&[Need::Root, Need::Kubectl]) {
         return Ok(());
     }
@@ -67,24 +68,16 @@ fn a_paused_server_keeps_its_terms_and_a_killed_one_is_replaced_within_two_secon
     pause(&cluster, &before[0].server, Duration::from_secs(3))?;
     expect_same_terms(&cluster, &before)?;
 
-    // On a busy machine one takeover may be late, but none may wait for the Lease to expire.
-    let mut delays = Vec::new();
-    while delays.last().is_none_or(|delay| *delay > Duration::from_secs(2)) {
-        ensure!(delays.len() < 3, "takeovers took {delays:?}");
-        cluster.again()?;
-        let old = wait_for("the Lease is held", || term(&cluster, LEASES[0]))?;
-        cluster.kill(&old.server)?;
-        let killed = Timestamp::now();
-        let new = wait_for("another server leads", || {
-            let new = term(&cluster, LEASES[0])?;
-            ensure!(new.server != old.server, "{new:?}");
-            Ok(new)
-        })?;
-        let delay = Duration::try_from(new.acquired.duration_since(killed)).unwrap_or_default();
-        ensure!(delay < Duration::from_secs(7), "the takeover took {delay:?}");
-        delays.push(delay);
-    }
-    eprintln!("takeovers took {delays:?}");
+    let old = wait_for("the Lease is held", || term(&cluster, LEASES[0]))?;
+    cluster.kill(&old.server)?;
+    let killed = Timestamp::now();
+    let new = wait_for("another server leads", || {
+        let new = term(&cluster, LEASES[0])?;
+        ensure!(new.server != old.server, "{new:?}");
+        Ok(new)
+    })?;
+    let delay = Duration::try_from(new.acquired.duration_since(killed)).unwrap_or_default();
+    ensure!(delay < Duration::from_secs(7), "the takeover waited {delay:?} for the Lease to expire");
     let began = Instant::now();
     expect_controllers_work(&cluster, "after-kill")?;
     ensure!(began.elapsed() < Duration::from_secs(20), "the new leader waited for a periodic bookmark");

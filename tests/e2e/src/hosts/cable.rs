@@ -4,7 +4,6 @@ use std::{
     fs::File,
     io::{Read, Write},
     os::fd::AsRawFd,
-    process::Command,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -17,8 +16,6 @@ use std::{
 use anyhow::Context;
 use nix::libc::{IFF_NO_PI, IFF_TAP, IFNAMSIZ, TUNSETIFF, ioctl};
 
-use crate::hosts::network::output;
-
 /// Frames under way in one direction. More are dropped, as a router does.
 const FRAMES_MAX: usize = 4096;
 /// What the example image answers.
@@ -30,9 +27,10 @@ pub struct Cable {
 }
 
 impl Cable {
-    /// Joins two ends, each a namespace and the name of the interface in it.
-    pub fn new([one, other]: [(&str, &str); 2], delay: Duration) -> anyhow::Result<Self> {
-        let (one, other) = (Arc::new(tap(one)?), Arc::new(tap(other)?));
+    /// Connects `eth0` of a host to an interface with the host's name in the test's namespace.
+    pub fn new(host: &str, delay: Duration) -> anyhow::Result<Self> {
+        let (one, other) = (Arc::new(tap(host)?), Arc::new(tap("eth0")?));
+        harness::process::run(&format!("ip link set eth0 netns {host}"))?;
         let cable = Self { greetings: Arc::default() };
         cable.carry(Arc::clone(&one), Arc::clone(&other), delay);
         cable.carry(other, one, delay);
@@ -68,17 +66,15 @@ impl Cable {
 }
 
 #[expect(unsafe_code, reason = "a TAP device can only be opened by an ioctl")]
-fn tap((namespace, name): (&str, &str)) -> anyhow::Result<File> {
+fn tap(name: &str) -> anyhow::Result<File> {
     let file = File::options().read(true).write(true).open("/dev/net/tun").context("opening /dev/net/tun")?;
-    let first_name = format!("kt{}", std::process::id());
     // A `struct ifreq`: the name, and then the flags.
     let mut request = [0_u8; 40];
-    request[..first_name.len()].copy_from_slice(first_name.as_bytes());
+    request[..name.len()].copy_from_slice(name.as_bytes());
     request[IFNAMSIZ..IFNAMSIZ + 2].copy_from_slice(&i16::try_from(IFF_TAP | IFF_NO_PI)?.to_ne_bytes());
     // SAFETY: the file is open, and the kernel reads and writes no more than the 40 bytes of the request.
     if unsafe { ioctl(file.as_raw_fd(), TUNSETIFF, request.as_mut_ptr()) } < 0 {
         return Err(std::io::Error::last_os_error()).context("making a TAP device");
     }
-    output(Command::new("ip").args(["link", "set", &first_name, "netns", namespace, "name", name]))?;
     Ok(file)
 }

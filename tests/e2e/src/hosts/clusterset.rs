@@ -3,18 +3,18 @@
 use std::{
     collections::BTreeSet,
     fs,
-    process::Command,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, ensure};
-use harness::{Need, kontiki, missing, wait_for};
+use harness::{
+    Need, build_hello, kontiki, missing,
+    process::{Signal, signal},
+    wait_for,
+};
 use serde_json::{Value, json};
 
-use crate::hosts::{
-    IMAGE,
-    network::{Network, output},
-};
+use crate::hosts::{IMAGE, network::Network};
 
 /// The first is the hub.
 const CLUSTERS: [(&str, u8); 3] = [("a", 1), ("b", 2), ("c", 3)];
@@ -61,8 +61,7 @@ fn an_application_outlives_a_cluster_and_the_hub() -> anyhow::Result<()> {
 }
 
 fn clusters_join(network: &Network) -> anyhow::Result<()> {
-    let image = network.path("hello.tar");
-    output(Command::new(kontiki()?).args(["image", "build-hello", "--name", IMAGE]).arg(&image))?;
+    let image = build_hello(&kontiki()?, &network.path("images"), 1)?;
     for (name, number) in CLUSTERS {
         network.run(name, &format!("up --cluster-cidr 10.20{number}.0.0/16 --image {}", image.display()))?;
         let kubeconfig = fs::read_to_string(network.path(name).join("kubeconfig"))?;
@@ -78,8 +77,7 @@ fn clusters_join(network: &Network) -> anyhow::Result<()> {
 }
 
 fn a_service_answers_from_all(network: &Network) -> anyhow::Result<()> {
-    let package = std::env::var("CARGO_MANIFEST_DIR").context("cargo runs the test")?;
-    let apply = format!("apply -f {package}/../../examples/clusterset.yaml");
+    let apply = format!("apply -f {}", crate::source("../../examples/clusterset.yaml").display());
     wait_for("the example is applied", || kubectl(network, "a", &apply))?;
     wait_for_shares(network, &[("a", 2), ("b", 2), ("c", 2)])?;
     wait_for("the hub shows the sum", || {
@@ -140,7 +138,7 @@ fn the_hub_is_killed(network: &Network) -> anyhow::Result<()> {
     };
 
     let status: Value = serde_json::from_str(&network.run("a", "status -o json")?)?;
-    output(Command::new("kill").args(["-KILL", &status["servers"][0]["pid"].to_string()]))?;
+    signal(serde_json::from_value(status["servers"][0]["pid"].clone())?, Signal::KILL)?;
     nothing_changes().context("without the hub")?;
     network.run("a", "up")?;
     nothing_changes().context("after the hub has returned")?;

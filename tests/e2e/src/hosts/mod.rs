@@ -5,13 +5,13 @@ mod clusterset;
 mod network;
 mod outages;
 
-use std::{fs, process::Command, time::Instant};
+use std::{fs, time::Instant};
 
 use anyhow::{Context, ensure};
-use harness::{Need, kontiki, missing, wait_for};
+use harness::{Need, build_hello, kontiki, missing, wait_for};
 use serde_json::json;
 
-use self::network::{Network, namespace, output, processes_named};
+use self::network::{Network, processes_named};
 
 const SERVERS: [(&str, u8); 3] = [("s1", 1), ("s2", 2), ("s3", 3)];
 const NODES: [(&str, u8); 3] = [("n1", 11), ("n2", 12), ("n3", 13)];
@@ -51,15 +51,11 @@ fn servers_join(network: &mut Network) -> anyhow::Result<()> {
 fn nodes_join(network: &mut Network) -> anyhow::Result<()> {
     let token = wait_for("a server that has joined makes a token", || network.run("s3", "token create"))?;
     let images = network.path("images");
-    fs::create_dir(&images)?;
-    output(
-        Command::new(kontiki()?)
-            .args(["image", "build-hello", "--name", IMAGE])
-            .arg(images.join("hello.tar")),
-    )?;
+    build_hello(&kontiki()?, &images, 1)?;
     for (name, _) in NODES {
         // The nodes share the control groups and the disk of the real machine, which may be nearly full.
-        let config = json!({"instance": namespace(name), "imageDirs": [images], "evictionHard": {}});
+        let instance = format!("test-{}-{name}", std::process::id());
+        let config = json!({"instance": instance, "imageDirs": [images], "evictionHard": {}});
         let file = network.path(&format!("{name}.json"));
         fs::write(&file, config.to_string())?;
         network.start(

@@ -2,13 +2,13 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
+use harness::process::{Process, binary, log_tail};
 use rustix::process::{Pid, Rlimit, Signal, getrlimit, kill_process, prlimit};
 
-use crate::store_faults::limits::{POLL, READY};
+use crate::store_faults::limits::{DISK_MIB, POLL, READY};
 use crate::store_faults::network::{CLIENT_PORT, Network, PEER_PORT};
 use crate::store_faults::power::PoweredDisk;
 use crate::store_faults::proxy::Proxies;
@@ -51,7 +51,7 @@ impl Default for Layout {
 /// Where a member can be.
 #[derive(Default)]
 struct Slot {
-    process: Option<Child>,
+    process: Option<Process>,
     disk: Option<SmallDisk>,
     powered_disk: Option<PoweredDisk>,
     /// How often it was moved.
@@ -87,50 +87,26 @@ pub struct Cluster {
 
 /// What the machine lacks for these tests, if anything.
 pub fn missing() -> Option<&'static str> {
-    let runs = |program: &str, argument: &str| Command::new(program).arg(argument).output().is_ok();
-    if !rustix::process::geteuid().is_root() {
+    if !harness::is_root() {
         return Some("root");
     }
-    let programs = [("ip", "-V"), ("nft", "-v"), ("cc", "--version")];
-    programs.into_iter().find(|(program, argument)| !runs(program, argument)).map(|(program, _)| program)
-}
-
-/// The program beside the test in the target directory.
-fn program() -> anyhow::Result<PathBuf> {
-    let here = std::env::current_exe()?;
-    let mut folders = here.ancestors().skip(1).take(2);
-    folders
-        .find_map(|folder| Some(folder.join("kontiki-store")).filter(|path| path.exists()))
-        .context("kontiki-store is missing: build it first with `cargo build --release -p kontiki-store-bin`")
-}
-
-fn shim(directory: &Path) -> anyhow::Result<PathBuf> {
-    let source = directory.join("disk.c");
-    std::fs::write(&source, include_str!("../shim.c"))?;
-    let library = directory.join("disk.so");
-    let status = Command::new("cc")
-        .args(["-shared", "-fPIC", "-O1", "-o"])
-        .arg(&library)
-        .arg(&source)
-        .arg("-ldl")
-        .status();
-    ensure!(status.context("running cc")?.success(), "the shim does not compile");
-    Ok(library)
+    ["ip", "nft", "cc"].into_iter().find(|name| harness::program(name).is_none())
 }
 
 impl Cluster {
     /// Founds a store, and waits until each member answers a linearizable read.
     pub async fn start(layout: Layout) -> anyhow::Result<Self> {
         let directory = tempfile::Builder::new().prefix("kontiki-faults-").tempdir()?;
-        let shim = shim(directory.path())?;
+        let shim = crate::shim::build(directory.path())?;
         let network = Network::new(layout.places)?;
         let proxies =
             if layout.proxied { Some(Proxies::start(&network, layout.places).await?) } else { None };
         let places = (0..layout.places).map(|_| Slot::default()).collect();
-        let mut cluster = Self { network, proxies, places, layout, directory, program: program()?, shim };
+        let mut cluster =
+            Self { network, proxies, places, layout, directory, program: binary("kontiki-store")?, shim };
         for at in 0..layout.places {
             if layout.small_disks {
-                cluster.places[at].disk = Some(SmallDisk::mount(&cluster.data(at))?);
+                cluster.places[at].disk = Some(SmallDisk::mount(&cluster.data(at), DISK_MIB)?);
             }
             if layout.powered_disks {
                 cluster.places[at].powered_disk = Some(PoweredDisk::mount(&cluster.data(at))?);
@@ -212,7 +188,6 @@ impl Cluster {
         let state = if self.places[at].state == State::Joined { "existing" } else { "new" };
         let known = self.members().into_iter().map(|at| format!("m{at}={}", self.peer_url(at)));
         let known: Vec<String> = known.collect();
-        let log = std::fs::File::options().create(true).append(true).open(self.log(at))?;
         let mut command = self.network.command(at, &self.program);
         command
             .args(["--name", &format!("m{at}")])
@@ -227,21 +202,14 @@ impl Cluster {
             .arg(self.data(at))
             .env("LD_PRELOAD", &self.shim)
             .env("FAULTS_DISK", self.disk(at))
-            .env("FAULTS_CLOCK", self.clock(at))
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log);
-        self.places[at].process = Some(command.spawn().context("running kontiki-store")?);
+            .env("FAULTS_CLOCK", self.clock(at));
+        self.places[at].process = Some(Process::spawn(command, self.log(at))?);
         Ok(())
     }
 
     /// Kills a member at once and waits until it is gone.
     pub fn kill(&mut self, at: usize) -> anyhow::Result<()> {
-        if let Some(mut member) = self.places[at].process.take() {
-            member.kill()?;
-            member.wait()?;
-        }
-        Ok(())
+        self.places[at].process.take().map_or(Ok(()), |mut member| member.kill())
     }
 
     /// Asks a member to end, and waits until it has.
@@ -289,7 +257,7 @@ impl Cluster {
     /// Whether a member has ended by itself.
     pub fn has_ended(&mut self, at: usize) -> anyhow::Result<bool> {
         let Some(member) = self.places[at].process.as_mut() else { return Ok(true) };
-        let ended = member.try_wait()?.is_some();
+        let ended = member.has_exited()?;
         if ended {
             self.places[at].process = None;
         }
@@ -365,17 +333,7 @@ impl Cluster {
 
     /// The end of what a member logged.
     pub fn last_words(&self, at: usize) -> String {
-        let log = std::fs::read(self.log(at)).unwrap_or_default();
-        String::from_utf8_lossy(&log[log.len().saturating_sub(3000)..]).into_owned()
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for member in self.places.iter_mut().filter_map(|place| place.process.as_mut()) {
-            let _gone = member.kill();
-            let _gone = member.wait();
-        }
+        log_tail(&self.log(at))
     }
 }
 

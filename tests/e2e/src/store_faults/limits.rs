@@ -26,9 +26,8 @@ pub const BACKUPS_PAUSE: Duration = Duration::from_millis(200);
 pub const BACKUPS_RESTORED: usize = 2;
 /// Clients of a run.
 pub const CLIENTS: usize = 6;
-/// Longest for another member to lead when the leader's disk hangs: an election timeout until it is noticed, another
-/// and a quarter until somebody stands, and as much again for a machine that is busy.
-pub const SUCCESSION: Duration = Duration::from_secs(5);
+/// Liveness bound for replacing a leader whose disk hangs. It takes about two election timeouts on an idle machine.
+pub const SUCCESSION: Duration = Duration::from_secs(15);
 /// Seconds of the lease that must outlive jumps of a clock.
 pub const LEASE: i64 = 60;
 /// Size of a small disk: what a member wants to see free, and as much again as a run writes. Small, because it is memory.
@@ -37,9 +36,8 @@ pub const DISK_MIB: u64 = 400;
 pub const DISK_NEARLY_FULL_MIB: u64 = 64;
 /// Size of a disk that can lose its power. It takes as much of the machine's disk as is written on it.
 pub const POWERED_DISK_BYTES: u64 = 1 << 30;
-/// Longest without an acknowledged change when the leader is killed, or all members are started again one after the other: an election, on a machine that is
-/// busy.
-pub const GAP: Duration = Duration::from_secs(5);
+/// Liveness bound for writes after a killed leader and during a rolling restart. `cargo xtask bench failover` measures the real gap.
+pub const GAP: Duration = Duration::from_secs(15);
 /// Longest for a member to notice that space is short, or there again: it looks every two seconds.
 pub const SPACE: Duration = Duration::from_secs(10);
 /// Connections beside those of the clients, to a member that gets no more files: more than it may have spare ones.

@@ -16,7 +16,7 @@
 //! | [`teller`] | move money between accounts in transactions of two keys, read all of them | [`bank`] |
 //!
 //! A run that saw too little traffic before or after the fault says nothing and fails as invalid. So does one whose
-//! fault did not strike, as its [`coverage`] tells. `make test` runs each kind of fault with a fixed seed; `cargo xtask faults --runs N --seed S` runs them at random for as long as one likes.
+//! fault did not strike, as its [`coverage`] tells. `make test-all` runs each kind of fault with a fixed seed; `cargo xtask faults --runs N --seed S` runs them at random for as long as one likes.
 
 pub mod backups;
 pub mod bank;
@@ -45,25 +45,8 @@ pub mod teller;
 mod tests;
 pub mod weather;
 
-/// Has a promise that was broken once stay broken: `make test` tries again what failed, because a machine that stands still can fail what measures patience, and
-/// no second try may hide an invariant. They are what failures begin with: `S4: ...`, `L1: ...`.
-pub fn insist<T>(what: &str, outcome: anyhow::Result<T>) -> anyhow::Result<T> {
-    // The same for all tries of a run.
-    let Some(run) = std::env::var_os("NEXTEST_RUN_ID") else { return outcome };
-    let note = std::env::temp_dir().join(format!("kontiki-broken-{}-{what}", run.display()));
-    match &outcome {
-        Err(error) if error.chain().any(is_invariant) => std::fs::write(note, format!("{error:#}"))?,
-        Err(_) => {}
-        Ok(_) => {
-            if let Ok(before) = std::fs::read_to_string(note) {
-                anyhow::bail!("it went well this time; the time before: {before}");
-            }
-        }
-    }
-    outcome
-}
-
-fn is_invariant(error: &(dyn std::error::Error + 'static)) -> bool {
-    let text = error.to_string();
-    text.strip_prefix(['S', 'L']).is_some_and(|rest| rest.starts_with(|first: char| first.is_ascii_digit()))
+/// Runs a scenario in namespaces of its own, which the runtime's threads must inherit.
+pub fn isolated<T>(scenario: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    harness::isolate()?;
+    tokio::runtime::Runtime::new()?.block_on(scenario)
 }

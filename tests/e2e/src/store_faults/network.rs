@@ -4,7 +4,7 @@
 use std::net::Ipv4Addr;
 use std::process::Command;
 
-use anyhow::{Context, ensure};
+use harness::{Bridge, process::output};
 
 /// Port for clients, in every namespace.
 pub const CLIENT_PORT: u16 = 2379;
@@ -23,47 +23,24 @@ pub enum Cut {
 }
 
 /// Removed when dropped.
-pub struct Network {
-    id: u32,
-    members: usize,
-}
+pub struct Network(Bridge);
 
 impl Network {
     /// Makes the bridge and the namespaces; needs root.
     pub fn new(members: usize) -> anyhow::Result<Self> {
-        let network = Self { id: std::process::id(), members };
-        network.remove();
-        let bridge = network.bridge();
-        ip(&["link", "add", &bridge, "type", "bridge"])?;
-        ip(&["addr", "add", &format!("{}/24", network.address(None)), "dev", &bridge])?;
-        ip(&["link", "set", &bridge, "up"])?;
-        for at in 0..members {
-            let (space, inside, outside) =
-                (network.namespace(at), network.link(at, 'i'), network.link(at, 'o'));
-            ip(&["netns", "add", &space])?;
-            ip(&["link", "add", &outside, "type", "veth", "peer", "name", &inside, "netns", &space])?;
-            ip(&["link", "set", &outside, "master", &bridge, "up"])?;
-            let address = format!("{}/24", network.address(Some(at)));
-            ip(&["-n", &space, "addr", "add", &address, "dev", &inside])?;
-            ip(&["-n", &space, "link", "set", &inside, "up"])?;
-            ip(&["-n", &space, "link", "set", "lo", "up"])?;
-        }
-        Ok(network)
+        let mut bridge = Bridge::new()?;
+        (0..members).try_for_each(|at| bridge.add(&format!("m{at}"), at as u8 + 1))?;
+        Ok(Self(bridge))
     }
 
     /// The address of a member, or of the bridge.
     pub fn address(&self, member: Option<usize>) -> Ipv4Addr {
-        let [_, _, high, low] = self.id.to_be_bytes();
-        // 10.128.0.0/9, by the number of this process: tests side by side do not meet.
-        let last = member.map_or(1, |at| at as u8 + 2);
-        Ipv4Addr::new(10, 128 | high, low, last)
+        member.map_or(Bridge::GATEWAY, |at| Bridge::address(at as u8 + 1))
     }
 
     /// A command that runs inside a member's namespace.
     pub fn command(&self, member: usize, program: &std::path::Path) -> Command {
-        let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.namespace(member)]).arg(program);
-        command
+        Bridge::command(&self.0.hosts()[member], program)
     }
 
     /// Drops packets between a member and the others from now on.
@@ -90,48 +67,6 @@ impl Network {
     }
 
     fn nft(&self, member: usize, rules: &str) -> anyhow::Result<()> {
-        let mut file = tempfile::NamedTempFile::new()?;
-        std::io::Write::write_all(&mut file, rules.as_bytes())?;
-        let status = self.command(member, "nft".as_ref()).arg("-f").arg(file.path()).status();
-        ensure!(status.context("running nft")?.success(), "nft refuses {rules}");
-        Ok(())
+        output(self.command(member, "nft".as_ref()).arg(rules)).map(drop)
     }
-
-    fn bridge(&self) -> String {
-        format!("kf{}", self.id)
-    }
-
-    fn namespace(&self, at: usize) -> String {
-        format!("kf{}-{at}", self.id)
-    }
-
-    fn link(&self, at: usize, side: char) -> String {
-        format!("kf{}{side}{at}", self.id)
-    }
-
-    fn remove(&self) {
-        for at in 0..self.members {
-            // The kernel takes a namespace apart later, and the next network has links of the same names.
-            let _absent = ip(&["link", "del", &self.link(at, 'o')]);
-            let _absent = ip(&["netns", "del", &self.namespace(at)]);
-        }
-        let _absent = ip(&["link", "del", &self.bridge()]);
-    }
-}
-
-impl Drop for Network {
-    fn drop(&mut self) {
-        self.remove();
-    }
-}
-
-fn ip(arguments: &[&str]) -> anyhow::Result<()> {
-    let output = Command::new("ip").args(arguments).output().context("running ip")?;
-    ensure!(
-        output.status.success(),
-        "ip {}: {}",
-        arguments.join(" "),
-        String::from_utf8_lossy(&output.stderr)
-    );
-    Ok(())
 }

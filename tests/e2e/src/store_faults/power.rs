@@ -7,7 +7,8 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
+use harness::process::output;
 
 use crate::store_faults::limits::POWERED_DISK_BYTES;
 
@@ -26,7 +27,7 @@ impl PoweredDisk {
         fs::create_dir(place)?;
         let disk = Self { place: place.to_owned(), content: place.with_extension("ext4") };
         File::create(&disk.content)?.set_len(POWERED_DISK_BYTES)?;
-        run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&disk.content))?;
+        output(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&disk.content))?;
         disk.switch_on()?;
         Ok(disk)
     }
@@ -35,9 +36,9 @@ impl PoweredDisk {
     pub fn lose_power(&self) -> anyhow::Result<()> {
         let (after, witness) = (self.content.with_extension("after"), self.place.join("witness"));
         fs::write(&witness, WITNESS)?;
-        run(Command::new("cp").arg("--sparse=always").args([&self.content, &after]))?;
+        output(Command::new("cp").arg("--sparse=always").args([&self.content, &after]))?;
         // This syncs what was lost, into a file that is thrown away.
-        run(Command::new("umount").arg(&self.place))?;
+        output(Command::new("umount").arg(&self.place))?;
         fs::rename(after, &self.content)?;
         self.switch_on()?;
         let kept = fs::read(&witness).is_ok_and(|content| content == WITNESS);
@@ -47,7 +48,8 @@ impl PoweredDisk {
 
     fn switch_on(&self) -> anyhow::Result<()> {
         // Nothing is written because it is time.
-        run(Command::new("mount").args(["-o", "loop,commit=600"]).args([&self.content, &self.place]))
+        output(Command::new("mount").args(["-o", "loop,commit=600"]).args([&self.content, &self.place]))
+            .map(drop)
     }
 }
 
@@ -66,10 +68,4 @@ pub fn missing() -> Option<&'static str> {
         Ok(_) => Some("loop devices"),
         Err(_) => Some("mkfs.ext4"),
     }
-}
-
-fn run(command: &mut Command) -> anyhow::Result<()> {
-    let output = command.output().with_context(|| format!("running {command:?}"))?;
-    ensure!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    Ok(())
 }

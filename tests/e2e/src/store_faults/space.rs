@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-use crate::store_faults::limits::{DISK_MIB, DISK_NEARLY_FULL_MIB};
+use crate::store_faults::limits::DISK_NEARLY_FULL_MIB;
 
 /// Unmounted when dropped.
 pub struct SmallDisk {
@@ -17,9 +17,9 @@ pub struct SmallDisk {
 
 impl SmallDisk {
     /// Mounts a disk at a directory, which it makes; needs root.
-    pub fn mount(place: &Path) -> anyhow::Result<Self> {
+    pub fn mount(place: &Path, size_mib: u64) -> anyhow::Result<Self> {
         fs::create_dir(place)?;
-        let size = format!("size={DISK_MIB}m");
+        let size = format!("size={size_mib}m");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(place).status();
         ensure!(mounted.context("running mount")?.success(), "a small disk cannot be mounted");
         Ok(Self { place: place.to_owned() })

@@ -60,7 +60,6 @@ async fn strike(fault: Fault, load: Load, seed: u64) -> anyhow::Result<(String, 
 }
 
 /// Completes all runs, and fails if one of them did.
-#[tokio::main]
 pub async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     if let Some(missing) = cluster::missing() {
         anyhow::bail!("the machine lacks {missing}");

@@ -7,7 +7,7 @@ use crate::store_faults::{
     contender::Guards,
     crashes::{self, Left},
     fault::Fault,
-    full, insist, locks, power, reads, run,
+    full, isolated, locks, power, reads, run,
 };
 
 /// Lives of a member that is killed again and again, and by how many changes of its disk each is longer.
@@ -20,8 +20,7 @@ fn check(fault: Fault) -> anyhow::Result<()> {
         test_support::skip(missing);
         return Ok(());
     }
-    let runtime = tokio::runtime::Runtime::new()?;
-    let report = insist(&format!("{fault:?}"), runtime.block_on(run::run(fault, 1, Reads::Linearizable)))?;
+    let report = isolated(run::run(fault, 1, Reads::Linearizable))?;
     println!("{fault:?}: {report:?}");
     Ok(())
 }
@@ -34,9 +33,8 @@ fn stale_reads_are_noticed() -> anyhow::Result<()> {
         test_support::skip(missing);
         return Ok(());
     }
-    let runtime = tokio::runtime::Runtime::new()?;
     for seed in 1..=5 {
-        if let Err(error) = runtime.block_on(run::run(Fault::CutFollower, seed, Reads::Serializable)) {
+        if let Err(error) = isolated(run::run(Fault::CutFollower, seed, Reads::Serializable)) {
             assert!(error.to_string().starts_with("S4"), "{error:#}");
             return Ok(());
         }
@@ -51,7 +49,7 @@ fn a_compaction_frees_a_full_disk() -> anyhow::Result<()> {
         test_support::skip(missing);
         return Ok(());
     }
-    tokio::runtime::Runtime::new()?.block_on(full::freed_by_compaction(1))
+    isolated(full::freed_by_compaction(1))
 }
 
 fn check_crashes(left: Left, (lives, more): (u32, usize)) -> anyhow::Result<()> {
@@ -60,8 +58,8 @@ fn check_crashes(left: Left, (lives, more): (u32, usize)) -> anyhow::Result<()> 
         test_support::skip(missing);
         return Ok(());
     }
-    let ran = tokio::runtime::Runtime::new()?.block_on(crashes::after_changes(lives, more, left));
-    println!("{left:?}: {:?}", insist(&format!("crashes-{left:?}"), ran)?);
+    let ran = isolated(crashes::after_changes(lives, more, left));
+    println!("{left:?}: {:?}", ran?);
     Ok(())
 }
 
@@ -84,7 +82,7 @@ fn reads_that_hang_hold_up_nobody_else() -> anyhow::Result<()> {
         test_support::skip(missing);
         return Ok(());
     }
-    tokio::runtime::Runtime::new()?.block_on(reads::hold_up_nobody_else())
+    isolated(reads::hold_up_nobody_else())
 }
 
 fn check_locks(fault: Fault, guards: Guards) -> anyhow::Result<()> {
@@ -92,8 +90,7 @@ fn check_locks(fault: Fault, guards: Guards) -> anyhow::Result<()> {
         test_support::skip(missing);
         return Ok(());
     }
-    let runtime = tokio::runtime::Runtime::new()?;
-    let seen = insist(&format!("locks-{fault:?}"), runtime.block_on(locks::run(fault, 1, guards)))?;
+    let seen = isolated(locks::run(fault, 1, guards))?;
     println!("{fault:?}: {seen:?}");
     Ok(())
 }
@@ -115,8 +112,7 @@ fn check_bank(fault: Fault) -> anyhow::Result<()> {
         test_support::skip(missing);
         return Ok(());
     }
-    let ran = tokio::runtime::Runtime::new()?.block_on(bank::run(fault, 1));
-    let seen = insist(&format!("bank-{fault:?}"), ran)?;
+    let seen = isolated(bank::run(fault, 1))?;
     println!("{fault:?}: {seen:?}");
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::process::{Command, Output};
 
 use anyhow::{Context as _, ensure};
-use harness::{Cluster, kontiki};
+use harness::Cluster;
 use runtime::image::build::{self, Content, Recipe};
 use serde_json::Value;
 
@@ -18,27 +18,27 @@ fn import(cluster: &Cluster, name: &str, path: &str, content: Vec<u8>) -> anyhow
     let recipe =
         Recipe::new(&format!("docker.io/library/{name}:1")).file(path, 0o644, Content::Bytes(content));
     build::build(&recipe, &archive)?;
-    let mut command = Command::new(kontiki()?);
-    let output =
-        command.args(["image", "import", "--data-dir"]).arg(cluster.data_dir()).arg(&archive).output()?;
+    let output = cluster.command(&["image", "import"]).arg(&archive).output()?;
     std::fs::remove_file(archive)?;
     Ok(output)
 }
 
-fn free_bytes(cluster: &Cluster) -> anyhow::Result<u64> {
-    let disk = rustix::fs::statvfs(cluster.data_dir())?;
-    Ok(disk.f_bavail * disk.f_frsize)
+/// The size of the cluster's files. Free disk space would also count those of concurrent tests.
+fn used_bytes(cluster: &Cluster) -> anyhow::Result<u64> {
+    // Its exit status is ignored: a file may vanish while it counts.
+    let du = Command::new("du").arg("-sxb").arg(cluster.dir()).output()?;
+    Ok(String::from_utf8(du.stdout)?.split('\t').next().unwrap_or_default().parse()?)
 }
 
 /// A small archive that would fill the disk is refused, and leaves nothing there.
 pub fn an_image_has_no_more_than_it_says(cluster: &Cluster) -> anyhow::Result<()> {
     let small = import(cluster, "small", "zeros", vec![0; 1 << 20])?;
     ensure!(small.status.success(), "{}", String::from_utf8_lossy(&small.stderr));
-    let before = free_bytes(cluster)?;
+    let before = used_bytes(cluster)?;
     let output = import(cluster, "bomb", "zeros", vec![0; ZEROS])?;
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     ensure!(!output.status.success() && said.contains("times its size"), "it was taken: {said}");
-    let used = before.saturating_sub(free_bytes(cluster)?);
+    let used = used_bytes(cluster)?.saturating_sub(before);
     ensure!(used < ZEROS as u64 / 2, "{used} bytes are used");
     Ok(())
 }

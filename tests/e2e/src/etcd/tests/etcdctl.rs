@@ -26,9 +26,7 @@ struct Step {
 }
 
 fn script(name: &str) -> (PathBuf, String) {
-    // Read at run time: clones may share what is compiled.
-    let here = std::env::var_os("CARGO_MANIFEST_DIR").map_or_else(|| PathBuf::from("."), PathBuf::from);
-    let path = here.join("etcd").join(name);
+    let path = crate::source("etcd").join(name);
     let text = std::fs::read_to_string(&path).expect("the script is readable");
     (path, text)
 }

@@ -1,7 +1,6 @@
 //! A Python client (python3-etcd3) goes through every call it has: `client.py`, against our store, and against etcd
 //! where it is installed, so that what is expected there is etcd's word.
 
-use std::path::PathBuf;
 use std::process::Command;
 
 use crate::etcd::server::Running;
@@ -11,12 +10,11 @@ use test_support::skip;
 const PYTHON: &str = "/usr/bin/python3";
 
 async fn run(server: Running) {
-    let here = std::env::var_os("CARGO_MANIFEST_DIR").map_or_else(|| PathBuf::from("."), PathBuf::from);
     let (host, port) = server.address.rsplit_once(':').expect("an address has a port");
     let mut command = Command::new(PYTHON);
     // The client was generated for an older protobuf, whose pure implementation every newer one has.
     command.env("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python");
-    command.arg(here.join("etcd/client.py")).args([host, port]);
+    command.arg(crate::source("etcd/client.py")).args([host, port]);
     let output = tokio::task::spawn_blocking(move || command.output());
     let output = output.await.expect("it runs").expect("Python starts");
     assert_eq!(

@@ -1,0 +1,14 @@
+//! A preloaded library that makes the disk and the clock of a process misbehave: see `shim.c`.
+
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+/// Compiles the library in `dir`, and returns the value for `LD_PRELOAD`.
+pub fn build(dir: &Path) -> anyhow::Result<PathBuf> {
+    std::fs::write(dir.join("shim.c"), include_str!("shim.c"))?;
+    let arguments = "-shared -fPIC -O1 -o shim.so shim.c -ldl".split(' ');
+    harness::process::output(Command::new("cc").args(arguments).current_dir(dir))?;
+    Ok(dir.join("shim.so"))
+}

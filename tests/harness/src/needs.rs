@@ -1,0 +1,59 @@
+//! The privileges and tools that a test requires.
+
+use std::path::{Path, PathBuf};
+
+use test_support::{program, skip};
+
+/// What a test needs of the machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// Namespaces and containers.
+    Root,
+    /// A kernel with IPv6.
+    Ipv6,
+    /// The binary `kubectl`.
+    Kubectl,
+    /// Any other binary, by name.
+    Program(&'static str),
+    /// The program `wg`, and the kernel's module or `wireguard-go`.
+    WireGuard,
+    /// Somebody else's client, by its place in the folder `KONTIKI_PEERS` is in.
+    Peer(&'static str),
+}
+
+/// What `make test` installed of other people's clients beside their programs.
+pub fn peer(path: &str) -> Option<PathBuf> {
+    let programs = PathBuf::from(std::env::var_os("KONTIKI_PEERS")?);
+    Some(programs.ancestors().nth(2)?.join(path)).filter(|path| path.exists())
+}
+
+/// Whether the machine lacks one of the needs. Each that it lacks is reported with [`skip`], and the test returns.
+pub fn missing(needs: &[Need]) -> bool {
+    let lacks = |need: &Need| match need {
+        Need::Root => !is_root(),
+        Need::Ipv6 => std::net::UdpSocket::bind("[::1]:0").is_err(),
+        Need::Kubectl => program("kubectl").is_none(),
+        Need::WireGuard => {
+            program("wg").is_none()
+                || program("wireguard-go").is_none() && !Path::new("/sys/module/wireguard").exists()
+        }
+        Need::Program(name) => program(name).is_none(),
+        Need::Peer(path) => peer(path).is_none(),
+    };
+    let missing: Vec<_> = needs.iter().filter(|need| lacks(need)).collect();
+    for need in &missing {
+        skip(match need {
+            Need::Root => "root",
+            Need::Ipv6 => "IPv6",
+            Need::Kubectl => "kubectl",
+            Need::WireGuard => "wireguard-tools or wireguard-go",
+            Need::Program(name) | Need::Peer(name) => name,
+        });
+    }
+    !missing.is_empty()
+}
+
+/// Whether this process may create namespaces and containers.
+pub fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
