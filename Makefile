@@ -12,7 +12,7 @@ SUDO     := $(if $(filter 0,$(shell id -u)),,$(shell command -v sudo))
 PACKAGES := g++ make libclang-dev nftables iproute2 busybox-static util-linux
 # Other people's clients, for the tests that let them loose on us; without them they say what they leave out. bins/xtask/peers.sh
 # brings those that are no packages.
-PEERS    := etcd-client python3-etcd3 python3-grpcio python3-protobuf protobuf-compiler libprotobuf-dev curl e2fsprogs mmdebstrap chromium wireguard-tools wireguard-go
+PEERS    := etcd-client python3-etcd3 python3-grpcio python3-protobuf protobuf-compiler libprotobuf-dev curl jq e2fsprogs mmdebstrap chromium wireguard-tools wireguard-go
 # A ready-made storage engine where there is one. `make dist` compiles it in, because its binaries run on other machines.
 ROCKSDB  := . bins/xtask/rocksdb.sh &&
 UNPACKED := $(TARGET)/peers

@@ -94,6 +94,18 @@ traefik() {
 		strip "$work/bin/traefik" && mv "$work/bin/traefik" "$dir/usr/bin/traefik" && rm -rf "$work"
 }
 
+rotel() {
+	local work=$dir/rotel.part
+	rm -rf "$work"
+	python3 -m pip install -q --no-deps --target "$work" rotel && mv "$work/rotel/rotel-agent" "$dir/usr/bin" && rm -rf "$work"
+}
+
+opensearch() {
+	local work=$dir/opensearch.part
+	rm -rf "$work"
+	micromamba create --quiet --yes --prefix "$work" --override-channels --channel conda-forge opensearch=3 openjdk=21 && mv "$work" "$dir/opensearch"
+}
+
 type -P etcd >/dev/null || bring etcd "$dir/usr/bin/etcd" unpack etcd-server
 type -P docker-registry >/dev/null || bring "a registry" "$dir/usr/bin/docker-registry" unpack docker-registry
 type -P apparmor_parser >/dev/null || bring apparmor_parser "$dir/usr/bin/apparmor_parser" apparmor
@@ -107,4 +119,6 @@ bring "the JavaScript client of Kubernetes" "$dir/node" javascript_client
 bring "Go and client-go" "$dir/go" go_client
 bring "Patroni, PostgreSQL and rsyslog" "$dir/debian-image" debian_image
 bring "Traefik" "$dir/usr/bin/traefik" traefik
+bring rotel "$dir/usr/bin/rotel-agent" rotel
+bring OpenSearch "$dir/opensearch" opensearch
 rm -f "$dir/log"

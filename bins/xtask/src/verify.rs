@@ -70,7 +70,10 @@ const STEPS: &[Step] = &[
             plain: "test --release --package simulation-tests --quiet --tests",
         },
     },
-    Step { name: "console", check: Check::Function(console) },
+    step(
+        "extended tests",
+        "nextest run --cargo-profile release --profile extended --workspace --exclude simulation-tests --lib",
+    ),
     step("a crate outside the workspace", "xtask embedder"),
     step("documentation tests", "test --release --workspace --exclude simulation-tests --quiet --doc"),
     Step { name: "cargo doc", check: Check::Function(documentation) },
@@ -202,36 +205,6 @@ fn deny() -> anyhow::Result<bool> {
 fn documentation() -> anyhow::Result<bool> {
     let command = "doc --release --workspace --exclude simulation-tests --lib --no-deps --quiet";
     passes_with(&[("RUSTDOCFLAGS", "-D warnings")], &arguments(command)?)
-}
-
-/// Whether a browser gets through the story of `tests/e2e/console`, and the pages pass their own checks.
-fn console() -> anyhow::Result<bool> {
-    const WHAT: &str = "the console in a browser";
-    if !is_root() {
-        return skip("root", WHAT).map(|()| true);
-    }
-    if let Some(tool) = ["chromium", "node", "npm", "kubectl"].into_iter().find(|tool| !has(&[tool])) {
-        return skip(tool, WHAT).map(|()| true);
-    }
-    let sources = std::env::var("CARGO_MANIFEST_DIR").context("cargo runs xtask")?;
-    let xtask = std::env::current_exe()?;
-    let target = xtask.ancestors().nth(2).context("xtask is in TARGET/PROFILE")?;
-    let root = std::path::Path::new(&sources).join("../..");
-    let mut story = Command::new(root.join("tests/e2e/console/run.sh"));
-    // The paths of the cluster's sockets must be short.
-    let work = std::env::temp_dir().join(format!("kontiki-story-{}", std::process::id()));
-    let passed =
-        story.arg(target.join("release/kontiki")).arg(&work).status().context("running run.sh")?.success();
-    if !passed {
-        return Ok(false);
-    }
-    drop(std::fs::remove_dir_all(work));
-    // The story has installed the tools.
-    let mut checks = Command::new("sh");
-    checks
-        .args(["-c", "npm run --silent check && npm test --silent"])
-        .current_dir(root.join("control-plane/console/web"));
-    Ok(checks.status().context("running npm")?.success())
 }
 
 /// Whether the book builds.
